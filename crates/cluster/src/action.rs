@@ -79,14 +79,24 @@ pub enum Action {
         /// Its number.
         sub: u64,
     },
-    /// Stream from the leader of `term`; start the server if it is down.
+    /// Stream in `term`; start the server if it is down.
     Follow {
+        /// The leader's term.
+        term: Term,
+        /// From whose server: the leader's, or that of a standby that passes its WAL on.
+        leader: MemberId,
+        /// Restart the server for it.
+        afresh: bool,
+    },
+    /// Stop the server if this is still its postmaster, and start it again, streaming from the
+    /// leader of `term`.
+    Restart {
+        /// The postmaster that is to go.
+        pid: u32,
         /// The leader's term.
         term: Term,
         /// The leader.
         leader: MemberId,
-        /// Restart the server for it.
-        afresh: bool,
     },
     /// Rewind the directory to the leader's history, which ours has left.
     Rewind {

@@ -6,15 +6,19 @@
 //! when it refuses.
 
 mod election;
+mod invitation;
 mod members;
 mod operator;
+mod plans;
 mod rules;
 mod trigger;
+mod upkeep;
 
 use crate::command::{Change, Command};
+use crate::node::NodeId;
 use crate::reason::Reason;
 use crate::refused::Refused;
-use crate::state::{ClusterState, Event, HISTORY_MAX};
+use crate::state::{ClusterState, Event, FIRST_LEVEL, HISTORY_MAX};
 
 impl ClusterState {
     /// The state after `command`.
@@ -27,6 +31,13 @@ impl ClusterState {
         if !claims && !self.exists() {
             return Err(Refused::NoCluster);
         }
+        if let Some(rival) = self.contested {
+            return Err(Refused::Contested { own: self.store, rival });
+        }
+        let (level, agreed) = (command.change.level(), self.level.max(FIRST_LEVEL));
+        if !claims && level > agreed {
+            return Err(Refused::TooNew { level, agreed });
+        }
         next.revision = self.revision.saturating_add(1);
         next.change(command)?;
         Ok(next)
@@ -34,8 +45,9 @@ impl ClusterState {
 
     fn change(&mut self, c: &Command) -> Result<(), Refused> {
         match &c.change {
-            Change::Claim { cluster, settings, members } => {
-                members::claim(self, c, cluster, settings, members)
+            Change::Claim { cluster, settings, members, store, adopts } => {
+                members::claim(self, c, cluster, settings, members, *store)?;
+                members::grow_from(self, *adopts)
             }
             Change::BeginTerm { term, trigger } => election::begin(self, c, *term, trigger),
             Change::Elect(ballot) => election::elect(self, c, ballot, false),
@@ -58,16 +70,35 @@ impl ClusterState {
             Change::CancelSwitchover { why } => operator::cancel(self, c, why),
             Change::Pause => operator::pause(self, c, true),
             Change::Resume => operator::pause(self, c, false),
-            Change::SetSettings(settings) => operator::settings(self, c, settings),
+            Change::SetSettings { settings, from } => operator::settings(self, c, settings, *from),
+            Change::SetTags { node, tags } => upkeep::set_tags(self, c, node, tags),
+            Change::Maintain { node, on } => upkeep::maintain(self, c, node, *on),
+            Change::Restart { servers, leader_first, anyway } => {
+                upkeep::restart(self, c, servers, *leader_first, *anyway)
+            }
+            Change::Restarted { member } => upkeep::restarted(self, c, member),
+            Change::CancelRestart { why } => upkeep::cancel_restart(self, c, why.as_deref()),
+            Change::Reload => upkeep::reload(self, c),
+            Change::Plan { at_ms, task } => plans::plan(self, c, *at_ms, task),
+            Change::Unplan { id, outcome } => plans::unplan(self, c, *id, outcome.as_deref()),
+            Change::CarryOut { id, change } => plans::carry_out(self, c, *id, change),
+            Change::Invite { node, ticket } => invitation::invite(self, c, node, ticket),
+            Change::Redeem { node, sha256 } => invitation::redeem(self, c, node, sha256),
+            Change::Raise { level } => upkeep::raise(self, c, *level),
+            Change::Contest { rival } => upkeep::contest(self, c, *rival),
         }
     }
 
-    /// Writes one line of history.
     fn note(&mut self, c: &Command, reason: Reason) {
+        self.record(c.at_ms, &c.by, reason);
+    }
+
+    /// Writes one line of history.
+    pub(crate) fn record(&mut self, at_ms: u64, by: &NodeId, reason: Reason) {
         while self.history.len() >= HISTORY_MAX {
             self.history.pop_front();
         }
-        let (revision, term, by) = (self.revision, self.ctl.term, c.by.clone());
-        self.history.push_back(Event { at_ms: c.at_ms, revision, term, by, reason });
+        let (revision, term, by) = (self.revision, self.ctl.term, by.clone());
+        self.history.push_back(Event { at_ms, revision, term, by, reason });
     }
 }

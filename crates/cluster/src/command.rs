@@ -1,6 +1,7 @@
 //! What may be asked of the store. Any agent may send any command at any time;
 //! `ClusterState::apply` accepts only what is safe.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,10 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::lineage::Lineage;
 use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
+use crate::plan::Task;
 use crate::policy::Settings;
 use crate::rule::Rule;
-use crate::state::Phase;
+use crate::state::{FIRST_LEVEL, Phase, StoreId};
 use crate::term::Term;
+
+pub use crate::member::{Addresses, Kind, Member, MemberState, Registration, Tags, Ticket};
 
 /// A change, who asks for it, and when by that agent's wall clock (for history only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,9 +38,13 @@ pub enum Change {
         /// Name of the cluster.
         cluster: String,
         /// First settings.
-        settings: Settings,
+        settings: Box<Settings>,
         /// Everybody who may join, the claimer among them.
         members: BTreeMap<NodeId, Registration>,
+        /// Random: it tells this cluster's store from any other.
+        store: u64,
+        /// The timeline of a database that is there already; without one it is made.
+        adopts: Option<Timeline>,
     },
     /// End the current term and recruit for the next.
     BeginTerm {
@@ -148,7 +156,105 @@ pub enum Change {
     /// And on again.
     Resume,
     /// Change cluster-wide settings.
-    SetSettings(Settings),
+    SetSettings {
+        /// All of them.
+        settings: Box<Settings>,
+        /// The revision that they were edited from (`settings_since`); refused if others have
+        /// come since. `None` replaces whatever there is.
+        from: Option<u64>,
+    },
+    /// Change what a member may do.
+    SetTags {
+        /// Whose.
+        node: NodeId,
+        /// All of them.
+        tags: Tags,
+    },
+    /// An operator works on a standby, or has done so.
+    Maintain {
+        /// Which.
+        node: NodeId,
+        /// Whether it begins.
+        on: bool,
+    },
+    /// Restart servers, one after the other.
+    Restart {
+        /// Which, each with the pid of its postmaster of now: so a repeated request finds
+        /// another one and restarts nothing.
+        servers: BTreeMap<NodeId, u32>,
+        /// The leader's first, then the standbys': where a limit falls that a standby must
+        /// not have below its leader's.
+        leader_first: bool,
+        /// Also where too few are left to acknowledge commits, which then wait for it.
+        anyway: bool,
+    },
+    /// A server that was to be restarted runs with another postmaster.
+    Restarted {
+        /// Whose.
+        member: MemberId,
+    },
+    /// Those that have not been restarted yet are not to be.
+    CancelRestart {
+        /// In words, where it was no operator who thought better of it.
+        why: Option<String>,
+    },
+    /// Every server reads its configuration again.
+    Reload,
+    /// Do something later.
+    Plan {
+        /// When, Unix milliseconds.
+        at_ms: u64,
+        /// What.
+        task: Task,
+    },
+    /// Strike a plan off.
+    Unplan {
+        /// Its number.
+        id: u64,
+        /// Why it could not be done when its time came; `None`: an operator called it off.
+        outcome: Option<String>,
+    },
+    /// A plan is due: strike it off and do it, both or neither, so that nobody does it twice.
+    CarryOut {
+        /// Its number.
+        id: u64,
+        /// What it comes to now.
+        change: Box<Change>,
+    },
+    /// Give a member a one-time token.
+    Invite {
+        /// Whom.
+        node: NodeId,
+        /// What of it may be known.
+        ticket: Ticket,
+    },
+    /// A one-time token is shown: it is good once.
+    Redeem {
+        /// In whose name.
+        node: NodeId,
+        /// SHA-256 of its secret, lower-case hexadecimal.
+        sha256: String,
+    },
+    /// Use what only builds of this level or newer understand.
+    Raise {
+        /// The level.
+        level: u32,
+    },
+    /// Another store was founded apart from the same one: neither goes on by itself.
+    Contest {
+        /// The other.
+        rival: StoreId,
+    },
+}
+
+impl Change {
+    /// The level below which it is refused (`state::LEVEL`). What was given one keeps it: it
+    /// is written beside the change in the log, for builds that can't read the change itself.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        // The first kind that came after a release gets the first line of a `match`.
+        FIRST_LEVEL
+    }
 }
 
 /// An election, as asked for.
@@ -223,130 +329,4 @@ pub enum Trigger {
         /// For how long.
         waited_ms: u64,
     },
-}
-
-/// A node as registered: what it is and where.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Registration {
-    /// What it is.
-    pub kind: Kind,
-    /// Where it is.
-    pub addresses: Addresses,
-    /// What it may do.
-    pub tags: Tags,
-}
-
-/// Where a node listens. `host:port` each, empty while unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Addresses {
-    /// Other agents.
-    pub peers: String,
-    /// The HTTP API.
-    pub api: String,
-    /// PostgreSQL; empty on a witness.
-    pub postgres: String,
-}
-
-/// What a member is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Kind {
-    /// A voter with PostgreSQL.
-    #[default]
-    Data,
-    /// A voter without.
-    Witness,
-    /// A voter without, which keeps WAL and acknowledges it as a standby does (protocol (g)).
-    WalWitness,
-}
-
-impl Kind {
-    /// Whether WAL is sent to it, so that a commit may wait for it.
-    #[must_use]
-    pub fn keeps_wal(self) -> bool {
-        match self {
-            Kind::Data | Kind::WalWitness => true,
-            Kind::Witness => false,
-        }
-    }
-}
-
-/// What a member may do.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Tags {
-    /// Must not lead.
-    pub no_failover: bool,
-    /// Among equals the highest leads.
-    pub priority: i32,
-    /// Where it stands.
-    pub zone: String,
-}
-
-/// A member as agreed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    /// Which life of its disk; 0 before it first joined.
-    pub incarnation: u32,
-    /// Its number in the embedded Raft group; 0 before it first joined.
-    pub raft_id: u64,
-    /// The request that made this incarnation.
-    pub nonce: u64,
-    /// What it is.
-    pub kind: Kind,
-    /// Where it is.
-    pub addresses: Addresses,
-    /// What it may do.
-    pub tags: Tags,
-    /// Its standing.
-    pub state: MemberState,
-    /// It is being taken out.
-    pub leaving: bool,
-    /// An operator wants its directory made anew.
-    pub reinit: bool,
-}
-
-impl Member {
-    /// Whether it takes part: it joined and was not taken out. One that was keeps
-    /// its Raft id, and its agent may go on talking: that is nobody's word.
-    #[must_use]
-    pub fn has_seat(&self) -> bool {
-        self.raft_id != 0 && self.state != MemberState::Removed
-    }
-
-    /// Whether it may be counted on to follow a leader or to become one: a data
-    /// node whose copy is believed and that is not on its way out.
-    #[must_use]
-    pub fn is_data_voter(&self) -> bool {
-        self.kind == Kind::Data && self.is_wal_voter()
-    }
-
-    /// Whether a commit may wait for it: its WAL is believed and it is not on its way out.
-    #[must_use]
-    pub fn is_wal_voter(&self) -> bool {
-        self.kind.keeps_wal() && self.state == MemberState::Voter && !self.leaving
-    }
-}
-
-/// A member's standing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum MemberState {
-    /// May join, has not yet.
-    Registered,
-    /// Its directory is being made or rewound; its promise blocks, its position says nothing.
-    Clone,
-    /// Streams, but is not yet up with the leader.
-    Catchup,
-    /// Its position may be believed.
-    Voter,
-    /// Taken out.
-    Removed,
-    /// Its past is not this cluster's, or its word not to be believed.
-    Quarantined {
-        /// Why, in one sentence.
-        why: String,
-    },
-    /// Declared dead by an operator; may only come back as a new incarnation.
-    WrittenOff,
 }

@@ -86,9 +86,13 @@ impl Lineage {
     ///
     /// Placeholder ancestors (protocol (k)) that left a never-opened timeline
     /// at the same point as their child are legal: the child's election names
-    /// an older parent.
+    /// an older parent. What an adopted database went through before is its own affair.
     #[must_use]
     pub fn is_legal(&self, elections: &[Election]) -> bool {
+        let root = elections.first().map(|first| first.parent_tli);
+        if root == Some(self.timeline) {
+            return true;
+        }
         let mut real: Vec<Branch> = Vec::new();
         for (i, b) in self.ancestors.iter().enumerate() {
             let left_at_birth = i > 0 && self.ancestors.get(i - 1).is_some_and(|p| p.end == b.end);
@@ -96,6 +100,8 @@ impl Lineage {
                 real.push(*b);
             }
         }
+        let adopted = real.iter().position(|b| Some(b.timeline) == root).unwrap_or(0);
+        real.drain(..adopted);
         let children = real.iter().skip(1).map(|b| b.timeline).chain([self.timeline]);
         let steps_legal = real.iter().zip(children).all(|(parent, child)| {
             elections

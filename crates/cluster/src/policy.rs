@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,7 @@ impl fmt::Display for Durability {
 
 /// Cluster-wide settings; part of the agreed state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Settings {
     /// What an acknowledgement promises.
     pub durability: Durability,
@@ -43,6 +45,15 @@ pub struct Settings {
     pub timing: Timing,
     /// PostgreSQL settings for every member, below the ones Tanist owns.
     pub parameters: BTreeMap<String, String>,
+    /// Lines of `pg_hba.conf` for every member. Those that replication rests on come before.
+    pub hba: Vec<String>,
+    /// Lines of `pg_ident.conf` for every member.
+    pub ident: Vec<String>,
+    /// A commit waits for standbys of other zones than the leader's only.
+    pub across_zones: bool,
+    /// How fast a new copy of the database may be fetched, in MB/s: what is left of the
+    /// leader's disk and network is its users'. 0: as fast as it goes.
+    pub clone_rate_mb: u32,
 }
 
 impl Default for Settings {
@@ -52,12 +63,18 @@ impl Default for Settings {
             acks: 1,
             timing: Timing::default(),
             parameters: BTreeMap::new(),
+            hba: Vec::new(),
+            ident: Vec::new(),
+            across_zones: false,
+            clone_rate_mb: 100,
         }
     }
 }
 
 /// Most standbys whose acknowledgement may be asked for.
 pub const ACKS_MAX: u32 = 8;
+/// Highest rate that `pg_basebackup` can be held to, in MB/s.
+pub const CLONE_RATE_MAX_MB: u32 = 1024;
 
 impl Settings {
     /// Whether these settings can be lived with.
@@ -71,12 +88,16 @@ impl Settings {
         if self.acks == 0 || self.acks > ACKS_MAX {
             return Err("acks must be between 1 and 8; durability 'async' is the way to wait for nobody");
         }
+        if self.clone_rate_mb > CLONE_RATE_MAX_MB {
+            return Err("clone_rate_mb must be between 1 and 1024, or 0 for no limit");
+        }
         self.timing.check()
     }
 }
 
 /// The constants of C-28, in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Timing {
     /// H: between two heartbeats.
     pub heartbeat_ms: u64,
@@ -139,6 +160,30 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// For voters in data centres that are far apart, up to `DELAY_MS` each way: a lost packet
+    /// or two is no silence. Failures are noticed three times later.
+    #[must_use]
+    pub fn wide_area() -> Timing {
+        Timing {
+            heartbeat_ms: 300,
+            suspicion_ms: 1500,
+            renewal_ms: 200,
+            grant_ms: 900,
+            grant_wait_ms: 1000,
+            prevote_ms: 600,
+            agent_restart_ms: 200,
+            agent_silence_ms: 2000,
+            guard_deadline_ms: 3500,
+            patience_ms: 4500,
+            async_lease_ms: 4000,
+            async_wait_ms: 4300,
+            kill_ms: 100,
+            term_limit_ms: 15_000,
+            shrink_ms: 5000,
+            failover_pause_ms: 5000,
+        }
+    }
+
     /// Relative drift of one clock that the constants allow for, per mille (e of C-28).
     pub const DRIFT_PER_MILLE: u64 = 2;
 
@@ -218,6 +263,7 @@ mod tests {
     #[test]
     fn c28_defaults_satisfy_every_inequality_and_each_is_checked() {
         assert_eq!(Timing::default().check(), Ok(()));
+        assert_eq!(Timing::wide_area().check(), Ok(()));
         let spoil: [fn(&mut Timing); 15] = [
             |t| t.grant_ms = t.grant_wait_ms,
             |t| t.grant_wait_ms = t.suspicion_ms,

@@ -8,11 +8,13 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Trigger;
+use crate::command::{Tags, Trigger};
 use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
+use crate::plan::Plan;
 use crate::policy::Durability;
 use crate::rule::Rule;
+use crate::state::StoreId;
 use crate::term::Term;
 
 /// What happened to the cluster, and why.
@@ -103,7 +105,74 @@ pub enum Reason {
     /// And on again.
     Resumed,
     /// Settings changed.
-    SettingsChanged,
+    SettingsChanged {
+        /// Which, and how.
+        what: Vec<String>,
+    },
+    /// What a member may do changed.
+    TagsChanged {
+        /// Whose.
+        node: NodeId,
+        /// To what.
+        tags: Tags,
+    },
+    /// Maintenance of a standby began or ended.
+    Maintenance {
+        /// Whose.
+        node: NodeId,
+        /// Whether it began.
+        on: bool,
+    },
+    /// Servers are to be restarted, one after the other.
+    RestartAsked {
+        /// Which.
+        nodes: Vec<NodeId>,
+        /// The leader's first.
+        leader_first: bool,
+    },
+    /// A server was restarted as asked.
+    Restarted(NodeId),
+    /// Those left are not to be restarted.
+    RestartCancelled {
+        /// Which.
+        nodes: Vec<NodeId>,
+        /// In words, if no operator did it.
+        why: Option<String>,
+    },
+    /// Every server reads its configuration again.
+    ReloadAsked,
+    /// Something is to be done later.
+    Planned(Plan),
+    /// A plan is over.
+    Unplanned {
+        /// Which.
+        plan: Plan,
+        /// How it went; `None`: an operator called it off.
+        outcome: Option<String>,
+    },
+    /// A one-time token was given.
+    Invited(NodeId),
+    /// It was shown.
+    Redeemed(NodeId),
+    /// Every member understands more now.
+    Raised {
+        /// The agreed level.
+        level: u32,
+    },
+    /// The store was founded anew by one survivor, after the loss of its majority.
+    Refounded {
+        /// How often it was founded.
+        generation: u64,
+        /// Who was declared dead, with what only they had.
+        dead: BTreeSet<NodeId>,
+    },
+    /// Two founded the store anew, apart from each other.
+    Contested {
+        /// This one.
+        own: StoreId,
+        /// The other one.
+        rival: StoreId,
+    },
     /// In async nobody knows the end of a leader that is gone (O-2).
     MayBeLost {
         /// Who acknowledged it.
@@ -188,15 +257,49 @@ impl fmt::Display for Reason {
             Reason::SwitchoverCancelled(why) => write!(f, "the switchover was called off: {why}"),
             Reason::Paused => f.write_str("automatic failover was paused"),
             Reason::Resumed => f.write_str("automatic failover was resumed"),
-            Reason::SettingsChanged => f.write_str("settings changed"),
-            Reason::MayBeLost { leader, beyond, time_ms: t } => {
-                write!(
-                    f,
-                    "what {leader} acknowledged beyond {beyond} may be lost (async: up to {t} ms of writes, or more if its host stood still)"
-                )
+            Reason::SettingsChanged { what } => write!(f, "settings changed: {}", what.join("; ")),
+            Reason::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
+            Reason::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
+            Reason::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),
+            Reason::RestartAsked { nodes, leader_first } => {
+                let order = if *leader_first { ", the leader's first" } else { "" };
+                write!(f, "the servers of {} are to be restarted{order}", names(nodes))
             }
+            Reason::Restarted(n) => write!(f, "the server of {n} was restarted"),
+            Reason::RestartCancelled { nodes, why } => restart_cancelled(f, nodes, why.as_deref()),
+            Reason::ReloadAsked => f.write_str("every server reads its configuration again"),
+            Reason::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
+            Reason::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
+            Reason::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
+            Reason::Invited(n) => write!(f, "{n} was given a one-time token"),
+            Reason::Redeemed(n) => write!(f, "{n} has shown its one-time token"),
+            Reason::Raised { level } => write!(f, "every member understands level {level} now"),
+            Reason::Refounded { generation, dead } => write!(
+                f,
+                "the store was founded anew (generation {generation}); declared dead, with what only they had: {}",
+                names(dead)
+            ),
+            Reason::Contested { own, rival } => {
+                write!(f, "stores {own} and {rival} were founded apart: an operator has to decide")
+            }
+            Reason::MayBeLost { leader, beyond, time_ms } => may_be_lost(f, leader, *beyond, *time_ms),
         }
     }
+}
+
+fn restart_cancelled(f: &mut fmt::Formatter<'_>, nodes: &[NodeId], why: Option<&str>) -> fmt::Result {
+    write!(f, "the restart of {} was ", names(nodes))?;
+    match why {
+        Some(why) => write!(f, "given up: {why}"),
+        None => f.write_str("called off"),
+    }
+}
+
+fn may_be_lost(f: &mut fmt::Formatter<'_>, leader: &NodeId, beyond: Lsn, time_ms: u64) -> fmt::Result {
+    write!(
+        f,
+        "what {leader} acknowledged beyond {beyond} may be lost (async: up to {time_ms} ms of writes, or more if its host stood still)"
+    )
 }
 
 /// What is still missing before an election is safe (C-3).

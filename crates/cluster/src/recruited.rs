@@ -176,11 +176,11 @@ impl Case<'_> {
             return false;
         }
         let counts = |e: &&Evidence| {
-            let seated = self.state.member(&e.member).is_some_and(Member::has_seat);
+            let seated = self.state.member(&e.member).is_some_and(Member::votes);
             seated && e.time_fenced && e.promise == self.term
         };
         let said: BTreeSet<&MemberId> = self.evidence.iter().filter(counts).map(|e| &e.member).collect();
-        let all = self.state.members.values().filter(|m| m.has_seat()).count();
+        let all = self.state.members.values().filter(|m| m.votes()).count();
         said.len() * 2 > all && self.valid().next().is_some()
     }
 

@@ -5,7 +5,7 @@ use alloc::string::String;
 use crate::node::{MemberId, NodeId};
 use crate::reason::Missing;
 use crate::rule::Rule;
-use crate::state::Phase;
+use crate::state::{Phase, StoreId};
 use crate::term::Term;
 use serde::{Deserialize, Serialize};
 
@@ -113,6 +113,56 @@ pub enum Refused {
     /// It would change nothing.
     #[error("nothing to do: {0}")]
     NothingToDo(Text),
+    /// Too few would be left to acknowledge.
+    #[error("without {node} only {left} standbys could acknowledge commits, and {acks} must")]
+    RuleBroken {
+        /// Who would be missing.
+        node: NodeId,
+        /// How many are left.
+        left: usize,
+        /// How many must acknowledge.
+        acks: u32,
+    },
+    /// Tags that can't be.
+    #[error("{node} can't be tagged so: {why}")]
+    BadTags {
+        /// Whose.
+        node: NodeId,
+        /// Why not.
+        why: Text,
+    },
+    /// A one-time token that is not good (any more).
+    #[error("the token for {node} is not good: {why}")]
+    BadTicket {
+        /// Whose.
+        node: NodeId,
+        /// Why not.
+        why: Text,
+    },
+    /// Nothing of that number is planned.
+    #[error("there is no plan number {0}")]
+    NoSuchPlan(u64),
+    /// Somebody was faster.
+    #[error("the settings have changed since these were read")]
+    StaleSettings,
+    /// Two stores were founded anew, apart from each other.
+    #[error("another store was founded anew beside this one ({rival}, this is {own})")]
+    Contested {
+        /// This one.
+        own: StoreId,
+        /// The other.
+        rival: StoreId,
+    },
+    /// Not every member's build understands it yet.
+    #[error(
+        "this needs level {level}, and the cluster is on level {agreed} until every member runs a newer Tanist"
+    )]
+    TooNew {
+        /// What it needs.
+        level: u32,
+        /// What is agreed.
+        agreed: u32,
+    },
 }
 
 impl Refused {
@@ -142,6 +192,13 @@ impl Refused {
             Refused::BadSettings(_) => "TAN0120",
             Refused::SwitchoverPlanned => "TAN0121",
             Refused::NothingToDo(_) => "TAN0122",
+            Refused::RuleBroken { .. } => "TAN0125",
+            Refused::BadTags { .. } => "TAN0126",
+            Refused::BadTicket { .. } => "TAN0127",
+            Refused::NoSuchPlan(_) => "TAN0128",
+            Refused::StaleSettings => "TAN0129",
+            Refused::TooNew { .. } => "TAN0130",
+            Refused::Contested { .. } => "TAN0140",
         }
     }
 }

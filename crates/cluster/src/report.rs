@@ -14,6 +14,7 @@ use crate::lineage::Lineage;
 use crate::local::Vows;
 use crate::lsn::{Lsn, Position};
 use crate::node::{MemberId, NodeId};
+use crate::state::{LEVEL, StoreId};
 use crate::term::Term;
 
 /// One agent's account of itself.
@@ -57,8 +58,15 @@ pub struct Report {
     /// The sender has just resigned because no standby reached its PostgreSQL: it is to be
     /// elected only if nobody else can be.
     pub yields: bool,
-    /// The sender must rebuild its directory and wants out of the commit rule first (C-10).
+    /// The sender must rebuild its directory or restart its server, and wants out of the commit
+    /// rule first (C-10).
     pub wants_out: bool,
+    /// What the sender's build understands (`state::LEVEL`).
+    pub level: u32,
+    /// The sender's version of Tanist, for people.
+    pub build: String,
+    /// The store that the sender's state comes from.
+    pub store: StoreId,
 }
 
 impl Report {
@@ -84,6 +92,9 @@ impl Report {
             progress: None,
             yields: false,
             wants_out: false,
+            level: LEVEL,
+            build: String::new(),
+            store: StoreId::default(),
         }
     }
 }
@@ -173,8 +184,14 @@ pub struct ServerReport {
     pub replay_lag_ms: u64,
     /// A walreceiver streams, from this leader's term.
     pub streaming: Option<Term>,
+    /// From whose server, where that can be told: the leader's, or another standby's.
+    pub upstream: Option<NodeId>,
     /// Pid of the postmaster; 0 when down.
     pub postmaster_pid: u32,
+    /// As in `server_version_num`, of the programs that the next start takes; 0 while unknown.
+    pub installed: u32,
+    /// Settings that wait for a restart (`pg_settings.pending_restart`).
+    pub pending_restart: Vec<String>,
     /// Why it can't be started or reached, in one sentence.
     pub trouble: Option<String>,
     /// It is down and must not be tried or made anew before an operator has looked:

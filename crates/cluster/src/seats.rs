@@ -3,12 +3,12 @@
 
 use alloc::vec::Vec;
 
-use crate::state::ClusterState;
+use crate::state::{ClusterState, Phase};
 
 /// The next change of voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Lets a number listen.
+    /// Lets a number listen, and no more.
     Learner(u64),
     /// Lets a listener vote.
     Voter(u64),
@@ -40,17 +40,38 @@ pub fn next_change(
         let other = || voters.iter().copied().find(|id| *id != own && wanted.contains(id) && caught_up(*id));
         return if gone == own { other().map(Change::HandOver) } else { Some(Change::Remove(gone)) };
     }
-    if let Some(id) = learners.iter().copied().find(|id| caught_up(*id)) {
+    // A second site listens: were its votes needed, what cuts it off would stop the first.
+    let votes = |id: &u64| state.members.values().any(|m| m.raft_id == *id && m.votes());
+    let stays = voters.iter().copied().find(|id| votes(id) && caught_up(*id));
+    if let Some((quiet, stays)) = voters.iter().copied().find(|id| !votes(id)).zip(stays) {
+        return Some(if quiet == own { Change::HandOver(stays) } else { Change::Learner(quiet) });
+    }
+    if let Some(id) = learners.iter().copied().find(|id| votes(id) && caught_up(*id)) {
         return Some(Change::Voter(id));
     }
-    wanted.into_iter().find(|id| !present().any(|p| p == *id)).map(Change::Learner)
+    let next = wanted.into_iter().find(|id| !present().any(|p| p == *id)).map(Change::Learner);
+    next.or_else(|| away_from_the_leader(state, own, voters, caught_up).map(Change::HandOver))
+}
+
+/// Whoever leads the group where that is not to be the cluster's leader: a host that is lost
+/// would take both with it, and a failover would have to wait until the group has elected.
+fn away_from_the_leader(
+    state: &ClusterState,
+    own: u64,
+    voters: &[u64],
+    caught_up: impl Fn(u64) -> bool,
+) -> Option<u64> {
+    let leads = state.members.iter().any(|(node, m)| m.raft_id == own && state.is_led_by(node));
+    // Two can't do without each other anyhow.
+    let matters = leads && state.ctl.phase == Phase::Open && voters.len() > 2;
+    voters.iter().copied().find(|id| matters && *id != own && caught_up(*id))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Addresses, Kind, Member, MemberState, Tags};
-    use crate::node::NodeId;
+    use crate::command::{Kind, Member, MemberState};
+    use crate::node::{MemberId, NodeId};
     use crate::term::Term;
 
     fn state(seats: &[u64]) -> ClusterState {
@@ -60,17 +81,36 @@ mod tests {
             let member = Member {
                 incarnation: 1,
                 raft_id: *id,
-                nonce: 0,
                 kind: Kind::Data,
-                addresses: Addresses::default(),
-                tags: Tags::default(),
                 state: MemberState::Voter,
-                leaving: false,
-                reinit: false,
+                ..Member::default()
             };
             state.members.insert(NodeId::new(&alloc::format!("n{id}")).unwrap(), member);
         }
         state
+    }
+
+    #[test]
+    fn a_second_site_listens_and_a_voter_that_is_moved_there_votes_no_more() {
+        let mut state = state(&[1, 2, 3]);
+        for member in state.members.values_mut().filter(|m| m.raft_id == 3) {
+            member.tags.no_vote = true;
+        }
+        assert_eq!(next_change(&state, 1, &[1, 2], &[3], |_| true), None);
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |_| true), Some(Change::Learner(3)));
+        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| true), Some(Change::HandOver(1)));
+        assert_eq!(next_change(&state, 3, &[3], &[1], |_| true), Some(Change::Voter(1)), "one has to vote");
+    }
+
+    #[test]
+    fn the_group_is_led_beside_the_clusters_leader() {
+        let mut state = state(&[1, 2, 3]);
+        state.ctl.leader = Some(MemberId::new(NodeId::new("n1").unwrap(), 1));
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |id| id != 2), None, "not while it is elected");
+        state.ctl.phase = Phase::Open;
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |id| id != 2), Some(Change::HandOver(3)));
+        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| true), None, "it stays there");
+        assert_eq!(next_change(&state, 1, &[1, 2], &[3], |id| id != 3), None, "first the third has to vote");
     }
 
     /// The storm: taken out while it led the group, a node led on, and nothing was agreed.

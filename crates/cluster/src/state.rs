@@ -13,6 +13,7 @@ use crate::command::{Kind, Member, MemberState};
 use crate::lsn::{Lsn, Position, Timeline};
 use crate::mutant::{Mutant, on};
 use crate::node::{MemberId, NodeId};
+use crate::plan::Plan;
 use crate::policy::{Durability, Settings};
 use crate::reason::Reason;
 use crate::rule::{ActiveRule, Rule};
@@ -21,8 +22,29 @@ use crate::term::Term;
 /// Most events kept (decision 10).
 pub const HISTORY_MAX: usize = 1000;
 
+/// Most settings of before that are kept, to go back to.
+pub const OLD_SETTINGS_MAX: usize = 16;
+
+/// What this build understands of what others may ask for. A change that an older build
+/// would judge otherwise, or not at all, has a level, and is refused below it; the leader
+/// raises the agreed level (`Raise`) once every member reports one as high.
+pub const LEVEL: u32 = 1;
+/// The level of the first release, on which every cluster begins.
+pub const FIRST_LEVEL: u32 = 1;
+
+/// Which store a state comes from. One that was founded anew after the loss of its
+/// majority is another one, and whoever comes back with the old has to give way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoreId {
+    /// Counts how often it was founded; 0 before there is a cluster.
+    pub generation: u64,
+    /// Random, given at the founding: two that were founded apart differ.
+    pub id: u64,
+}
+
 /// All that is agreed. `ClusterState::default()` is "there is no cluster yet".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct ClusterState {
     /// Name of the cluster; empty before the claim.
     pub cluster: String,
@@ -46,12 +68,46 @@ pub struct ClusterState {
     pub members: BTreeMap<NodeId, Member>,
     /// Cluster-wide settings.
     pub settings: Settings,
+    /// The revision with which they came.
+    pub settings_since: u64,
+    /// Those of before, oldest first.
+    pub old_settings: VecDeque<OldSettings>,
+    /// What is to be done later.
+    pub plans: Vec<Plan>,
+    /// Number for the next plan.
+    pub plan_next: u64,
+    /// Counts how often every server was told to read its configuration again.
+    pub reloads: u64,
+    /// Of those whose restart was asked for, the leader's server comes first.
+    pub restart_leader_first: bool,
+    /// An operator said that they are restarted also where commits must wait for it.
+    pub restart_anyway: bool,
+    /// Which store this is.
+    pub store: StoreId,
+    /// Another store of the same generation, founded apart: an operator has to decide.
+    pub contested: Option<StoreId>,
+    /// What every member understands.
+    pub level: u32,
     /// The last events, oldest first.
     pub history: VecDeque<Event>,
 }
 
+/// Settings that were replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldSettings {
+    /// The revision with which they came.
+    pub since: u64,
+    /// When they were replaced, Unix milliseconds.
+    pub until_ms: u64,
+    /// By whom.
+    pub by: NodeId,
+    /// They themselves.
+    pub settings: Settings,
+}
+
 /// Who leads, and how far the change of leaders is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Control {
     /// The current term.
     pub term: Term,
@@ -173,6 +229,12 @@ impl ClusterState {
         self.members.get(node).map(|m| MemberId::new(node.clone(), m.incarnation))
     }
 
+    /// Whether `node` leads the current term, or is elected to.
+    #[must_use]
+    pub fn is_led_by(&self, node: &NodeId) -> bool {
+        self.ctl.leader.as_ref().is_some_and(|l| l.node == *node)
+    }
+
     /// The election of the current term, once there is one.
     #[must_use]
     pub fn election(&self) -> Option<&Election> {
@@ -230,6 +292,60 @@ impl ClusterState {
             .iter()
             .filter(binding)
             .any(|r| r.leader == *member || (r.rule.names(member) && attached >= r.term && !only(r)))
+    }
+
+    /// Whose server is to be restarted now, of those whose restart was asked for: standbys by
+    /// name and the leader's last, or the leader's first.
+    #[must_use]
+    pub fn next_restart(&self) -> Option<&NodeId> {
+        self.restarts().into_iter().next()
+    }
+
+    /// Those whose restart was asked for, in their order: see `next_restart`.
+    #[must_use]
+    pub fn restarts(&self) -> Vec<&NodeId> {
+        let asked = self.members.iter().filter(|(_, m)| m.restart.is_some() && m.has_seat());
+        let mut all: Vec<&NodeId> = asked.map(|(n, _)| n).collect();
+        all.sort_by_key(|n| (self.is_led_by(n) != self.restart_leader_first, *n));
+        all
+    }
+
+    /// How many standbys could acknowledge a commit if `node` did not, whoever leads.
+    #[must_use]
+    pub fn left_without(&self, node: &NodeId) -> usize {
+        let leader = self.ctl.leader.as_ref().map(|l| &l.node);
+        let counts = |n: &NodeId| leader.is_none_or(|l| self.counts_for(l, n));
+        let left =
+            |(n, m): &(&NodeId, &Member)| m.is_wal_voter() && *n != node && Some(*n) != leader && counts(n);
+        self.members.iter().filter(left).count()
+    }
+
+    /// Whether `node` stands where a commit of `leader` may be acknowledged. With `across_zones`
+    /// that is in a zone of another name; where nobody who acknowledges is at home in one, there
+    /// is nothing to wait for, and zones don't matter.
+    #[must_use]
+    pub fn counts_for(&self, leader: &NodeId, node: &NodeId) -> bool {
+        !self.settings.across_zones || self.is_across(leader, node) || !self.has_other_zone(leader)
+    }
+
+    /// Whether somebody who acknowledges is here to stay in another zone than `leader`.
+    #[must_use]
+    pub fn has_other_zone(&self, leader: &NodeId) -> bool {
+        let stays = |m: &Member| match m.state {
+            MemberState::Voter | MemberState::Clone | MemberState::Catchup => !m.leaving,
+            MemberState::Registered
+            | MemberState::Removed
+            | MemberState::WrittenOff
+            | MemberState::Quarantined { .. } => false,
+        };
+        let acknowledges = |m: &Member| m.kind.keeps_wal() && m.acknowledges() && stays(m);
+        self.members.iter().any(|(n, m)| acknowledges(m) && self.is_across(leader, n))
+    }
+
+    /// Whether both have a zone, and not the same.
+    fn is_across(&self, one: &NodeId, other: &NodeId) -> bool {
+        let zone = |n: &NodeId| self.members.get(n).map(|m| m.tags.zone.as_str()).filter(|z| !z.is_empty());
+        zone(one).zip(zone(other)).is_some_and(|(a, b)| a != b)
     }
 
     /// Whether no other data node is here to stay: none that joined, is not on

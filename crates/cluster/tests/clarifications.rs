@@ -192,7 +192,7 @@ fn c13_a_leader_asks_for_fewer_acknowledgements_only_as_settings_or_others_say()
     let five = cluster(&["n1", "n2", "n3", "n4", "n5"], Durability::Quorum);
     let mut two = five.settings.clone();
     two.acks = 2;
-    let s = must(&five, "n1", Change::SetSettings(two));
+    let s = must(&five, "n1", Change::SetSettings { settings: Box::new(two), from: None });
     let all = ["n2", "n3", "n4", "n5"];
     let s = must(&s, "n1", change_rule(1, 2, rule(&all, 2), &[]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
@@ -206,7 +206,7 @@ fn c13_a_leader_asks_for_fewer_acknowledgements_only_as_settings_or_others_say()
         leaving = must(&leaving, "n1", Change::RemoveMember { node: node(name) });
     }
     assert_eq!(lower(&leaving, &[]), "accepted", "one is left");
-    let s = must(&s, "n1", Change::SetSettings(five.settings.clone()));
+    let s = must(&s, "n1", Change::SetSettings { settings: Box::new(five.settings.clone()), from: None });
     assert_eq!(lower(&s, &[]), "accepted", "an operator wants fewer");
 }
 
@@ -344,7 +344,7 @@ fn c26_the_wait_is_not_shortened_while_a_lease_may_run_that_is_as_long() {
     let with = |s: &ClusterState, lease, wait| {
         let mut settings = s.settings.clone();
         (settings.timing.async_lease_ms, settings.timing.async_wait_ms) = (lease, wait);
-        ask(s, "n1", Change::SetSettings(settings))
+        ask(s, "n1", Change::SetSettings { settings: Box::new(settings), from: None })
     };
     let s = cluster(&["n1", "n2", "n3"], Durability::Async);
     let long = with(&s, 60_000, 61_000).expect("a longer wait is safe at once");
@@ -360,7 +360,7 @@ fn c12_the_time_of_grants_is_never_shortened() {
     let with = |s: &ClusterState, grant, wait| {
         let mut settings = s.settings.clone();
         (settings.timing.grant_ms, settings.timing.grant_wait_ms) = (grant, wait);
-        ask(s, "n1", Change::SetSettings(settings))
+        ask(s, "n1", Change::SetSettings { settings: Box::new(settings), from: None })
     };
     let longer = with(&three(), 400, 420).expect("a longer one is safe at once");
     assert_eq!(code(with(&longer, 300, 420)), "TAN0120");
@@ -445,4 +445,29 @@ fn c13_a_witness_that_keeps_wal_is_dropped_on_anothers_word_only() {
     assert_eq!(drop(&[]), "TAN0109");
     assert_eq!(drop(&["n1"]), "TAN0109", "the leader's own word is none");
     assert_eq!(drop(&["n2"]), "accepted");
+}
+
+/// What a database went through before it was taken over is no election's.
+#[test]
+fn c2_the_past_of_an_adopted_database_is_legal_from_its_own_timeline_on() {
+    let claim = match common::claim(&["n1"], Durability::Quorum) {
+        Change::Claim { cluster, settings, members, store, .. } => {
+            Change::Claim { cluster, settings, members, store, adopts: Some(Timeline(7)) }
+        }
+        other => other,
+    };
+    let s = must(&ClusterState::default(), "n1", claim);
+    assert_eq!((s.elections[0].parent_tli, s.elections[0].tli, s.tli_next), (Timeline(7), Timeline(9), 11));
+    let past = |ancestors: &[(u32, u64)], timeline| Lineage {
+        ancestors: ancestors
+            .iter()
+            .map(|(t, end)| cluster::lineage::Branch { timeline: Timeline(*t), end: Lsn(*end) })
+            .collect(),
+        timeline: Timeline(timeline),
+    };
+    assert!(past(&[(3, 10), (5, 20)], 7).is_legal(&s.elections), "a standby that has not followed yet");
+    assert!(past(&[(3, 10), (5, 20), (7, 30)], 9).is_legal(&s.elections));
+    assert!(past(&[(3, 10), (5, 20), (7, 30), (8, 30)], 9).is_legal(&s.elections), "with a placeholder");
+    assert!(!past(&[(3, 10), (5, 20)], 6).is_legal(&s.elections), "it left before");
+    assert!(!past(&[(3, 10), (5, 20), (7, 30)], 8).is_legal(&s.elections), "promoted by hand");
 }

@@ -179,7 +179,7 @@ impl Cup<'_> {
                 1 => Change::Switchover { to: None, at_ms: None },
                 2 => Change::Aim { to: self.node() },
                 3 => Change::CancelSwitchover { why: String::new() },
-                _ => Change::SetSettings(self.settings()),
+                _ => Change::SetSettings { settings: Box::new(self.settings()), from: None },
             },
             _ => [Change::Pause, Change::Resume, claim(&["n1"], Durability::Quorum)]
                 [usize::from(self.die(3))]

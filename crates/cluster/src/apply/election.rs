@@ -42,8 +42,9 @@ pub(super) fn check_fit(s: &ClusterState, node: &NodeId, named: bool) -> Result<
     if m.kind != Kind::Data {
         return unfit("it is a witness and has no database");
     }
-    if m.tags.no_failover && !named {
-        return unfit("it is tagged no_failover");
+    if !m.leads() && !named {
+        let tagged = if m.maintenance { "it is under maintenance" } else { "its tags forbid it" };
+        return unfit(if m.tags.no_failover { "it is tagged no_failover" } else { tagged });
     }
     match &m.state {
         MemberState::Voter if m.leaving => unfit("it is being taken out"),
@@ -65,7 +66,9 @@ pub(super) fn begin_and_elect(s: &mut ClusterState, c: &Command, ballot: &Ballot
         return Err(Refused::NoTrigger("the leader has not handed over".into()));
     };
     let trigger = Trigger::HandedOver { leader: old.member.clone(), term: old.resigned };
+    let named = s.ctl.target.as_ref().and_then(|t| t.to.clone());
     begin(s, c, ballot.term, &trigger)?;
+    s.ctl.preferred = named;
     elect(s, c, ballot, true)
 }
 

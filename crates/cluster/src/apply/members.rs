@@ -14,24 +14,15 @@ use crate::policy::Settings;
 use crate::reason::Reason;
 use crate::refused::Refused;
 use crate::rule::{ActiveRule, Rule};
-use crate::state::{ClusterState, Election, Phase};
+use crate::state::{ClusterState, Election, FIRST_LEVEL, Phase, StoreId};
 use crate::term::Term;
 
 /// Most members, removed ones included.
 pub const MEMBERS_MAX: usize = 64;
 
 fn registered(r: &Registration) -> Member {
-    Member {
-        incarnation: 0,
-        raft_id: 0,
-        nonce: 0,
-        kind: r.kind,
-        addresses: r.addresses.clone(),
-        tags: r.tags.clone(),
-        state: MemberState::Registered,
-        leaving: false,
-        reinit: false,
-    }
+    let (kind, addresses, tags) = (r.kind, r.addresses.clone(), r.tags.clone());
+    Member { kind, addresses, tags, ..Member::default() }
 }
 
 /// C-16, O-13: the claim is term 1's election, completed by `Opened`. Term 1
@@ -42,6 +33,7 @@ pub(super) fn claim(
     cluster: &str,
     settings: &Settings,
     members: &BTreeMap<NodeId, Registration>,
+    store: u64,
 ) -> Result<(), Refused> {
     if s.exists() && !on(Mutant::SecondClaim) {
         return Err(Refused::ClusterExists(s.cluster.clone()));
@@ -59,12 +51,13 @@ pub(super) fn claim(
         Some(_) => {}
     }
     s.cluster = cluster.to_string();
-    s.settings = settings.clone();
+    (s.settings, s.settings_since) = (settings.clone(), s.revision);
+    (s.store, s.level) = (StoreId { generation: 1, id: store }, FIRST_LEVEL);
     s.members = members.iter().map(|(n, r)| (n.clone(), registered(r))).collect();
     if let Some(m) = s.members.get_mut(&c.by) {
         (m.incarnation, m.raft_id, m.state) = (1, 1, MemberState::Voter);
     }
-    (s.raft_id_next, s.tli_next) = (2, INITDB_TIMELINE.0 + 1 + TIMELINE_STRIDE);
+    s.raft_id_next = 2;
     let leader = MemberId::new(c.by.clone(), 1);
     s.ctl.term = Term(1);
     s.ctl.phase = Phase::Elected;
@@ -84,6 +77,19 @@ pub(super) fn claim(
     Ok(())
 }
 
+/// Term 1 grows from `initdb`'s timeline, or from that of a database which was there before. Of such a one
+/// others may be left that somebody promotes by hand: the next number is theirs.
+pub(super) fn grow_from(s: &mut ClusterState, adopted: Option<Timeline>) -> Result<(), Refused> {
+    let beyond = || Refused::BadSettings("its database has run out of timelines".to_string());
+    let (parent, step) = adopted.map_or((INITDB_TIMELINE, 1), |parent| (parent, TIMELINE_STRIDE));
+    let tli = parent.0.checked_add(step).filter(|_| parent.0 > 0).ok_or_else(beyond)?;
+    s.tli_next = tli.checked_add(TIMELINE_STRIDE).ok_or_else(beyond)?;
+    if let Some(first) = s.elections.first_mut() {
+        (first.tli, first.parent_tli) = (Timeline(tli), parent);
+    }
+    Ok(())
+}
+
 pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registration) -> Result<(), Refused> {
     let old = s.members.get(node);
     if old.is_some_and(|m| m.state != MemberState::Removed) {
@@ -100,7 +106,7 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
 }
 
 pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), Refused> {
-    if s.ctl.leader.as_ref().is_some_and(|l| l.node == *node) {
+    if s.is_led_by(node) {
         return Err(Refused::LeaderStays(node.clone()));
     }
     let id = s.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
@@ -160,7 +166,7 @@ pub(super) fn join(
 /// The next life. A witness that keeps nothing is a voter at once.
 fn renew(m: &mut Member) {
     m.incarnation = m.incarnation.saturating_add(u32::from(m.incarnation == 0 || !on(Mutant::RebornTrusted)));
-    m.reinit = false;
+    (m.reinit, m.restart) = (false, None);
     m.state = match m.kind {
         Kind::Data | Kind::WalWitness => MemberState::Clone,
         Kind::Witness => MemberState::Voter,
@@ -247,7 +253,7 @@ fn word(state: &MemberState) -> &'static str {
 }
 
 pub(super) fn reinit(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result<(), Refused> {
-    if s.ctl.leader.as_ref().is_some_and(|l| l.node == *node) {
+    if s.is_led_by(node) {
         return Err(Refused::LeaderStays(node.clone()));
     }
     let Some(m) = s.members.get_mut(node) else { return Err(Refused::NoSuchNode(node.clone())) };

@@ -1,14 +1,18 @@
 //! What operators ask for: switchover, pause, settings.
 
+use alloc::format;
 use alloc::string::ToString;
 
 use super::election::check_fit;
-use crate::command::{Command, Kind, MemberState};
+use super::plans;
+use super::upkeep::has_zones;
+use crate::command::{Command, Kind, Member, MemberState};
 use crate::node::{MemberId, NodeId};
+use crate::plan::Task;
 use crate::policy::{Durability, Settings};
 use crate::reason::Reason;
 use crate::refused::Refused;
-use crate::state::{ClusterState, Phase, Switchover};
+use crate::state::{ClusterState, OLD_SETTINGS_MAX, OldSettings, Phase, Switchover};
 
 pub(super) fn switchover(
     s: &mut ClusterState,
@@ -35,7 +39,11 @@ pub(super) fn switchover(
 /// the rule, any voter will do, for the handing-over proves completeness.
 fn check_successor(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
     check_fit(s, node, true)?;
-    if s.ctl.leader.as_ref().is_some_and(|l| l.node == *node) {
+    if s.is_led_by(node) {
+        // It hands over to itself, which starts its server anew.
+        if s.next_restart() == Some(node) {
+            return Ok(());
+        }
         return Err(Refused::CandidateUnfit { node: node.clone(), why: "it leads already".into() });
     }
     let named = |m: &MemberId| s.newest_rule().is_none_or(|r| r.rule.is_leader_only() || r.rule.names(m));
@@ -88,11 +96,22 @@ pub(super) fn pause(s: &mut ClusterState, c: &Command, paused: bool) -> Result<(
         return Err(Refused::NothingToDo(why.into()));
     }
     s.ctl.paused = paused;
+    if !paused {
+        plans::forget_end(s, &Task::Pause, &Task::Resume);
+    }
     s.note(c, if paused { Reason::Paused } else { Reason::Resumed });
     Ok(())
 }
 
-pub(super) fn settings(s: &mut ClusterState, c: &Command, settings: &Settings) -> Result<(), Refused> {
+pub(super) fn settings(
+    s: &mut ClusterState,
+    c: &Command,
+    settings: &Settings,
+    from: Option<u64>,
+) -> Result<(), Refused> {
+    if from.is_some_and(|from| from != s.settings_since) {
+        return Err(Refused::StaleSettings);
+    }
     settings.check().map_err(|why| Refused::BadSettings(why.to_string()))?;
     // A leader that is cut off holds its lease by the timing that it last saw.
     let leased = s.rules.iter().any(|r| r.mode == Durability::Async);
@@ -106,10 +125,30 @@ pub(super) fn settings(s: &mut ClusterState, c: &Command, settings: &Settings) -
     if new.grant_ms < old.grant_ms || new.grant_wait_ms < old.grant_wait_ms {
         return Err(Refused::BadSettings("grant and grant_wait can't be shortened".to_string()));
     }
+    // More than there are would be as good as all of them, and let nobody go any more.
+    let acknowledge = |m: &&Member| m.kind.keeps_wal() && m.has_seat() && !m.leaving && m.tags.acknowledges();
+    let most = s.members.values().filter(acknowledge).count().saturating_sub(1);
+    if settings.acks > s.settings.acks && settings.acks as usize > most {
+        let why = format!("acks is {}, and only {most} standbys could acknowledge", settings.acks);
+        return Err(Refused::BadSettings(why));
+    }
     if s.settings == *settings {
         return Err(Refused::NothingToDo("these settings are in force".into()));
     }
-    s.settings = settings.clone();
-    s.note(c, Reason::SettingsChanged);
+    let what = s.settings.differences(settings);
+    while s.old_settings.len() >= OLD_SETTINGS_MAX {
+        s.old_settings.pop_front();
+    }
+    let old = core::mem::replace(&mut s.settings, settings.clone());
+    let (since, until_ms, by) = (s.settings_since, c.at_ms, c.by.clone());
+    s.old_settings.push_back(OldSettings { since, until_ms, by, settings: old });
+    s.settings_since = s.revision;
+    let before = s.old_settings.back().is_some_and(|o| o.settings.across_zones);
+    if !before && !has_zones(s) {
+        let why = "across_zones needs a standby in another zone than the leader's; \
+                   'tanist member set NODE --zone ZONE' says where one stands";
+        return Err(Refused::BadSettings(why.to_string()));
+    }
+    s.note(c, Reason::SettingsChanged { what });
     Ok(())
 }

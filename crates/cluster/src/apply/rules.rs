@@ -90,7 +90,10 @@ fn check_agreed(
     rule: &Rule,
     agreed_by: &BTreeSet<NodeId>,
 ) -> Result<(), Refused> {
-    let over = |m: &MemberId| s.member(m).is_none_or(|m| m.reinit || !m.is_wal_voter());
+    let over = |id: &MemberId| {
+        let gone = s.member(id).is_none_or(|m| m.reinit || !m.is_wal_voter());
+        gone || !s.counts_for(&leader.node, &id.node)
+    };
     let left = from.standbys().iter().filter(|m| !over(m)).count();
     let acks_min = from.acks().min(s.settings.acks) as usize;
     if on(Mutant::AloneShrinks) {

@@ -45,8 +45,7 @@ fn no_trigger(why: &'static str) -> Refused {
 /// A pre-vote counts only if those who miss the leader could carry an election;
 /// else it would cut a working leader off for nothing (C-24).
 fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), Refused> {
-    let leads = |n: &NodeId| s.ctl.leader.as_ref().is_some_and(|l| l.node == *n);
-    let speaks = |n: &&NodeId| s.members.get(*n).is_some_and(Member::has_seat) && !leads(n);
+    let speaks = |n: &&NodeId| s.members.get(*n).is_some_and(Member::votes) && !s.is_led_by(n);
     let ids: BTreeSet<MemberId> = by.iter().filter(speaks).filter_map(|n| s.member_id(n)).collect();
     if !ids.iter().any(|m| s.member(m).is_some_and(|m| m.kind == Kind::Data)) {
         return Err(no_trigger("no data node misses the leader"));
@@ -56,7 +55,7 @@ fn check_missed(s: &ClusterState, by: &BTreeSet<NodeId>) -> Result<(), Refused> 
     }
     let could_block = |r: &ActiveRule| {
         if r.mode == Durability::Async && r.rule.is_leader_only() {
-            return ids.len() * 2 > s.members.values().filter(|m| m.has_seat()).count();
+            return ids.len() * 2 > s.members.values().filter(|m| m.votes()).count();
         }
         r.rule.is_blocked_by(&ids) || ids.contains(&r.leader)
     };

@@ -45,8 +45,10 @@ pub fn claim(names: &[&str], durability: Durability) -> Change {
     };
     Change::Claim {
         cluster: "c".into(),
-        settings: Settings { durability, ..Settings::default() },
+        settings: Box::new(Settings { durability, ..Settings::default() }),
         members: names.iter().map(registration).collect(),
+        store: 1,
+        adopts: None,
     }
 }
 

@@ -1,0 +1,35 @@
+//! One-time tokens: given by name, good once, and for a while.
+
+use crate::command::{Command, MemberState, Ticket};
+use crate::node::NodeId;
+use crate::reason::Reason;
+use crate::refused::Refused;
+use crate::state::ClusterState;
+
+pub(super) fn invite(
+    s: &mut ClusterState,
+    c: &Command,
+    node: &NodeId,
+    ticket: &Ticket,
+) -> Result<(), Refused> {
+    let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
+    let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };
+    m.ticket = Some(ticket.clone());
+    s.note(c, Reason::Invited(node.clone()));
+    Ok(())
+}
+
+/// Judged by the clock of the agent that was shown the token.
+pub(super) fn redeem(s: &mut ClusterState, c: &Command, node: &NodeId, sha256: &str) -> Result<(), Refused> {
+    let bad = |why: &'static str| Err(Refused::BadTicket { node: node.clone(), why: why.into() });
+    let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
+    let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };
+    match &m.ticket {
+        None => return bad("no token of its name is open: each is good once"),
+        Some(t) if t.sha256 != sha256 => return bad("another one was given since"),
+        Some(t) if c.at_ms > t.until_ms => return bad("it has expired"),
+        Some(_) => m.ticket = None,
+    }
+    s.note(c, Reason::Redeemed(node.clone()));
+    Ok(())
+}

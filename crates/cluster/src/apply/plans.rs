@@ -1,0 +1,78 @@
+//! What is to be done later: written down, and struck off.
+
+use alloc::string::ToString;
+
+use crate::command::{Change, Command, MemberState};
+use crate::node::NodeId;
+use crate::plan::{PLANS_MAX, Plan, Task};
+use crate::reason::Reason;
+use crate::refused::Refused;
+use crate::state::ClusterState;
+
+pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<(), Refused> {
+    if s.plans.len() >= PLANS_MAX {
+        return Err(Refused::NothingToDo("there are 32 plans already; cancel one first".into()));
+    }
+    let known = |n: &NodeId| s.members.get(n).is_some_and(|m| m.state != MemberState::Removed);
+    let unknown = match task {
+        Task::Restart { nodes, .. } => nodes.iter().find(|n| !known(n)),
+        Task::Maintain { node, .. } => Some(node).filter(|n| !known(n)),
+        Task::Reload | Task::Pause | Task::Resume => None,
+    };
+    if let Some(node) = unknown {
+        return Err(Refused::NoSuchNode(node.clone()));
+    }
+    s.plan_next = s.plan_next.saturating_add(1);
+    let plan = Plan { id: s.plan_next, at_ms, task: task.clone() };
+    s.plans.push(plan.clone());
+    s.note(c, Reason::Planned(plan));
+    Ok(())
+}
+
+pub(super) fn unplan(
+    s: &mut ClusterState,
+    c: &Command,
+    id: u64,
+    outcome: Option<&str>,
+) -> Result<(), Refused> {
+    let plan = strike(s, id)?;
+    // What does not begin does not end either.
+    let end = match &plan.task {
+        Task::Pause => Some(Task::Resume),
+        Task::Maintain { node, on: true } => Some(Task::Maintain { node: node.clone(), on: false }),
+        _ => None,
+    };
+    if let Some(end) = end {
+        let after = s.plans.iter().filter(|p| p.task == end && p.at_ms > plan.at_ms).min_by_key(|p| p.at_ms);
+        let id = after.map(|p| p.id);
+        s.plans.retain(|p| Some(p.id) != id);
+    }
+    s.note(c, Reason::Unplanned { plan, outcome: outcome.map(ToString::to_string) });
+    Ok(())
+}
+
+/// What has just ended was to end later: that is struck off, and the end of what is still to begin is not.
+pub(super) fn forget_end(s: &mut ClusterState, begins: &Task, ends: &Task) {
+    let next = s.plans.iter().filter(|p| p.task == *begins).map(|p| p.at_ms).min();
+    s.plans.retain(|p| p.task != *ends || next.is_some_and(|next| next < p.at_ms));
+}
+
+fn strike(s: &mut ClusterState, id: u64) -> Result<Plan, Refused> {
+    let Some(at) = s.plans.iter().position(|p| p.id == id) else { return Err(Refused::NoSuchPlan(id)) };
+    Ok(s.plans.remove(at))
+}
+
+/// What is refused then is struck off all the same: its time has come and gone.
+pub(super) fn carry_out(s: &mut ClusterState, c: &Command, id: u64, change: &Change) -> Result<(), Refused> {
+    let plan = strike(s, id)?;
+    let mut done = s.clone();
+    let outcome = match done.change(&Command { change: change.clone(), ..c.clone() }) {
+        Ok(()) => {
+            *s = done;
+            "done".to_string()
+        }
+        Err(why) => why.to_string(),
+    };
+    s.note(c, Reason::Unplanned { plan, outcome: Some(outcome) });
+    Ok(())
+}

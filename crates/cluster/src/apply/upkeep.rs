@@ -1,0 +1,195 @@
+//! What operators do to members that are well: tags, maintenance, restarts, reloads.
+//!
+//! None of it may leave fewer to acknowledge than the settings promise.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::plans;
+use crate::command::{Command, Kind, Member, MemberState, Tags};
+use crate::node::{MemberId, NodeId};
+use crate::plan::{Plan, Task};
+use crate::policy::Durability;
+use crate::reason::Reason;
+use crate::refounded;
+use crate::refused::Refused;
+use crate::state::{ClusterState, StoreId};
+
+/// Longest delay of a delayed replica: thirty days, in seconds.
+pub const DELAY_MAX_S: u32 = 30 * 86_400;
+/// Longest name of a zone.
+pub const ZONE_BYTES_MAX: usize = 40;
+
+fn seated<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
+    let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
+    found.ok_or_else(|| Refused::NoSuchNode(node.clone()))
+}
+
+/// Refuses to take `node` out of commits where `quorum` could not be kept without it.
+fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
+    let (left, acks) = (s.left_without(node), s.settings.acks);
+    let counts = s.members.get(node).is_some_and(Member::is_wal_voter);
+    if counts && s.settings.durability == Durability::Quorum && left < acks as usize {
+        return Err(Refused::RuleBroken { node: node.clone(), left, acks });
+    }
+    Ok(())
+}
+
+pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &Tags) -> Result<(), Refused> {
+    check_tags(s, node, tags)?;
+    let old = seated(s, node)?.tags.clone();
+    if old == *tags {
+        return Err(Refused::NothingToDo("it is tagged so already".into()));
+    }
+    if s.is_led_by(node) && (tags.no_vote || tags.delay_s > 0 || tags.upstream.is_some()) {
+        return Err(Refused::LeaderStays(node.clone()));
+    }
+    if !s.is_led_by(node) && !tags.acknowledges() {
+        must_be_kept(s, node)?;
+    }
+    let zoned = has_zones(s);
+    seated(s, node)?.tags = tags.clone();
+    if zoned && !has_zones(s) {
+        let why = "commits wait for another zone, and there would be none".into();
+        return Err(Refused::BadTags { node: node.clone(), why });
+    }
+    s.note(c, Reason::TagsChanged { node: node.clone(), tags: tags.clone() });
+    Ok(())
+}
+
+/// Whether a commit that must reach another zone can.
+pub(super) fn has_zones(s: &ClusterState) -> bool {
+    let strict = s.settings.durability == Durability::Quorum && s.settings.across_zones;
+    !strict || s.ctl.leader.as_ref().is_none_or(|l| s.has_other_zone(&l.node))
+}
+
+fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refused> {
+    let bad = |why: &'static str| Err(Refused::BadTags { node: node.clone(), why: why.into() });
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if tags.zone.len() > ZONE_BYTES_MAX || !tags.zone.chars().all(plain) {
+        return bad("a zone is named with up to 40 letters, digits, dashes, dots and underscores");
+    }
+    if tags.delay_s > DELAY_MAX_S {
+        return bad("a replica is delayed by 30 days at most");
+    }
+    // Each upstream has one of its own or the leader: whoever comes by itself again is in a circle.
+    let mut next = tags.upstream.as_ref();
+    for _ in 0..=s.members.len() {
+        let Some(up) = next else { return Ok(()) };
+        let Some(m) = s.members.get(up).filter(|m| m.kind == Kind::Data) else {
+            return bad("its upstream is no member with a database");
+        };
+        if up == node {
+            return bad("it would stream from itself");
+        }
+        next = m.tags.upstream.as_ref();
+    }
+    bad("its upstreams form a circle")
+}
+
+pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: bool) -> Result<(), Refused> {
+    if seated(s, node)?.maintenance == on {
+        // Of a leader it waits until another has taken over: that is called off as well.
+        let begins = Task::Maintain { node: node.clone(), on: true };
+        if let Some(id) = s.plans.iter().find(|p| !on && p.task == begins).map(|p| p.id) {
+            return plans::unplan(s, c, id, None);
+        }
+        let why = if on { "it is under maintenance already" } else { "it is not under maintenance" };
+        return Err(Refused::NothingToDo(why.into()));
+    }
+    if on && s.is_led_by(node) {
+        return Err(Refused::LeaderStays(node.clone()));
+    }
+    if on {
+        must_be_kept(s, node)?;
+    }
+    seated(s, node)?.maintenance = on;
+    if !on {
+        let task = |on| Task::Maintain { node: node.clone(), on };
+        plans::forget_end(s, &task(true), &task(false));
+    }
+    s.note(c, Reason::Maintenance { node: node.clone(), on });
+    Ok(())
+}
+
+pub(super) fn restart(
+    s: &mut ClusterState,
+    c: &Command,
+    servers: &BTreeMap<NodeId, u32>,
+    leader_first: bool,
+    anyway: bool,
+) -> Result<(), Refused> {
+    if s.members.values().any(|m| m.restart.is_some()) {
+        return Err(Refused::NothingToDo(
+            "a restart is under way already; 'restart --cancel' ends it".into(),
+        ));
+    }
+    if servers.is_empty() {
+        return Err(Refused::NothingToDo("no server was named".into()));
+    }
+    for (node, pid) in servers {
+        let m = seated(s, node)?;
+        if m.kind != Kind::Data {
+            return Err(Refused::NothingToDo("a witness has no server".into()));
+        }
+        m.restart = Some(*pid);
+    }
+    (s.restart_leader_first, s.restart_anyway) = (leader_first, anyway);
+    s.note(c, Reason::RestartAsked { nodes: servers.keys().cloned().collect(), leader_first });
+    Ok(())
+}
+
+pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) -> Result<(), Refused> {
+    if s.member(member).is_none() {
+        return Err(Refused::StaleIncarnation(member.clone()));
+    }
+    if seated(s, &member.node)?.restart.take().is_none() {
+        return Err(Refused::NothingToDo("nobody asked for its restart".into()));
+    }
+    s.note(c, Reason::Restarted(member.node.clone()));
+    Ok(())
+}
+
+pub(super) fn cancel_restart(s: &mut ClusterState, c: &Command, why: Option<&str>) -> Result<(), Refused> {
+    let asked = s.members.iter_mut().filter_map(|(n, m)| m.restart.take().map(|_| n.clone()));
+    let nodes: Vec<NodeId> = asked.collect();
+    if nodes.is_empty() {
+        // Then those that were to come are meant.
+        let restart = |p: &&Plan| matches!(p.task, Task::Restart { .. });
+        let planned: Vec<u64> = s.plans.iter().filter(restart).map(|p| p.id).collect();
+        if planned.is_empty() {
+            return Err(Refused::NothingToDo("no restart is under way or planned".into()));
+        }
+        return planned.into_iter().try_for_each(|id| plans::unplan(s, c, id, None));
+    }
+    s.note(c, Reason::RestartCancelled { nodes, why: why.map(ToString::to_string) });
+    Ok(())
+}
+
+pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
+    s.reloads = s.reloads.saturating_add(1);
+    s.note(c, Reason::ReloadAsked);
+    Ok(())
+}
+
+/// Nothing is agreed on any more from here on, but for a new founding by an operator.
+pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), Refused> {
+    if s.store.judge(rival) != refounded::Store::Rival {
+        return Err(Refused::NothingToDo("that store is no rival of this one".into()));
+    }
+    s.contested = Some(rival);
+    s.note(c, Reason::Contested { own: s.store, rival });
+    Ok(())
+}
+
+/// Never back: what was agreed on a higher level stays. Also a build that does not know the
+/// level agrees to it, as everybody must judge alike; it takes no part from then on.
+pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(), Refused> {
+    if level <= s.level {
+        return Err(Refused::NothingToDo("the cluster is on that level".into()));
+    }
+    s.level = level;
+    s.note(c, Reason::Raised { level });
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! The state with which a store is founded anew, after the loss of its majority.
+//!
+//! One survivor begins a group of its own from what it knows. The old group may have agreed
+//! on more, or may come back and go on agreeing, so nothing that it could ever give out may
+//! be given out again: terms, timelines, seats and rules go on far beyond its last ones, for
+//! each possible founder in a range of its own.
+//!
+//! Say n1 and n2 of three are gone in term 7, and n3 founds the store anew: it begins with
+//! term 3008. Had the two only been cut off and elected n2 for term 8, then 8 is not 3008,
+//! and a proxy that hears both goes by the higher one.
+
+use alloc::collections::BTreeSet;
+
+use crate::command::{Member, MemberState};
+use crate::lineage::TIMELINE_STRIDE;
+use crate::node::{MemberId, NodeId};
+use crate::reason::Reason;
+use crate::refused::Refused;
+use crate::state::{ClusterState, Phase, StoreId};
+
+/// Terms, rules and seats that are left out for each member before the founder, by name.
+pub const NUMBERS_APART: u64 = 1000;
+/// The same of timelines, for so many elections: few, as a promotion lays a small file for each.
+pub const TIMELINES_APART: u32 = 16 * TIMELINE_STRIDE;
+
+impl ClusterState {
+    /// The state with which `by` founds the store `id`: a term is due to begin, `dead` are
+    /// written off with what only they had (C-18), and everybody else keeps its life and its
+    /// promises, and has a seat of a new number.
+    ///
+    /// Of the old group nothing is asked, so whoever calls this must have made sure that it
+    /// can't agree on anything, and that no other survivor knows more.
+    ///
+    /// # Errors
+    /// `NoCluster`, `NoSuchNode`, `CandidateUnfit` where `by` is among the dead, `NoCandidate`
+    /// where nobody would be left who may lead.
+    pub fn refounded(
+        &self,
+        by: &NodeId,
+        dead: &BTreeSet<NodeId>,
+        at_ms: u64,
+        id: u64,
+    ) -> Result<ClusterState, Refused> {
+        if !self.exists() {
+            return Err(Refused::NoCluster);
+        }
+        let seated = |n: &&NodeId| self.members.get(*n).is_some_and(Member::has_seat);
+        if let Some(unknown) = dead.iter().chain([by]).find(|n| !seated(n)) {
+            return Err(Refused::NoSuchNode(unknown.clone()));
+        }
+        if dead.contains(by) {
+            let why = "it can't declare itself dead".into();
+            return Err(Refused::CandidateUnfit { node: by.clone(), why });
+        }
+        if !self.members.iter().any(|(n, m)| m.is_data_voter() && !dead.contains(n)) {
+            let why = "no data node would be left whose copy can be believed";
+            return Err(Refused::NoCandidate(why.into()));
+        }
+        let mut next = self.clone();
+        next.revision = self.revision.saturating_add(1);
+        next.store = StoreId { generation: self.store.generation.saturating_add(1), id };
+        next.move_on(by);
+        next.contested = None;
+        next.bury(dead);
+        next.turn_round(dead);
+        next.seat_survivors();
+        next.recruit_anew(by, at_ms);
+        let (generation, dead) = (next.store.generation, dead.clone());
+        next.record(at_ms, by, Reason::Refounded { generation, dead });
+        Ok(next)
+    }
+
+    /// Beyond all numbers that the old group, or another founder, may give out.
+    fn move_on(&mut self, by: &NodeId) {
+        let before = self.members.keys().take_while(|n| *n != by).count();
+        // A rival may be in any of the ranges that were left out for the founding before.
+        let place = before + 1 + if self.contested.is_some() { self.members.len() } else { 0 };
+        let apart = NUMBERS_APART.saturating_mul(u64::try_from(place).unwrap_or(u64::MAX));
+        let timelines = TIMELINES_APART.saturating_mul(u32::try_from(place).unwrap_or(u32::MAX));
+        self.ctl.term.0 = self.ctl.term.0.saturating_add(apart).saturating_add(1);
+        self.sub_next = self.sub_next.saturating_add(apart);
+        self.raft_id_next = self.raft_id_next.saturating_add(apart);
+        self.tli_next = self.tli_next.saturating_add(timelines);
+    }
+
+    /// Every life of theirs that a rule still speaks of, and the present one. Without a seat
+    /// they count for no majority, and may ask for one as somebody new.
+    fn bury(&mut self, dead: &BTreeSet<NodeId>) {
+        let lives: BTreeSet<MemberId> = self.needed().filter(|m| dead.contains(&m.node)).cloned().collect();
+        let present: BTreeSet<MemberId> = dead.iter().filter_map(|n| self.member_id(n)).collect();
+        self.ctl.written_off.extend(lives.into_iter().chain(present));
+        for node in dead {
+            if let Some(m) = self.members.get_mut(node) {
+                m.state = if m.leaving { MemberState::Removed } else { MemberState::WrittenOff };
+                (m.raft_id, m.leaving, m.reinit, m.restart) = (0, false, false, None);
+            }
+        }
+    }
+
+    /// Where only a second site is left it is the first from now on, and whoever comes back
+    /// is a second site to it.
+    fn turn_round(&mut self, dead: &BTreeSet<NodeId>) {
+        let of_the_first = |m: &Member| m.votes() && m.is_data_voter();
+        if self.members.values().any(of_the_first) {
+            return;
+        }
+        for m in self.members.values_mut().filter(|m| m.has_seat()) {
+            (m.tags.no_vote, m.tags.upstream) = (false, None);
+        }
+        for node in dead {
+            if let Some(m) = self.members.get_mut(node) {
+                m.tags.no_vote = true;
+            }
+        }
+    }
+
+    fn seat_survivors(&mut self) {
+        let mut next = self.raft_id_next;
+        for m in self.members.values_mut().filter(|m| m.has_seat()) {
+            m.raft_id = next;
+            next = next.saturating_add(1);
+        }
+        self.raft_id_next = next;
+    }
+
+    /// As if an operator had asked for a term: pause does not bind its election.
+    fn recruit_anew(&mut self, by: &NodeId, at_ms: u64) {
+        self.ctl.phase = Phase::Revoking;
+        self.ctl.coordinator = Some(by.clone());
+        (self.ctl.preferred, self.ctl.target, self.ctl.asked) = (None, None, true);
+        self.ctl.since_ms = at_ms;
+    }
+}
+
+/// What a state, or a report, of another store means to whoever is in `ours`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Store {
+    /// The same one, or one side knows none yet.
+    Same,
+    /// It was given up: what is said there is of no meaning here.
+    Older,
+    /// Ours was given up.
+    Newer,
+    /// Two were founded apart from the same one, and neither may go before the other.
+    Rival,
+}
+
+impl StoreId {
+    /// How `theirs` stands to this one.
+    #[must_use]
+    pub fn judge(self, theirs: StoreId) -> Store {
+        if self == theirs || self.generation == 0 || theirs.generation == 0 {
+            return Store::Same;
+        }
+        match theirs.generation.cmp(&self.generation) {
+            core::cmp::Ordering::Less => Store::Older,
+            core::cmp::Ordering::Greater => Store::Newer,
+            core::cmp::Ordering::Equal => Store::Rival,
+        }
+    }
+}
+
+impl core::fmt::Display for StoreId {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{}-{:04x}", self.generation, self.id & 0xffff)
+    }
+}

@@ -1,0 +1,115 @@
+//! A store that is founded anew by one survivor: what goes on, and what can't be mistaken.
+
+mod common;
+
+use std::collections::BTreeSet;
+
+use cluster::command::{Addresses, Change, MemberState};
+use cluster::refounded::Store;
+use cluster::state::Phase;
+use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, StoreId, Term};
+use common::*;
+
+fn found(s: &ClusterState, by: &str, dead: &[&str]) -> Result<ClusterState, Refused> {
+    let dead: BTreeSet<NodeId> = dead.iter().map(|n| node(n)).collect();
+    s.refounded(&node(by), &dead, 5, 77)
+}
+
+#[test]
+fn one_survivor_of_three_goes_on_with_what_it_has() {
+    let s = found(&three(), "n3", &["n1", "n2"]).unwrap();
+    assert_eq!((s.store, s.ctl.phase), (StoreId { generation: 2, id: 77 }, Phase::Revoking));
+    assert!(s.ctl.term > Term(1000) && s.members[&node("n3")].has_seat());
+    let term = s.ctl.term.0;
+    // C-18 lets the election go on with n3's word alone, and it opens alone.
+    let s = must(&s, "n3", elect(&s, "n3", vec![says("n3", term, 300)], rule(&[], 0)));
+    let tli = s.election().unwrap().tli;
+    let s = must(&s, "n3", opened(term, tli.0, 300, s.newest_rule().unwrap().sub));
+    // Who was declared dead comes back as somebody new.
+    let join = Change::Join { node: node("n1"), addresses: Addresses::default(), nonce: 9 };
+    let s = must(&s, "n1", join);
+    assert_eq!(s.member_id(&node("n1")), Some(MemberId::new(node("n1"), 2)));
+    assert_eq!(s.members[&node("n1")].state, MemberState::Clone);
+}
+
+#[test]
+fn survivors_keep_their_lives_and_all_of_them_must_speak() {
+    let five = cluster(&["n1", "n2", "n3", "n4", "n5"], Durability::Quorum);
+    let s = found(&five, "n4", &["n1", "n2", "n3"]).unwrap();
+    assert_eq!(s.member_id(&node("n5")), five.member_id(&node("n5")));
+    let term = s.ctl.term.0;
+    let alone = vec![says("n4", term, 300)];
+    assert_eq!(code(ask(&s, "n4", elect(&s, "n4", alone, rule(&["n5"], 1)))), "TAN0106");
+    // n5 has more, so n4 is not elected over it.
+    let both = || vec![says("n4", term, 300), says("n5", term, 400)];
+    assert_eq!(code(ask(&s, "n4", elect(&s, "n4", both(), rule(&["n5"], 1)))), "TAN0106");
+    must(&s, "n4", elect(&s, "n5", both(), rule(&["n4"], 1)));
+}
+
+#[test]
+fn a_second_site_that_is_left_alone_becomes_the_first() {
+    let mut five = cluster(&["n1", "n2", "n3", "n4", "n5"], Durability::Quorum);
+    for name in ["n4", "n5"] {
+        five.members.get_mut(&node(name)).unwrap().tags.no_vote = true;
+    }
+    five.members.get_mut(&node("n5")).unwrap().tags.upstream = Some(node("n4"));
+    let votes = |s: &ClusterState| -> Vec<String> {
+        let all = s.members.iter().filter(|(_, m)| !m.tags.no_vote);
+        all.map(|(n, _)| n.to_string()).collect()
+    };
+    let s = found(&five, "n4", &["n1", "n2", "n3"]).unwrap();
+    assert_eq!(votes(&s), ["n4", "n5"], "who comes back is a second site to them");
+    assert!(s.members[&node("n5")].tags.acknowledges(), "the link that it spared is gone");
+    let s = found(&five, "n3", &["n1", "n2"]).unwrap();
+    assert_eq!(votes(&s), ["n1", "n2", "n3"], "one of the first site goes on as it is");
+}
+
+/// Whatever the old group, or a rival, could still give out is not given out here.
+#[test]
+fn no_number_can_be_mistaken_for_another_store_s() {
+    let old = three();
+    let founders = ["n1", "n2", "n3"];
+    let founded: Vec<ClusterState> = founders
+        .iter()
+        .map(|by| {
+            let dead: Vec<&str> = founders.iter().copied().filter(|n| n != by).collect();
+            found(&old, by, &dead).unwrap()
+        })
+        .collect();
+    let numbers = |s: &ClusterState| (s.ctl.term.0, u64::from(s.tli_next), s.raft_id_next, s.sub_next);
+    for pair in founded.windows(2) {
+        let (a, b) = (numbers(&pair[0]), numbers(&pair[1]));
+        assert!(a.0 + 900 < b.0 && a.1 + 30 < b.1 && a.2 + 900 < b.2 && a.3 + 900 < b.3, "{a:?} {b:?}");
+    }
+    let seats: BTreeSet<u64> = old.members.values().map(|m| m.raft_id).collect();
+    assert!(founded.iter().flat_map(|s| s.members.values()).all(|m| !seats.contains(&m.raft_id)));
+    // An operator decides between two: the next founding goes beyond both.
+    let rival = StoreId { generation: 2, id: 78 };
+    let s = must(&founded[0], "n1", Change::Contest { rival });
+    assert_eq!(code(ask(&s, "n1", Change::Pause)), "TAN0140");
+    let decided = found(&s, "n1", &[]).unwrap();
+    assert!(decided.contested.is_none() && decided.store.generation == 3);
+    let (a, b) = (numbers(&decided), numbers(&founded[2]));
+    assert!(a.0 > b.0 + 900 && a.1 > b.1 + 30 && a.2 > b.2 + 900, "{a:?} {b:?}");
+}
+
+#[test]
+fn nonsense_is_refused() {
+    let s = three();
+    assert_eq!(code(found(&ClusterState::default(), "n1", &[])), "TAN0102");
+    assert_eq!(code(found(&s, "n1", &["n1"])), "TAN0107");
+    assert_eq!(code(found(&s, "n1", &["n9"])), "TAN0112");
+    assert_eq!(code(found(&s, "n9", &["n1"])), "TAN0112");
+    let witnessed = cluster(&["n1", "n2", "w3"], Durability::Quorum);
+    assert_eq!(code(found(&witnessed, "w3", &["n1", "n2"])), "TAN0118");
+    assert_eq!(code(ask(&s, "n1", Change::Contest { rival: s.store })), "TAN0122");
+}
+
+#[test]
+fn the_newer_store_goes_before_the_older() {
+    let id = |generation, id| StoreId { generation, id };
+    assert_eq!(id(1, 5).judge(id(2, 6)), Store::Newer);
+    assert_eq!(id(2, 5).judge(id(1, 6)), Store::Older);
+    assert_eq!(id(2, 5).judge(id(2, 6)), Store::Rival);
+    assert_eq!(id(2, 5).judge(id(0, 0)), Store::Same, "it knows none yet");
+}

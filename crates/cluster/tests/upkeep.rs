@@ -1,0 +1,191 @@
+//! What operators do to a cluster that is well, and what is refused of it.
+
+mod common;
+
+use cluster::command::{Change, Tags, Ticket};
+use cluster::plan::Task;
+use cluster::{ClusterState, Durability, Reason, Settings};
+use common::{ask, cluster, code, member, must, node, three};
+
+fn maintain(name: &str, on: bool) -> Change {
+    Change::Maintain { node: node(name), on }
+}
+
+fn tag(name: &str, tags: Tags) -> Change {
+    Change::SetTags { node: node(name), tags }
+}
+
+#[test]
+fn one_standby_may_be_worked_on_and_the_last_that_acknowledges_may_not() {
+    let s = three();
+    assert_eq!(code(ask(&s, "n1", maintain("n1", true))), "TAN0116", "the leader");
+    assert_eq!(code(ask(&s, "n1", maintain("n2", false))), "TAN0122");
+    let s = must(&s, "n1", maintain("n2", true));
+    let m = &s.members[&node("n2")];
+    assert!(!m.is_wal_voter() && m.is_data_voter() && !m.leads());
+    assert_eq!(code(ask(&s, "n1", maintain("n3", true))), "TAN0125");
+    assert_eq!(code(ask(&s, "n1", Change::Switchover { to: None, at_ms: None })), "accepted");
+    let s = must(&s, "n1", maintain("n2", false));
+    assert_eq!(code(ask(&s, "n1", maintain("n3", true))), "accepted");
+    let relaxed = must(&cluster(&["n1", "n2"], Durability::QuorumRelaxed), "n1", maintain("n2", true));
+    assert!(relaxed.members[&node("n2")].maintenance, "its durability allows the leader alone");
+}
+
+#[test]
+fn tags_are_judged_by_what_they_would_do() {
+    let s = three();
+    let no_sync = || Tags { no_sync: true, ..Tags::default() };
+    let s2 = must(&s, "n1", tag("n2", no_sync()));
+    assert_eq!(code(ask(&s2, "n1", tag("n3", no_sync()))), "TAN0125");
+    let via = |up: &str| Tags { upstream: Some(node(up)), ..Tags::default() };
+    assert_eq!(code(ask(&s, "n1", tag("n2", via("n2")))), "TAN0126", "itself");
+    assert_eq!(code(ask(&s, "n1", tag("n2", via("n9")))), "TAN0126", "nobody");
+    assert_eq!(code(ask(&s, "n1", tag("n1", via("n2")))), "TAN0116", "the leader");
+    let four = cluster(&["n1", "n2", "n3", "n4"], Durability::Quorum);
+    let chain = must(&four, "n1", tag("n2", via("n3")));
+    assert_eq!(code(ask(&chain, "n1", tag("n3", via("n2")))), "TAN0126", "a circle");
+    let zone = |z: &str| Tags { zone: z.into(), ..Tags::default() };
+    assert_eq!(code(ask(&s, "n1", tag("n2", zone("a b")))), "TAN0126");
+    assert_eq!(code(ask(&s, "n1", tag("n2", zone("eu-1")))), "accepted");
+    assert_eq!(code(ask(&s, "n1", tag("n2", Tags::default()))), "TAN0122");
+}
+
+#[test]
+fn servers_are_restarted_one_after_the_other_the_leaders_last_or_first() {
+    let asked = |leader_first| {
+        let servers = [("n1", 11), ("n2", 12), ("n3", 13)].map(|(n, pid)| (node(n), pid)).into();
+        must(&three(), "n1", Change::Restart { servers, leader_first, anyway: false })
+    };
+    let order = |mut s: ClusterState| {
+        let mut order = Vec::new();
+        while let Some(next) = s.next_restart().cloned() {
+            s = must(&s, next.as_str(), Change::Restarted { member: member(next.as_str()) });
+            order.push(next.to_string());
+        }
+        order
+    };
+    assert_eq!(order(asked(false)), ["n2", "n3", "n1"]);
+    assert_eq!(order(asked(true)), ["n1", "n2", "n3"]);
+    let s = asked(false);
+    let again = Change::Restart { servers: [(node("n2"), 12)].into(), leader_first: false, anyway: false };
+    assert_eq!(code(ask(&s, "n1", again)), "TAN0122");
+    let s = must(&s, "n1", Change::CancelRestart { why: None });
+    assert_eq!(s.next_restart(), None);
+    assert_eq!(code(ask(&s, "n2", Change::Restarted { member: member("n2") })), "TAN0122");
+}
+
+#[test]
+fn settings_go_back_and_two_who_edit_at_once_do_not_overwrite_each_other() {
+    let s = three();
+    let (first, read) = (s.settings.clone(), s.settings_since);
+    let with = |value: &str| {
+        let parameters = [("work_mem".to_string(), value.to_string())].into();
+        Settings { parameters, ..Settings::default() }
+    };
+    let set =
+        |settings: Settings, from| Change::SetSettings { settings: Box::new(settings), from: Some(from) };
+    let s = must(&s, "n1", set(with("8MB"), read));
+    assert_eq!(code(ask(&s, "n2", set(with("9MB"), read))), "TAN0129");
+    assert_eq!(s.old_settings.back().map(|o| &o.settings), Some(&first));
+    let told = s.history.back().map(|e| e.reason.to_string());
+    assert_eq!(told.as_deref(), Some("settings changed: work_mem: unset to '8MB'"));
+    let mut s = s;
+    for i in 0..40 {
+        let since = s.settings_since;
+        s = must(&s, "n1", set(with(&format!("{}MB", i + 10)), since));
+    }
+    assert_eq!(s.old_settings.len(), cluster::state::OLD_SETTINGS_MAX);
+}
+
+#[test]
+fn a_token_is_good_once_in_its_name_and_for_a_while() {
+    let ticket = |sha256: &str| Ticket { sha256: sha256.into(), until_ms: 1000 };
+    let s = must(&three(), "n1", Change::Invite { node: node("n2"), ticket: ticket("a") });
+    let show = |s: &ClusterState, name: &str, sha256: &str, at_ms: u64| {
+        let change = Change::Redeem { node: node(name), sha256: sha256.into() };
+        s.apply(&cluster::Command { at_ms, by: node("n1"), change })
+    };
+    assert_eq!(code(show(&s, "n2", "a", 1001)), "TAN0127", "late");
+    assert_eq!(code(show(&s, "n2", "b", 5)), "TAN0127", "another");
+    assert_eq!(code(show(&s, "n3", "a", 5)), "TAN0127", "in another's name");
+    let used = show(&s, "n2", "a", 5).unwrap();
+    assert_eq!(code(show(&used, "n2", "a", 6)), "TAN0127", "twice");
+}
+
+#[test]
+fn plans_are_numbered_and_struck_off_once() {
+    let plan = |task| Change::Plan { at_ms: 9, task };
+    let s = must(&three(), "n1", plan(Task::Pause));
+    let s = must(&s, "n1", plan(Task::Maintain { node: node("n2"), on: true }));
+    assert_eq!(code(ask(&s, "n1", plan(Task::Maintain { node: node("n9"), on: true }))), "TAN0112");
+    let strike = |id| Change::Unplan { id, outcome: None };
+    let s = must(&s, "n1", strike(1));
+    assert_eq!(
+        s.history.back().map(|e| e.reason.to_string()).unwrap(),
+        "called off: pause automatic failover"
+    );
+    assert_eq!(code(ask(&s, "n1", strike(1))), "TAN0128");
+    assert_eq!(s.plans.iter().map(|p| p.id).collect::<Vec<_>>(), [2]);
+    let told = |r: &Reason| matches!(r, Reason::Planned(_));
+    assert_eq!(s.history.iter().filter(|e| told(&e.reason)).count(), 2);
+}
+
+#[test]
+fn what_is_due_is_done_once_and_what_is_refused_then_is_struck_off_too() {
+    let due = |s: &ClusterState, id| ask(s, "n1", Change::CarryOut { id, change: Box::new(Change::Pause) });
+    let s = must(&three(), "n1", Change::Plan { at_ms: 9, task: Task::Pause });
+    let s = must(&s, "n1", Change::Plan { at_ms: 9, task: Task::Pause });
+    let s = due(&s, 1).unwrap();
+    assert!(s.ctl.paused && s.plans.len() == 1);
+    assert_eq!(code(due(&s, 1)), "TAN0128", "whoever is second does nothing");
+    let s = due(&s, 2).unwrap();
+    let told = s.history.back().map(|e| e.reason.to_string()).unwrap();
+    assert_eq!(told, "due: pause automatic failover: nothing to do: it is paused already");
+    let s = must(&s, "n1", Change::Plan { at_ms: 9, task: Task::Resume });
+    assert!(must(&s, "n1", Change::Resume).plans.is_empty(), "what was to end it has nothing left to end");
+}
+
+#[test]
+fn a_leader_hands_over_to_itself_only_to_be_restarted() {
+    let to = || Change::Switchover { to: Some(node("n1")), at_ms: None };
+    assert_eq!(code(ask(&three(), "n1", to())), "TAN0107");
+    let servers = [(node("n1"), 11)].into();
+    let s = must(&three(), "n1", Change::Restart { servers, leader_first: true, anyway: false });
+    assert_eq!(code(ask(&s, "n1", to())), "accepted");
+}
+
+#[test]
+fn a_level_goes_up_and_never_back() {
+    let s = three();
+    let raise = |level| Change::Raise { level };
+    assert_eq!(code(ask(&s, "n1", raise(s.level))), "TAN0122");
+    // Above what this build knows, too: every voter has to judge alike.
+    let raised = must(&s, "n1", raise(s.level + 1));
+    assert_eq!(code(ask(&raised, "n1", raise(s.level))), "TAN0122");
+}
+
+/// Two nights, each with its end: what ends today takes nobody's end of tomorrow along.
+#[test]
+fn whatever_is_to_begin_keeps_its_end() {
+    let plan = |s: &ClusterState, at_ms, task| must(s, "n1", Change::Plan { at_ms, task });
+    let left = |s: &ClusterState| s.plans.iter().map(|p| p.at_ms).collect::<Vec<_>>();
+    let nights = plan(&three(), 100, Task::Pause);
+    let nights = plan(&plan(&nights, 200, Task::Resume), 300, Task::Pause);
+    let nights = plan(&nights, 400, Task::Resume);
+    let first = must(&nights, "n1", Change::CarryOut { id: 1, change: Box::new(Change::Pause) });
+    let over = must(&first, "n1", Change::CarryOut { id: 2, change: Box::new(Change::Resume) });
+    assert_eq!(left(&over), [300, 400]);
+    let early = must(&first, "n1", Change::Resume);
+    assert_eq!(left(&early), [300, 400], "an operator was faster");
+    let cancelled = must(&nights, "n1", Change::Unplan { id: 1, outcome: None });
+    assert_eq!(left(&cancelled), [300, 400], "with its end");
+}
+
+#[test]
+fn a_restart_that_is_planned_is_cancelled_where_none_is_under_way() {
+    let task = Task::Restart { nodes: [].into(), leader_first: false, anyway: false };
+    let s = must(&three(), "n1", Change::Plan { at_ms: 9, task });
+    let s = must(&s, "n1", Change::CancelRestart { why: None });
+    assert!(s.plans.is_empty());
+    assert_eq!(code(ask(&s, "n1", Change::CancelRestart { why: None })), "TAN0122");
+}
