@@ -8,11 +8,19 @@ use crate::history::{Fate, History};
 /// The longest time without an acknowledgement to any client between two moments.
 #[must_use]
 pub fn longest(history: &History, from: Duration, to: Duration) -> Duration {
+    let (begin, end) = widest(history, from, to);
+    end.saturating_sub(begin)
+}
+
+/// When that was.
+#[must_use]
+pub fn widest(history: &History, from: Duration, to: Duration) -> (Duration, Duration) {
     let mut moments: Vec<Duration> = history.with(Fate::Acknowledged).map(|o| o.ended).collect();
     moments.retain(|m| *m >= from && *m <= to);
     moments.extend([from, to]);
     moments.sort_unstable();
-    moments.windows(2).map(|w| w[1].saturating_sub(w[0])).max().unwrap_or_default()
+    let pairs = moments.windows(2).map(|w| (w[0], w[1]));
+    pairs.max_by_key(|(begin, end)| end.saturating_sub(*begin)).unwrap_or((from, to))
 }
 
 #[cfg(test)]
@@ -27,5 +35,6 @@ mod tests {
         let history = History { operations: [op(10), op(400), op(420)].into() };
         assert_eq!(longest(&history, ms(0), ms(500)), ms(390));
         assert_eq!(longest(&history, ms(410), ms(900)), ms(480));
+        assert_eq!(widest(&history, ms(0), ms(500)), (ms(10), ms(400)));
     }
 }

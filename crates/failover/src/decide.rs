@@ -10,7 +10,7 @@ use cluster::{Action, Term};
 
 use crate::view::View;
 use crate::waiting::Waiting;
-use crate::{election, fencing, rejoin, retry, rules, salvage, suspicion, switchover};
+use crate::{election, fencing, level, plans, rejoin, restart, retry, rules, salvage, suspicion, switchover};
 
 /// What an agent should do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,17 +63,20 @@ pub fn decide(view: &View<'_>) -> Verdict {
 type Rule = (&'static str, fn(&View<'_>) -> Option<Verdict>);
 
 /// In this order; where none says anything, a member (re)joins its leader.
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 13] = [
     ("unknown", unknown),
     ("outsider", outsider),
+    ("contested", contested),
     ("witness", witness),
     ("first_probe", first_probe),
+    ("overtaken", overtaken),
     ("fence", fence),
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),
     ("lead", lead),
     ("succeed", succeed),
     ("replace_missing", replace_missing),
+    ("restart", restart::follow_suit),
 ];
 
 /// Nothing agreed is known (yet): nothing may be concluded.
@@ -102,6 +105,19 @@ fn outsider(view: &View<'_>) -> Option<Verdict> {
     }
 }
 
+/// Two stores were founded apart: no server runs under either until an operator has decided.
+fn contested(view: &View<'_>) -> Option<Verdict> {
+    let rival = view.state.contested?;
+    let why = Waiting::Operator(alloc::format!(
+        "another store was founded anew beside this one ({rival}); 'tanist force-new-store' on the side that is to stay"
+    ));
+    if matches!(view.server_state(), ServerState::Down | ServerState::Empty) {
+        return Some(Verdict::wait(why));
+    }
+    let action = Action::Fence { term: view.me.vows.promising_up_to() };
+    Some(Verdict { waiting: Some(why), ..Verdict::act(view, action) })
+}
+
 /// A witness promises, judges silence, and has no server. One that keeps WAL goes the
 /// way of a standby: it has an ack path to be cut and a position to tell.
 fn witness(view: &View<'_>) -> Option<Verdict> {
@@ -120,6 +136,11 @@ fn first_probe(view: &View<'_>) -> Option<Verdict> {
     view.me.server.is_none().then(|| Verdict::wait(Waiting::FirstProbe))
 }
 
+/// News will say what to do; if none come, the guard's deadline ends the server.
+fn overtaken(view: &View<'_>) -> Option<Verdict> {
+    rules::is_overtaken(view).then(|| Verdict::wait(Waiting::News))
+}
+
 fn fence(view: &View<'_>) -> Option<Verdict> {
     fencing::fence(view).map(|action| Verdict { action: Some(action), ..Verdict::default() })
 }
@@ -133,6 +154,9 @@ fn replace_resigned(view: &View<'_>) -> Option<Verdict> {
         let waited =
             view.watch.resigned_since.is_some_and(|t| view.now.since(t) >= switchover::TAKE_OVER_LIMIT);
         if !waited {
+            if let Some(verdict) = switchover::take_back(view) {
+                return Some(verdict);
+            }
             return Some(Verdict::wait(target.to.clone().map_or(Waiting::Candidate, Waiting::Successor)));
         }
     }
@@ -246,7 +270,8 @@ fn lead_open(view: &View<'_>) -> Verdict {
         None => switchover::hand_over(view).unwrap_or_default(),
     };
     if verdict.command.is_none() {
-        verdict.command = switchover::overdue(view).or_else(|| rules::let_go(view));
+        let orderly = || restart::lead(view).or_else(|| plans::due(view)).or_else(|| level::raise(view));
+        verdict.command = switchover::overdue(view).or_else(|| rules::let_go(view)).or_else(orderly);
     }
     // Also between two tries of a rule that can't be proven: others are copied from us
     // only after it, and may be the ones that it takes.

@@ -130,7 +130,7 @@ pub(crate) fn fit<'a>(
     let fit = |e: &&Evidence| {
         let Some(m) = state.member(&e.member) else { return false };
         let named = state.ctl.preferred.as_ref() == Some(&e.member.node);
-        let may = m.is_data_voter() && (named || !m.tags.no_failover);
+        let may = m.is_data_voter() && (named || m.leads());
         may && alive(&e.member)
             && is_valid(state, term, e)
             && e.position.is_some_and(|p| p >= needed || on(Mutant::CandidateBehind))
@@ -193,6 +193,10 @@ pub(crate) fn opening_rule(
             && e.position.is_some_and(|p| p <= base)
     });
     let mut standbys: BTreeSet<MemberId> = reported.map(|e| e.member.clone()).collect();
+    let across = |m: &MemberId| state.counts_for(&leader.node, &m.node);
+    if standbys.iter().any(across) || state.settings.durability == Durability::Quorum {
+        standbys.retain(across);
+    }
     fill_up(state, leader, &mut standbys);
     let acks = state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
     Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
@@ -208,14 +212,14 @@ fn fill_up(state: &ClusterState, leader: &MemberId, standbys: &mut BTreeSet<Memb
     }
     for (node, m) in &state.members {
         let id = MemberId::new(node.clone(), m.incarnation);
-        if m.is_wal_voter() && id != *leader {
+        if m.is_wal_voter() && id != *leader && state.counts_for(&leader.node, node) {
             standbys.insert(id);
         }
     }
     if standbys.is_empty() {
         let rebuilding = state.members.iter().filter(|(n, m)| {
             let being_made = matches!(m.state, MemberState::Clone | MemberState::Catchup);
-            m.kind == Kind::Data && being_made && **n != leader.node
+            m.kind == Kind::Data && being_made && **n != leader.node && m.acknowledges()
         });
         standbys.extend(rebuilding.map(|(n, m)| MemberId::new(n.clone(), m.incarnation)));
     }

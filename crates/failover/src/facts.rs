@@ -6,6 +6,7 @@ use core::time::Duration;
 
 use cluster::command::Kind;
 use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
+use cluster::state::LEVEL;
 use cluster::{Action, Lsn, MemberId, NodeId, Term, Time, Vows};
 
 use crate::controller::Outcome;
@@ -18,6 +19,10 @@ pub struct Facts {
     pub node: NodeId,
     /// Random number of this agent process.
     pub boot: u64,
+    /// What our build understands (`cluster::state::LEVEL`).
+    pub level: u32,
+    /// Its version, for people.
+    pub build: String,
     /// What we are.
     pub kind: Kind,
     /// What we promised, as it is on disk.
@@ -74,6 +79,8 @@ impl Facts {
         Facts {
             node,
             boot,
+            level: LEVEL,
+            build: String::new(),
             kind,
             vows,
             server: None,
@@ -139,6 +146,9 @@ impl Facts {
             (Action::Prepare { term }, _) => self.prepared = term,
             (Action::Follow { term, leader, afresh }, _) => {
                 self.restarted = if afresh { term } else { self.restarted };
+                // How long it got nothing from another server says nothing of this one.
+                let moved = self.following.as_ref().is_some_and(|(t, from, _)| *t == term && *from != leader);
+                self.not_streaming_since = self.not_streaming_since.map(|t| if moved { now } else { t });
                 self.following = Some((term, leader, now));
             }
             (Action::Rewind { term, .. } | Action::Clone { term, .. }, _) => {
@@ -151,6 +161,7 @@ impl Facts {
             (
                 Action::Initdb
                 | Action::StartCut
+                | Action::Restart { .. }
                 | Action::Recruit { .. }
                 | Action::HandOver { .. }
                 | Action::FastForward { .. }

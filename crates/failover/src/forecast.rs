@@ -8,8 +8,10 @@
 //! who are heard answer the term as they must. It decides nothing: the command
 //! and the election are judged again by `ClusterState::apply`.
 
+mod founding;
 mod loss;
 mod reinit;
+mod restart;
 mod switchover;
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,8 +26,10 @@ use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Refused, Term, Time
 
 use crate::election::{best, evidence_of, fit, opening_rule};
 use crate::salvage::short;
+pub use founding::{Founding, Gone, NewStore, Unfounded, founding};
 pub use loss::{Loss, Unknown};
 pub use reinit::{Needed, Remake, reinit};
+pub use restart::{Order, Turns, maintenance, restart};
 pub use switchover::{LAG_BYTES_MAX, switchover};
 
 /// A node that was heard so lately is not dead, whatever an operator believes.
@@ -106,6 +110,15 @@ pub enum Unwise {
     },
     /// A copy is to be made anew whose member commits can't do without.
     Needed(Needed),
+    /// Commits would have to wait for a server that is to be restarted.
+    Awaited {
+        /// Whose.
+        node: NodeId,
+        /// How many others acknowledge.
+        there: usize,
+        /// How many must.
+        needed: usize,
+    },
 }
 
 /// A node that is needed and can't be counted on.
@@ -139,6 +152,7 @@ impl Unwise {
             Unwise::WouldLose(_) => "TAN0617",
             Unwise::NoMajority { .. } => "TAN0124",
             Unwise::Needed(_) => "TAN0625",
+            Unwise::Awaited { .. } => "TAN0633",
         }
     }
 
@@ -147,6 +161,9 @@ impl Unwise {
     pub fn advice(&self) -> alloc::string::String {
         match self {
             Unwise::Needed(needed) => needed.advice(),
+            Unwise::Awaited { .. } => {
+                "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
+            }
             Unwise::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
             Unwise::Alive { node, .. } => alloc::format!(
                 "Leave it out of --accept-loss; if its host must not be used any more, stop its agent and server first, or take it out with 'tanist member remove {node}'"
@@ -173,6 +190,10 @@ impl fmt::Display for Unwise {
         match self {
             Unwise::Refused(why) => write!(f, "{why}"),
             Unwise::Needed(needed) => write!(f, "{needed}"),
+            Unwise::Awaited { node, there, needed } => write!(
+                f,
+                "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
+            ),
             Unwise::Alive { node, heard_ms } => {
                 write!(
                     f,

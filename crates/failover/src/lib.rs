@@ -16,6 +16,7 @@
 #![forbid(unsafe_code)]
 extern crate alloc;
 
+pub mod address;
 pub mod controller;
 pub mod decide;
 pub mod election;
@@ -24,8 +25,11 @@ pub mod fencing;
 pub mod forecast;
 pub mod hearing;
 pub mod lease;
+pub mod level;
 pub mod pace;
+pub mod plans;
 pub mod rejoin;
+pub mod restart;
 pub mod retry;
 pub mod rules;
 pub mod salvage;
@@ -33,6 +37,7 @@ pub mod severed;
 pub mod speech;
 pub mod suspicion;
 pub mod switchover;
+pub mod upstream;
 pub mod view;
 pub mod waiting;
 

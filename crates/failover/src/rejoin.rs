@@ -17,6 +17,7 @@ use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 
 use crate::decide::Verdict;
 use crate::retry::{CLONE_TRIES_MAX, FOLLOW_TRIES_MAX, REWIND_TRIES_MAX};
+use crate::upstream;
 use crate::view::View;
 use crate::waiting::Waiting;
 
@@ -49,16 +50,16 @@ pub fn rejoin(view: &View<'_>) -> Verdict {
     if let Some(why) = unfit(record, server) {
         return Verdict::wait(Waiting::Operator(why));
     }
-    let need = need(view, record, server);
+    let need = need(view, record, server, leader);
     match need {
         Need::Nothing => standing(view, &me, record, server),
-        Need::Follow => follow(view, leader, server),
+        Need::Follow => follow(view, &upstream::choose(view, leader), server),
         Need::Wait(why) => Verdict::wait(why),
         Need::Rewind | Need::Clone => rebuild(view, &me, record, leader, need == Need::Clone),
     }
 }
 
-/// Told once, a running server keeps trying by itself; it is told again now and
+/// `leader`: from whose server ours is to stream. Told once, a running server keeps trying by itself; it is told again now and
 /// then in case something was lost.
 fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict {
     let term = view.term();
@@ -69,7 +70,7 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
         .is_some_and(|(t, l, at)| *t == term && l == leader && view.now.since(*at) < FOLLOW_AGAIN);
     // A restart that is under way has the server down; it is not broken off.
     let restarting = matches!(view.running, Some(Action::Follow { term: t, afresh: true, .. }) if *t == term);
-    let afresh = restarting || is_stuck(view, server);
+    let afresh = restarting || is_stuck(view, leader, server);
     if told && !afresh && matches!(server.state, ServerState::Standby | ServerState::Starting) {
         return Verdict::default();
     }
@@ -80,12 +81,13 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
 /// that was reading a record which its old leader never finished asks for the
 /// segment in which that would go on, beyond the place where the new timeline
 /// begins, for ever; a start reads again from what is whole. Tried once a term.
-fn is_stuck(view: &View<'_>, server: &ServerReport) -> bool {
+fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= STUCK_LIMIT);
     let promoted = long(view.watch.leader_up_since);
     let waits = long(view.me.not_streaming_since);
-    let told = view.me.following.as_ref().is_some_and(|(t, ..)| *t == view.term());
+    let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
     !on(Mutant::TornForever)
+        && !upstream::is_replaying(view)
         && server.state == ServerState::Standby
         && promoted
         && told
@@ -102,7 +104,7 @@ enum Need {
     Wait(Waiting),
 }
 
-fn need(view: &View<'_>, record: &Member, server: &ServerReport) -> Need {
+fn need(view: &View<'_>, record: &Member, server: &ServerReport, leader: &MemberId) -> Need {
     // Before the term is open nobody is let out of its rule, and it may open by us.
     let bound = |me| view.phase() != Phase::Open && view.state.is_bound(&me, view.me.vows.attached);
     let remake = record.reinit && view.me.rebuilt != view.term() && !view.my_id().is_some_and(bound);
@@ -114,11 +116,14 @@ fn need(view: &View<'_>, record: &Member, server: &ServerReport) -> Need {
         let ours = view.me.failures.contains_key("rewind") || view.running.is_some();
         return if rewound_enough(view) || !ours { Need::Clone } else { Need::Rewind };
     }
-    if server.streaming == Some(view.term()) {
+    if upstream::streams_from(view, server, &upstream::choose(view, leader)) {
         return Need::Nothing;
     }
     if view.me.vows.promise > view.term() {
         return Need::Wait(Waiting::Opening(view.me.node.clone()));
+    }
+    if server.streaming == Some(view.term()) {
+        return Need::Follow;
     }
     if view.me.rebuilt == view.term() && !unable(view) {
         return Need::Follow;
@@ -149,7 +154,7 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 fn stranded(view: &View<'_>, server: &ServerReport) -> bool {
     let leads = view.leader_leading().is_some_and(|l| l.writable);
     let waits = view.me.not_streaming_since.is_some_and(|t| view.now.since(t) >= FOLLOW_LIMIT);
-    server.state == ServerState::Standby && leads && waits
+    server.state == ServerState::Standby && leads && waits && !upstream::is_replaying(view)
 }
 
 /// It could not be made to follow again and again, with a leader there.
@@ -266,7 +271,10 @@ fn caught_up(view: &View<'_>, server: &ServerReport) -> bool {
     let leader = view.other_leader().and_then(|l| view.peers.get(&l.node));
     let since = leader.is_some_and(|h| h.at > view.watch.standing_since);
     let lag_bytes_max = if named { 0 } else { CAUGHT_UP_BYTES_MAX };
+    // A delayed one replays late because it is told to.
+    let delayed = view.my_member().is_some_and(|m| m.tags.delay_s > 0);
+    let has = if delayed { server.end } else { server.replay };
     switch.zip(end).is_some_and(|(switch, end)| {
-        server.replay > switch && end.bytes_past(server.replay) <= lag_bytes_max && (since || !named)
+        has > switch && end.bytes_past(has) <= lag_bytes_max && (since || !named)
     })
 }

@@ -66,6 +66,7 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Barrier { .. } => "barrier",
         Action::ChangeRule { .. } => "change-rule",
         Action::Follow { .. } => "follow",
+        Action::Restart { .. } => "restart",
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Checkpoint { .. } => "checkpoint",
@@ -89,7 +90,7 @@ pub fn preempts(action: &Action, running: &Action) -> bool {
                 Action::ChangeRule { .. } | Action::Barrier { .. },
                 Action::Barrier { .. } | Action::ChangeRule { .. }
             )
-            | (Action::Promote { .. }, Action::Follow { .. } | Action::StartCut)
+            | (Action::Promote { .. }, Action::Follow { .. } | Action::Restart { .. } | Action::StartCut)
     );
     (urgent && !protected) || moved
 }
@@ -100,6 +101,7 @@ pub fn leaves_following(action: &Action) -> bool {
     matches!(
         action,
         Action::Follow { .. }
+            | Action::Restart { .. }
             | Action::Barrier { .. }
             | Action::ChangeRule { .. }
             | Action::Checkpoint { .. }

@@ -11,7 +11,7 @@ use cluster::command::{Change, Member};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, ServerState, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, Rule};
+use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, Rule, Term};
 
 use crate::facts::Proof;
 use crate::view::View;
@@ -56,6 +56,19 @@ pub fn step(view: &View<'_>) -> Option<Step> {
 /// be nobody's any more, and must not be put in force again.
 #[must_use]
 pub fn is_behind(view: &View<'_>) -> bool {
+    is_overtaken(view) || is_behind_in_term(view)
+}
+
+/// Whether our server takes writes in a term that we have not heard of yet: what an agent learns
+/// first after a restart is an old snapshot, and what was agreed since then follows.
+#[must_use]
+pub fn is_overtaken(view: &View<'_>) -> bool {
+    let promoted = view.me.vows.promoting.map_or(Term(0), |p| p.term);
+    let writes = matches!(view.server_state(), ServerState::Primary | ServerState::Promoting);
+    writes && promoted > view.term().max(view.me.vows.resigned)
+}
+
+fn is_behind_in_term(view: &View<'_>) -> bool {
     let known = view.state.newest_rule().map_or(0, |r| r.sub);
     let done = view.me.vows.last_rule_seen.as_ref().filter(|(term, ..)| *term == view.term());
     !on(Mutant::OldNews) && done.is_some_and(|(_, sub, _)| *sub > known)
@@ -169,6 +182,11 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
     standbys.extend(view.wal_voters().map(|(id, _)| id).filter(|id| may_grow(view, id)));
     let strict = view.state.settings.durability == Durability::Quorum;
     let kept = strict && !view.state.is_alone(&view.me.node);
+    // Of several zones those of the others; where none of them is there, `quorum` waits for them.
+    let across = |m: &MemberId| view.state.counts_for(&view.me.node, &m.node);
+    if standbys.iter().any(across) || strict {
+        standbys.retain(across);
+    }
     if standbys.is_empty() && kept {
         // Whoever is being taken out stays for as long as nobody else acknowledges.
         let stays =
@@ -230,7 +248,7 @@ fn agreeing(view: &View<'_>, member: &MemberId, own: Option<&Report>, stalls: bo
         by.insert(member.node.clone());
     }
     for (node, heard) in view.peers {
-        let seated = view.state.members.get(node).is_some_and(Member::has_seat);
+        let seated = view.state.members.get(node).is_some_and(Member::votes);
         let other = seated && *node != member.node && *node != view.me.node;
         let recent = view.now.since(heard.at) < view.shrink();
         // One that has just been started has not heard anybody yet, which says nothing.
@@ -253,7 +271,9 @@ fn may_grow(view: &View<'_>, member: &MemberId) -> bool {
     let close = progress(view, member).is_some_and(|p| {
         p.streaming && p.reply_age_ms < GROW_REPLY_AGE_MS_MAX && end.bytes_past(p.flush) < GROW_LAG_BYTES_MAX
     });
-    let willing = report.is_some_and(|r| !r.wants_out && r.vows.promise <= view.term());
+    // O-8: who still streams by an earlier term's credential would acknowledge what it did not vow.
+    let vowed = |r: &Report| r.vows.promise <= view.term() && r.vows.attached >= view.term();
+    let willing = report.is_some_and(|r| !r.wants_out && vowed(r));
     member.node != view.me.node && close && willing && !record.reinit && !view.state.ctl.paused
 }
 

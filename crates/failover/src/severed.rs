@@ -60,7 +60,7 @@ pub(crate) fn should_hand_over(view: &View<'_>, limit: Duration) -> bool {
     let cut_off = |id: &MemberId| view.fresh(id, view.timing().suspicion_ms).is_some_and(|r| lacks(r, limit));
     let unheard =
         |id: &MemberId| view.fresh(id, view.timing().suspicion_ms).is_none() && others_hear(view, id);
-    let may_lead = |m: &Member| m.is_data_voter() && !m.tags.no_failover;
+    let may_lead = |m: &Member| m.is_data_voter() && m.leads();
     let near = others().any(|(id, m)| may_lead(m) && cut_off(&id));
     let far = || others().filter(|(id, _)| unheard(id));
     // Those whom we don't hear must be able to do it without our log.

@@ -67,6 +67,9 @@ impl Controller {
             progress: self.facts.progress.clone(),
             yields: severed::yields(&view),
             wants_out: self.wants_out,
+            level: self.facts.level,
+            build: self.facts.build.clone(),
+            store: self.state.store,
         }
     }
 
@@ -90,7 +93,7 @@ fn ms_of(span: Duration) -> u64 {
 
 /// Whether others would decide otherwise on the new report than on the old.
 pub(crate) fn differs(old: &Report, new: &Report) -> bool {
-    let server = |r: &Report| r.server.as_ref().map(|s| (s.state, s.lineage.clone(), s.streaming));
+    let (before, after) = (old.server.as_ref(), new.server.as_ref());
     let leading = |r: &Report| r.leading.as_ref().map(|l| (l.writable, l.checkpointed));
     old.vows != new.vows
         || old.recruited != new.recruited
@@ -98,6 +101,7 @@ pub(crate) fn differs(old: &Report, new: &Report) -> bool {
         || old.grant != new.grant
         || old.misses.is_some() != new.misses.is_some()
         || old.wants_out != new.wants_out
-        || server(old) != server(new)
+        || before.map(|s| (s.state, &s.lineage, s.streaming))
+            != after.map(|s| (s.state, &s.lineage, s.streaming))
         || leading(old) != leading(new)
 }

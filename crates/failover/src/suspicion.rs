@@ -10,13 +10,15 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use cluster::command::{Change, Trigger};
+use cluster::command::{Change, Member, Trigger};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Missing, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Reason, Term, Time};
 
+use crate::address::Terms;
 use crate::lease::Ends;
+use crate::upstream::Course;
 use crate::view::View;
 
 /// Reports in a row by which a leader that does not hear us is missed at once.
@@ -51,6 +53,8 @@ pub struct Watch {
     /// When the planned switchover that was asked for at that time (of the wall clock
     /// there, which names it) was first seen to be due.
     pub due_since: Option<(u64, Time)>,
+    /// The level that every member could take, and since when.
+    pub ready_since: Option<(u32, Time)>,
     /// Since when our rule change leads where nobody is left to acknowledge.
     pub nowhere_since: Option<Time>,
     /// The newest term that we had to give up because no standby reached our server.
@@ -63,10 +67,16 @@ pub struct Watch {
     pub store_read_at: Time,
     /// What others must wait for before they may take it that we give or grant no read any more.
     pub ends: Ends,
+    /// Whose server is to be restarted now, and since when that has not gone on.
+    pub turn: Option<(NodeId, Time)>,
     /// Whether a rule of async is active: commits are acknowledged by lease.
     pub leased: bool,
     /// Since when.
     pub leased_since: Time,
+    /// How the standby that we are to stream from has been.
+    pub upstream: Course,
+    /// When each of the newest terms was first seen.
+    pub terms: Terms,
 }
 
 impl Watch {
@@ -77,6 +87,7 @@ impl Watch {
             self.leased_since = now;
         }
         self.leased = leased;
+        self.terms.saw(state.ctl.term, now);
         let seen = (state.ctl.term, state.ctl.phase);
         if seen != self.seen {
             self.seen = seen;
@@ -151,7 +162,8 @@ pub(crate) fn server_silent(view: &View<'_>) -> Option<Duration> {
 /// C-24: the command that ends the term of a leader who is missed by enough.
 #[must_use]
 pub fn begin_term(view: &View<'_>) -> Option<Change> {
-    let leader = view.other_leader()?;
+    // Who only listens neither ends a term nor keeps one: a second site may be all that is cut off.
+    let leader = view.other_leader().filter(|_| view.my_member().is_some_and(Member::votes))?;
     let since = view.watch.missing_since?;
     let mine = missing(view)?;
     let waited = view.now.since(since);
@@ -192,7 +204,7 @@ fn missed_by(
     let mut silent_ms = mine.silent_ms;
     let mut all_said = true;
     let others =
-        view.state.members.iter().filter(|(n, m)| **n != leader.node && **n != view.me.node && m.has_seat());
+        view.state.members.iter().filter(|(n, m)| **n != leader.node && **n != view.me.node && m.votes());
     for (node, _) in others {
         let Some(heard) = view.peers.get(node).filter(|h| h.at >= since) else {
             all_said = false;

@@ -42,7 +42,7 @@ pub fn due<'a>(view: &View<'a>) -> Option<&'a Switchover> {
 pub fn hand_over(view: &View<'_>) -> Option<Verdict> {
     let target = due(view)?;
     let Some(to) = &target.to else { return Some(aim(view)) };
-    if !is_ready(view, to) {
+    if *to != view.me.node && !is_ready(view, to) {
         return Some(Verdict::wait(Waiting::Successor(to.clone())));
     }
     let term = view.term();
@@ -70,11 +70,21 @@ pub fn overdue(view: &View<'_>) -> Option<Change> {
 
 /// The leader chooses whom a switchover goes to.
 fn aim(view: &View<'_>) -> Verdict {
-    let others = view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
-    if let Some(best) = field(view).choose(others.filter(|id| is_ready(view, &id.node))) {
-        return Verdict::ask(Change::Aim { to: best.node });
+    match best_heir(view) {
+        Some(best) => Verdict::ask(Change::Aim { to: best.node }),
+        None => Verdict::wait(Waiting::Candidate),
     }
-    Verdict::wait(Waiting::Candidate)
+}
+
+fn best_heir(view: &View<'_>) -> Option<MemberId> {
+    let others = view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
+    field(view).choose(others.filter(|id| is_ready(view, &id.node)))
+}
+
+/// Whether a switchover without a name has somebody to go to now.
+#[must_use]
+pub fn has_ready(view: &View<'_>) -> bool {
+    best_heir(view).is_some()
 }
 
 /// Those who could succeed a leader, as whoever looks sees them.
@@ -101,7 +111,7 @@ impl<'a> Field<'a> {
     /// the rule, then by priority, then by least lag.
     pub fn choose(&self, ready: impl Iterator<Item = MemberId>) -> Option<MemberId> {
         let may = |id: &MemberId| {
-            let fit = self.state.member(id).is_some_and(|m| m.is_data_voter() && !m.tags.no_failover);
+            let fit = self.state.member(id).is_some_and(|m| m.is_data_voter() && m.leads());
             fit && self.state.newest_rule().is_some_and(|r| r.rule.names(id) || r.rule.is_leader_only())
         };
         let key = |id: &MemberId| {
@@ -122,6 +132,22 @@ fn is_ready(view: &View<'_>, node: &NodeId) -> bool {
     let stays = view.state.member(&id).is_some_and(|m| m.is_data_voter() && !m.reinit);
     let heard = view.fresh(&id, view.timing().suspicion_ms).is_some();
     stays && heard && field(view).lag_bytes(&id).is_some_and(|lag| lag < READY_LAG_BYTES_MAX)
+}
+
+/// The old leader is its own successor: its server was only to be restarted. It opens under the
+/// rule that was, whose standbys have lost nothing but a connection.
+#[must_use]
+pub fn take_back(view: &View<'_>) -> Option<Verdict> {
+    let me = view.my_id()?;
+    due(view).filter(|t| t.to.as_ref() == Some(&me.node))?;
+    let term = view.term().next();
+    let Some(mine) = view.me.recruited.as_ref().filter(|r| r.term == term) else {
+        return Some(Verdict::act(view, Action::Recruit { term }));
+    };
+    let evidence: Vec<Evidence> = evidence(view, term).into_iter().filter(|e| e.member == me).collect();
+    let rule = view.state.newest_rule().map_or_else(Rule::leader_only, |r| r.rule.clone());
+    let (parent_tli, tli) = (mine.lineage.timeline, Timeline(view.state.tli_next));
+    Some(Verdict::ask(Change::BeginAndElect(Ballot { term, leader: me, evidence, rule, parent_tli, tli })))
 }
 
 /// The successor's part.
@@ -165,6 +191,10 @@ fn rule_after(view: &View<'_>, leader: &MemberId, old: &MemberId) -> Rule {
     let mut standbys: BTreeSet<MemberId> = current.into_iter().filter(|m| m != leader && alive(m)).collect();
     if settings.durability == Durability::Async {
         return Rule::leader_only();
+    }
+    let across = |m: &MemberId| view.state.counts_for(&leader.node, &m.node);
+    if standbys.iter().any(across) {
+        standbys.retain(across);
     }
     if standbys.is_empty() && settings.durability == Durability::Quorum {
         standbys.insert(old.clone());

@@ -205,7 +205,7 @@ impl<'a> View<'a> {
     pub fn turn_ms(&self, step_ms: u64) -> u64 {
         let key = |n: &NodeId| {
             let m = self.state.members.get(n);
-            let unfit = m.is_none_or(|m| !m.is_data_voter() || m.tags.no_failover);
+            let unfit = m.is_none_or(|m| !m.is_data_voter() || !m.leads());
             (unfit, core::cmp::Reverse(m.map_or(0, |m| m.tags.priority)), n.clone())
         };
         let mine = key(&self.me.node);

@@ -31,8 +31,10 @@ pub enum Waiting {
         /// Why it failed.
         why: String,
     },
-    /// Must leave the commit rule before its directory is rebuilt (C-10).
+    /// Must leave the commit rule before its directory is rebuilt (C-10) or its server restarted.
     LeavingRule,
+    /// Too few would acknowledge commits while the own server restarts.
+    Acknowledgers,
     /// We have put a newer rule in force than the newest that we know is agreed.
     News,
     /// The leader has not said what its history is.
@@ -63,7 +65,10 @@ impl fmt::Display for Waiting {
             Waiting::Candidate => f.write_str("for a node that may lead"),
             Waiting::Opening(node) => write!(f, "for {node} to open its server"),
             Waiting::Retry { what, why } => write!(f, "to try '{what}' again: {why}"),
-            Waiting::LeavingRule => f.write_str("to be let out of the commit rule before rebuilding"),
+            Waiting::LeavingRule => f.write_str("to be let out of the commit rule first"),
+            Waiting::Acknowledgers => {
+                f.write_str("for others to acknowledge commits while its server restarts")
+            }
             Waiting::News => f.write_str("for the store, which has agreed to more than this node knows"),
             Waiting::LeaderLineage(term) => write!(f, "for the leader of term {term} to tell its history"),
             Waiting::LeaderCheckpoint => f.write_str("for the leader's first checkpoint"),

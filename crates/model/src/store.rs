@@ -319,7 +319,16 @@ impl Store {
         let members = (0..self.nodes).map(|i| (node(i), Registration::default())).collect();
         let durability = if self.relaxed { Durability::QuorumRelaxed } else { Durability::Quorum };
         let settings = Settings { acks: acks.into(), durability, ..Settings::default() };
-        let mut changes = vec![(0, Change::Claim { cluster: "c".into(), settings, members })];
+        let mut changes = vec![(
+            0,
+            Change::Claim {
+                cluster: "c".into(),
+                settings: Box::new(settings),
+                members,
+                store: 1,
+                adopts: None,
+            },
+        )];
         let (term, switch_lsn) = (Term(1), Lsn(FIRST_SWITCH));
         changes.push((
             0,

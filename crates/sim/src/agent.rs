@@ -179,7 +179,7 @@ impl World {
             beat: Duration::from_millis(state.settings.timing.heartbeat_ms),
             silent: now.since(host.agent.spoke),
             led: now.since(host.agent.led),
-            leads: state.ctl.leader.as_ref().is_some_and(|l| l.node == host.name),
+            leads: state.is_led_by(&host.name),
             phase: state.ctl.phase,
         }
     }
@@ -372,6 +372,12 @@ impl World {
         self.streams.get(&receiver.stream).map(|s| s.term)
     }
 
+    /// From whose server this one streams.
+    pub(crate) fn upstream(&self, at: At) -> Option<At> {
+        let receiver = self.hosts[at].server.receiver.as_ref()?;
+        self.streams.get(&receiver.stream).map(|s| s.up)
+    }
+
     /// What a probe of the own server says.
     pub(crate) fn seen(&self, at: At) -> Event {
         let s = &self.hosts[at].server;
@@ -388,8 +394,11 @@ impl World {
             report.end = if s.is_primary() { Wal::lsn(s.wal.flushed) } else { s.wal.end() };
             report.replay = Wal::lsn(s.replayed);
             report.streaming = self.streams_in(at);
+            report.upstream = self.upstream(at).map(|up| self.hosts[up].name.clone());
             report.replay_paused = s.replay_paused;
         }
+        // Its process, by the count of its lives.
+        report.postmaster_pid = if s.runs() { s.life } else { 0 };
         let leading = (s.is_primary() && !hung).then(|| Box::new(self.leading(at)));
         Event::Probed(Box::new(report), leading)
     }

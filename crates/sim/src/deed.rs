@@ -181,6 +181,13 @@ impl World {
                 self.change_rule(at, deed, waited, &from, &to)
             }
             Action::Follow { term, leader, afresh } => self.follow(at, deed.step, term, &leader, afresh),
+            Action::Restart { pid, term, leader } => {
+                let server = &self.hosts[at].server;
+                if deed.step == 0 && server.runs() && server.life == pid {
+                    self.kill_server(at);
+                }
+                self.follow(at, deed.step, term, &leader, false)
+            }
             Action::Rewind { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Rewind),
             Action::Clone { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Clone),
             Action::Stop => {

@@ -69,7 +69,13 @@ impl Late<'_> {
         let register = |kind| Registration { kind, ..Registration::default() };
         let members: BTreeMap<NodeId, Registration> =
             self.world.hosts.iter().map(|n| (n.name.clone(), register(n.kind))).collect();
-        let claim = Change::Claim { cluster: "late".into(), settings: settings.clone(), members };
+        let claim = Change::Claim {
+            cluster: "late".into(),
+            settings: Box::new(settings.clone()),
+            members,
+            store: 1,
+            adopts: None,
+        };
         let first = self.record();
         self.world.hosts[0].server.initdb(7, first);
         self.ask(0, claim)?;

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use cluster::command::{Change, Kind, MemberState, Registration};
+use cluster::command::{Change, Kind, MemberState, Registration, Tags};
+use cluster::plan::Task;
 use cluster::report::Report;
 use cluster::{Durability, NodeId, Settings};
-use failover::forecast::{self, Asked, Scene};
+use failover::forecast::{self, Asked, Order, Scene};
 use std::collections::BTreeMap;
 
 use crate::network::At;
@@ -25,7 +26,7 @@ type Foreseen = Result<Change, (&'static str, String)>;
 /// What is wrong with the line, or that nobody reaches the store. A refusal is
 /// kept in the world.
 pub fn ask(world: &mut World, line: &Line) -> Result<(), String> {
-    let plain = ["losing", "", "durability", "acks"];
+    let plain = ["losing", "", "durability", "acks", "restart", "zones"];
     let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
     let named = names.then(|| line.node(1)).transpose()?;
     let must = || named.clone().ok_or("name a node".to_string());
@@ -49,11 +50,26 @@ pub fn ask(world: &mut World, line: &Line) -> Result<(), String> {
         "reinit" => Ok(Change::Reinit { node: must()? }),
         "durability" => {
             let durability = durability(line.word(1))?;
-            Ok(Change::SetSettings(Settings { durability, ..settings() }))
+            Ok(Change::SetSettings { settings: Box::new(Settings { durability, ..settings() }), from: None })
         }
         "acks" => {
             let acks = line.word(1).parse().map_err(|_| "acks NUMBER")?;
-            Ok(Change::SetSettings(Settings { acks, ..settings() }))
+            Ok(Change::SetSettings { settings: Box::new(Settings { acks, ..settings() }), from: None })
+        }
+        "maintenance" => maintenance(world, at, must()?, line.word(2) != "off"),
+        "restart" => restart(world, at, line),
+        "reload" => Ok(Change::Reload),
+        "zones" => {
+            let across_zones = line.word(1) == "on";
+            Ok(Change::SetSettings {
+                settings: Box::new(Settings { across_zones, ..settings() }),
+                from: None,
+            })
+        }
+        "tag" => {
+            let node = must()?;
+            let old = world.truth.members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
+            Ok(Change::SetTags { node, tags: tags(old, &line.words[2..])? })
         }
         "remove" => Ok(Change::RemoveMember { node: must()? }),
         "add" => return add_member(world, &must()?),
@@ -62,6 +78,23 @@ pub fn ask(world: &mut World, line: &Line) -> Result<(), String> {
     let judged = change.and_then(|c| world.ask(&by, c).map_err(|e| (e.code(), e.to_string())));
     world.refused = judged.err();
     Ok(())
+}
+
+/// `zone=b upstream=n2 no_sync`, put onto `tags`.
+fn tags(mut tags: Tags, words: &[String]) -> Result<Tags, String> {
+    for word in words {
+        let (name, value) = word.split_once('=').unwrap_or((word, "true"));
+        match name {
+            "zone" => tags.zone = value.to_string(),
+            "upstream" if value.is_empty() => tags.upstream = None,
+            "upstream" => tags.upstream = Some(NodeId::new(value).map_err(|e| e.to_string())?),
+            "no_failover" => tags.no_failover = value == "true",
+            "no_sync" => tags.no_sync = value == "true",
+            "no_vote" => tags.no_vote = value == "true",
+            other => return Err(format!("'{other}' is no tag of stories")),
+        }
+    }
+    Ok(tags)
 }
 
 /// Reads a durability.
@@ -94,6 +127,27 @@ fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
     let found = forecast::switchover(scene, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
     world.said = format!("to {found}");
     Ok(Change::Switchover { to, at_ms: None })
+}
+
+/// Of a leader it is planned for now: another takes over first.
+fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let scene = Scene { state: &state, reports: &reports };
+    let moves = on && forecast::maintenance(scene, &node).map_err(|e| (e.code(), e.to_string()))?;
+    let task = Task::Maintain { node: node.clone(), on };
+    Ok(if moves { Change::Plan { at_ms: 0, task } } else { Change::Maintain { node, on } })
+}
+
+/// `restart [n1 n2] [leader-first] [anyway]`.
+fn restart(world: &mut World, at: At, line: &Line) -> Foreseen {
+    let says = |word: &str| line.words.iter().any(|w| w == word);
+    let nodes = line.words.iter().skip(1).filter(|w| !["leader-first", "anyway"].contains(&w.as_str()));
+    let nodes = nodes.filter_map(|n| NodeId::new(n).ok()).collect();
+    let order = Order { nodes, leader_first: says("leader-first"), anyway: says("anyway") };
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let scene = Scene { state: &state, reports: &reports };
+    let turns = forecast::restart(scene, &world.hosts[at].name, &order);
+    turns.map(|t| t.change).map_err(|e| (e.code(), e.to_string()))
 }
 
 fn failover(world: &mut World, at: At, line: &Line, to: Option<NodeId>) -> Result<Foreseen, String> {

@@ -22,7 +22,7 @@ use crate::rng::Rng;
 use crate::world::{What, World};
 
 /// `store::embedded::TICK`.
-const TICK: Us = ms(100);
+const TICK: Us = ms(75);
 /// `store::SUBMIT_LIMIT`.
 const SUBMIT_LIMIT: Us = ms(1800);
 /// `store::READ_LIMIT`.

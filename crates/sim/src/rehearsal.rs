@@ -135,7 +135,7 @@ fn can_bear(world: &World, line: &Line, at: At) -> bool {
                 |wanted: fn(&Member) -> bool| world.truth.members.values().filter(|m| wanted(m)).count();
             let enough =
                 world.truth.settings.durability != Durability::Quorum || count(Member::is_wal_voter) > 2;
-            count(Member::has_seat) > 2 && enough
+            count(Member::votes) > 2 && enough
         }
         _ => can_spare(world, at),
     }
@@ -146,7 +146,7 @@ fn can_bear(world: &World, line: &Line, at: At) -> bool {
 fn can_spare(world: &World, at: At) -> bool {
     let s = &world.truth;
     let gone = &world.hosts[at].name;
-    let seats = s.members.values().filter(|m| m.has_seat()).count();
+    let seats = s.members.values().filter(|m| m.votes()).count();
     let left =
         |wanted: &dyn Fn(&Member) -> bool| s.members.iter().filter(|(n, m)| *n != gone && wanted(m)).count();
     let (data, copies) = (left(&Member::is_data_voter), left(&Member::is_wal_voter));
@@ -154,7 +154,7 @@ fn can_spare(world: &World, at: At) -> bool {
         Durability::Async | Durability::QuorumRelaxed => data > 0,
         Durability::Quorum => data > 0 && copies > s.settings.acks as usize,
     };
-    left(&Member::has_seat) * 2 > seats && enough
+    left(&Member::votes) * 2 > seats && enough
 }
 
 /// A rehearsal for a storm among these nodes.

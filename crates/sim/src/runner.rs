@@ -158,7 +158,9 @@ impl Teller {
             }
             "end" => self.end(),
             "switchover" | "failover" | "pause" | "resume" | "reinit" | "remove" | "add" | "durability"
-            | "acks" | "cancel" => operator::ask(&mut self.world, line),
+            | "acks" | "cancel" | "maintenance" | "restart" | "reload" | "tag" | "zones" => {
+                operator::ask(&mut self.world, line)
+            }
             _ => fault::act(&mut self.world, line),
         }
     }
@@ -255,7 +257,7 @@ impl Teller {
             self.world.hosts.iter().map(|n| (n.name.clone(), register(n))).collect();
         let (cluster, settings) = ("story".to_string(), self.settings.clone());
         fault::nonsense::before_the_claim(&mut self.world, &leader);
-        let claim = Change::Claim { cluster, settings, members };
+        let claim = Change::Claim { cluster, settings: Box::new(settings), members, store: 1, adopts: None };
         self.world.ask(&leader, claim).map_err(|e| e.to_string())?;
         fault::nonsense::before_joining(&mut self.world, &leader);
         let others: Vec<NodeId> = self.world.places.keys().filter(|n| **n != leader).cloned().collect();
@@ -393,6 +395,13 @@ fn condition(line: &Line) -> Result<Check, String> {
             let node = line.node(2)?;
             Box::new(move |w| w.truth.members.get(&node).is_some_and(|m| m.state == MemberState::Voter))
         }
+        "upstream" => {
+            let (down, up) = (line.node(2)?, line.node(3)?);
+            Box::new(move |w| {
+                let from = w.places.get(&down).and_then(|at| w.upstream(*at));
+                from.is_some_and(|at| w.hosts[at].name == up)
+            })
+        }
         "gone" => {
             let node = line.node(2)?;
             Box::new(move |w| w.truth.members.get(&node).is_none_or(|m| m.state == MemberState::Removed))
@@ -400,6 +409,7 @@ fn condition(line: &Line) -> Result<Check, String> {
         "refused" => {
             Box::new(move |w| w.refused.as_ref().is_some_and(|(c, why)| *c == word || why.contains(&word)))
         }
+        "restarted" => Box::new(|w| w.truth.next_restart().is_none()),
         "accepted" => Box::new(|w| w.refused.is_none()),
         "said" => Box::new(move |w| w.said.contains(&word)),
         "history" => Box::new(move |w| w.truth.history.iter().any(|e| e.reason.to_string().contains(&word))),

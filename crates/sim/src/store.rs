@@ -73,7 +73,7 @@ impl World {
     pub fn reaches_store(&self, at: At) -> bool {
         let mut seats = 0;
         let mut reached = 0;
-        for (name, _) in self.truth.members.iter().filter(|(_, m)| m.has_seat()) {
+        for (name, _) in self.truth.members.iter().filter(|(_, m)| m.votes()) {
             seats += 1;
             if let Some(v) = self.places.get(name).copied() {
                 let host = &self.hosts[v];
@@ -265,6 +265,19 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::CancelSwitchover { .. } => "cancel-switchover",
         Change::Pause => "pause",
         Change::Resume => "resume",
-        Change::SetSettings(_) => "settings",
+        Change::SetSettings { .. } => "settings",
+        Change::SetTags { .. } => "tags",
+        Change::Maintain { .. } => "maintain",
+        Change::Restart { .. } => "restart",
+        Change::Restarted { .. } => "restarted",
+        Change::CancelRestart { .. } => "cancel-restart",
+        Change::Reload => "reload",
+        Change::Plan { .. } => "plan",
+        Change::Unplan { .. } => "unplan",
+        Change::CarryOut { .. } => "carry-out",
+        Change::Invite { .. } => "invite",
+        Change::Redeem { .. } => "redeem",
+        Change::Raise { .. } => "raise",
+        Change::Contest { .. } => "contest",
     }
 }

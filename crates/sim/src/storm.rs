@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 
+use crate::fault::operator::NOTHING;
 use crate::fault::{FAULTS, Fault, Scene};
 use crate::rehearsal;
 use crate::rng::Rng;
@@ -154,10 +155,13 @@ pub fn story(seed: u64) -> String {
         changes.now_and_then(&mut text);
     }
     changes.take_back(&mut text);
+    // Everybody is a member like any other again: here, and once more when there is a store that takes it.
+    let back = |n: &String| format!("maybe maintenance {n} off\nmaybe tag {n} {NOTHING}\n");
+    let back: String = scene.data.iter().map(back).collect();
     let everybody = if asynchronous { "nobody" } else { "all" };
     let _ = write!(
         text,
-        "calm\nwait 2s\nmaybe resume\nmaybe cancel\nexpect serving within {SERVE_WITHIN}\nmaybe resume\n\
+        "calm\nwait 2s\nmaybe resume\nmaybe cancel\n{back}expect serving within {SERVE_WITHIN}\nmaybe resume\n{back}\
          expect rule {everybody} within {WHOLE_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
     rehearsals(&mut text, &mut rng, &scene, everybody);

@@ -15,6 +15,8 @@
 //! when promote:6 n2 kill it               the fault comes when n2's deed is about to do that step
 //! switchover [n2] | failover [n2] [losing n1,n3] | pause | resume | reinit n2 | remove n2 | add n4
 //! durability quorum | durability quorum-relaxed | durability async | acks 2
+//! restart [n1 n2] [leader-first] [anyway] | maintenance n2 on | maintenance n2 off | reload
+//! tag n3 zone=b upstream=n2 no_sync       an operator tags a member: also no_failover, no_vote; 'zones on' makes commits wait for another zone
 //! maybe switchover n2                     any of these, whether it is refused or not
 //! forfeit w1                              an operator accepts that this write is lost
 //! crowd                                   an operator adds members until no more are let in
@@ -23,7 +25,9 @@
 //! expect leader n1 within 5s | expect term 1 for 2s | expect no leader for 2s
 //! expect durable w1 | expect unacked w2 | expect acked w2 within 2s | expect serving within 5s
 //! expect rule n2 n3 within 5s | expect rule nobody within 5s | expect voter n1 within 5s
+//! expect upstream n3 n2 within 20s        from whose server n3's streams
 //! expect refused TAN0118 | expect refused "words" | expect accepted | expect said "words" | expect history "words"
+//! expect restarted within 20s             no server is still to be restarted
 //! rehearse kill leader within 9s          an outage that lasts, of a whole cluster: after that time it serves again
 //! end                                     clients stop, and the laws look at what is left
 //! ```

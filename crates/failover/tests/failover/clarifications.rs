@@ -36,13 +36,11 @@ pub fn voter() -> Member {
     Member {
         incarnation: 1,
         raft_id: 1,
-        nonce: 0,
         kind: Kind::Data,
         addresses: Default::default(),
         tags: Default::default(),
         state: MemberState::Voter,
-        leaving: false,
-        reinit: false,
+        ..Member::default()
     }
 }
 
@@ -244,6 +242,21 @@ fn c25_a_server_that_writes_and_does_not_lead_keeps_the_deadline_that_it_had() {
         scene.me.server = runs(state);
         assert_eq!(until(&scene), None, "{state:?}");
     }
+}
+
+/// What it learns first is a snapshot from before its election: a leader whose agent was upgraded
+/// was fenced for it.
+#[test]
+fn a_restarted_agent_fences_no_server_that_leads_in_a_term_it_has_not_heard_of_yet() {
+    let mut scene = Scene::of("n2", 10_000);
+    scene.me.vows.promoting = Some(cluster::local::Promoting { term: Term(2), next_xid: 0 });
+    scene.me.server = Some(ServerReport { state: ServerState::Primary, ..ServerReport::default() });
+    let said = decide(&scene.view());
+    assert_eq!((said.action, said.waiting), (None, Some(failover::Waiting::News)));
+    assert_eq!(fencing::guard_deadline(&scene.view()), None, "without news the guard ends it");
+    // News: that term is over, and somebody else leads.
+    scene.state.ctl.term = Term(3);
+    assert!(matches!(decide(&scene.view()).action, Some(Action::Fence { .. })));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! What agents decide, on moments in the life of a cluster.
 
+mod address;
 mod clarifications;
 mod leases;
 mod reinit;

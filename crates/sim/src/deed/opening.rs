@@ -89,7 +89,7 @@ impl World {
                 Next::Step(fsync + way)
             }
             6 => {
-                let mine = self.truth.ctl.leader.as_ref().is_some_and(|l| l.node == self.hosts[at].name);
+                let mine = self.truth.is_led_by(&self.hosts[at].name);
                 let valid = self.truth.ctl.term == term && self.truth.ctl.phase == Phase::Elected && mine;
                 let reached = self.reaches_store(at);
                 if !(valid && reached) {

@@ -16,7 +16,7 @@ mod guard;
 mod host;
 mod loss;
 pub(crate) mod nonsense;
-mod operator;
+pub(crate) mod operator;
 mod pause_host;
 mod port;
 mod power;

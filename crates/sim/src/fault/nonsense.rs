@@ -54,8 +54,10 @@ pub(crate) fn before_opening(world: &mut World, claimer: &NodeId) {
 pub(crate) fn before_the_claim(world: &mut World, claimer: &NodeId) {
     let claim = |settings: Settings, members: BTreeMap<NodeId, Registration>| Change::Claim {
         cluster: "nonsense".into(),
-        settings,
+        settings: Box::new(settings),
         members,
+        store: 1,
+        adopts: None,
     };
     let one = |kind| BTreeMap::from([(claimer.clone(), Registration { kind, ..Registration::default() })]);
     let crowd = (0..CROWD).filter_map(|i| NodeId::new(&format!("x{i}")).ok());
@@ -85,6 +87,10 @@ fn nobody() -> NodeId {
     NodeId::new("nobody").expect("a name")
 }
 
+fn leader_or_nobody(s: &ClusterState) -> NodeId {
+    s.ctl.leader.as_ref().map_or_else(nobody, |l| l.node.clone())
+}
+
 fn elections(s: &ClusterState, all: &mut Vec<Asked>) {
     let Some(leader) = s.ctl.leader.clone() else { return };
     let stale = MemberId::new(leader.node.clone(), leader.incarnation + 7);
@@ -98,7 +104,7 @@ fn elections(s: &ClusterState, all: &mut Vec<Asked>) {
     };
     all.push((None, Change::Elect(ballot(stale, s.tli_next))));
     all.push((None, Change::Elect(ballot(leader.clone(), s.tli_next + 1))));
-    let may_not = |m: &Member| m.tags.no_failover || m.state == MemberState::WrittenOff;
+    let may_not = |m: &Member| !m.leads() || m.leaving || m.state == MemberState::WrittenOff;
     for (node, _) in s.members.iter().filter(|(_, m)| may_not(m) && m.kind == Kind::Data) {
         all.extend(s.member_id(node).map(|id| (None, Change::Elect(ballot(id, s.tli_next)))));
     }
@@ -168,6 +174,11 @@ fn members(s: &ClusterState, all: &mut Vec<Asked>) {
         (None, Change::Reincarnate { member: stale.clone() }),
         (None, Change::SetMemberState { member: stale, state, attached }),
         (None, Change::Switchover { to: Some(nobody()), at_ms: None }),
+        (None, Change::Maintain { node: nobody(), on: true }),
+        (None, Change::Unplan { id: u64::MAX, outcome: None }),
+        (None, Change::Redeem { node: leader_or_nobody(s), sha256: "made up".into() }),
+        (None, Change::Contest { rival: s.store }),
+        (None, Change::Raise { level: s.level }),
     ]);
     for (node, m) in &s.members {
         if m.state == MemberState::Removed {
@@ -178,22 +189,26 @@ fn members(s: &ClusterState, all: &mut Vec<Asked>) {
             all.push((None, Change::Reinit { node: node.clone() }));
             all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
         }
-        let leads = s.ctl.leader.as_ref().is_some_and(|l| l.node == *node);
+        let leads = s.is_led_by(node);
         if matches!(m.state, MemberState::Quarantined { .. }) {
             all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
         }
-        if leads && s.ctl.phase == Phase::Open {
+        if leads && !m.maintenance {
+            all.push((None, Change::Maintain { node: node.clone(), on: true }));
+        }
+        if leads && s.ctl.phase == Phase::Open && s.next_restart() != Some(node) {
             all.push((None, Change::Switchover { to: Some(node.clone()), at_ms: None }));
         }
     }
-    let leads = |n: &NodeId| s.ctl.leader.as_ref().is_some_and(|l| l.node == *n);
-    if !s.members.iter().any(|(n, m)| m.is_data_voter() && !leads(n)) {
+    let leads = |n: &NodeId| s.is_led_by(n);
+    let restarts = s.next_restart().is_some_and(leads);
+    if !restarts && !s.members.iter().any(|(n, m)| m.is_data_voter() && !leads(n)) {
         all.push((None, Change::Switchover { to: None, at_ms: None }));
     }
     let mut shorter = s.settings.clone();
     shorter.timing.async_wait_ms -= 1;
     let leased = s.rules.iter().any(|r| r.mode == cluster::Durability::Async);
     if leased {
-        all.push((None, Change::SetSettings(shorter)));
+        all.push((None, Change::SetSettings { settings: Box::new(shorter), from: None }));
     }
 }

@@ -14,9 +14,12 @@ pub(super) const FAULT: Fault = Fault {
     },
 };
 
+/// A member like any other.
+pub(crate) const NOTHING: &str = "no_sync=false no_failover=false no_vote=false upstream=";
+
 fn draw(rng: &mut Rng, scene: &Scene) -> Option<String> {
     let node = rng.of(scene.data.as_slice()).clone();
-    Some(match rng.below(18) {
+    Some(match rng.below(30) {
         2 | 14 if scene.losses => {
             let other = rng.of(scene.data.as_slice());
             let names = if *other == node { node } else { format!("{node},{other}") };
@@ -35,6 +38,14 @@ fn draw(rng: &mut Rng, scene: &Scene) -> Option<String> {
         15 => format!("maybe remove {node}"),
         16 => format!("maybe add {node}"),
         17 => "maybe cancel".to_string(),
+        18 => "maybe restart".to_string(),
+        19 => format!("maybe restart {node} anyway"),
+        20 => "maybe restart leader-first anyway".to_string(),
+        21 => format!("maybe maintenance {node} on"),
+        22 | 23 => format!("maybe maintenance {node} off"),
+        24 => format!("maybe tag {node} {}", rng.of(&["no_sync", "no_failover", "no_vote"])),
+        25 | 26 => format!("maybe tag {node} {}", NOTHING),
+        27 | 28 => format!("maybe tag {node} upstream={}", rng.of(scene.data.as_slice())),
         _ => "maybe switchover".to_string(),
     })
 }

@@ -136,12 +136,14 @@ fn draw(world: &World, rng: &mut Rng, at: At) -> Change {
             let mut settings = Settings { acks: *rng.of(&[0, 1, 2, 9]), ..s.settings.clone() };
             // A lease that outlives the wait for it.
             settings.timing.async_lease_ms *= if rng.chance(500) { 4 } else { 1 };
-            Change::SetSettings(settings)
+            Change::SetSettings { settings: Box::new(settings), from: None }
         }
         _ => Change::Claim {
             cluster: "another".into(),
-            settings: Settings::default(),
+            settings: Box::default(),
             members: names.iter().map(|n| (n.clone(), Registration::default())).collect(),
+            store: 1,
+            adopts: None,
         },
     }
 }

@@ -16,7 +16,7 @@ pub(super) const FAULT: Fault = Fault {
             // In the moment between an election and its promotion others stream from it,
             // and all of them would come to be on a timeline that nobody gave out: what
             // only an operator can mend (docs/protocol.md).
-            let elected = world.truth.ctl.leader.as_ref().is_some_and(|l| l.node == host.name);
+            let elected = world.truth.is_led_by(&host.name);
             let changing = world.truth.ctl.phase != Phase::Open;
             let moment = elected || changing || !host.server.senders.is_empty();
             if host.server.state != ServerState::Standby || host.paused || moment {

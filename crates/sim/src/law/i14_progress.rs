@@ -53,7 +53,10 @@ fn needless(world: &World, old: &ClusterState, command: &Command) -> Option<Stri
         }
         Change::RuleBegin { rule, agreed_by, .. } => {
             let from = &old.newest_rule()?.rule;
-            let over = |m: &MemberId| old.member(m).is_none_or(|m| m.reinit || !Member::is_data_voter(m));
+            // What operators agreed on: its copy, its tags, its maintenance, its zone.
+            let counts = |m: &MemberId| old.counts_for(&command.by, &m.node);
+            let over =
+                |m: &MemberId| old.member(m).is_none_or(|r| r.reinit || !r.is_wal_voter()) || !counts(m);
             let mut dropped = from.standbys().difference(rule.standbys()).filter(|m| !over(m));
             let another = agreed_by.iter().any(|n| *n != command.by);
             let quorum = old.settings.durability != Durability::Async;

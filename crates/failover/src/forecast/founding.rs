@@ -1,0 +1,249 @@
+//! What it would come to if the store were founded anew here: refused where it need not be, or
+//! where another knows more; else who is declared dead, who would lead, and what may be lost.
+
+use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use cluster::command::{Evidence, Kind, Member};
+use cluster::recruited::recruited;
+use cluster::{ClusterState, Lsn, NodeId, Refused, StoreId, Term};
+
+use super::{ALIVE_MS, Absent, Forecast, Scene, Unwise, absent, chosen, fast_forwarded, loss};
+
+/// An agent that has run for less has not heard everybody who could be heard.
+pub const LISTENED_MS: u64 = 5_000;
+
+/// A founding, as foretold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Founding {
+    /// What would be agreed then.
+    pub state: ClusterState,
+    /// Who goes on, the founder included.
+    pub survivors: BTreeSet<NodeId>,
+    /// Who is declared dead.
+    pub dead: Vec<Gone>,
+    /// Who would lead, from where, and what could be lost.
+    pub forecast: Forecast,
+}
+
+/// One that is declared dead, and what is known of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gone {
+    /// Who, and when it was last heard.
+    pub who: Absent,
+    /// Where its WAL ended then.
+    pub end: Option<Lsn>,
+}
+
+/// Why no store is founded here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unfounded {
+    /// There is a majority, or could be.
+    Majority {
+        /// Voters that are heard, this one included.
+        heard: Vec<NodeId>,
+        /// Of how many.
+        voters: usize,
+    },
+    /// This agent has not listened for long enough to know who is there.
+    JustStarted,
+    /// Another survivor knows of more that was agreed.
+    Newer {
+        /// Who.
+        node: NodeId,
+        /// Its term and revision.
+        has: (Term, u64),
+        /// Ours.
+        own: (Term, u64),
+    },
+    /// Those to be declared dead are others than those that were named.
+    Unnamed(BTreeSet<NodeId>),
+    /// No leader could come of it.
+    Unwise(Unwise),
+}
+
+impl Unfounded {
+    /// The code under which `errors/` explains it.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Unfounded::Majority { .. } | Unfounded::JustStarted => "TAN0654",
+            Unfounded::Newer { .. } => "TAN0655",
+            Unfounded::Unnamed(_) => "TAN0656",
+            Unfounded::Unwise(why) => why.code(),
+        }
+    }
+
+    /// What to do about it, in one sentence.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        match self {
+            Unfounded::Majority { .. } => {
+                "Nothing was changed; 'tanist status' shows how things are, and what hinders one that is heard is in its log".into()
+            }
+            Unfounded::JustStarted => "Ask again in a few seconds".into(),
+            Unfounded::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
+            Unfounded::Unnamed(dead) => alloc::format!(
+                "Nothing was changed; if all of these are gone for good: tanist force-new-store --dead {}",
+                list(dead)
+            ),
+            Unfounded::Unwise(why) => why.advice(),
+        }
+    }
+}
+
+fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let all: Vec<&str> = nodes.into_iter().map(NodeId::as_str).collect();
+    all.join(",")
+}
+
+impl fmt::Display for Unfounded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unfounded::Majority { heard, voters } => write!(
+                f,
+                "no new store is needed: {} of {voters} voters are heard ({}), which is a majority",
+                heard.len(),
+                list(heard)
+            ),
+            Unfounded::JustStarted => {
+                f.write_str("this agent has only just started and does not know yet who is there")
+            }
+            Unfounded::Newer { node, has, own } => write!(
+                f,
+                "{node} knows of more that was agreed (term {}, revision {}; here: term {}, revision {})",
+                has.0, has.1, own.0, own.1
+            ),
+            Unfounded::Unnamed(dead) if dead.is_empty() => {
+                f.write_str("everybody is heard, so nobody is to be declared dead")
+            }
+            Unfounded::Unnamed(dead) => write!(
+                f,
+                "those who are not heard are {}, and exactly these have to be declared dead",
+                list(dead)
+            ),
+            Unfounded::Unwise(why) => why.fmt(f),
+        }
+    }
+}
+
+impl From<Unwise> for Unfounded {
+    fn from(why: Unwise) -> Unfounded {
+        Unfounded::Unwise(why)
+    }
+}
+
+impl From<Refused> for Unfounded {
+    fn from(why: Refused) -> Unfounded {
+        Unfounded::Unwise(why.into())
+    }
+}
+
+impl fmt::Display for Gone {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(end) = self.end else { return self.who.fmt(f) };
+        write!(f, "{}, its WAL then ended at {end}", self.who)
+    }
+}
+
+impl fmt::Display for Founding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = |these: Vec<String>| these.join("; ");
+        let generation = self.state.store.generation;
+        write!(f, "{} found the store anew (generation {generation})", list(&self.survivors))?;
+        if !self.dead.is_empty() {
+            let dead = all(self.dead.iter().map(ToString::to_string).collect());
+            write!(f, "; declared dead, and let in again only as new members: {dead}")?;
+        }
+        write!(f, "; {}", self.forecast)
+    }
+}
+
+/// A new store, as asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct NewStore<'a> {
+    /// On whose host.
+    pub by: &'a NodeId,
+    /// When, Unix milliseconds.
+    pub at_ms: u64,
+    /// Random: its number.
+    pub id: u64,
+}
+
+/// What founding the store anew would come to. `voters` are the numbers that vote in the old
+/// one; `named` are those whom the operator declares dead, `None` while it only asks.
+///
+/// # Errors
+/// Why it must not be done.
+pub fn founding(
+    scene: Scene<'_>,
+    asked: &NewStore<'_>,
+    voters: &[u64],
+    named: Option<&BTreeSet<NodeId>>,
+) -> Result<Founding, Unfounded> {
+    let (state, me) = (scene.state, asked.by);
+    let there = |n: &NodeId| n == me || scene.age(n).is_some_and(|age| age < ALIVE_MS);
+    if scene.reports.get(me).is_none_or(|(own, _)| own.up_ms < LISTENED_MS) {
+        return Err(Unfounded::JustStarted);
+    }
+    refuse_majority(state, voters, there)?;
+    refuse_older(scene, me, there)?;
+    let seated = || state.members.iter().filter(|(_, m)| m.has_seat()).map(|(n, _)| n.clone());
+    let (survivors, dead): (BTreeSet<NodeId>, BTreeSet<NodeId>) = seated().partition(there);
+    if named.is_some_and(|named| *named != dead) {
+        return Err(Unfounded::Unnamed(dead));
+    }
+    let after = state.refounded(me, &dead, asked.at_ms, asked.id)?;
+    let forecast = elected(scene, &after, &survivors, &dead)?;
+    let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
+    let gone = |n: &NodeId| Gone { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
+    Ok(Founding { state: after, survivors, dead: dead.iter().map(gone).collect(), forecast })
+}
+
+/// Between two stores that were founded apart an operator decides, majority or not.
+fn refuse_majority(
+    state: &ClusterState,
+    voters: &[u64],
+    there: impl Fn(&NodeId) -> bool,
+) -> Result<(), Unfounded> {
+    let votes = |m: &Member| voters.contains(&m.raft_id);
+    let heard = state.members.iter().filter(|(n, m)| votes(m) && there(n)).map(|(n, _)| n.clone());
+    let heard: Vec<NodeId> = heard.collect();
+    if state.contested.is_none() && heard.len() * 2 > voters.len() {
+        return Err(Unfounded::Majority { heard, voters: voters.len() });
+    }
+    Ok(())
+}
+
+fn refuse_older(scene: Scene<'_>, me: &NodeId, there: impl Fn(&NodeId) -> bool) -> Result<(), Unfounded> {
+    let own = (scene.state.ctl.term, scene.state.revision);
+    let same = |id: StoreId| id == scene.state.store;
+    let others = scene.reports.iter().filter(|(n, (r, _))| *n != me && there(n) && same(r.store));
+    let best = others.max_by_key(|(_, (r, _))| (r.term_seen, r.revision_seen));
+    match best.map(|(n, (r, _))| (n, (r.term_seen, r.revision_seen))) {
+        Some((node, has)) if has > own => Err(Unfounded::Newer { node: node.clone(), has, own }),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Who would lead, if all survivors answer as they must.
+fn elected(
+    scene: Scene<'_>,
+    after: &ClusterState,
+    survivors: &BTreeSet<NodeId>,
+    dead: &BTreeSet<NodeId>,
+) -> Result<Forecast, Unwise> {
+    let term = after.ctl.term;
+    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
+    let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
+    let evidence: Vec<Evidence> =
+        heard.filter(|r| data(&r.member.node)).map(|r| scene.answer(r, term)).collect();
+    let needed = recruited(after, term, &evidence);
+    let needed = needed.map_err(|_| Unwise::WouldLose(absent(scene, after, &evidence)))?;
+    let evidence = fast_forwarded(scene, after, evidence, needed);
+    let best = chosen(scene, after, &evidence, needed)?;
+    let loss = loss::of(scene, after, &evidence, best, dead);
+    Ok(Forecast { term, leader: best.member.node.clone(), position: best.position.unwrap_or_default(), loss })
+}

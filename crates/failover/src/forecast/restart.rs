@@ -1,0 +1,101 @@
+//! What a restart of servers, or maintenance of a member, would come to.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use cluster::command::{Change, Command, Kind, Member};
+use cluster::state::Phase;
+use cluster::{Durability, NodeId, Refused};
+
+use super::{ALIVE_MS, Scene, Unwise};
+use crate::restart::{TooFew, missing};
+
+/// A restart, as asked for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Order {
+    /// Whose servers; empty: all.
+    pub nodes: BTreeSet<NodeId>,
+    /// See `Change::Restart`.
+    pub leader_first: bool,
+    /// See `Change::Restart`.
+    pub anyway: bool,
+}
+
+/// What it would come to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Turns {
+    /// Whose server is restarted, in this order.
+    pub order: Vec<NodeId>,
+    /// Those that do not run: their next start is one with everything new.
+    pub down: Vec<NodeId>,
+    /// What is asked of the store for it.
+    pub change: Change,
+}
+
+/// What a restart that `by` asks for would come to now.
+///
+/// # Errors
+/// Why it must not be done.
+pub fn restart(scene: Scene<'_>, by: &NodeId, order: &Order) -> Result<Turns, Unwise> {
+    let state = scene.state;
+    if state.ctl.phase != Phase::Open {
+        return Err(Refused::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
+    }
+    let seated = |n: &NodeId| state.members.get(n).is_some_and(Member::has_seat);
+    if let Some(unknown) = order.nodes.iter().find(|n| !seated(n)) {
+        return Err(Refused::NoSuchNode(unknown.clone()).into());
+    }
+    let named = |n: &NodeId| order.nodes.is_empty() || order.nodes.contains(n);
+    let servers = state.members.iter().filter(|(n, m)| m.kind == Kind::Data && m.has_seat() && named(n));
+    let (up, down): (Vec<&NodeId>, Vec<&NodeId>) = servers.map(|(n, _)| n).partition(|n| pid(scene, n) != 0);
+    if up.is_empty() {
+        return Err(Refused::NothingToDo("none of these servers runs".into()).into());
+    }
+    if !order.anyway {
+        up.iter().try_for_each(|n| must_not_be_awaited(scene, n))?;
+    }
+    let servers: BTreeMap<NodeId, u32> = up.into_iter().map(|n| (n.clone(), pid(scene, n))).collect();
+    let change = Change::Restart { servers, leader_first: order.leader_first, anyway: order.anyway };
+    let after = state.apply(&Command { at_ms: 0, by: by.clone(), change: change.clone() })?;
+    let order = after.restarts().into_iter().cloned().collect();
+    Ok(Turns { order, down: down.into_iter().cloned().collect(), change })
+}
+
+fn pid(scene: Scene<'_>, node: &NodeId) -> u32 {
+    let heard = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS);
+    heard.and_then(|(r, _)| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
+}
+
+fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
+    let state = scene.state;
+    let leader = state.ctl.leader.as_ref().and_then(|l| scene.reports.get(&l.node));
+    let leading = leader.and_then(|(r, _)| r.leading.as_ref());
+    let id = state.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
+    match missing(state, leading, state.settings.timing.shrink_ms, &id) {
+        None => Ok(()),
+        Some(TooFew { there, needed }) => Err(Unwise::Awaited { node: node.clone(), there, needed }),
+    }
+}
+
+/// Whether `node` leads, so that another has to take over before its maintenance begins.
+///
+/// # Errors
+/// That too few would be left to acknowledge commits then, or are there to do so.
+pub fn maintenance(scene: Scene<'_>, node: &NodeId) -> Result<bool, Unwise> {
+    let state = scene.state;
+    if state.ctl.leader.as_ref().is_none_or(|l| l.node != *node) {
+        let change = Change::Maintain { node: node.clone(), on: true };
+        state.apply(&Command { at_ms: 0, by: node.clone(), change })?;
+        // One that is not there is missed already.
+        if pid(scene, node) != 0 {
+            must_not_be_awaited(scene, node)?;
+        }
+        return Ok(false);
+    }
+    // One of those left leads then.
+    let (left, acks) = (state.left_without(node).saturating_sub(1), state.settings.acks);
+    if state.settings.durability == Durability::Quorum && left < acks as usize {
+        return Err(Refused::RuleBroken { node: node.clone(), left, acks }.into());
+    }
+    Ok(true)
+}

@@ -1,0 +1,90 @@
+//! What is done when its time has come: by the leader, by its wall clock.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+
+use cluster::command::Change;
+use cluster::plan::{Plan, Task};
+use cluster::report::Report;
+use cluster::{NodeId, Refused};
+
+use crate::forecast::{self, Order, Scene, Unwise};
+use crate::switchover;
+use crate::view::View;
+
+/// Longest that maintenance of a leader waits for another to take over, in milliseconds.
+pub const TAKE_OVER_MS_MAX: u64 = 60_000;
+
+/// The next step of a plan whose time has come.
+#[must_use]
+pub fn due(view: &View<'_>) -> Option<Change> {
+    let all = view.state.plans.iter().filter(|p| p.at_ms <= view.wall_ms);
+    all.into_iter().find_map(|p| step(view, p))
+}
+
+fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
+    let change = match &plan.task {
+        // It is this one's turn when they are through.
+        Task::Restart { .. } if !view.state.restarts().is_empty() => return None,
+        Task::Restart { nodes, leader_first, anyway } => {
+            let order = Order { nodes: nodes.clone(), leader_first: *leader_first, anyway: *anyway };
+            restart(view, &order)
+        }
+        Task::Reload => Ok(Change::Reload),
+        Task::Pause => Ok(Change::Pause),
+        Task::Resume => Ok(Change::Resume),
+        Task::Maintain { node, on: true } if *node == view.me.node => move_away(view, plan)?,
+        Task::Maintain { node, on } => {
+            let begins = Change::Maintain { node: node.clone(), on: *on };
+            let reports = heard(view);
+            let scene = Scene { state: view.state, reports: &reports };
+            match forecast::maintenance(scene, node) {
+                // One that was begun by hand before is begun: its end stays.
+                Ok(_) | Err(Unwise::Refused(Refused::NothingToDo(_))) => Ok(begins),
+                Err(_) if !on => Ok(begins),
+                // Those who are to acknowledge meanwhile may just be coming back.
+                Err(Unwise::Awaited { .. }) if view.wall_ms.saturating_sub(plan.at_ms) < TAKE_OVER_MS_MAX => {
+                    return None;
+                }
+                Err(why) => Err(why),
+            }
+        }
+    };
+    Some(match change {
+        Ok(change @ Change::Switchover { .. }) => change,
+        Ok(change) => Change::CarryOut { id: plan.id, change: Box::new(change) },
+        Err(why) => Change::Unplan { id: plan.id, outcome: Some(why.to_string()) },
+    })
+}
+
+/// Another takes over first, and then begins the maintenance: the plan stays until then.
+fn move_away(view: &View<'_>, plan: &Plan) -> Option<Result<Change, Unwise>> {
+    let reports = heard(view);
+    if let Err(why) = forecast::maintenance(Scene { state: view.state, reports: &reports }, &view.me.node) {
+        return Some(Err(why));
+    }
+    if view.wall_ms.saturating_sub(plan.at_ms) > TAKE_OVER_MS_MAX {
+        return Some(Err(Refused::LeaderStays(view.me.node.clone()).into()));
+    }
+    let free = view.state.ctl.target.is_none() && switchover::has_ready(view);
+    free.then_some(Ok(Change::Switchover { to: None, at_ms: None }))
+}
+
+/// What everybody said, ourselves included, and how long ago.
+fn heard(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
+    let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
+    let peers = view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n))));
+    let own = view.my_id().map(|me| Report {
+        server: view.me.server.clone(),
+        leading: view.me.leading.clone(),
+        ..Report::first(me)
+    });
+    peers.chain(own.map(|r| (view.me.node.clone(), (r, 0)))).collect()
+}
+
+fn restart(view: &View<'_>, order: &Order) -> Result<Change, Unwise> {
+    let reports = heard(view);
+    let scene = Scene { state: view.state, reports: &reports };
+    forecast::restart(scene, &view.me.node, order).map(|turns| turns.change)
+}

@@ -1,0 +1,147 @@
+//! Restarting servers, one after the other.
+//!
+//! ```text
+//!   a standby:   its turn ▶ leaves the commit rule ▶ Restart ▶ streams, caught up ▶ "Restarted"
+//!   the leader:  its turn ▶ switchover to a standby, or to itself ▶ runs anew ▶ "Restarted"
+//! ```
+//! A server is known by the pid of its postmaster: one that has another has been restarted,
+//! whoever did it, and nothing is done twice. The next begins only when standbys enough
+//! acknowledge without it. Where a turn gets nowhere the rest is given up, with the reason
+//! in the history: a server that does not come back with new settings or new programs is
+//! better alone with that.
+
+use alloc::string::String;
+use core::time::Duration;
+
+use cluster::command::{Change, Member, MemberState};
+use cluster::report::{Leading, ServerState};
+use cluster::state::Phase;
+use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
+
+use crate::decide::Verdict;
+use crate::rejoin::CAUGHT_UP_BYTES_MAX;
+use crate::switchover;
+use crate::view::View;
+use crate::waiting::Waiting;
+
+/// Longest that one turn may last while the server does not even start.
+pub const TURN_LIMIT: Duration = Duration::from_secs(90);
+
+/// A standby's part.
+#[must_use]
+pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
+    let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
+    let leader = view.other_leader().filter(|_| view.phase() == Phase::Open)?;
+    let old = record.restart?;
+    let streams = server.state == ServerState::Standby && server.streaming == Some(view.term());
+    if !streams {
+        return None; // It rejoins first, or does so again.
+    }
+    if server.postmaster_pid != old {
+        let end = view.leader_leading()?.end;
+        let back = end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
+        return back.then(|| Verdict::ask(Change::Restarted { member: me }));
+    }
+    let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
+    if !stands || view.state.next_restart() != Some(&view.me.node) {
+        return None;
+    }
+    let enough = missing(view.state, view.leader_leading(), view.timing().shrink_ms, &me).is_none();
+    if !enough && !view.state.restart_anyway {
+        return Some(Verdict::wait(Waiting::Acknowledgers));
+    }
+    // While paused nobody is let out; the others acknowledge all the same.
+    if enough && view.state.is_in_rules(&me) && !view.state.ctl.paused {
+        return Some(Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) });
+    }
+    let restart = Action::Restart { pid: old, term: view.term(), leader: leader.clone() };
+    Some(Verdict { wants_out: enough, ..Verdict::act(view, restart) })
+}
+
+/// The leader's part: its own turn, and whoever gets nowhere.
+#[must_use]
+pub fn lead(view: &View<'_>) -> Option<Change> {
+    let next = view.state.next_restart()?;
+    let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
+    if record.restart.is_some_and(|old| old != server.postmaster_pid) {
+        return Some(Change::Restarted { member: me });
+    }
+    if let Some(why) = stuck(view, next) {
+        return Some(Change::CancelRestart { why: Some(why) });
+    }
+    if *next != view.me.node || view.state.ctl.target.is_some() {
+        return None;
+    }
+    let in_place = view.state.restart_leader_first || !has_heirs(view.state, next);
+    let to = in_place.then(|| next.clone());
+    (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
+}
+
+/// Whether anybody else may come to lead at all.
+fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
+    state.members.iter().any(|(n, m)| n != leader && m.is_data_voter() && m.leads())
+}
+
+/// Why the turn of `next` ends without its end.
+fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
+    let (_, since) = view.watch.turn.as_ref().filter(|(n, _)| n == next)?;
+    if view.now.since(*since) < TURN_LIMIT {
+        return None;
+    }
+    let id = view.state.member_id(next)?;
+    let why = match view.fresh(&id, view.timing().patience_ms) {
+        _ if *next == view.me.node => "no standby could take over from it",
+        None => "its agent is not heard",
+        Some(r) if r.server.as_ref().is_none_or(|s| s.streaming.is_none()) => {
+            "its server does not follow the leader"
+        }
+        Some(_) => "too few others acknowledge commits meanwhile",
+    };
+    Some(alloc::format!("it was the turn of {next} for {} s, and {why}", TURN_LIMIT.as_secs()))
+}
+
+/// Whose turn it is, and since when nothing has been heard of its going on. A server that is
+/// starting may have much to recover.
+pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
+    let next = view.state.next_restart()?;
+    let report = view.state.member_id(next).and_then(|id| view.fresh(&id, view.timing().patience_ms));
+    let server = report.and_then(|r| r.server.as_ref());
+    let starts = server.is_some_and(|s| s.state == ServerState::Starting);
+    let since = view.watch.turn.as_ref().filter(|(n, _)| n == next && !starts).map(|(_, since)| *since);
+    Some((next.clone(), since.unwrap_or(view.now)))
+}
+
+/// Too few who acknowledge without one that is to be restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooFew {
+    /// How many do.
+    pub there: usize,
+    /// How many must.
+    pub needed: usize,
+}
+
+/// Whether commits would have to wait for `member` while its server is down. Where the
+/// durability allows the leader alone, the others that there are must be there: else nobody
+/// could take over.
+#[must_use]
+pub fn missing(
+    state: &ClusterState,
+    leading: Option<&Leading>,
+    reply_ms_max: u64,
+    member: &MemberId,
+) -> Option<TooFew> {
+    let leads = |id: &MemberId| state.ctl.leader.as_ref() == Some(id);
+    if leads(member) || !state.member(member).is_some_and(Member::is_wal_voter) {
+        return None;
+    }
+    let acks = state.settings.acks as usize;
+    let needed = match state.settings.durability {
+        Durability::Quorum => acks,
+        Durability::QuorumRelaxed | Durability::Async => acks.min(state.left_without(&member.node)),
+    };
+    let others = state.members.iter().filter(|(_, m)| m.is_wal_voter());
+    let others = others.map(|(n, m)| MemberId::new(n.clone(), m.incarnation));
+    let replies = |id: &MemberId| leading.is_some_and(|l| l.hears(id, reply_ms_max));
+    let there = others.filter(|id| id != member && !leads(id) && replies(id)).count();
+    (there < needed).then_some(TooFew { there, needed })
+}

@@ -1,0 +1,95 @@
+//! The cluster's virtual address: two agents that never have it at once.
+
+use std::sync::Arc;
+
+use cluster::command::Kind;
+use cluster::report::{Report, ServerReport, ServerState};
+use cluster::state::{Election, Phase};
+use cluster::{ClusterState, Term, Time, Vows};
+use failover::address::{LATE, LEASE};
+use failover::facts::Facts;
+use failover::{Controller, Event};
+
+use crate::clarifications::{at, id, node, state};
+
+/// n1 led term 1; n2 leads term 2.
+fn next() -> ClusterState {
+    let mut next = state();
+    next.revision += 1;
+    (next.ctl.term, next.ctl.leader) = (Term(2), Some(id("n2")));
+    let election = Election { term: Term(2), leader: id("n2"), ..next.elections[0].clone() };
+    next.elections.push(election);
+    next
+}
+
+fn agent(name: &str, state: ClusterState, now_ms: u64) -> Controller {
+    let vows = Vows { member: Some(id(name)), promise: Term(1), ..Vows::default() };
+    let mut agent = Controller::new(Facts::new(node(name), 1, Kind::Data, vows));
+    agent.step(at(now_ms), 0, Event::State(Arc::new(state)));
+    let server = ServerReport { state: ServerState::Primary, ..ServerReport::default() };
+    agent.step(at(now_ms), 0, Event::Probed(Box::new(server), None));
+    agent
+}
+
+fn read(agent: &mut Controller, began_ms: u64, term: u64) -> Option<Time> {
+    agent.step(at(began_ms), 0, Event::StoreRead(at(began_ms), Term(term)));
+    taken(agent, at(began_ms))
+}
+
+/// Until when an agent may have it that does not have it yet.
+fn taken(agent: &Controller, now: Time) -> Option<Time> {
+    agent.address(now).filter(|claim| claim.are_free).map(|claim| claim.until)
+}
+
+/// Clients of the segment reach n1 all the time, and n1 hears nobody.
+#[test]
+fn a_leader_that_was_cut_off_has_lost_it_before_the_next_one_may_have_it() {
+    let mut old = agent("n1", state(), 0);
+    // The last read that can show term 1 begins just before term 2 is agreed.
+    let until = read(&mut old, 10_000, 1).expect("it leads");
+    assert_eq!(until, at(10_000) + LEASE);
+    assert_eq!(old.address(until), None);
+
+    let mut new = agent("n2", state(), 0);
+    new.step(at(10_000), 0, Event::State(Arc::new(next())));
+    let free = at(10_000) + LEASE + LATE;
+    let mut now = 10_000;
+    while at(now) < free {
+        assert_eq!(read(&mut new, now, 2), None, "{now}");
+        now += 100;
+    }
+    assert!(free >= until + LATE);
+    assert!(read(&mut new, now, 2).is_some());
+}
+
+#[test]
+fn it_moves_at_once_when_the_old_leader_has_resigned() {
+    let mut new = agent("n2", state(), 0);
+    new.step(at(10_000), 0, Event::State(Arc::new(next())));
+    let mut said = Report { vows: Vows { resigned: Term(0), ..Vows::default() }, ..Report::first(id("n1")) };
+    for (resigned, held) in [(0, false), (1, true)] {
+        said.vows.resigned = Term(resigned);
+        said.seq += 1;
+        new.step(at(10_050), 0, Event::Heard(Box::new(said.clone())));
+        assert_eq!(read(&mut new, 10_100, 2).is_some(), held, "resigned {resigned}");
+    }
+}
+
+/// It does not know for how long the term before has been over.
+#[test]
+fn an_agent_that_was_just_started_keeps_it_and_takes_none() {
+    let mut new = agent("n2", next(), 50_000);
+    assert_eq!(read(&mut new, 50_000, 2), None);
+    assert!(new.address(at(50_000)).is_some());
+    assert!(read(&mut new, 54_000, 2).is_some());
+}
+
+#[test]
+fn nobody_has_it_who_does_not_take_writes() {
+    let mut elected = next();
+    elected.ctl.phase = Phase::Elected;
+    let mut new = agent("n2", elected, 0);
+    assert_eq!(read(&mut new, 60_000, 2), None);
+    let mut standby = agent("n3", next(), 0);
+    assert_eq!(read(&mut standby, 60_000, 2), None);
+}
