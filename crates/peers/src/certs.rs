@@ -11,11 +11,12 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cluster::NodeId;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 
 use crate::error::PeersError;
@@ -26,6 +27,14 @@ pub const COMMON_NAME: &str = "peer.tanist";
 pub const NODE_SUFFIX: &str = ".node.tanist";
 /// What follows a proxy's own name.
 pub const PROXY_SUFFIX: &str = ".proxy.tanist";
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// How long an authority is good.
+pub const AUTHORITY_LIFE: Duration = DAY.saturating_mul(3652);
+/// How long a certificate is good that it gives out; its bearer renews it before that.
+pub const LIFE: Duration = DAY.saturating_mul(365);
+/// It is good since so long ago: the bearer's clock may be behind ours.
+const BEFORE: Duration = DAY;
 
 /// A certificate authority: its certificate and key, both PEM.
 #[derive(Clone)]
@@ -47,7 +56,34 @@ fn failed(why: impl ToString) -> PeersError {
     PeersError::Material(why.to_string())
 }
 
+/// Good from a day ago on, for `life`.
+fn set_validity(params: &mut CertificateParams, life: Duration) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    // Whole seconds are all that a certificate can say.
+    let at = |t: Duration| epoch + Duration::from_secs(t.as_secs());
+    (params.not_before, params.not_after) = (at(now.saturating_sub(BEFORE)), at(now + life));
+}
+
+/// A new key, and the request to sign it: both PEM. The key never leaves its host.
+///
+/// # Errors
+/// When the library can't make one.
+pub fn request(node: &NodeId) -> Result<(String, String), PeersError> {
+    let key = KeyPair::generate().map_err(failed)?;
+    let mut params = CertificateParams::new(Vec::<String>::new()).map_err(failed)?;
+    params.distinguished_name.push(DnType::CommonName, node.to_string());
+    let asked = params.serialize_request(&key).and_then(|r| r.pem()).map_err(failed)?;
+    Ok((key.serialize_pem(), asked))
+}
+
 impl Authority {
+    /// One that was read from elsewhere.
+    #[must_use]
+    pub fn new(certificate: String, key: String) -> Authority {
+        Authority { certificate, key }
+    }
+
     /// Makes a new authority for `cluster`.
     ///
     /// # Errors
@@ -55,7 +91,10 @@ impl Authority {
     pub fn create(cluster: &str) -> Result<Authority, PeersError> {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = CertificateParams::new(Vec::<String>::new()).map_err(failed)?;
-        params.distinguished_name.push(DnType::CommonName, format!("tanist {cluster}"));
+        // Each has a name of its own: certificates name by it who signed them.
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+        params.distinguished_name.push(DnType::CommonName, format!("tanist {cluster} {since:x}"));
+        set_validity(&mut params, AUTHORITY_LIFE);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(failed)?.pem();
@@ -68,15 +107,44 @@ impl Authority {
         &self.certificate
     }
 
+    /// Its key, PEM: with it anybody can be made a member.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
     /// Gives `node` a certificate, also good for a server at `hosts`.
     ///
     /// # Errors
     /// When the library can't make one.
     pub fn issue(&self, node: &NodeId, hosts: &[String]) -> Result<Issued, PeersError> {
-        let mut names = vec![format!("{node}{NODE_SUFFIX}"), COMMON_NAME.to_string()];
-        names.extend(hosts.iter().cloned());
-        let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(node, names, uses)
+        let key = KeyPair::generate().map_err(failed)?;
+        let certificate = self.sign(node, node_names(node, hosts), both_uses(), &key, LIFE)?;
+        Ok(Issued { certificate, key: key.serialize_pem() })
+    }
+
+    /// Signs what `node` asks for with `request`: only its key is taken from there, never a
+    /// name. The certificate, PEM.
+    ///
+    /// # Errors
+    /// `Material` when it is no request, or not signed with the key that it names.
+    pub fn answer(&self, node: &NodeId, hosts: &[String], asked: &str) -> Result<String, PeersError> {
+        self.answer_for(node, hosts, asked, LIFE)
+    }
+
+    /// The same, good for `life`.
+    ///
+    /// # Errors
+    /// As `answer`.
+    pub fn answer_for(
+        &self,
+        node: &NodeId,
+        hosts: &[String],
+        asked: &str,
+        life: Duration,
+    ) -> Result<String, PeersError> {
+        let asked = CertificateSigningRequestParams::from_pem(asked).map_err(failed)?;
+        self.sign(node, node_names(node, hosts), both_uses(), &asked.public_key, life)
     }
 
     /// Gives `proxy` a certificate with which it may subscribe to agents, and no more.
@@ -85,7 +153,9 @@ impl Authority {
     /// When the library can't make one.
     pub fn issue_to_proxy(&self, proxy: &NodeId) -> Result<Issued, PeersError> {
         let names = vec![format!("{proxy}{PROXY_SUFFIX}")];
-        self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth])
+        let key = KeyPair::generate().map_err(failed)?;
+        let certificate = self.sign(proxy, names, vec![ExtendedKeyUsagePurpose::ClientAuth], &key, LIFE)?;
+        Ok(Issued { certificate, key: key.serialize_pem() })
     }
 
     fn sign(
@@ -93,15 +163,16 @@ impl Authority {
         who: &NodeId,
         names: Vec<String>,
         uses: Vec<ExtendedKeyUsagePurpose>,
-    ) -> Result<Issued, PeersError> {
-        let key = KeyPair::generate().map_err(failed)?;
+        key: &impl PublicKeyData,
+        life: Duration,
+    ) -> Result<String, PeersError> {
         let mut params = CertificateParams::new(names).map_err(failed)?;
         params.distinguished_name.push(DnType::CommonName, who.to_string());
         params.extended_key_usages = uses;
+        set_validity(&mut params, life);
         let own = KeyPair::from_pem(&self.key).map_err(failed)?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, own).map_err(failed)?;
-        let certificate = params.signed_by(&key, &issuer).map_err(failed)?.pem();
-        Ok(Issued { certificate, key: key.serialize_pem() })
+        Ok(params.signed_by(key, &issuer).map_err(failed)?.pem())
     }
 
     /// Writes `ca.crt` (readable) and `ca.key` (0600) into `dir`.
@@ -120,6 +191,15 @@ impl Authority {
     pub fn load(dir: &Path) -> Result<Authority, PeersError> {
         Ok(Authority { certificate: read(&dir.join("ca.crt"))?, key: read(&dir.join("ca.key"))? })
     }
+}
+
+fn node_names(node: &NodeId, hosts: &[String]) -> Vec<String> {
+    let own = [format!("{node}{NODE_SUFFIX}"), COMMON_NAME.to_string()];
+    own.into_iter().chain(hosts.iter().cloned()).collect()
+}
+
+fn both_uses() -> Vec<ExtendedKeyUsagePurpose> {
+    vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
 }
 
 impl Issued {
@@ -141,15 +221,33 @@ impl Issued {
     }
 }
 
-fn read(path: &Path) -> Result<String, PeersError> {
+/// Puts a certificate and its key in their files. A crash between the two leaves the old
+/// certificate beside the new key, so the key's file has the certificate as well.
+///
+/// # Errors
+/// `File`.
+pub fn save_pair(to: &Path, key_to: &Path, certificate: &str, key: &str) -> Result<(), PeersError> {
+    write(key_to, &format!("{key}{certificate}"), 0o600)?;
+    write(to, certificate, 0o644)
+}
+
+pub(crate) fn read(path: &Path) -> Result<String, PeersError> {
     fs::read_to_string(path).map_err(|e| PeersError::File { path: path.to_owned(), why: e.to_string() })
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), PeersError> {
+/// The whole file or the old one, also after a power loss.
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), PeersError> {
     let file = |e: std::io::Error| PeersError::File { path: path.to_owned(), why: e.to_string() };
-    let mut out =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path).map_err(file)?;
-    out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).map_err(file)
+    let mut beside = path.as_os_str().to_owned();
+    beside.push(".new");
+    let beside = Path::new(&beside);
+    // One that was left by a crash may have another mode.
+    let _ = fs::remove_file(beside);
+    let mut out = OpenOptions::new().write(true).create_new(true).mode(mode).open(beside).map_err(file)?;
+    out.write_all(text.as_bytes()).and_then(|()| out.sync_all()).map_err(file)?;
+    fs::rename(beside, path).map_err(file)?;
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    fs::File::open(dir).and_then(|d| d.sync_all()).map_err(file)
 }
 
 /// Whether `host` is an address rather than a name; both may stand in a certificate.

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use rustls::{AlertDescription, CertificateError as Bad, Error as Tls};
+
 /// Why a word could not be sent or believed.
 #[derive(Debug, thiserror::Error)]
 pub enum PeersError {
@@ -44,4 +46,41 @@ pub enum PeersError {
     /// It did not answer in time.
     #[error("TAN0306: the agent at {0} did not answer in time")]
     Timeout(String),
+    /// A certificate has expired: ours, or that of who is there.
+    #[error(
+        "TAN0307: the certificate of {whose} has expired, so nobody believes it. Its agent renews it by itself where it can sign; else give that host a new one: 'tanist member add NAME', then 'tanist join --renew' there"
+    )]
+    Expired {
+        /// Whose.
+        whose: String,
+    },
+    /// Signed by nobody whom we believe, or the other way round.
+    #[error(
+        "TAN0308: {who} has a certificate of another authority: it belongs to another cluster, or was away while the authority was replaced. In the latter case 'tanist member add NAME' and 'tanist join --renew' give it a new one"
+    )]
+    OtherAuthority {
+        /// Who.
+        who: String,
+    },
+}
+
+/// What a handshake with `peer` failed of. Both ends notice: one sees the certificate, the
+/// other is told by an alert.
+pub(crate) fn of_handshake(peer: &str, why: std::io::Error) -> PeersError {
+    let tls = why.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
+    let (theirs, ours) = (|| format!("the host at {peer}"), || format!("this host, as {peer} says,"));
+    match tls {
+        Some(Tls::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. })) => {
+            PeersError::Expired { whose: theirs() }
+        }
+        Some(Tls::AlertReceived(AlertDescription::CertificateExpired)) => {
+            PeersError::Expired { whose: ours() }
+        }
+        Some(Tls::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature)) => {
+            PeersError::OtherAuthority { who: theirs() }
+        }
+        Some(Tls::AlertReceived(AlertDescription::UnknownCA)) => PeersError::OtherAuthority { who: ours() },
+        // Not ours to list: it is the library's.
+        _ => PeersError::Unreachable { address: peer.to_string(), why: why.to_string() },
+    }
 }

@@ -38,6 +38,10 @@ pub enum Kind {
     LeaseAsk,
     /// "For so long", to whoever asked.
     Lease,
+    /// What one agent asks of another about that one's host, with one answer.
+    Call,
+    /// How its clients fare, from a proxy that watches.
+    Presence,
 }
 
 impl Kind {
@@ -54,11 +58,13 @@ impl Kind {
             Kind::Verifier => 9,
             Kind::LeaseAsk => 10,
             Kind::Lease => 11,
+            Kind::Call => 12,
+            Kind::Presence => 13,
         }
     }
 
     fn from_byte(byte: u8) -> Option<Kind> {
-        const ALL: [Kind; 11] = [
+        const ALL: [Kind; 13] = [
             Kind::Raft,
             Kind::Report,
             Kind::Request,
@@ -70,6 +76,8 @@ impl Kind {
             Kind::Verifier,
             Kind::LeaseAsk,
             Kind::Lease,
+            Kind::Call,
+            Kind::Presence,
         ];
         ALL.into_iter().find(|k| k.to_byte() == byte)
     }
@@ -78,9 +86,11 @@ impl Kind {
     #[must_use]
     pub fn is_question(self) -> bool {
         match self {
-            Kind::Request | Kind::Wal | Kind::Verifier => true,
+            Kind::Request | Kind::Wal | Kind::Verifier | Kind::Call => true,
             Kind::Raft | Kind::Report | Kind::Answer => false,
-            Kind::Watch | Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease => false,
+            Kind::Watch | Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease | Kind::Presence => {
+                false
+            }
         }
     }
 }
@@ -121,11 +131,22 @@ pub fn append(out: &mut Vec<u8>, frame: &Frame) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads one frame; `None` when the other side closed between two.
+/// Reads one frame; `None` when the other side closed between two. What is of a kind that this build does not know
+/// is passed over: whoever sent it is newer, and its other words count.
 ///
 /// # Errors
 /// `BadFrame` for anything that is none, or that ends midway.
 pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, PeersError> {
+    loop {
+        match read_any(from).await? {
+            Some((Some(kind), body)) => return Ok(Some(Frame { kind, body })),
+            Some((None, _)) => {}
+            None => return Ok(None),
+        }
+    }
+}
+
+async fn read_any(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<(Option<Kind>, Bytes)>, PeersError> {
     let mut header = [0u8; HEADER_BYTES];
     match from.read_exact(&mut header).await {
         Ok(_) => {}
@@ -139,7 +160,6 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, 
     if length > BODY_BYTES_MAX {
         return Err(PeersError::BadFrame("it announces more than 8 MB"));
     }
-    let kind = Kind::from_byte(kind).ok_or(PeersError::BadFrame("its kind is unknown"))?;
     let mut body = Vec::new();
     while body.len() < length {
         let at = body.len();
@@ -147,7 +167,7 @@ pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Frame>, 
         let read = from.read_exact(&mut body[at..]).await;
         read.map_err(|_| PeersError::BadFrame("it ended midway"))?;
     }
-    Ok(Some(Frame { kind, body: body.into() }))
+    Ok(Some((Kind::from_byte(kind), body.into())))
 }
 
 #[cfg(test)]
@@ -172,6 +192,14 @@ mod tests {
             block_on(write(&mut wire, &frame)).unwrap();
             prop_assert_eq!(block_on(read(&mut wire.as_slice())).unwrap(), Some(frame));
         }
+    }
+
+    #[test]
+    fn a_kind_of_a_newer_build_is_passed_over() {
+        let frame = Frame { kind: Kind::Report, body: Bytes::from_static(b"well") };
+        let mut wire = vec![0, 0, 0, 2, VERSION, 250, 1, 2];
+        append(&mut wire, &frame).unwrap();
+        assert_eq!(block_on(read(&mut wire.as_slice())).unwrap(), Some(frame));
     }
 
     #[test]

@@ -1,17 +1,20 @@
 //! Who we are and whom we believe: certificates turned into TLS settings.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster::NodeId;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, ServerConfig};
 
-use crate::certs::{NODE_SUFFIX, PROXY_SUFFIX};
+use crate::authorities;
+use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::PeersError;
+use crate::newest::{Material, Newest, WithAuthorities};
+use crate::welcome::WELCOME;
 
 /// Whose a certificate is, and so what its bearer may say.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,12 +34,24 @@ impl fmt::Display for Bearer {
     }
 }
 
-/// Our certificate, and the authority we believe.
+/// Our certificate, and the authority we believe. All copies of one are renewed together,
+/// and so is whatever was made from them: connections that stand are not touched.
 #[derive(Clone)]
 pub struct Identity {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    /// For those who have no certificate yet.
+    pub(crate) welcome: Arc<ServerConfig>,
+    files: Arc<Files>,
+    newest: Newest,
     bearer: Bearer,
+}
+
+#[derive(Debug)]
+struct Files {
+    ca: PathBuf,
+    certificate: PathBuf,
+    key: PathBuf,
 }
 
 impl Identity {
@@ -45,31 +60,48 @@ impl Identity {
     /// # Errors
     /// `File` or `Material`, in one sentence.
     pub fn load(ca: &Path, certificate: &Path, key: &Path) -> Result<Identity, PeersError> {
-        let mut roots = RootCertStore::empty();
-        for root in chain(ca)? {
-            roots.add(root).map_err(material)?;
-        }
-        let own = chain(certificate)?;
-        let bearer = own.first().and_then(bearer_of).ok_or_else(|| PeersError::File {
-            path: certificate.to_owned(),
-            why: "it names no node and no proxy of a Tanist cluster".into(),
-        })?;
+        let files = Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
+        let material = files.read()?;
+        let bearer = bearer_in(&material, certificate)?;
+        let newest = Newest::new(material);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let roots = Arc::new(roots);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let server = ServerConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(material)?
-            .with_client_cert_verifier(verifier.build().map_err(material)?)
-            .with_single_cert(own.clone(), read_key(key)?)
-            .map_err(material)?;
+        let server = || {
+            ServerConfig::builder_with_provider(provider.clone())
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .map_err(material_error)
+        };
+        let mut believers = server()?
+            .with_client_cert_verifier(Arc::new(newest.clone()))
+            .with_cert_resolver(Arc::new(newest.clone()));
+        // A session that is taken up again would be believed by a certificate of before.
+        believers.session_storage = Arc::new(NoServerSessionStorage {});
+        let mut welcome =
+            server()?.with_no_client_auth().with_cert_resolver(Arc::new(WithAuthorities(newest.clone())));
+        welcome.alpn_protocols = vec![WELCOME.to_vec()];
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(material)?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(own, read_key(key)?)
-            .map_err(material)?;
-        Ok(Identity { server: Arc::new(server), client: Arc::new(client), bearer })
+            .map_err(material_error)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(newest.clone()))
+            .with_client_cert_resolver(Arc::new(newest.clone()));
+        let (server, client, welcome) = (Arc::new(believers), Arc::new(client), Arc::new(welcome));
+        Ok(Identity { server, client, welcome, files: Arc::new(files), newest, bearer })
+    }
+
+    /// Reads the files again; whether they had changed.
+    ///
+    /// # Errors
+    /// As `load`, and when they are somebody else's now. What was read before stays in force then.
+    pub fn refresh(&self) -> Result<bool, PeersError> {
+        let material = self.files.read()?;
+        let bearer = bearer_in(&material, &self.files.certificate)?;
+        if bearer != self.bearer {
+            return Err(PeersError::File {
+                path: self.files.certificate.clone(),
+                why: format!("it is of {bearer} now, and we are {}", self.bearer),
+            });
+        }
+        Ok(self.newest.replace(material))
     }
 
     /// For TLS to the cluster's servers, which have certificates of the same authority.
@@ -85,7 +117,55 @@ impl Identity {
     }
 }
 
-fn material(why: impl ToString) -> PeersError {
+impl Files {
+    fn read(&self) -> Result<Material, PeersError> {
+        let with = |own| Material::new(chain(&self.ca)?, own, || read_key(&self.key));
+        let read = chain(&self.certificate).and_then(with);
+        // `certs::save_pair` may have been broken off in the middle.
+        match (read, chain(&self.key)) {
+            (Err(why), Ok(beside)) => {
+                let material = with(beside).map_err(|_| why)?;
+                let pem = authorities::sections(&certs::read(&self.key)?, "CERTIFICATE").concat();
+                certs::write(&self.certificate, &pem, 0o644)?;
+                Ok(material)
+            }
+            (read, _) => read,
+        }
+    }
+}
+
+fn bearer_in(material: &Material, path: &Path) -> Result<Bearer, PeersError> {
+    let why = "it names no node and no proxy of a Tanist cluster";
+    let named = bearer_of(material.certificate());
+    named.ok_or_else(|| PeersError::File { path: path.to_owned(), why: why.into() })
+}
+
+/// From when and until when the first certificate in the file `path` is good, Unix milliseconds.
+///
+/// # Errors
+/// `File` or `Material`.
+pub fn validity_ms(path: &Path) -> Result<(u64, u64), PeersError> {
+    let first = chain(path)?.swap_remove(0);
+    let (_, parsed) = x509_parser::parse_x509_certificate(&first).map_err(material_error)?;
+    let at = |t: i64| u64::try_from(t).unwrap_or(0).saturating_mul(1000);
+    let validity = parsed.validity();
+    Ok((at(validity.not_before.timestamp()), at(validity.not_after.timestamp())))
+}
+
+/// When the first of the certificates in the file `path` ends, Unix milliseconds.
+///
+/// # Errors
+/// `File` or `Material`.
+pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
+    let ends = |c: &CertificateDer<'_>| -> Result<u64, PeersError> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(c).map_err(material_error)?;
+        Ok(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000))
+    };
+    let all: Result<Vec<u64>, PeersError> = chain(path)?.iter().map(ends).collect();
+    Ok(all?.into_iter().min().unwrap_or(0))
+}
+
+pub(crate) fn material_error(why: impl ToString) -> PeersError {
     PeersError::Material(why.to_string())
 }
 
@@ -94,7 +174,11 @@ fn file(path: &Path) -> impl FnOnce(rustls::pki_types::pem::Error) -> PeersError
     move |e| PeersError::File { path, why: e.to_string() }
 }
 
-fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
+/// The certificates in a file.
+///
+/// # Errors
+/// `File`, also when there is none in it.
+pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(file(path))?.collect();
     let all = all.map_err(file(path))?;
     if all.is_empty() {
@@ -125,5 +209,21 @@ pub(crate) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     match bearer_of(certificate)? {
         Bearer::Node(node) => Some(node),
         Bearer::Proxy(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certs::Authority;
+
+    #[test]
+    fn a_certificate_tells_when_it_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        Authority::create("x").unwrap().save(dir.path()).unwrap();
+        let ends = ends_ms(&dir.path().join("ca.crt")).unwrap();
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+        assert!(u128::from(ends) > now, "{ends}");
+        assert!(ends_ms(&dir.path().join("ca.key")).is_err());
     }
 }

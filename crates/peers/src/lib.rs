@@ -8,21 +8,30 @@
 //! Who watches where clients may go has a connection of its own as well, and a
 //! proxy may do nothing else.
 //!
+//! A host that has no certificate yet may ask one question, with a token.
+//!
 //! Who speaks is read from the certificate, never from what is said.
 #![forbid(unsafe_code)]
 
+pub mod authorities;
 pub mod certs;
 pub mod clock;
 pub mod error;
 pub mod frame;
 pub mod identity;
+mod line;
+mod newest;
 pub mod subscribers;
 pub mod subscription;
+mod told;
 pub mod transport;
+pub mod welcome;
 
+pub use authorities::Authorities;
 pub use error::PeersError;
 pub use frame::{Frame, Kind};
 pub use identity::{Bearer, Identity};
 pub use subscribers::{Subscriber, Subscribers};
 pub use subscription::subscribe;
 pub use transport::{Config, Incoming, Peers, TlsStream, ask_verifier};
+pub use welcome::Guest;

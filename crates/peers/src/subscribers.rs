@@ -33,7 +33,7 @@ pub const LEASE_ASKS_MAX: usize = 256;
 /// Answers to them that may wait for one subscriber; more are lost.
 pub const LEASES_MAX: usize = 16;
 /// Longest word of a subscriber.
-pub const WORD_BYTES_MAX: usize = 64;
+pub const WORD_BYTES_MAX: usize = 4096;
 
 /// One subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub struct Subscriber {
     pub who: Bearer,
     /// The body of its last `Drained` since `forget_words`.
     pub drained: Option<Bytes>,
+    /// The body of its last `Presence`, and when it came.
+    pub presence: Option<(Bytes, Instant)>,
 }
 
 /// Those who are connected now, by a number that none gets twice.
@@ -159,7 +161,7 @@ impl Subscribers {
         let entered = self.0.present.send_if_modified(|present| {
             let room = present.len() < SUBSCRIBERS_MAX;
             if room {
-                present.insert(number, Subscriber { who, drained: None });
+                present.insert(number, Subscriber { who, drained: None, presence: None });
             }
             room
         });
@@ -196,9 +198,10 @@ impl Subscribers {
 
     async fn hear(&self, from: &mut (impl AsyncRead + Unpin), number: u64) -> Result<(), PeersError> {
         while let Some(frame) = frame::read(from).await? {
-            if !matches!(frame.kind, Kind::Drained | Kind::LeaseAsk) || frame.body.len() > WORD_BYTES_MAX {
+            let may = matches!(frame.kind, Kind::Drained | Kind::LeaseAsk | Kind::Presence);
+            if !may || frame.body.len() > WORD_BYTES_MAX {
                 return Err(PeersError::BadFrame(
-                    "a subscriber says when it is drained and asks for leases, and no more",
+                    "a subscriber says when it is drained and how its clients fare, asks for leases, and no more",
                 ));
             }
             if frame.kind == Kind::LeaseAsk {
@@ -206,7 +209,10 @@ impl Subscribers {
                 continue;
             }
             self.0.present.send_modify(|present| {
-                if let Some(subscriber) = present.get_mut(&number) {
+                let Some(subscriber) = present.get_mut(&number) else { return };
+                if frame.kind == Kind::Presence {
+                    subscriber.presence = Some((frame.body, Instant::now()));
+                } else {
                     subscriber.drained = Some(frame.body);
                 }
             });

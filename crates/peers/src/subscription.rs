@@ -85,6 +85,14 @@ impl Saying {
         self.say(Frame { kind: Kind::Drained, body }).await
     }
 
+    /// Says how its clients fare.
+    ///
+    /// # Errors
+    /// `Timeout`, `Unreachable`.
+    pub async fn presence(&mut self, body: Bytes) -> Result<(), PeersError> {
+        self.say(Frame { kind: Kind::Presence, body }).await
+    }
+
     /// Asks for a lease.
     ///
     /// # Errors

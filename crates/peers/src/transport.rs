@@ -8,25 +8,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster::NodeId;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use rustls::server::Acceptor;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use crate::certs::COMMON_NAME;
-use crate::error::PeersError;
+use crate::error::{PeersError, of_handshake};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::{Bearer, Identity, bearer_of, node_of};
+use crate::line::Line;
 use crate::subscribers::Subscribers;
+use crate::told;
+use crate::welcome::{Door, Guest, WELCOME};
 
 /// Messages that may wait for one peer; more are dropped (Raft sends again).
 pub const QUEUE_MAX: usize = 512;
 /// Connections that may be coming in at a time.
 pub const INCOMING_MAX: usize = 256;
-/// Messages that wait are written together, up to about so much (one TLS record).
-pub const WRITE_BYTES: usize = 16 << 10;
 /// Whoever has a connection open says something many times a second; one that is silent
 /// for so long lost its other end in a cut, which nothing else tells this one.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -43,7 +44,7 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 pub struct Config {
     /// Our certificate and whom we believe.
     pub identity: Identity,
-    /// `host:port` to listen on.
+    /// `host:port` to listen on; several with commas between.
     pub listen: String,
     /// Who watches, and what they are told.
     pub subscribers: Subscribers,
@@ -62,24 +63,13 @@ pub struct Incoming {
     pub answer: Option<oneshot::Sender<Bytes>>,
 }
 
-struct Line {
-    address: String,
-    queue: mpsc::Sender<Frame>,
-    task: JoinHandle<()>,
-}
-
-impl Drop for Line {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 /// The connections of one agent.
 #[derive(Clone)]
 pub struct Peers {
     identity: Identity,
     lines: Arc<Mutex<BTreeMap<NodeId, Line>>>,
     listens_on: SocketAddr,
+    guests: Arc<Mutex<Option<mpsc::Receiver<Guest>>>>,
 }
 
 impl Peers {
@@ -88,15 +78,35 @@ impl Peers {
     /// # Errors
     /// `Listen`.
     pub async fn start(config: Config) -> Result<(Peers, mpsc::Receiver<Incoming>), PeersError> {
-        let failed =
-            |e: std::io::Error| PeersError::Listen { address: config.listen.clone(), why: e.to_string() };
-        let listener = TcpListener::bind(&config.listen).await.map_err(failed)?;
-        let listens_on = listener.local_addr().map_err(failed)?;
+        let mut listeners = Vec::new();
+        for address in config.listen.split(',').map(str::trim) {
+            let failed =
+                |e: std::io::Error| PeersError::Listen { address: address.to_string(), why: e.to_string() };
+            let listener = TcpListener::bind(address).await.map_err(failed)?;
+            listeners.push((listener.local_addr().map_err(failed)?, listener));
+        }
+        // `split` gives one piece at least.
+        let listens_on = listeners[0].0;
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
-        let tls = TlsAcceptor::from(config.identity.server.clone());
-        let inward = Inward { tx, subscribers: config.subscribers };
-        tokio::spawn(accept(listener, tls, inward));
-        Ok((Peers { identity: config.identity, lines: Arc::default(), listens_on }, rx))
+        let (door, guests) = Door::open();
+        let inward = Inward { tx, subscribers: config.subscribers, identity: config.identity.clone(), door };
+        for (_, listener) in listeners {
+            tokio::spawn(accept(listener, inward.clone()));
+        }
+        let guests = Arc::new(Mutex::new(Some(guests)));
+        Ok((Peers { identity: config.identity, lines: Arc::default(), listens_on, guests }, rx))
+    }
+
+    /// Hosts without a certificate that ask something. Once; until then they wait.
+    #[must_use]
+    pub fn guests(&self) -> Option<mpsc::Receiver<Guest>> {
+        self.guests.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    /// Who we are.
+    #[must_use]
+    pub fn identity(&self) -> &Identity {
+        &self.identity
     }
 
     /// Where we listen; tells the port where any was asked for.
@@ -110,21 +120,24 @@ impl Peers {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         lines.retain(|node, line| peers.get(node) == Some(&line.address));
         for (node, address) in peers.iter().filter(|(_, a)| !a.is_empty()) {
-            lines.entry(node.clone()).or_insert_with(|| self.open(node, address));
+            lines.entry(node.clone()).or_insert_with(|| Line::open(&self.identity, node, address));
         }
-    }
-
-    fn open(&self, node: &NodeId, address: &str) -> Line {
-        let (queue, rx) = mpsc::channel(QUEUE_MAX);
-        let task = tokio::spawn(keep_connected(self.identity.clone(), node.clone(), address.to_string(), rx));
-        Line { address: address.to_string(), queue, task }
     }
 
     /// Sends, or drops the message when too many wait.
     pub fn send(&self, to: &NodeId, kind: Kind, body: Bytes) {
         let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(line) = lines.get(to) {
-            let _ = line.queue.try_send(Frame { kind, body });
+            line.send(Frame { kind, body });
+        }
+    }
+
+    /// Sends with the next message to the same node, or at once where there has been none lately:
+    /// each write costs both sides a wake-up.
+    pub fn send_along(&self, to: &NodeId, kind: Kind, body: Bytes) {
+        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(line) = lines.get(to) {
+            line.send_along(Frame { kind, body });
         }
     }
 
@@ -132,7 +145,7 @@ impl Peers {
     pub fn broadcast(&self, kind: Kind, body: &Bytes) {
         let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         for line in lines.values() {
-            let _ = line.queue.try_send(Frame { kind, body: body.clone() });
+            line.send(Frame { kind, body: body.clone() });
         }
     }
 
@@ -150,6 +163,14 @@ impl Peers {
     /// `Unreachable`, `Timeout`, `BadFrame`.
     pub async fn ask_for_wal(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
         self.ask_as(Kind::Wal, address, body).await
+    }
+
+    /// Asks the agent at `address` about its host, over a connection of its own.
+    ///
+    /// # Errors
+    /// `Unreachable`, `Timeout`, `BadFrame`.
+    pub async fn call(&self, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
+        self.ask_as(Kind::Call, address, body).await
     }
 
     async fn ask_as(&self, kind: Kind, address: &str, body: Bytes) -> Result<(NodeId, Bytes), PeersError> {
@@ -190,9 +211,11 @@ pub(crate) fn unreachable_at(address: &str, why: impl ToString) -> PeersError {
 struct Inward {
     tx: mpsc::Sender<Incoming>,
     subscribers: Subscribers,
+    identity: Identity,
+    door: Door,
 }
 
-async fn accept(listener: TcpListener, tls: TlsAcceptor, inward: Inward) {
+async fn accept(listener: TcpListener, inward: Inward) {
     let places = Arc::new(Semaphore::new(INCOMING_MAX));
     loop {
         let Ok((socket, from)) = listener.accept().await else {
@@ -200,22 +223,47 @@ async fn accept(listener: TcpListener, tls: TlsAcceptor, inward: Inward) {
             continue;
         };
         let Ok(place) = places.clone().try_acquire_owned() else { continue };
-        let (tls, inward) = (tls.clone(), inward.clone());
+        let inward = inward.clone();
         tokio::spawn(async move {
             let _place = place;
-            if let Err(why) = serve(socket, tls, inward).await {
-                tracing::debug!(%from, %why, "a connection that came in ended");
+            match serve(socket, inward).await {
+                Ok(()) => {}
+                Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. })) => {
+                    told::warn_now_and_then(&from.ip().to_string(), &why);
+                }
+                Err(why) => tracing::debug!(%from, %why, "a connection that came in ended"),
             }
         });
     }
 }
 
-async fn serve(socket: TcpStream, tls: TlsAcceptor, inward: Inward) -> Result<(), PeersError> {
+/// The handshake: as a member or a proxy, or as a guest without a certificate, who is served here.
+async fn receive(
+    socket: TcpStream,
+    inward: &Inward,
+) -> std::io::Result<Option<tokio_rustls::server::TlsStream<TcpStream>>> {
+    let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    let is_guest = begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME));
+    if !is_guest {
+        return begun.into_stream(inward.identity.server.clone()).await.map(Some);
+    }
+    let stream = begun.into_stream(inward.identity.welcome.clone()).await?;
+    let door = inward.door.clone();
+    tokio::spawn(async move {
+        if let Err(why) = door.serve(stream).await {
+            tracing::debug!(%why, "a host that asked to be let in was not answered");
+        }
+    });
+    Ok(None)
+}
+
+async fn serve(socket: TcpStream, inward: Inward) -> Result<(), PeersError> {
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    let accepted = timeout(CONNECT_LIMIT, tls.accept(socket)).await;
-    let mut stream =
-        accepted.map_err(|_| PeersError::Timeout(peer.clone()))?.map_err(|e| unreachable_at(&peer, e))?;
+    let accepted = timeout(CONNECT_LIMIT, receive(socket, &inward)).await;
+    let accepted =
+        accepted.map_err(|_| PeersError::Timeout(peer.clone()))?.map_err(|e| of_handshake(&peer, e))?;
+    let Some(mut stream) = accepted else { return Ok(()) };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
     let who = certificate
         .and_then(bearer_of)
@@ -224,14 +272,19 @@ async fn serve(socket: TcpStream, tls: TlsAcceptor, inward: Inward) -> Result<()
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {
             (_, Kind::Watch) => return inward.subscribers.serve(stream, who).await,
-            (_, Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease | Kind::Answer) => {
+            (
+                _,
+                Kind::Routes | Kind::Drained | Kind::LeaseAsk | Kind::Lease | Kind::Presence | Kind::Answer,
+            ) => {
                 return Err(PeersError::BadFrame("nobody has asked for that"));
             }
-            (Bearer::Proxy(_), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal) => {
+            (Bearer::Proxy(_), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal | Kind::Call) => {
                 return Err(PeersError::BadFrame("a proxy may subscribe and ask for verifiers, and no more"));
             }
             (Bearer::Proxy(name) | Bearer::Node(name), Kind::Verifier) => name.clone(),
-            (Bearer::Node(node), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal) => node.clone(),
+            (Bearer::Node(node), Kind::Raft | Kind::Report | Kind::Request | Kind::Wal | Kind::Call) => {
+                node.clone()
+            }
         };
         if frame.kind.is_question() {
             answer(&mut stream, &from, frame, &inward.tx).await?;
@@ -261,57 +314,6 @@ async fn answer(
         .map_err(|e| unreachable_at(from.as_str(), e))
 }
 
-/// Says everything in `queue` to one peer, connecting again as often as needed.
-async fn keep_connected(identity: Identity, node: NodeId, address: String, mut queue: mpsc::Receiver<Frame>) {
-    let mut pause = RECONNECT.0;
-    loop {
-        let connected = timeout(CONNECT_LIMIT, connect(&identity, &address)).await;
-        match connected {
-            Ok(Ok((mut stream, who))) if who == node => {
-                pause = RECONNECT.0;
-                // What was queued while we were cut off is old news.
-                while queue.try_recv().is_ok() {}
-                talk(&mut stream, &mut queue).await;
-            }
-            Ok(Ok((_, who))) => {
-                tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
-            }
-            Ok(Err(why)) => tracing::debug!(%node, %why, "can't connect"),
-            Err(_) => tracing::debug!(%node, %address, "connecting took too long"),
-        }
-        if queue.is_closed() {
-            return;
-        }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RECONNECT.1);
-    }
-}
-
-async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), queue: &mut mpsc::Receiver<Frame>) {
-    let mut out = Vec::new();
-    while let Some(first) = queue.recv().await {
-        // What waits goes with it: each write costs a TLS record and a system call.
-        let mut next = Some(first);
-        while let Some(frame) = next {
-            if frame::append(&mut out, &frame).is_err() {
-                return;
-            }
-            next = if out.len() < WRITE_BYTES { queue.try_recv().ok() } else { None };
-        }
-        let sent = timeout(USER_TIMEOUT, say(stream, &out)).await;
-        if !matches!(sent, Ok(Ok(()))) {
-            return;
-        }
-        out.clear();
-        out.shrink_to(WRITE_BYTES);
-    }
-}
-
-async fn say(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
-    stream.write_all(bytes).await?;
-    stream.flush().await
-}
-
 /// A connection to another node that has proven its name.
 pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
@@ -329,9 +331,9 @@ impl Identity {
     /// # Errors
     /// `Unreachable`: it is no node of this cluster's.
     pub async fn secure(&self, socket: TcpStream, address: &str) -> Result<(TlsStream, NodeId), PeersError> {
-        let gone = |e: std::io::Error| unreachable_at(address, e);
         let name = ServerName::try_from(COMMON_NAME).map_err(|e| unreachable_at(address, e))?;
-        let stream = TlsConnector::from(self.client.clone()).connect(name, socket).await.map_err(gone)?;
+        let stream = TlsConnector::from(self.client.clone()).connect(name, socket).await;
+        let stream = stream.map_err(|e| of_handshake(address, e))?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
         let who = certificate.and_then(node_of);
         who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))

@@ -1,0 +1,225 @@
+//! Whom a cluster's members believe: one authority, and two while it is replaced.
+//!
+//! `ca.crt` holds the certificates, `ca.key` beside it the keys of those that can sign here.
+//! Which key belongs to which certificate is told by the public key, never by the order.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use rcgen::{KeyPair, PublicKeyData};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use sha2::{Digest, Sha256};
+use x509_parser::certificate::X509Certificate;
+
+use crate::certs::{Authority, read, write};
+use crate::error::PeersError;
+
+/// SHA-256 of a certificate, lower-case hexadecimal: its name among people and members.
+pub type Print = String;
+
+/// One authority.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Known {
+    /// Its certificate, PEM.
+    pub certificate: String,
+    /// Its key, PEM, where it can sign.
+    key: Option<String>,
+    /// Good until then, Unix milliseconds.
+    pub until_ms: u64,
+    subject: Vec<u8>,
+    name: String,
+}
+
+/// Some of them, by print.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Authorities(BTreeMap<Print, Known>);
+
+fn material(why: impl ToString) -> PeersError {
+    PeersError::Material(why.to_string())
+}
+
+/// The print of a certificate.
+#[must_use]
+pub fn print(certificate: &CertificateDer<'_>) -> Print {
+    hex(&Sha256::digest(certificate))
+}
+
+/// Lower-case hexadecimal.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| format!("{b:02x}")).collect()
+}
+
+/// The 32 bytes of a print; `None` for any other text.
+#[must_use]
+pub fn unhex(print: &str) -> Option<[u8; 32]> {
+    let byte = |i: usize| u8::from_str_radix(print.get(2 * i..2 * i + 2)?, 16).ok();
+    let bytes: Vec<u8> = (0..print.len() / 2).map(byte).collect::<Option<_>>()?;
+    bytes.try_into().ok()
+}
+
+/// Where the keys are that belong to the certificates in `ca`.
+#[must_use]
+pub fn keys_beside(ca: &Path) -> PathBuf {
+    ca.with_extension("key")
+}
+
+/// The parts of a PEM text that say what they are by `label`.
+pub(crate) fn sections(text: &str, label: &str) -> Vec<String> {
+    let (begin, end) = (format!("-----BEGIN {label}-----"), format!("-----END {label}-----"));
+    let parts = text.split(&begin).skip(1);
+    parts.filter_map(|p| p.split_once(&end)).map(|(body, _)| format!("{begin}{body}{end}\n")).collect()
+}
+
+fn milliseconds(at: i64) -> u64 {
+    u64::try_from(at).unwrap_or(0).saturating_mul(1000)
+}
+
+impl Authorities {
+    /// Reads certificates and keys. Keys of none of them are left out.
+    ///
+    /// # Errors
+    /// `Material`.
+    pub fn parse(certificates: &str, keys: &str) -> Result<Authorities, PeersError> {
+        let keys: Vec<(Vec<u8>, String)> = sections(keys, "PRIVATE KEY")
+            .into_iter()
+            .map(|pem| KeyPair::from_pem(&pem).map(|k| (k.subject_public_key_info(), pem)).map_err(material))
+            .collect::<Result<_, _>>()?;
+        let mut all = BTreeMap::new();
+        for certificate in sections(certificates, "CERTIFICATE") {
+            let der = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(material)?;
+            let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(material)?;
+            let key = keys.iter().find(|(public, _)| parsed.public_key().raw == public.as_slice());
+            let known = Known {
+                key: key.map(|(_, pem)| pem.clone()),
+                until_ms: milliseconds(parsed.validity().not_after.timestamp()),
+                subject: parsed.subject().as_raw().to_vec(),
+                name: common_name(&parsed),
+                certificate,
+            };
+            all.insert(print(&der), known);
+        }
+        Ok(Authorities(all))
+    }
+
+    /// Reads the file `ca` and the keys beside it, if there are any.
+    ///
+    /// # Errors
+    /// `File`, `Material`.
+    pub fn load(ca: &Path) -> Result<Authorities, PeersError> {
+        let keys = keys_beside(ca);
+        let keys = if keys.exists() { read(&keys)? } else { String::new() };
+        Authorities::parse(&read(ca)?, &keys)
+    }
+
+    /// Writes both. A host that has no key gets no file for them.
+    ///
+    /// # Errors
+    /// `File`.
+    pub fn save(&self, ca: &Path) -> Result<(), PeersError> {
+        let keys = self.keys();
+        // In this order a crash between the two leaves a key without a certificate, which is
+        // no harm; not a member that can't sign.
+        if !keys.is_empty() || keys_beside(ca).exists() {
+            write(&keys_beside(ca), &keys, 0o600)?;
+        }
+        write(ca, &self.certificates(), 0o644)
+    }
+
+    /// The certificates, PEM.
+    #[must_use]
+    pub fn certificates(&self) -> String {
+        self.0.values().map(|k| k.certificate.as_str()).collect()
+    }
+
+    /// The keys that are here, PEM.
+    #[must_use]
+    pub fn keys(&self) -> String {
+        self.0.values().filter_map(|k| k.key.as_deref()).collect()
+    }
+
+    /// Those here and those there.
+    #[must_use]
+    pub fn with(mut self, others: Authorities) -> Authorities {
+        for (print, other) in others.0 {
+            let known = self.0.entry(print).or_insert_with(|| other.clone());
+            known.key = known.key.take().or(other.key);
+        }
+        self
+    }
+
+    /// Only the one with this print.
+    #[must_use]
+    pub fn only(mut self, print: &str) -> Authorities {
+        self.0.retain(|p, _| p == print);
+        self
+    }
+
+    /// Each with its print.
+    pub fn all(&self) -> impl Iterator<Item = (&Print, &Known)> {
+        self.0.iter()
+    }
+
+    /// The one with this print, if it can sign here.
+    #[must_use]
+    pub fn signer(&self, print: &str) -> Option<Authority> {
+        let known = self.0.get(print)?;
+        Some(Authority::new(known.certificate.clone(), known.key.clone()?))
+    }
+
+    /// Which of them signed `certificate`.
+    #[must_use]
+    pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<Print> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        let signed = |known: &Known| known.subject == parsed.issuer().as_raw();
+        self.0.iter().find(|(_, known)| signed(known)).map(|(print, _)| print.clone())
+    }
+}
+
+impl Known {
+    /// Its name, in which younger ones come later.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+fn common_name(certificate: &X509Certificate<'_>) -> String {
+    let name = certificate.subject().iter_common_name().next();
+    name.and_then(|n| n.as_str().ok()).unwrap_or_default().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::NodeId;
+
+    #[test]
+    fn two_authorities_lie_in_one_file_and_each_knows_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let (one, two) = (Authority::create("shop").unwrap(), Authority::create("shop").unwrap());
+        let of = |a: &Authority, key: &str| Authorities::parse(a.certificate(), key).unwrap();
+        let both = of(&one, one.key()).with(of(&two, ""));
+        let ca = dir.path().join("ca.crt");
+        both.save(&ca).unwrap();
+        let read = Authorities::load(&ca).unwrap();
+        assert_eq!(read, both);
+        let node = NodeId::new("n1").unwrap();
+        let certificate = |a: &Authority| {
+            let issued = a.issue(&node, &[]).unwrap().certificate;
+            CertificateDer::from_pem_slice(issued.as_bytes()).unwrap()
+        };
+        let first = read.signer_of(&certificate(&one)).unwrap();
+        let second = read.signer_of(&certificate(&two)).unwrap();
+        assert!(
+            read.signer(&first).is_some() && read.signer(&second).is_none(),
+            "only the first has a key here"
+        );
+        assert!(read.0[&first].name() < read.0[&second].name());
+        let left = read.only(&second);
+        assert!(left.signer_of(&certificate(&one)).is_none());
+        left.save(&ca).unwrap();
+        assert_eq!(std::fs::read_to_string(keys_beside(&ca)).unwrap(), "", "its key is gone with it");
+    }
+}

@@ -1,0 +1,177 @@
+//! What one peer is told, over one connection that is made again as often as needed.
+//!
+//! Messages that wait go out together, and those that nobody waits for, as the store's heartbeats,
+//! wait for one that must go anyway.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster::NodeId;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::error::PeersError;
+use crate::frame::{self, Frame};
+use crate::identity::Identity;
+use crate::told;
+use crate::transport::{CONNECT_LIMIT, QUEUE_MAX, RECONNECT, USER_TIMEOUT, connect};
+
+/// Messages that wait are written together, up to about so much (one TLS record).
+pub const WRITE_BYTES: usize = 16 << 10;
+/// What may go along with something else does so while the last word to that node is younger than
+/// this. The store's heartbeats are made as often, so up to 300 ms pass between two on the wire, and
+/// another leader of its group is looked for after 450 ms without one.
+pub const ALONG: Duration = Duration::from_millis(150);
+/// So many may wait for that.
+const ALONG_MAX: usize = 8;
+
+/// One peer's connection, kept for as long as this lives.
+pub(crate) struct Line {
+    pub address: String,
+    queue: mpsc::Sender<Frame>,
+    along: Arc<Mutex<Along>>,
+    task: JoinHandle<()>,
+}
+
+/// What leaves with the next word to the same node, without waking anybody before.
+struct Along {
+    frames: Vec<Frame>,
+    spoke: Instant,
+}
+
+impl Along {
+    /// We speak now: everything that waited goes with it.
+    fn board(this: &Mutex<Along>) -> Vec<Frame> {
+        let mut along = this.lock().unwrap_or_else(PoisonError::into_inner);
+        along.spoke = Instant::now();
+        std::mem::take(&mut along.frames)
+    }
+}
+
+impl Line {
+    pub fn open(identity: &Identity, node: &NodeId, address: &str) -> Line {
+        let (queue, rx) = mpsc::channel(QUEUE_MAX);
+        let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke: Instant::now() }));
+        let (identity, node, at) = (identity.clone(), node.clone(), address.to_string());
+        let task = tokio::spawn(keep_connected(identity, node, at, (rx, along.clone())));
+        Line { address: address.to_string(), queue, along, task }
+    }
+
+    /// Sends, or drops the message when too many wait.
+    pub fn send(&self, frame: Frame) {
+        let _ = self.queue.try_send(frame);
+    }
+
+    /// Sends with the next message, or at once where there has been none lately: each write costs
+    /// both sides a wake-up.
+    pub fn send_along(&self, frame: Frame) {
+        let mut along = self.along.lock().unwrap_or_else(PoisonError::into_inner);
+        if along.spoke.elapsed() < ALONG && along.frames.len() < ALONG_MAX {
+            along.frames.push(frame);
+        } else {
+            drop(along);
+            self.send(frame);
+        }
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// What waits for one peer.
+type Speaking = (mpsc::Receiver<Frame>, Arc<Mutex<Along>>);
+
+/// Says everything that waits to one peer, connecting again as often as needed.
+async fn keep_connected(identity: Identity, node: NodeId, address: String, mut speaking: Speaking) {
+    let mut pause = RECONNECT.0;
+    loop {
+        let connected = timeout(CONNECT_LIMIT, connect(&identity, &address)).await;
+        match connected {
+            Ok(Ok((mut stream, who))) if who == node => {
+                pause = RECONNECT.0;
+                // What was queued while we were cut off is old news.
+                while speaking.0.try_recv().is_ok() {}
+                talk(&mut stream, &mut speaking).await;
+            }
+            Ok(Ok((_, who))) => {
+                tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
+            }
+            Ok(Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. }))) => {
+                told::warn_now_and_then(node.as_str(), &why);
+            }
+            Ok(Err(why)) => tracing::debug!(%node, %why, "can't connect"),
+            Err(_) => tracing::debug!(%node, %address, "connecting took too long"),
+        }
+        if speaking.0.is_closed() {
+            return;
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(RECONNECT.1);
+    }
+}
+
+async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), (queue, along): &mut Speaking) {
+    let mut out = Vec::new();
+    while let Some(first) = queue.recv().await {
+        if Along::board(along).iter().any(|frame| frame::append(&mut out, frame).is_err()) {
+            return;
+        }
+        // What waits goes with it: each write costs a TLS record and a system call.
+        let mut next = Some(first);
+        while let Some(frame) = next {
+            if frame::append(&mut out, &frame).is_err() {
+                return;
+            }
+            next = if out.len() < WRITE_BYTES { queue.try_recv().ok() } else { None };
+        }
+        let sent = timeout(USER_TIMEOUT, say(stream, &out)).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            return;
+        }
+        out.clear();
+        out.shrink_to(WRITE_BYTES);
+    }
+}
+
+async fn say(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::Kind;
+    use bytes::Bytes;
+
+    fn line(spoke: Instant) -> (Line, mpsc::Receiver<Frame>) {
+        let (queue, rx) = mpsc::channel(QUEUE_MAX);
+        let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke }));
+        (Line { address: String::new(), queue, along, task: tokio::spawn(async {}) }, rx)
+    }
+
+    fn beat() -> Frame {
+        Frame { kind: Kind::Raft, body: Bytes::from_static(b"beat") }
+    }
+
+    #[tokio::test]
+    async fn what_may_go_along_waits_for_the_next_word_where_there_is_one() {
+        // Longer than a slow machine may take for these lines.
+        let (busy, mut rx) = line(Instant::now() + Duration::from_secs(3600));
+        busy.send_along(beat());
+        assert!(rx.try_recv().is_err(), "nobody is woken for it");
+        assert_eq!(Along::board(&busy.along), [beat()]);
+        (0..=ALONG_MAX).for_each(|_| busy.send_along(beat()));
+        assert_eq!(rx.try_recv().ok(), Some(beat()), "a crowd waits for nobody");
+
+        let (silent, mut rx) = line(Instant::now());
+        silent.along.lock().unwrap().spoke -= ALONG;
+        silent.send_along(beat());
+        assert_eq!(rx.try_recv().ok(), Some(beat()), "with nobody to go along with");
+    }
+}

@@ -1,0 +1,182 @@
+//! Certificates that are replaced while connections are made with them.
+//!
+//! TLS settings are made once and passed around; what they ask for a certificate, and whom to
+//! believe, is here, and is always the newest. So nobody has to connect again, and nobody
+//! keeps an old one.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+
+use crate::error::PeersError;
+use crate::identity::material_error;
+
+/// Certificates that belong together.
+#[derive(Debug)]
+pub(crate) struct Material {
+    own: Arc<CertifiedKey>,
+    with_authorities: Arc<CertifiedKey>,
+    authorities: Vec<CertificateDer<'static>>,
+    clients: Arc<dyn ClientCertVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Material {
+    pub fn new(
+        authorities: Vec<CertificateDer<'static>>,
+        own: Vec<CertificateDer<'static>>,
+        key: impl Fn() -> Result<PrivateKeyDer<'static>, PeersError>,
+    ) -> Result<Material, PeersError> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut roots = RootCertStore::empty();
+        for root in &authorities {
+            roots.add(root.clone()).map_err(material_error)?;
+        }
+        let roots = Arc::new(roots);
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone());
+        let certified = |chain| CertifiedKey::from_der(chain, key()?, &provider).map_err(material_error);
+        let long = own.iter().chain(&authorities).cloned().collect();
+        Ok(Material {
+            own: Arc::new(certified(own)?),
+            with_authorities: Arc::new(certified(long)?),
+            authorities,
+            clients: clients.build().map_err(material_error)?,
+            servers: servers.build().map_err(material_error)?,
+        })
+    }
+
+    pub fn certificate(&self) -> &CertificateDer<'static> {
+        // `CertifiedKey::from_der` takes no empty chain: it compares the key with the first.
+        &self.own.cert[0]
+    }
+}
+
+/// The newest of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Newest(Arc<RwLock<Arc<Material>>>);
+
+impl Newest {
+    pub fn new(material: Material) -> Newest {
+        Newest(Arc::new(RwLock::new(Arc::new(material))))
+    }
+
+    fn now(&self) -> Arc<Material> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether it is another one.
+    pub fn replace(&self, material: Material) -> bool {
+        let old = self.now();
+        if old.own.cert == material.own.cert && old.authorities == material.authorities {
+            return false;
+        }
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(material);
+        true
+    }
+}
+
+impl ResolvesClientCert for Newest {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.now().own.clone())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+impl ResolvesServerCert for Newest {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.now().own.clone())
+    }
+}
+
+/// Shows the authorities as well, to somebody who knows one of them by its print only.
+#[derive(Debug)]
+pub(crate) struct WithAuthorities(pub Newest);
+
+impl ResolvesServerCert for WithAuthorities {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.now().with_authorities.clone())
+    }
+}
+
+impl ClientCertVerifier for Newest {
+    /// None: whoever connects shows the one certificate that it has.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.now().clients.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.now().clients.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.now().clients.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.now().clients.supported_verify_schemes()
+    }
+}
+
+impl ServerCertVerifier for Newest {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.now().servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.now().servers.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.now().servers.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.now().servers.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,27 @@
+//! Warnings that would come many times a second: each is given once a minute.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::error::PeersError;
+
+/// Between two warnings about the same peer.
+const AGAIN: Duration = Duration::from_secs(60);
+/// Peers that are remembered; with more, all are told again.
+const PEERS_MAX: usize = 256;
+
+static TOLD: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+
+/// Logs that `peer` is not believed, unless that was said lately.
+pub(crate) fn warn_now_and_then(peer: &str, why: &PeersError) {
+    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
+    if told.get(peer).is_some_and(|at| at.elapsed() < AGAIN) {
+        return;
+    }
+    if told.len() >= PEERS_MAX {
+        told.clear();
+    }
+    told.insert(peer.to_string(), Instant::now());
+    tracing::warn!(%peer, %why, "a certificate is not believed");
+}

@@ -1,0 +1,184 @@
+//! One question of a host that has no certificate yet, and one answer.
+//!
+//! ```text
+//!   it knows: an address, the print of an authority, a secret
+//!   ── TLS, asks for `WELCOME` ──▶  the server shows its certificate and the authorities
+//!   the authority with that print must be among them and have signed it, else it says nothing
+//!   ── the question ──▶ ◀── the answer ──  and both hang up
+//! ```
+//! On the port of the agents, where everybody else must show a certificate. Few at a time,
+//! small, and slow: nobody who is not invited keeps an agent busy.
+//!
+//! Never knows what is asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+
+use crate::authorities::{Print, print};
+use crate::certs::COMMON_NAME;
+use crate::error::PeersError;
+use crate::identity::material_error;
+use crate::transport::{CONNECT_LIMIT, unreachable_at};
+
+/// The protocol that a host without a certificate asks for (ALPN).
+pub const WELCOME: &[u8] = b"tanist-welcome/1";
+/// Longest question. A request for a certificate has some 500 bytes.
+pub const QUESTION_BYTES_MAX: u64 = 8 << 10;
+/// Longest answer.
+pub const ANSWER_BYTES_MAX: u64 = 64 << 10;
+/// Longest that a question and its answer may take: the store is asked meanwhile.
+pub const WELCOME_LIMIT: Duration = Duration::from_secs(10);
+/// Who may ask at a time.
+pub const GUESTS_MAX: usize = 4;
+/// Each place is free again only after so long: at most eight questions a second.
+pub const REST: Duration = Duration::from_millis(500);
+
+/// A question, and where its answer goes.
+#[derive(Debug)]
+pub struct Guest {
+    /// What it asks.
+    pub question: Bytes,
+    /// For the answer.
+    pub answer: oneshot::Sender<Bytes>,
+}
+
+/// Where questions are taken in.
+#[derive(Clone)]
+pub(crate) struct Door {
+    places: Arc<Semaphore>,
+    guests: mpsc::Sender<Guest>,
+}
+
+impl Door {
+    pub fn open() -> (Door, mpsc::Receiver<Guest>) {
+        let (guests, asked) = mpsc::channel(GUESTS_MAX);
+        (Door { places: Arc::new(Semaphore::new(GUESTS_MAX)), guests }, asked)
+    }
+
+    /// Serves one, if there is a place.
+    pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
+        let full = |_| PeersError::BadFrame("too many hosts ask to be let in at once");
+        let place = self.places.clone().try_acquire_owned().map_err(full)?;
+        let served = timeout(WELCOME_LIMIT, self.answer(stream)).await;
+        tokio::spawn(async move {
+            sleep(REST).await;
+            drop(place);
+        });
+        served.unwrap_or_else(|_| Err(PeersError::Timeout("a host that asks to be let in".into())))
+    }
+
+    async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<(), PeersError> {
+        let gone = |e: std::io::Error| unreachable_at("a host that asks to be let in", e);
+        let question = read(&mut stream, QUESTION_BYTES_MAX).await.map_err(gone)?;
+        let (answer, answered) = oneshot::channel();
+        let nobody = || unreachable_at("this agent", "nobody answers here");
+        self.guests.send(Guest { question, answer }).await.map_err(|_| nobody())?;
+        let answer = answered.await.map_err(|_| nobody())?;
+        write(&mut stream, &answer).await.map_err(gone)?;
+        stream.shutdown().await.map_err(gone)
+    }
+}
+
+async fn write(to: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::Result<()> {
+    to.write_u32(u32::try_from(body.len()).unwrap_or(u32::MAX)).await?;
+    to.write_all(body).await?;
+    to.flush().await
+}
+
+async fn read(from: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> std::io::Result<Bytes> {
+    let length = u64::from(from.read_u32().await?);
+    if length > bytes_max {
+        return Err(std::io::ErrorKind::InvalidData.into());
+    }
+    let mut body = Vec::new();
+    from.take(length).read_to_end(&mut body).await?;
+    if body.len() as u64 == length { Ok(body.into()) } else { Err(std::io::ErrorKind::UnexpectedEof.into()) }
+}
+
+/// Asks the agent at `address`, if the authority with this print vouches for it.
+///
+/// # Errors
+/// `Unreachable`, `Timeout`, `OtherAuthority`.
+pub async fn ask(address: &str, authority: &Print, question: &[u8]) -> Result<Bytes, PeersError> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let known = Arc::new(KnownByPrint { print: authority.clone(), provider: provider.clone() });
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(material_error)?
+        .dangerous()
+        .with_custom_certificate_verifier(known)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![WELCOME.to_vec()];
+    let late = |_| PeersError::Timeout(address.to_string());
+    let gone = |e: std::io::Error| unreachable_at(address, e);
+    let socket = timeout(CONNECT_LIMIT, TcpStream::connect(address)).await.map_err(late)?.map_err(gone)?;
+    let asking = async {
+        let name = ServerName::try_from(COMMON_NAME).map_err(material_error)?;
+        let connected = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
+        let mut stream = connected.map_err(|e| crate::error::of_handshake(address, e))?;
+        write(&mut stream, question).await.map_err(gone)?;
+        read(&mut stream, ANSWER_BYTES_MAX).await.map_err(gone)
+    };
+    timeout(WELCOME_LIMIT, asking).await.map_err(late)?
+}
+
+/// Believes whom an authority with this print has signed; the server shows it.
+#[derive(Debug)]
+struct KnownByPrint {
+    print: Print,
+    provider: Arc<rustls::crypto::CryptoProvider>,
+}
+
+impl ServerCertVerifier for KnownByPrint {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
+        let authority = intermediates.iter().find(|c| print(c) == self.print).ok_or(unknown)?;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone().into_owned())?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), self.provider.clone());
+        let verifier = verifier.build().map_err(|e| Error::General(e.to_string()))?;
+        verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let known = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls12_signature(message, cert, dss, known)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let known = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, cert, dss, known)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
