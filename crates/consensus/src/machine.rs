@@ -6,7 +6,7 @@
 //! A leader's appends may leave before its own write is on disk (`now`);
 //! everything that promises something waits for it (`Rest::messages`).
 
-use raft::eraftpb::{ConfChange, ConfChangeType, EntryType};
+use raft::eraftpb::{ConfChange, ConfChangeType, EntryType, MessageType};
 use raft::{Config, RawNode, Ready, StateRole};
 use slog::{Discard, Logger, o};
 
@@ -24,7 +24,7 @@ pub struct Tuning {
 
 impl Default for Tuning {
     fn default() -> Tuning {
-        Tuning { heartbeat: 2, election: 4 }
+        Tuning { heartbeat: 2, election: 7 }
     }
 }
 
@@ -32,6 +32,7 @@ impl Default for Tuning {
 pub struct Machine {
     raw: RawNode<Log>,
     ready: Option<Ready>,
+    forgot: bool,
 }
 
 /// What must be done before `finish`.
@@ -95,7 +96,7 @@ impl Machine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(Machine { raw, ready: None })
+        Ok(Machine { raw, ready: None, forgot: false })
     }
 
     /// Time has passed.
@@ -118,9 +119,21 @@ impl Machine {
 
     /// A message came in. What can't be understood is dropped, as on any network.
     pub fn step(&mut self, message: &Message) {
-        if let Some(message) = message.to_raft() {
-            let _ = self.raw.step(message);
+        let Some(message) = message.to_raft() else { return };
+        // A leader tells nobody of more commits than that one has acknowledged to it.
+        let beats = message.get_msg_type() == MessageType::MsgHeartbeat;
+        if beats && message.term >= self.term() && message.commit > self.raw.raft.raft_log.last_index() {
+            self.forgot = true;
+            return;
         }
+        let _ = self.raw.step(message);
+    }
+
+    /// Whether the log lacks entries that this member has acknowledged, as when its disk holds an
+    /// older copy of it. It may have forgotten its votes as well, and must take part no longer.
+    #[must_use]
+    pub fn has_forgotten(&self) -> bool {
+        self.forgot
     }
 
     /// Proposes a command, here or through the group's leader.

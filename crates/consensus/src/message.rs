@@ -74,6 +74,15 @@ pub struct Message {
     priority: i64,
 }
 
+impl Message {
+    /// Whether nobody waits for it: a heartbeat or its answer that proves no read.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        let beats = [eraftpb::MessageType::MsgHeartbeat, eraftpb::MessageType::MsgHeartbeatResponse];
+        self.context.is_empty() && beats.iter().any(|kind| *kind as i32 == self.kind)
+    }
+}
+
 impl Entry {
     pub(crate) fn from_raft(e: &eraftpb::Entry) -> Entry {
         let kind = match e.get_entry_type() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Registration};
-use cluster::{ClusterState, Command, NodeId, Refused, Settings};
+use cluster::{ClusterState, Command, NodeId, Refused};
 
 use crate::{Store, SubmitError};
 
@@ -18,7 +18,13 @@ pub fn claim(names: &[&str]) -> Command {
     let node = |n: &&str| NodeId::new(n).expect("tests name nodes well");
     let members: BTreeMap<NodeId, Registration> =
         names.iter().map(|n| (node(n), Registration::default())).collect();
-    let change = Change::Claim { cluster: "conformance".into(), settings: Settings::default(), members };
+    let change = Change::Claim {
+        cluster: "conformance".into(),
+        settings: Box::default(),
+        members,
+        store: 1,
+        adopts: None,
+    };
     Command { at_ms: 0, by: node(&names[0]), change }
 }
 
@@ -37,7 +43,7 @@ pub async fn settle(store: &Store, command: &Command) -> Result<Arc<ClusterState
         match store.submit(command.clone()).await {
             Ok(state) => return Ok(state),
             Err(SubmitError::Refused(why)) => return Err(why),
-            Err(SubmitError::Unknown | SubmitError::Down) => {}
+            Err(SubmitError::Unknown | SubmitError::Down | SubmitError::Distrusted(_)) => {}
         }
     }
 }

@@ -1,12 +1,18 @@
 //! The log on disk: one redb file, every write fsynced before it is promised.
 
 use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use consensus::{Entry, HardState, Log, Snapshot, Voters};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use crate::record::Unfit;
+
+/// The form of the file. What the log and its snapshots say has a form of its own (`record`).
+pub const FORMAT: u32 = 2;
 
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
@@ -45,11 +51,25 @@ pub enum DiskError {
         /// Ours.
         expected: String,
     },
+    /// Another build's.
+    #[error(
+        "TAN0209: the store in '{path}' has format {found}, and this build reads {FORMAT}. Nothing was changed; start the version of Tanist that ran here last"
+    )]
+    OtherFormat {
+        /// Which file.
+        path: PathBuf,
+        /// Its format.
+        found: u32,
+    },
+    /// This build may not take part.
+    #[error(transparent)]
+    Unfit(#[from] Unfit),
 }
 
 /// The open file.
 pub struct Disk {
-    db: Database,
+    /// Closed after a failed write, until the next one has `mended` the file.
+    db: Option<Database>,
     path: PathBuf,
 }
 
@@ -63,16 +83,26 @@ impl Disk {
     /// Opens the store in `dir`, or makes an empty one.
     ///
     /// # Errors
-    /// `Unusable`.
+    /// `Unusable`, `OtherFormat`.
     pub fn open(dir: &Path) -> Result<Disk, DiskError> {
         let path = dir.join("raft.redb");
         let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
         std::fs::create_dir_all(dir).map_err(|e| bad(e.to_string()))?;
+        // Of a mending that was cut short.
+        let _ = std::fs::remove_file(path.with_extension("redb.new"));
         let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
-        let disk = Disk { db, path: path.clone() };
-        disk.put("format", &1u32).map_err(bad)?;
+        let disk = Disk { db: Some(db), path: path.clone() };
+        match disk.get("format").map_err(bad)? {
+            Some(FORMAT) => {}
+            Some(found) => return Err(DiskError::OtherFormat { path, found }),
+            None => disk.put("format", &FORMAT).map_err(bad)?,
+        }
         Ok(disk)
+    }
+
+    fn db(&self) -> Result<&Database, String> {
+        self.db.as_ref().ok_or_else(|| "it is closed since it could not be written".to_string())
     }
 
     fn bad(&self, why: impl ToString) -> DiskError {
@@ -103,7 +133,7 @@ impl Disk {
     ///
     /// # Errors
     /// `Unusable`.
-    pub fn begin(&self, identity: &Identity, first: Option<&Snapshot>) -> Result<(), DiskError> {
+    pub fn begin(&mut self, identity: &Identity, first: Option<&Snapshot>) -> Result<(), DiskError> {
         if let Some(s) = first {
             let hard = HardState { term: s.term, vote: 0, commit: s.index };
             let step =
@@ -124,7 +154,7 @@ impl Disk {
             hard: self.get("hard").map_err(|e| self.bad(e))?.unwrap_or_default(),
             voters: self.get("voters").map_err(|e| self.bad(e))?.unwrap_or_default(),
         };
-        let read = self.db.begin_read().map_err(|e| self.bad(e))?;
+        let read = self.db().map_err(|e| self.bad(e))?.begin_read().map_err(|e| self.bad(e))?;
         let Ok(table) = read.open_table(LOG) else { return Ok(log) };
         for row in table.iter().map_err(|e| self.bad(e))? {
             let (index, bytes) = row.map_err(|e| self.bad(e))?;
@@ -138,10 +168,21 @@ impl Disk {
     /// Writes one step of work; on disk when it returns.
     ///
     /// # Errors
-    /// What the disk said, in words; nothing of it then counts.
-    pub fn write(&self, step: &Step<'_>) -> Result<(), String> {
+    /// What the disk said, in words; nothing of it then counts, and it may be tried again.
+    pub fn write(&mut self, step: &Step<'_>) -> Result<(), String> {
+        if self.db.is_none() {
+            self.db = Some(mended(&self.path).map_err(|e| format!("it could not be written anew: {e}"))?);
+        }
+        let written = self.write_all(step);
+        if written.is_err() {
+            self.db = None;
+        }
+        written
+    }
+
+    fn write_all(&self, step: &Step<'_>) -> Result<(), String> {
         let text = |e: &dyn ToString| e.to_string();
-        let write = self.db.begin_write().map_err(|e| text(&e))?;
+        let write = self.db()?.begin_write().map_err(|e| text(&e))?;
         {
             let mut meta = write.open_table(META).map_err(|e| text(&e))?;
             let mut log = write.open_table(LOG).map_err(|e| text(&e))?;
@@ -167,7 +208,7 @@ impl Disk {
 
     fn put(&self, key: &str, value: &impl Serialize) -> Result<(), String> {
         let text = |e: &dyn ToString| e.to_string();
-        let write = self.db.begin_write().map_err(|e| text(&e))?;
+        let write = self.db()?.begin_write().map_err(|e| text(&e))?;
         {
             let mut meta = write.open_table(META).map_err(|e| text(&e))?;
             meta.insert(key, encode(value)?.as_slice()).map_err(|e| text(&e))?;
@@ -176,7 +217,7 @@ impl Disk {
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, String> {
-        let read = self.db.begin_read().map_err(|e| e.to_string())?;
+        let read = self.db()?.begin_read().map_err(|e| e.to_string())?;
         let Ok(table) = read.open_table(META) else { return Ok(None) };
         let found = table.get(key).map_err(|e| e.to_string())?;
         found.map(|v| postcard::from_bytes(v.value()).map_err(|e| e.to_string())).transpose()
@@ -204,6 +245,58 @@ impl Step<'_> {
     }
 }
 
+/// The file after a failed write, copied and opened. The library takes no more writes until the
+/// file is opened again; and what the kernel could not write it may call clean and never write
+/// (PostgreSQL's wiki, "Fsync Errors"), so every page goes into a new file, which is then synced.
+fn mended(path: &Path) -> Result<Database, Box<dyn std::error::Error>> {
+    let copy = path.with_extension("redb.new");
+    // Read and written, not cloned: a clone would share what is on disk, not what should be.
+    let written = std::fs::read(path).and_then(|bytes| {
+        let mut file = File::create(&copy)?;
+        file.write_all(&bytes)?;
+        file.sync_all()
+    });
+    if let Err(e) = written {
+        // What is left of it would take room on a disk that may have none.
+        let _ = std::fs::remove_file(&copy);
+        return Err(e.into());
+    }
+    std::fs::rename(&copy, path)?;
+    File::open(path.parent().ok_or("it is in no directory")?)?.sync_all()?;
+    Ok(Database::create(path)?)
+}
+
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {
     postcard::to_allocvec(value).map_err(|e| e.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)] // a panic in a test is its report
+
+    use super::*;
+
+    #[test]
+    fn a_file_that_could_not_be_written_is_mended_by_the_next_write_and_keeps_everything() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut disk = Disk::open(dir.path()).unwrap();
+        let identity = Identity { cluster: "demo".into(), raft_id: 7 };
+        disk.begin(&identity, None).unwrap();
+        let hard = |term| HardState { term, vote: 7, commit: 0 };
+        disk.write(&Step { hard: Some(&hard(3)), ..Step::default() }).unwrap();
+
+        // What a failed write leaves behind; no room for a copy, then room.
+        disk.db = None;
+        std::fs::create_dir(dir.path().join("raft.redb.new")).unwrap();
+        let voters = Voters { voters: vec![7], learners: Vec::new() };
+        let step = Step { voters: Some(&voters), ..Step::default() };
+        assert!(disk.write(&step).is_err());
+        std::fs::remove_dir(dir.path().join("raft.redb.new")).unwrap();
+        disk.write(&step).unwrap();
+
+        drop(disk);
+        let disk = Disk::open(dir.path()).unwrap();
+        let log = disk.load().unwrap();
+        assert_eq!((log.hard.term, log.voters, disk.identity().unwrap()), (3, voters, Some(identity)));
+    }
 }

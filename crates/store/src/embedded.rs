@@ -12,16 +12,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId};
-use consensus::{Log, Machine, Snapshot, Tuning, Voters};
+use consensus::{Machine, Snapshot, Tuning, Voters};
 use tokio::sync::{mpsc, watch};
 
-use crate::disk::{Disk, DiskError, Identity};
+use crate::disk::{Disk, Identity};
+use crate::record::Scribe;
 use crate::{Health, Store};
 
+pub use crate::disk::DiskError;
 pub use member::Wire;
 
-/// Between two ticks of the group.
-pub const TICK: Duration = Duration::from_millis(100);
+/// Between two ticks of the group: its heartbeat is as often as that of the agents, which takes it along.
+pub const TICK: Duration = Duration::from_millis(75);
 /// Entries after which the log is folded into a snapshot.
 pub const FOLD_ENTRIES: usize = 1000;
 
@@ -43,34 +45,65 @@ pub struct Outgoing {
     pub to: NodeId,
     /// Opaque to everybody between.
     pub body: Bytes,
+    /// It may wait for something else that is said to the same node.
+    pub idle: bool,
 }
 
-/// Whether this directory has been in a group before.
+/// Whether this directory has been in a group before. What can't be read is not nothing.
 #[must_use]
 pub fn exists(dir: &Path) -> bool {
-    Disk::exists(dir) && Disk::open(dir).and_then(|d| d.identity()).is_ok_and(|i| i.is_some())
+    Disk::exists(dir) && Disk::open(dir).and_then(|d| d.identity()).map_or(true, |i| i.is_some())
 }
 
-/// Opens the store of `cluster` in `dir`. Messages of other nodes' stores go
-/// into `wire`, ours come out of `out`.
+/// Makes a store in the empty `dir` that begins with `state`, and whose only voter is `raft_id`.
 ///
 /// # Errors
-/// `Unusable` or `OtherCluster`; nothing is changed then.
+/// `Unusable`.
+pub fn found(
+    dir: &Path,
+    cluster: &str,
+    raft_id: u64,
+    state: &ClusterState,
+    level: u32,
+) -> Result<(), DiskError> {
+    let mut disk = Disk::open(dir)?;
+    let voters = Voters { voters: vec![raft_id], learners: Vec::new() };
+    let first = Snapshot { data: Scribe { level }.fold(state), index: 1, term: 1, voters };
+    begin(&mut disk, cluster, raft_id, Some(first)).map(drop)
+}
+
+/// Up to which entry the group of the store in `dir` had agreed, as far as was written down.
+/// Only for a store that nobody has open.
+///
+/// # Errors
+/// `Unusable`.
+pub fn agreed_up_to(dir: &Path) -> Result<u64, DiskError> {
+    Ok(Disk::open(dir)?.load()?.hard.commit)
+}
+
+/// Opens the store of `cluster` in `dir` for a build of `level`. Messages of other
+/// nodes' stores go into `wire`, ours are given to `say`, which must not wait.
+///
+/// # Errors
+/// `Unusable`, `OtherCluster` or `Unfit`; nothing is changed then.
 pub fn open(
     dir: &Path,
     cluster: &str,
     start: &Start,
-    out: mpsc::UnboundedSender<Outgoing>,
+    say: impl Fn(Outgoing) + Send + 'static,
+    level: u32,
 ) -> Result<(Store, Wire), DiskError> {
-    let disk = Disk::open(dir)?;
+    let scribe = Scribe { level };
+    let mut disk = Disk::open(dir)?;
     let identity = match (disk.identity()?, start) {
         (Some(identity), _) => identity,
-        (None, Start::Join(raft_id)) => begin(&disk, cluster, *raft_id, None)?,
-        (None, Start::Bootstrap | Start::Again) => begin(&disk, cluster, 1, Some(first_snapshot()))?,
+        (None, Start::Join(raft_id)) => begin(&mut disk, cluster, *raft_id, None)?,
+        (None, Start::Bootstrap | Start::Again) => begin(&mut disk, cluster, 1, Some(first_snapshot()))?,
     };
     disk.check(&identity, cluster)?;
     let log = disk.load()?;
-    let state = restore(&log);
+    // As of the snapshot; entries after it are applied again.
+    let state = Arc::new(scribe.unfold(&log.snapshot.data)?);
     let machine = Machine::new(identity.raft_id, log, Tuning::default());
     let machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
     let (asks, asks_rx) = mpsc::unbounded_channel();
@@ -78,17 +111,23 @@ pub fn open(
     let (health_tx, health) = watch::channel(Health { id: identity.raft_id, ..Health::default() });
     let wire = member::spawn(member::Parts {
         identity,
+        scribe,
         machine,
         disk,
         asks: asks_rx,
         state: state_tx,
         health: health_tx,
-        out,
+        say: Box::new(say),
     });
-    Ok((Store { asks, state: state_rx, health }, wire))
+    Ok((Store { asks, state: state_rx, health, elsewhere: false }, wire))
 }
 
-fn begin(disk: &Disk, cluster: &str, raft_id: u64, first: Option<Snapshot>) -> Result<Identity, DiskError> {
+fn begin(
+    disk: &mut Disk,
+    cluster: &str,
+    raft_id: u64,
+    first: Option<Snapshot>,
+) -> Result<Identity, DiskError> {
     let identity = Identity { cluster: cluster.to_string(), raft_id };
     disk.begin(&identity, first.as_ref())?;
     Ok(identity)
@@ -98,9 +137,4 @@ fn begin(disk: &Disk, cluster: &str, raft_id: u64, first: Option<Snapshot>) -> R
 /// whoever joins learns of that voter before any change of voters.
 fn first_snapshot() -> Snapshot {
     Snapshot { data: Vec::new(), index: 1, term: 1, voters: Voters { voters: vec![1], learners: Vec::new() } }
-}
-
-/// The state as of the snapshot; entries after it are applied again.
-fn restore(log: &Log) -> Arc<ClusterState> {
-    Arc::new(postcard::from_bytes(&log.snapshot.data).unwrap_or_default())
 }

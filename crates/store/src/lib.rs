@@ -11,7 +11,9 @@
 pub mod conformance;
 mod disk;
 pub mod embedded;
+pub mod etcd;
 pub mod memory;
+pub mod record;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,30 +43,49 @@ pub enum SubmitError {
     /// The store is not running.
     #[error("TAN0202: the store of this node is not running")]
     Down,
+    /// What etcd holds is not what was agreed; why, with what to do.
+    #[error("{0}")]
+    Distrusted(String),
 }
+
+/// Stands for the leader in `Health` where the state is kept outside of the agents, and answers.
+pub const ELSEWHERE: u64 = u64::MAX;
 
 /// How the store is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// Our number in the group.
     pub id: u64,
-    /// Who leads the group; 0 when nobody is known to.
+    /// Who leads the group, or `ELSEWHERE`; 0 when nobody is known to.
     pub leader: u64,
     /// Raft's own term.
     pub term: u64,
-    /// Who votes.
+    /// Who votes; nobody where the state is kept outside of the agents.
     pub voters: Vec<u64>,
-    /// The last entry applied here.
+    /// The last entry applied here, or etcd's revision that is known here.
     pub applied: u64,
     /// How long the last write to disk took, in microseconds.
     pub write_us: u64,
     /// Why nothing can be written, if so.
     pub trouble: Option<String>,
+    /// Why this build may not take part (any more): the store has stopped.
+    pub unfit: Option<record::Unfit>,
 }
 
 pub(crate) enum Ask {
     Submit(Box<Command>, oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>),
     Read(oneshot::Sender<Arc<ClusterState>>),
+    /// Only for a store outside of the agents.
+    Found(Box<ClusterState>, oneshot::Sender<Result<(), String>>),
+    /// Likewise.
+    Hear(u64),
+}
+
+/// A number for a process that no other one has.
+fn process_number() -> u64 {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let nanos = u64::try_from(since.as_nanos() & u128::from(u64::MAX)).unwrap_or_default();
+    (u64::from(std::process::id()) << 40) ^ nanos
 }
 
 /// A node's handle on the store.
@@ -73,6 +94,7 @@ pub struct Store {
     pub(crate) asks: mpsc::UnboundedSender<Ask>,
     pub(crate) state: watch::Receiver<Arc<ClusterState>>,
     pub(crate) health: watch::Receiver<Health>,
+    pub(crate) elsewhere: bool,
 }
 
 impl Store {
@@ -101,6 +123,37 @@ impl Store {
             Ok(Ok(state)) => Ok(state),
             Ok(Err(_)) | Err(_) => Err(SubmitError::Unknown),
         }
+    }
+
+    /// Puts `state`, which was founded anew, in the place of what an etcd holds that has forgotten.
+    ///
+    /// # Errors
+    /// Why not, in words.
+    pub async fn found(&self, state: ClusterState) -> Result<(), String> {
+        let (tx, rx) = oneshot::channel();
+        let down = || SubmitError::Down.to_string();
+        self.asks.send(Ask::Found(Box::new(state), tx)).map_err(|_| down())?;
+        rx.await.map_err(|_| down())?
+    }
+
+    /// Whether the state is kept outside of the agents.
+    #[must_use]
+    pub fn is_elsewhere(&self) -> bool {
+        self.elsewhere
+    }
+
+    /// Another agent knows of `revision`. A store outside of the agents is asked for it, should its own word
+    /// be late; members of a group hear of it by themselves.
+    pub fn hear(&self, revision: u64) {
+        if self.elsewhere && self.state.borrow().revision < revision {
+            let _ = self.asks.send(Ask::Hear(revision));
+        }
+    }
+
+    /// The newest state that this node knows.
+    #[must_use]
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.state.borrow().clone()
     }
 
     /// The newest state that this node knows, and every newer one.

@@ -27,8 +27,9 @@ pub fn open() -> Store {
                 Ask::Read(answer) => {
                     let _ = answer.send(now);
                 }
+                Ask::Found(..) | Ask::Hear(_) => {}
             }
         }
     });
-    Store { asks, state, health }
+    Store { asks, state, health, elsewhere: false }
 }

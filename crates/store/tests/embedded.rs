@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use cluster::NodeId;
 use cluster::command::{Addresses, Change};
+use cluster::state::LEVEL;
 use store::conformance::{agrees, by, claim, serialises, settle, until};
-use store::embedded::{Outgoing, Start, Wire, open};
+use store::embedded::{DiskError, Outgoing, Start, Wire, open};
 use store::{Store, SubmitError};
-use tokio::sync::mpsc;
 
 /// Nodes whose words go from queue to queue; a node that is cut hears and says nothing.
 #[derive(Clone, Default)]
@@ -22,21 +22,22 @@ struct Net {
 
 impl Net {
     fn plug(&self, name: &str, dir: &Path, start: &Start) -> Store {
+        self.try_plug(name, dir, start).unwrap()
+    }
+
+    fn try_plug(&self, name: &str, dir: &Path, start: &Start) -> Result<Store, DiskError> {
         let me = NodeId::new(name).unwrap();
-        let (out, mut rx) = mpsc::unbounded_channel::<Outgoing>();
-        let (store, wire) = open(dir, "conformance", start, out).unwrap();
-        self.wires.lock().unwrap().insert(me.clone(), wire);
-        let wires = self.wires.clone();
-        tokio::spawn(async move {
-            while let Some(m) = rx.recv().await {
-                let wires = wires.lock().unwrap();
-                let wire = wires.get(&m.to).filter(|_| wires.contains_key(&me));
-                if let Some(wire) = wire {
-                    wire.deliver(me.clone(), m.body);
-                }
+        let (wires, from) = (self.wires.clone(), me.clone());
+        let say = move |m: Outgoing| {
+            let wires = wires.lock().unwrap();
+            let wire = wires.get(&m.to).filter(|_| wires.contains_key(&from));
+            if let Some(wire) = wire {
+                wire.deliver(from.clone(), m.body);
             }
-        });
-        store
+        };
+        let (store, wire) = open(dir, "conformance", start, say, LEVEL)?;
+        self.wires.lock().unwrap().insert(me, wire);
+        Ok(store)
     }
 
     fn cut(&self, name: &str) {
@@ -125,26 +126,12 @@ async fn a_minority_agrees_to_nothing_and_catches_up() {
 async fn wait_until_reopened(net: &Net, name: &str, root: &Path) -> Store {
     let began = Instant::now();
     loop {
-        let (out, rx) = mpsc::unbounded_channel::<Outgoing>();
-        drop(rx);
-        match open(&dir(root, name), "conformance", &Start::Again, out) {
-            Ok((store, wire)) => {
-                drop((store, wire));
-                break;
-            }
+        match net.try_plug(name, &dir(root, name), &Start::Again) {
+            Ok(store) => return store,
             Err(why) => assert!(began.elapsed() < store::conformance::PATIENCE, "{why}"),
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
-    let began = Instant::now();
-    while began.elapsed() < store::conformance::PATIENCE {
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        if !store::embedded::exists(&dir(root, name)) {
-            continue;
-        }
-        return net.plug(name, &dir(root, name), &Start::Again);
-    }
-    panic!("the store's file was not released")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -186,11 +173,10 @@ fn a_store_of_another_cluster_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _inside = runtime.enter();
-    let (out, _rx) = mpsc::unbounded_channel();
-    drop(open(root.path(), "conformance", &Start::Bootstrap, out.clone()).unwrap());
+    drop(open(root.path(), "conformance", &Start::Bootstrap, drop, LEVEL).unwrap());
     let began = Instant::now();
     let why = loop {
-        let refused = open(root.path(), "another", &Start::Again, out.clone()).err().unwrap().to_string();
+        let refused = open(root.path(), "another", &Start::Again, drop, LEVEL).err().unwrap().to_string();
         if refused.contains("TAN0204") || began.elapsed() > store::conformance::PATIENCE {
             break refused;
         }

@@ -9,25 +9,22 @@ use bytes::Bytes;
 use cluster::seats::{Change, next_change};
 use cluster::{ClusterState, Command, NodeId};
 use consensus::{Committed, Machine, Message};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{FOLD_ENTRIES, Outgoing, TICK};
 use crate::disk::{Disk, Identity, Step};
+use crate::record::{Scribe, Unfit};
 use crate::{Ask, Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, SubmitError};
 
 /// Between two tries of a disk that would not write.
-const DISK_AGAIN: Duration = Duration::from_millis(200);
+const DISK_AGAIN: Duration = Duration::from_secs(1);
+/// So many ticks are made up for at once, at most: as many as there are to a heartbeat.
+const TICKS_AT_ONCE: u32 = 2;
 /// Voters are compared with members this often.
 const SEATS_EVERY: Duration = Duration::from_millis(200);
 
-/// A command on its way through the log.
-#[derive(Serialize, Deserialize)]
-struct Proposal {
-    boot: u64,
-    number: u64,
-    command: Command,
-}
+/// The form of messages between members, which is their first byte.
+const FORM: u8 = 1;
 
 enum Input {
     Message(NodeId, Bytes),
@@ -48,12 +45,13 @@ impl Wire {
 
 pub(super) struct Parts {
     pub identity: Identity,
+    pub scribe: Scribe,
     pub machine: Machine,
     pub disk: Disk,
     pub asks: mpsc::UnboundedReceiver<Ask>,
     pub state: watch::Sender<Arc<ClusterState>>,
     pub health: watch::Sender<Health>,
-    pub out: mpsc::UnboundedSender<Outgoing>,
+    pub say: Box<dyn Fn(Outgoing) + Send>,
 }
 
 type Answer = oneshot::Sender<Result<Arc<ClusterState>, SubmitError>>;
@@ -74,11 +72,12 @@ struct Reading {
 
 struct Member {
     identity: Identity,
+    scribe: Scribe,
     machine: Machine,
     disk: Disk,
     state: watch::Sender<Arc<ClusterState>>,
     health: watch::Sender<Health>,
-    out: mpsc::UnboundedSender<Outgoing>,
+    say: Box<dyn Fn(Outgoing) + Send>,
     addresses: HashMap<u64, NodeId>,
     boot: u64,
     number: u64,
@@ -92,7 +91,7 @@ struct Member {
 /// Starts the thread. It ends when every handle is gone.
 pub(super) fn spawn(parts: Parts) -> Wire {
     let (tx, rx) = channel();
-    let Parts { identity, machine, disk, mut asks, state, health, out } = parts;
+    let Parts { identity, scribe, machine, disk, mut asks, state, health, say } = parts;
     let forward = tx.clone();
     tokio::spawn(async move {
         while let Some(ask) = asks.recv().await {
@@ -101,15 +100,16 @@ pub(super) fn spawn(parts: Parts) -> Wire {
             }
         }
     });
-    let mut member = Member {
+    let member = Member {
         identity,
+        scribe,
         machine,
         disk,
         state,
         health,
-        out,
+        say,
         addresses: HashMap::new(),
-        boot: std::process::id().into(),
+        boot: crate::process_number(),
         number: 0,
         waiting: BTreeMap::new(),
         reading: BTreeMap::new(),
@@ -117,27 +117,25 @@ pub(super) fn spawn(parts: Parts) -> Wire {
         fold_now: false,
         seats_at: Instant::now(),
     };
-    member.boot = (member.boot << 40) ^ unix_nanos();
     let spawned = std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx));
     spawned.expect("a process that can't start a thread can't run an agent");
     Wire(tx)
 }
 
-fn unix_nanos() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos() & u128::from(u64::MAX)).unwrap_or_default()
-}
-
 impl Member {
     fn run(mut self, inputs: &Receiver<Input>) {
-        let mut ticked = Instant::now();
+        let (mut ticked, mut heard) = (Instant::now(), Instant::now());
         if self.machine.voters().voters == [self.identity.raft_id] {
             self.machine.campaign();
         }
         loop {
-            let rest = TICK.saturating_sub(ticked.elapsed());
-            match inputs.recv_timeout(rest) {
-                Ok(input) => self.take(input),
+            let calm = self.is_calm() && heard.elapsed() < TICK * TICKS_AT_ONCE;
+            let rest = if calm { TICK * TICKS_AT_ONCE } else { TICK };
+            match inputs.recv_timeout(rest.saturating_sub(ticked.elapsed())) {
+                Ok(input) => {
+                    heard = Instant::now();
+                    self.take(input);
+                }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -145,37 +143,59 @@ impl Member {
                 self.take(input);
             }
             if ticked.elapsed() >= TICK {
-                ticked = Instant::now();
-                self.machine.tick();
+                // No more than are made up for: after a long sleep the others are given time to speak.
+                for _ in 0..TICKS_AT_ONCE {
+                    if ticked.elapsed() >= TICK {
+                        ticked += TICK;
+                        self.machine.tick();
+                    }
+                }
+                if ticked.elapsed() >= TICK {
+                    ticked = Instant::now();
+                }
                 self.repeat();
                 self.seats();
             }
-            self.work();
-            if self.state.is_closed() && self.out.is_closed() {
+            if let Err(why) = self.work() {
+                // Others would take what we say from here on for the word of somebody who agrees.
+                tracing::error!(%why, "the store of this node has stopped");
+                self.health.send_modify(|h| h.unfit = Some(why));
+                return;
+            }
+            if self.state.is_closed() {
                 return;
             }
         }
     }
 
+    /// Whoever hears the others and waits for nothing need not wake up for each tick.
+    fn is_calm(&self) -> bool {
+        self.machine.leader() != 0 && self.waiting.is_empty() && self.reading.is_empty()
+    }
+
     fn take(&mut self, input: Input) {
         match input {
             Input::Message(from, body) => {
-                if let Ok(message) = postcard::from_bytes::<Message>(&body) {
-                    self.addresses.insert(message.from, from);
-                    if message.to == self.identity.raft_id {
-                        self.machine.step(&message);
-                    }
+                let Some(message) = read_message(&body) else {
+                    tracing::warn!(%from, "TAN0208: a message of its store can't be read by this build");
+                    return;
+                };
+                self.addresses.insert(message.from, from);
+                if message.to == self.identity.raft_id {
+                    self.machine.step(&message);
                 }
             }
             Input::Ask(Ask::Submit(command, answer)) => self.submit(*command, answer),
             Input::Ask(Ask::Read(answer)) => self.read(answer),
+            // Its files are written beside it (`found`), and it hears of news from the group.
+            Input::Ask(Ask::Found(..) | Ask::Hear(_)) => {}
         }
     }
 
     fn submit(&mut self, command: Command, answer: Answer) {
         self.number += 1;
-        let (boot, number, now) = (self.boot, self.number, Instant::now());
-        let Ok(bytes) = postcard::to_allocvec(&Proposal { boot, number, command }) else { return };
+        let (number, now) = (self.number, Instant::now());
+        let bytes = self.scribe.propose(self.boot, number, &command);
         // Without a leader it is dropped, and proposed again.
         let _ = self.machine.propose(bytes.clone());
         self.waiting
@@ -231,7 +251,10 @@ impl Member {
     }
 
     /// Everything that is ready: write, then speak, then apply.
-    fn work(&mut self) {
+    fn work(&mut self) -> Result<(), Unfit> {
+        if self.machine.has_forgotten() {
+            return Err(Unfit::Restored);
+        }
         while let Some(work) = self.machine.work() {
             self.send(&work.now);
             let hard = work.hard;
@@ -245,9 +268,9 @@ impl Member {
             self.write(&step);
             if let Some(snapshot) = &work.snapshot {
                 self.applied = snapshot.index;
-                self.state.send_replace(Arc::new(postcard::from_bytes(&snapshot.data).unwrap_or_default()));
+                self.state.send_replace(Arc::new(self.scribe.unfold(&snapshot.data)?));
             }
-            self.apply(&work.committed);
+            self.apply(&work.committed)?;
             for (context, index) in work.reads {
                 let number = context.try_into().map(u64::from_le_bytes).unwrap_or_default();
                 if let Some(r) = self.reading.get_mut(&number) {
@@ -256,12 +279,13 @@ impl Member {
             }
             let rest = self.machine.finish();
             self.send(&rest.messages);
-            self.apply(&rest.committed);
+            self.apply(&rest.committed)?;
             self.answer_reads();
             self.fold();
             self.tell_health(began.elapsed());
         }
         self.tell_leader();
+        Ok(())
     }
 
     /// Blocks until it is written: a member that can't write says nothing.
@@ -281,18 +305,19 @@ impl Member {
             let state = self.state.borrow().clone();
             let known = state.members.iter().find(|(_, r)| r.raft_id == m.to).map(|(n, _)| n.clone());
             let Some(to) = known.or_else(|| self.addresses.get(&m.to).cloned()) else { continue };
-            let Ok(bytes) = postcard::to_allocvec(m) else { continue };
-            let _ = self.out.send(Outgoing { to, body: bytes.into() });
+            let Ok(bytes) = postcard::to_extend(m, vec![FORM]) else { continue };
+            (self.say)(Outgoing { to, body: bytes.into(), idle: m.is_idle() });
             if m.kind == raft_snapshot() {
                 self.machine.report_snapshot_sent(m.to);
             }
         }
     }
 
-    fn apply(&mut self, committed: &[Committed]) {
+    fn apply(&mut self, committed: &[Committed]) -> Result<(), Unfit> {
         let before = self.state.borrow().clone();
         let mut state = before.clone();
         let done = self.applied;
+        let mut answers = Vec::new();
         for c in committed.iter().filter(|c| c.index > done) {
             self.applied = c.index;
             if let Some(voters) = &c.voters {
@@ -301,19 +326,22 @@ impl Member {
                 // Whoever joins takes only a snapshot that names it.
                 self.fold_now = true;
             }
-            let Ok(p) = postcard::from_bytes::<Proposal>(&c.data) else { continue };
-            let judged = state.apply(&p.command).map(Arc::new);
+            let Some((head, judged)) = self.scribe.judge(&state, &c.data)? else { continue };
+            let judged = judged.map(Arc::new);
             if let Ok(next) = &judged {
                 state = next.clone();
             }
-            let mine = (p.boot == self.boot).then(|| self.waiting.remove(&p.number)).flatten();
-            if let Some(w) = mine {
-                let _ = w.answer.send(judged.map_err(SubmitError::Refused));
-            }
+            let mine = (head.boot == self.boot).then(|| self.waiting.remove(&head.number)).flatten();
+            answers.extend(mine.map(|w| (w.answer, judged.map_err(SubmitError::Refused))));
         }
         if state != before {
             self.state.send_replace(state);
         }
+        // Whoever was answered may look at once.
+        for (answer, judged) in answers {
+            let _ = answer.send(judged);
+        }
+        Ok(())
     }
 
     fn answer_reads(&mut self) {
@@ -337,7 +365,7 @@ impl Member {
             return;
         }
         self.fold_now = false;
-        let Ok(data) = postcard::to_allocvec(&**self.state.borrow()) else { return };
+        let data = self.scribe.fold(&self.state.borrow());
         let snapshot = self.machine.compact(self.applied, data);
         self.write(&Step { snapshot: Some(&snapshot), ..Step::default() });
     }
@@ -361,6 +389,11 @@ impl Member {
             changed
         });
     }
+}
+
+fn read_message(body: &[u8]) -> Option<Message> {
+    let (form, rest) = body.split_first()?;
+    postcard::from_bytes(rest).ok().filter(|_| *form == FORM)
 }
 
 /// The library's number of a snapshot message (MsgSnapshot in eraftpb).

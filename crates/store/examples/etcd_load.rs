@@ -1,0 +1,180 @@
+//! What clusters cost the etcd that keeps their state: `cargo run --release -p store --example etcd_load -- 100`.
+//!
+//! Each cluster is three real store handles, as its agents have them, on a state with a full history. They rest,
+//! then some fail over one after the other, then all at once, and then their leaders read as in durability
+//! async. What etcd did is read from its own metrics and from `/proc`. The figures of `docs/etcd.md` are from here.
+
+#![allow(clippy::unwrap_used)] // a measurement that can't be made ends
+
+#[path = "../tests/servers/mod.rs"]
+mod servers;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cluster::command::Change;
+use cluster::state::{HISTORY_MAX, LEVEL};
+use cluster::{ClusterState, NodeId};
+use servers::{Etcd, get};
+use store::Store;
+use store::conformance::{by, claim, settle, until};
+use store::etcd::{Config, Start, open};
+use tokio::task::JoinSet;
+
+/// How long each part is watched.
+const REST: Duration = Duration::from_secs(30);
+/// Changes of a failover: a term begins, a leader is elected, it opens. Then the old one is back in the rule.
+const FAILOVER: usize = 3;
+const RETURN: usize = 2;
+/// Failovers in turn.
+const IN_TURN: usize = 20;
+/// Between two reads of a leader in durability async (`agent::watchers::READ`).
+const READ: Duration = Duration::from_millis(400);
+
+type Cluster = Vec<Store>;
+
+/// A state as after months: its history is full.
+fn old_state() -> ClusterState {
+    let mut state = ClusterState::default().apply(&claim(&["n1", "n2", "n3"])).unwrap();
+    while state.history.len() < HISTORY_MAX {
+        for change in [Change::Pause, Change::Resume] {
+            let mut command = by("n1", change);
+            command.at_ms = 1_700_000_000_000 + state.revision * 7_919;
+            state = state.apply(&command).unwrap();
+        }
+    }
+    state
+}
+
+async fn begin(config: Config, dir: std::path::PathBuf, name: String, state: ClusterState) -> Cluster {
+    let mut cluster = Vec::new();
+    for (number, member) in ["n1", "n2", "n3"].into_iter().enumerate() {
+        let me = NodeId::new(member).unwrap();
+        let start = Start::Join(number as u64 + 1, Box::new(state.clone()));
+        let store = open(&config, &dir.join(&name).join(member), (&name, &me), &start, LEVEL).unwrap();
+        if number == 0 {
+            store.found(state.clone()).await.unwrap();
+        }
+        cluster.push(store);
+    }
+    cluster
+}
+
+/// The changes of a failover, and how long until all members knew the last of them.
+async fn fail_over(cluster: Cluster, changes: usize) -> Duration {
+    let began = Instant::now();
+    for _ in 0..changes {
+        let change = if cluster[1].state().ctl.paused { Change::Resume } else { Change::Pause };
+        // Refused: it was accepted before, by a try whose answer came too late.
+        let _ = settle(&cluster[1], &by("n2", change)).await;
+    }
+    let revision = cluster[1].state().revision;
+    for other in &cluster {
+        other.hear(revision);
+        until(other, "the failover", |s| s.revision >= revision).await;
+    }
+    began.elapsed()
+}
+
+/// What all members of etcd have done until now.
+fn counted(etcd: &Etcd) -> BTreeMap<&'static str, f64> {
+    let of = [
+        ("transactions", "grpc_server_handled_total{", "grpc_method=\"Txn\""),
+        ("writes", "etcd_server_proposals_committed_total", ""),
+        ("MB to clients", "etcd_network_client_grpc_sent_bytes_total", ""),
+        ("cpu", "process_cpu_seconds_total", ""),
+        ("resident MB", "process_resident_memory_bytes", ""),
+        ("database MB", "etcd_mvcc_db_total_size_in_bytes", ""),
+    ];
+    let mut all = BTreeMap::new();
+    for url in etcd.urls() {
+        let page = get(&url, "/metrics");
+        for (what, name, label) in of {
+            let lines = page.lines().filter(|l| l.starts_with(name) && l.contains(label));
+            let sum: f64 = lines.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum();
+            *all.entry(what).or_default() += if what.contains("MB") { sum / 1e6 } else { sum };
+        }
+    }
+    // Each member of etcd writes all of them.
+    *all.get_mut("writes").unwrap() /= etcd.urls().len() as f64;
+    all
+}
+
+async fn during(etcd: &Etcd, what: &str, part: impl Future<Output = String>) {
+    let (before, began) = (counted(etcd), Instant::now());
+    let said = part.await;
+    let (after, s) = (counted(etcd), began.elapsed().as_secs_f64());
+    let rate = |key: &str| (after[key] - before[key]) / s;
+    println!(
+        "{what}: {s:.1} s{said}; {:.1} transactions and {:.1} writes a second, {:.2} MB/s to clients, {:.0} % of a core, {:.0} MB resident, {:.0} MB of database (all members of etcd)",
+        rate("transactions"),
+        rate("writes"),
+        rate("MB to clients"),
+        100.0 * rate("cpu"),
+        after["resident MB"],
+        after["database MB"],
+    );
+}
+
+fn spread(mut all: Vec<Duration>) -> String {
+    all.sort();
+    let ms = |at: usize| all[at].as_millis();
+    format!(", each took {} ms (median), {} ms at most", ms(all.len() / 2), ms(all.len() - 1))
+}
+
+#[tokio::main]
+async fn main() {
+    let count: usize = std::env::args().nth(1).map_or(100, |n| n.parse().unwrap());
+    // Each member's copy would be on a disk of its own: here they must not hold up each other, or etcd.
+    let (etcd, root) = (Etcd::start(3, None), tempfile::tempdir_in("/dev/shm").unwrap());
+    let config = Config { endpoints: etcd.urls(), prefix: "/tanist".into(), ..Config::default() };
+    let state = old_state();
+    get(&etcd.urls()[0], "/health");
+    let before = counted(&etcd);
+    println!("{count} clusters of three; etcd alone: {:.0} MB resident", before["resident MB"]);
+    let rest = || async {
+        tokio::time::sleep(REST).await;
+        String::new()
+    };
+    during(&etcd, "etcd alone", rest()).await;
+    let mut clusters = Vec::new();
+    during(&etcd, "all begin", async {
+        for n in 0..count {
+            let dir = root.path().to_path_buf();
+            clusters.push(begin(config.clone(), dir, format!("c{n}"), state.clone()).await);
+        }
+        String::new()
+    })
+    .await;
+    during(&etcd, "at rest", rest()).await;
+    during(&etcd, "failovers in turn", async {
+        let mut took = Vec::new();
+        for cluster in clusters.iter().cycle().take(IN_TURN) {
+            took.push(fail_over(cluster.clone(), FAILOVER).await);
+        }
+        spread(took)
+    })
+    .await;
+    for (what, changes) in [("all fail over at once", FAILOVER), ("all old leaders return at once", RETURN)] {
+        during(&etcd, what, async {
+            let all: JoinSet<Duration> = clusters.iter().map(|c| fail_over(c.clone(), changes)).collect();
+            spread(all.join_all().await)
+        })
+        .await;
+    }
+    during(&etcd, "at rest in async", async {
+        let mut leaders = JoinSet::new();
+        for leader in clusters.iter().map(|c| c[0].clone()) {
+            leaders.spawn(async move {
+                let began = Instant::now();
+                while began.elapsed() < REST {
+                    leader.read().await.unwrap();
+                    tokio::time::sleep(READ).await;
+                }
+            });
+        }
+        leaders.join_all().await;
+        String::new()
+    })
+    .await;
+}

@@ -1,0 +1,96 @@
+//! The store in etcd: one key for a cluster, each change a compare-and-swap of it.
+//!
+//! ```text
+//!   read, with the mark of the command that made it ─▶ ClusterState::apply ─▶ swap, if that mark still stands
+//!        ▲                                                                     │ another was first, or the answer was lost
+//!        └─────────────────────────────────────────────────────────────────────┘
+//! ```
+//! So a command is judged on exactly the state that it replaces, as by a Raft group. News comes by a watch,
+//! which we open again ourselves; who hears from another agent that there is news asks for it (`Store::hear`).
+//!
+//! Never believes an etcd that has forgotten what was agreed: after the restore of an old snapshot nothing is
+//! read or written until an operator founds the store anew.
+
+mod copier;
+mod gateway;
+mod judge;
+mod keeper;
+mod link;
+mod local;
+mod value;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{ClusterState, NodeId};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::disk::DiskError;
+use crate::record::Scribe;
+use crate::{Health, Store};
+
+pub use judge::Broken;
+pub use link::{Config, Lost};
+pub use local::exists;
+
+use keeper::Keeper;
+use link::{Answer, Link};
+use local::Seat;
+use value::Value;
+
+/// How a node comes to its store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// It was a member before: its seat is on disk.
+    Again,
+    /// It makes the cluster, and claims it under this random number.
+    Claim(u64),
+    /// It was given this number, and told what is agreed.
+    Join(u64, Box<ClusterState>),
+}
+
+/// Opens the store of `cluster` for its member `me`, whose seat is in `dir`. Returns at once, also while etcd
+/// does not answer: what was agreed last is known from the disk then.
+///
+/// # Errors
+/// `Unusable`, `OtherCluster` or `Unfit`; nothing is changed then.
+pub fn open(
+    config: &Config,
+    dir: &Path,
+    (cluster, me): (&str, &NodeId),
+    start: &Start,
+    level: u32,
+) -> Result<Store, DiskError> {
+    let scribe = Scribe { level };
+    if !exists(dir) {
+        let bad = |e: std::io::Error| DiskError::Unusable { path: dir.to_owned(), why: e.to_string() };
+        std::fs::create_dir_all(dir).map_err(bad)?;
+        let (number, claim, state) = match start {
+            Start::Join(number, state) => (*number, 0, (**state).clone()),
+            Start::Claim(claim) => (1, *claim, ClusterState::default()),
+            Start::Again => (1, 0, ClusterState::default()),
+        };
+        let value = Value { state, ..Value::default() };
+        local::write(dir, &Seat::new(cluster, number, claim), &value, scribe)?;
+    }
+    let (seat, value) = local::read(dir, cluster, scribe)?;
+    let (asks, asks_rx) = mpsc::unbounded_channel();
+    let (state_tx, state) = watch::channel(Arc::new(value.state.clone()));
+    let (health_tx, health) = watch::channel(Health { id: seat.number, ..Health::default() });
+    let link = Link::new(config, cluster);
+    let keeper = Keeper::new(link, scribe, me.clone(), (seat, value), (state_tx, health_tx));
+    tokio::spawn(keeper::run(Arc::new(keeper), dir.to_owned(), asks_rx));
+    Ok(Store { asks, state, health, elsewhere: true })
+}
+
+/// The cluster of that name that etcd holds already, if any; for whoever wants to make one.
+///
+/// # Errors
+/// Why etcd can't be used.
+pub async fn look(config: &Config, cluster: &str, limit: Duration) -> Result<Option<String>, Lost> {
+    let link = Link::new(config, cluster);
+    let found = link.read(None, Instant::now() + limit).await?;
+    Ok(matches!(found, Answer::Other(Some(_))).then(|| link.key().to_string()))
+}

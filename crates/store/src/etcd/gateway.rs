@@ -1,0 +1,310 @@
+//! One endpoint of etcd, asked in JSON over HTTP: the gateway that every etcd from 3.4 on has at `/v3`.
+//!
+//! The gRPC of the same calls would bring a compiler for its definitions to every build, and 28 crates. What
+//! is asked here is little: a transaction, a watch and a login.
+//!
+//! Never logs a password or a token.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Bytes, Incoming};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::link::Config;
+
+/// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Connections that are kept for the next question.
+const IDLE_MAX: usize = 2;
+/// A host that says nothing for so long, and acknowledges nothing, is gone.
+const SILENCE: Duration = Duration::from_secs(5);
+/// Between two signs of life that the kernel asks for on an idle connection.
+const KEEPALIVE: Duration = Duration::from_secs(2);
+
+/// Why an endpoint did not do what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// It did not let us in, or does not any more.
+    #[error("{0}")]
+    Login(String),
+    /// Anything else.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Failure {
+    fn other(why: impl ToString) -> Failure {
+        Failure::Other(why.to_string())
+    }
+}
+
+type Ask = SendRequest<Full<Bytes>>;
+
+/// One of them.
+pub struct Endpoint {
+    url: String,
+    idle: Mutex<Vec<Ask>>,
+    /// What a login gave; one login at a time.
+    token: tokio::sync::Mutex<Option<String>>,
+}
+
+/// Bytes as etcd's JSON has them.
+#[must_use]
+pub fn encode(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// A number as etcd's JSON has it; one that is 0 is left out.
+#[must_use]
+pub fn number(value: &Value) -> i64 {
+    value.as_str().and_then(|n| n.parse().ok()).or_else(|| value.as_i64()).unwrap_or(0)
+}
+
+/// Bytes of etcd's JSON; empty ones are left out.
+///
+/// # Errors
+/// It is no base64.
+pub fn decode(value: &Value) -> Result<Vec<u8>, Failure> {
+    STANDARD.decode(value.as_str().unwrap_or_default()).map_err(Failure::other)
+}
+
+impl Endpoint {
+    /// Nothing is connected yet.
+    #[must_use]
+    pub fn new(url: &str) -> Endpoint {
+        Endpoint { url: url.to_string(), idle: Mutex::default(), token: tokio::sync::Mutex::default() }
+    }
+
+    /// Its address.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Asks, and reads the whole answer.
+    ///
+    /// # Errors
+    /// What it said, or why it said nothing. Whoever gives up waiting leaves nothing behind.
+    pub async fn ask(&self, config: &Config, path: &str, body: &Value) -> Result<Value, Failure> {
+        let (ask, answer) = self.send(config, path, body).await?;
+        let answer = whole(answer).await?;
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() < IDLE_MAX {
+            idle.push(ask);
+        }
+        Ok(answer)
+    }
+
+    /// Asks for what comes in pieces, on a connection of its own.
+    ///
+    /// # Errors
+    /// As `ask`.
+    pub async fn follow(&self, config: &Config, path: &str, body: &Value) -> Result<Pieces, Failure> {
+        let (ask, answer) = self.send(config, path, body).await?;
+        Ok(Pieces { _ask: ask, body: answer.into_body(), unread: Vec::new() })
+    }
+
+    /// With a new login where the old one is good for nothing any more.
+    async fn send(
+        &self,
+        config: &Config,
+        path: &str,
+        body: &Value,
+    ) -> Result<(Ask, Response<Incoming>), Failure> {
+        let token = self.login(config, None).await?;
+        match self.exchange(config, path, body, token.as_deref()).await {
+            Err(Failure::Login(_)) if config.user.is_some() => {
+                let token = self.login(config, Some(token)).await?;
+                self.exchange(config, path, body, token.as_deref()).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// The token that a login gives, other than `stale`. None where nobody has to log in.
+    async fn login(&self, config: &Config, stale: Option<Option<String>>) -> Result<Option<String>, Failure> {
+        let Some((name, file)) = &config.user else { return Ok(None) };
+        let mut known = self.token.lock().await;
+        if known.is_some() && stale.is_none_or(|old| old != *known) {
+            return Ok(known.clone());
+        }
+        let file = file.clone();
+        let password = aside(move || read(&file)).await?;
+        let password = String::from_utf8_lossy(&password);
+        let body = json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) });
+        let asked = self.exchange(config, "/v3/auth/authenticate", &body, None).await;
+        let answer = match asked {
+            Ok((_, answer)) => whole(answer).await?,
+            Err(Failure::Other(why)) if why.contains("authentication is not enabled") => return Ok(None),
+            Err(why) => return Err(why),
+        };
+        *known = answer["token"].as_str().map(ToString::to_string);
+        Ok(known.clone())
+    }
+
+    async fn exchange(
+        &self,
+        config: &Config,
+        path: &str,
+        body: &Value,
+        token: Option<&str>,
+    ) -> Result<(Ask, Response<Incoming>), Failure> {
+        let mut ask = self.connection(config).await?;
+        let host = self.url.split_once("://").map_or(self.url.as_str(), |(_, host)| host);
+        let mut request = Request::post(path)
+            .header("Host", host)
+            .header("Content-Type", "application/json")
+            // A member without a leader is to say so: it would watch in vain.
+            .header("Grpc-Metadata-hasleader", "true");
+        if let Some(token) = token {
+            request = request.header("Authorization", token);
+        }
+        let request = request.body(Full::from(body.to_string())).map_err(Failure::other)?;
+        let answer = ask.send_request(request).await.map_err(|e| Failure::other(innermost(&e)))?;
+        match answer.status() {
+            StatusCode::OK => Ok((ask, answer)),
+            StatusCode::NOT_FOUND => Err(Failure::Other(
+                "it has no HTTP gateway at /v3: this needs etcd 3.4 or newer, without --enable-grpc-gateway=false".into(),
+            )),
+            status => {
+                let said = whole(answer).await.unwrap_or_default();
+                let said = said["message"].as_str().or(said["error"].as_str()).unwrap_or_default().to_string();
+                let said = if said.is_empty() { format!("it answered with status {status}") } else { said };
+                let login = status == StatusCode::UNAUTHORIZED || said.contains("auth");
+                let off = said.contains("authentication is not enabled");
+                Err(if login && !off { Failure::Login(said) } else { Failure::Other(said) })
+            }
+        }
+    }
+
+    async fn connection(&self, config: &Config) -> Result<Ask, Failure> {
+        loop {
+            let kept = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let Some(mut kept) = kept else { break };
+            if kept.ready().await.is_ok() {
+                return Ok(kept);
+            }
+        }
+        let (scheme, host) = self.url.split_once("://").ok_or_else(|| Failure::other("it is no URL"))?;
+        let stream = TcpStream::connect(host).await.map_err(Failure::other)?;
+        let _ = stream.set_nodelay(true);
+        let socket = SockRef::from(&stream);
+        let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE));
+        let _ = socket.set_tcp_user_timeout(Some(SILENCE));
+        if scheme != "https" {
+            return converse(stream).await;
+        }
+        let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+        let name = name.trim_start_matches('[').trim_end_matches(']').to_string();
+        let name = ServerName::try_from(name).map_err(Failure::other)?;
+        let config = config.clone();
+        let connector = TlsConnector::from(Arc::new(aside(move || tls(&config)).await?));
+        converse(connector.connect(name, stream).await.map_err(Failure::other)?).await
+    }
+}
+
+async fn converse<S>(stream: S) -> Result<Ask, Failure>
+where
+    S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
+{
+    let (ask, connection) = handshake(TokioIo::new(stream)).await.map_err(Failure::other)?;
+    // It ends with the last that is asked on it.
+    tokio::spawn(connection);
+    Ok(ask)
+}
+
+/// Files are read at each connection, so that they may be replaced.
+fn tls(config: &Config) -> Result<ClientConfig, Failure> {
+    let mut roots = RootCertStore::empty();
+    if let Some(ca) = &config.ca {
+        for certificate in certificates(ca)? {
+            roots.add(certificate).map_err(Failure::other)?;
+        }
+    }
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(Failure::other)?.with_root_certificates(roots);
+    let Some((certificate, key)) = &config.identity else { return Ok(builder.with_no_client_auth()) };
+    let key = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(Failure::other)?;
+    builder.with_client_auth_cert(certificates(certificate)?, key).map_err(Failure::other)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let pem = read(path)?;
+    CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(Failure::other)
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    std::fs::read(path).map_err(|e| Failure::Other(format!("'{}' can't be read: {e}", path.display())))
+}
+
+/// Has files read on a thread that may wait for a disk, as those that carry heartbeats may not. One at a time:
+/// a disk that hangs takes one thread, however often we try.
+async fn aside<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = TURN.lock().await;
+    let worked = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        work()
+    });
+    worked.await.map_err(Failure::other)?
+}
+
+async fn whole(answer: Response<Incoming>) -> Result<Value, Failure> {
+    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(Failure::other)?;
+    serde_json::from_slice(&body.to_bytes()).map_err(Failure::other)
+}
+
+/// The outer reasons say "connection error".
+fn innermost(why: &dyn std::error::Error) -> String {
+    let mut inner = why;
+    while let Some(next) = inner.source() {
+        inner = next;
+    }
+    inner.to_string()
+}
+
+/// An answer that goes on.
+pub struct Pieces {
+    /// The connection lives as long as this.
+    _ask: Ask,
+    body: Incoming,
+    unread: Vec<u8>,
+}
+
+impl Pieces {
+    /// The next piece; `None` at the end.
+    ///
+    /// # Errors
+    /// The connection broke, or it said what can't be read.
+    pub async fn next(&mut self) -> Result<Option<Value>, Failure> {
+        loop {
+            if let Some(end) = self.unread.iter().position(|b| *b == b'\n') {
+                let line: Vec<u8> = self.unread.drain(..=end).collect();
+                return serde_json::from_slice(&line).map(Some).map_err(Failure::other);
+            }
+            if self.unread.len() > ANSWER_BYTES_MAX {
+                return Err(Failure::other("its answer has no end"));
+            }
+            let Some(frame) = self.body.frame().await else { return Ok(None) };
+            let frame = frame.map_err(|e| Failure::other(innermost(&e)))?;
+            self.unread.extend(frame.data_ref().into_iter().flatten());
+        }
+    }
+}

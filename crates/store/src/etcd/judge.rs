@@ -1,0 +1,233 @@
+//! The two judgements on what is found in etcd: does it continue what we know, and what becomes of a
+//! command on it. Pure: no connection, no clock.
+
+use std::sync::Arc;
+
+use cluster::state::Event;
+use cluster::{ClusterState, Refused};
+
+use super::value::{Mark, Value};
+use crate::record::{Head, Scribe, Unfit};
+
+/// Why what etcd holds is not believed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Broken {
+    /// It lacks what was agreed: an old copy of etcd's data, or none at all.
+    #[error(
+        "TAN0215: etcd has forgotten what was agreed (it holds revision {found}, and {known} is known here), as after the restore of an old snapshot. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+    )]
+    Forgotten {
+        /// Its revision; 0 for nothing at all.
+        found: u64,
+        /// Ours.
+        known: u64,
+    },
+    /// It went another way: two copies of etcd's data lived on.
+    #[error(
+        "TAN0215: what etcd holds (revision {found}) does not continue what was agreed (revision {known} is known here), as after the restore of an old snapshot. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+    )]
+    Forked {
+        /// Its revision.
+        found: u64,
+        /// Ours.
+        known: u64,
+    },
+    /// Somebody else wrote there, or cut it short.
+    #[error(
+        "TAN0215: what etcd holds in '{key}' can't be read ({why}): no Tanist wrote it. Nothing is read from it or written to it; 'tanist force-new-store' goes on from what the members know"
+    )]
+    Unreadable {
+        /// Which key.
+        key: String,
+        /// Why.
+        why: String,
+    },
+    /// Another cluster of that name was there first.
+    #[error(
+        "TAN0216: the etcd key '{key}' is of another cluster of the same name. Nothing was changed there; give this one another name, or another prefix in [store]"
+    )]
+    Foreign {
+        /// Which key.
+        key: String,
+    },
+}
+
+/// Whether `found` continues `known`. Numbers only grow, commands and events that both remember are the same,
+/// and elections are never removed.
+///
+/// # Errors
+/// `Forgotten` or `Forked`.
+pub fn continues(known: &Value, found: &Value) -> Result<(), Broken> {
+    let (ours, theirs) = (&known.state, &found.state);
+    let (own, other) = (ours.revision, theirs.revision);
+    if !ours.exists() || theirs.store.generation > ours.store.generation {
+        return Ok(()); // Founded anew: by a survivor, from what the members knew.
+    }
+    if theirs.store.generation < ours.store.generation || other < own {
+        return Err(Broken::Forgotten { found: other, known: own });
+    }
+    let both = known.mark(own).zip(found.mark(own));
+    let elected =
+        |s: &ClusterState| s.elections.iter().map(|e| (e.term, e.leader.clone())).collect::<Vec<_>>();
+    let same = theirs.store == ours.store
+        && both.is_none_or(|(a, b)| a == b)
+        && recalls(theirs, ours)
+        && elected(theirs).starts_with(&elected(ours));
+    if same { Ok(()) } else { Err(Broken::Forked { found: other, known: own }) }
+}
+
+/// Whether `theirs` has our last event, or goes back less far than that. Each command leaves one, so history
+/// remembers what the trail has long forgotten.
+fn recalls(theirs: &ClusterState, ours: &ClusterState) -> bool {
+    let Some(last) = ours.history.back() else { return true };
+    let first = theirs.history.front();
+    // Not by its words: a build that knows fewer of them may have written it again.
+    let same =
+        |e: &Event| (e.revision, e.term, e.at_ms, &e.by) == (last.revision, last.term, last.at_ms, &last.by);
+    first.is_some_and(|first| first.revision > last.revision) || theirs.history.iter().any(same)
+}
+
+/// A command on its way.
+#[derive(Clone, Debug)]
+pub struct Asked {
+    /// Whose it is.
+    pub head: Head,
+    /// As the log of a Raft group would have it.
+    pub entry: Vec<u8>,
+    /// The revision that it was first tried on, if an answer to that was lost.
+    pub tried: Option<u64>,
+}
+
+/// What to do next with a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// Put this in the place of what was found.
+    Swap(Box<Value>),
+    /// It was accepted, now or by the try whose answer was lost, or it is refused.
+    Settled(Result<Arc<ClusterState>, Refused>),
+    /// So much was agreed meanwhile that nobody remembers whether it was among it.
+    Unknown,
+}
+
+/// What becomes of a command on `found`.
+///
+/// A refusal is final also after a lost answer: an earlier try can only be accepted on the very state that
+/// it was judged on, and what follows from that one has it in its trail.
+///
+/// # Errors
+/// `Unfit`: this build can't tell.
+pub fn next(scribe: Scribe, found: &Value, asked: &Asked) -> Result<Next, Unfit> {
+    if let Some(tried) = asked.tried {
+        if found.trail.contains(&Mark::from(asked.head)) {
+            return Ok(Next::Settled(Ok(Arc::new(found.state.clone()))));
+        }
+        let since = found.state.revision.saturating_sub(tried);
+        if since > found.trail.len() as u64 {
+            return Ok(Next::Unknown);
+        }
+    }
+    Ok(match scribe.judge(&found.state, &asked.entry)? {
+        Some((head, Ok(state))) => Next::Swap(Box::new(found.then(head, state))),
+        Some((_, Err(why))) => Next::Settled(Err(why)),
+        None => Next::Unknown,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::{by, claim};
+    use crate::etcd::value::TRAIL_MAX;
+    use cluster::command::{Change, Command};
+    use cluster::state::LEVEL;
+    use std::collections::BTreeSet;
+
+    const SCRIBE: Scribe = Scribe { level: LEVEL };
+
+    fn asked(boot: u64, number: u64, command: &Command) -> Asked {
+        let head = Head { boot, number, level: 1 };
+        Asked { head, entry: SCRIBE.propose(boot, number, command), tried: None }
+    }
+
+    fn after(value: &Value, boot: u64, number: u64, change: Change) -> Value {
+        match next(SCRIBE, value, &asked(boot, number, &by("n1", change))) {
+            Ok(Next::Swap(next)) => *next,
+            other => panic!("not accepted: {other:?}"),
+        }
+    }
+
+    fn claimed() -> Value {
+        match next(SCRIBE, &Value::default(), &asked(1, 1, &claim(&["n1", "n2"]))) {
+            Ok(Next::Swap(next)) => *next,
+            other => panic!("not accepted: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_lost_answer_is_found_in_the_trail_or_was_never_taken() {
+        let claimed = claimed();
+        let pause = Asked { tried: Some(1), ..asked(2, 1, &by("n1", Change::Pause)) };
+        let taken = after(&claimed, 2, 1, Change::Pause);
+        let later = after(&taken, 3, 1, Change::Resume);
+        assert!(matches!(next(SCRIBE, &taken, &pause), Ok(Next::Settled(Ok(s))) if s.ctl.paused));
+        assert!(matches!(next(SCRIBE, &later, &pause), Ok(Next::Settled(Ok(_)))), "another came after it");
+        assert!(matches!(next(SCRIBE, &claimed, &pause), Ok(Next::Swap(_))), "it never arrived");
+        let another = after(&claimed, 3, 1, Change::Pause);
+        assert!(matches!(next(SCRIBE, &another, &pause), Ok(Next::Settled(Err(_)))), "another was first");
+    }
+
+    #[test]
+    fn what_nobody_remembers_is_unknown() {
+        let mut value = claimed();
+        let pause = Asked { tried: Some(1), ..asked(2, 1, &by("n1", Change::Pause)) };
+        for n in 0..20 {
+            value = after(&value, 3, 2 * n, Change::Pause);
+            value = after(&value, 3, 2 * n + 1, Change::Resume);
+        }
+        assert_eq!(next(SCRIBE, &value, &pause), Ok(Next::Unknown));
+    }
+
+    #[test]
+    fn a_restored_copy_is_seen_also_when_it_went_on() {
+        let old = claimed();
+        let known = after(&after(&old, 1, 2, Change::Pause), 1, 3, Change::Resume);
+        assert_eq!(continues(&old, &known), Ok(()));
+        assert_eq!(continues(&known, &known), Ok(()));
+        assert_eq!(continues(&known, &old), Err(Broken::Forgotten { found: 1, known: 3 }));
+        assert_eq!(continues(&known, &Value::default()), Err(Broken::Forgotten { found: 0, known: 3 }));
+        let mut other = after(&after(&old, 9, 1, Change::Pause), 9, 2, Change::Resume);
+        assert_eq!(continues(&known, &other), Err(Broken::Forked { found: 3, known: 3 }));
+        other = after(&other, 9, 3, Change::Pause);
+        assert_eq!(continues(&known, &other), Err(Broken::Forked { found: 4, known: 3 }));
+    }
+
+    /// db1 alone knows of a command, etcd is restored, and the others go on for long before db1 returns.
+    #[test]
+    fn a_fork_is_seen_also_when_the_trail_has_forgotten_it() {
+        let old = claimed();
+        let mut known = after(&old, 1, 2, Change::Pause);
+        known.state.history.back_mut().unwrap().at_ms += 1; // Two hosts, two moments.
+        let (mut forked, mut continued) = (after(&old, 9, 1, Change::Pause), known.clone());
+        for n in 1..=TRAIL_MAX as u64 {
+            for value in [&mut forked, &mut continued] {
+                let change = if value.state.ctl.paused { Change::Resume } else { Change::Pause };
+                *value = after(value, 9, n + 1, change);
+            }
+        }
+        assert_eq!(forked.mark(known.state.revision), None, "that is too long ago for the trail");
+        assert_eq!(continues(&known, &continued), Ok(()));
+        assert_eq!(continues(&known, &forked), Err(Broken::Forked { found: 34, known: 2 }));
+        continued.state.history.drain(..3);
+        assert_eq!(continues(&known, &continued), Ok(()), "history forgets as well");
+    }
+
+    #[test]
+    fn one_that_was_founded_anew_goes_on() {
+        let known = after(&claimed(), 1, 2, Change::Pause);
+        let me = cluster::NodeId::new("n1").unwrap();
+        let state = known.state.refounded(&me, &BTreeSet::new(), 1, 5).unwrap();
+        let anew = Value { state, ..Value::default() };
+        assert_eq!(continues(&known, &anew), Ok(()));
+        assert!(continues(&anew, &known).is_err(), "and never back");
+    }
+}

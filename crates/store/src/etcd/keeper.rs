@@ -1,0 +1,466 @@
+//! Keeps one member in step with etcd, and asks there for what it wants changed.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster::command::Change;
+use cluster::{ClusterState, Command, NodeId};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::copier;
+use super::judge::{Asked, Broken, Next, continues, next};
+use super::link::{Answer, Base, Held, Link, Lost, News, Watch};
+use super::local::{Reached, Seat};
+use super::value::{Mark, Value, is_newer};
+use crate::record::{Head, Scribe, Unfit};
+use crate::{Ask, ELSEWHERE, Health, READ_LIMIT, SUBMIT_LIMIT, SubmitError};
+
+/// Between two tries to open the watch, at first and at most.
+const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// News that another agent knows of is asked for when the watch has not brought it after so long.
+const LATE: Duration = Duration::from_millis(50);
+/// A watch that brought nothing for so long is asked whether there is nothing.
+const QUIET: Duration = Duration::from_secs(30);
+
+/// Why there is no answer.
+#[derive(Debug)]
+enum Stop {
+    Lost(Lost),
+    Broken(Broken),
+    Unfit(Unfit),
+}
+
+impl From<Lost> for Stop {
+    fn from(why: Lost) -> Stop {
+        Stop::Lost(why)
+    }
+}
+
+impl From<Unfit> for Stop {
+    fn from(why: Unfit) -> Stop {
+        Stop::Unfit(why)
+    }
+}
+
+/// A state's place among others: founded anew it is later than all before.
+fn order(value: &Value) -> (u64, u64) {
+    (value.state.store.generation, value.state.revision)
+}
+
+/// What a swap can rest on; `None` for a state that we were only told of.
+fn base(value: &Value) -> Option<Base> {
+    if value.state.exists() { value.trail.back().copied().map(Base::Made) } else { Some(Base::Nothing) }
+}
+
+/// One member's view of etcd.
+pub(super) struct Keeper {
+    link: Link,
+    pub(super) scribe: Scribe,
+    me: NodeId,
+    boot: u64,
+    number: AtomicU64,
+    known: Mutex<Arc<Value>>,
+    pub(super) seat: watch::Sender<Seat>,
+    pub(super) state: watch::Sender<Arc<ClusterState>>,
+    health: watch::Sender<Health>,
+    /// One change of ours at a time: two would only get in each other's way.
+    turn: tokio::sync::Mutex<()>,
+    /// Whether our disk is known to have forgotten nothing.
+    compared: AtomicBool,
+    /// One look for late news at a time.
+    looking: tokio::sync::Mutex<()>,
+}
+
+impl Keeper {
+    pub(super) fn new(
+        link: Link,
+        scribe: Scribe,
+        me: NodeId,
+        (seat, value): (Seat, Value),
+        (state, health): (watch::Sender<Arc<ClusterState>>, watch::Sender<Health>),
+    ) -> Keeper {
+        let known = Mutex::new(Arc::new(value));
+        Keeper {
+            link,
+            scribe,
+            me,
+            boot: crate::process_number(),
+            number: AtomicU64::new(0),
+            known,
+            seat: watch::Sender::new(seat),
+            state,
+            health,
+            turn: tokio::sync::Mutex::default(),
+            compared: AtomicBool::new(false),
+            looking: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(super) fn known(&self) -> Arc<Value> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// What etcd holds at some moment after this call began.
+    async fn read(&self, until: Instant) -> Result<Arc<Value>, Stop> {
+        let before = self.known();
+        let found = match self.link.read(base(&before), until).await? {
+            Answer::Stands(_) => before,
+            Answer::Other(held) => self.take(self.decode(held.as_ref())?, &before)?,
+        };
+        self.answered();
+        Ok(found)
+    }
+
+    /// What etcd holds, and the revision of etcd that wrote it.
+    fn decode(&self, held: Option<&Held>) -> Result<(Value, i64), Stop> {
+        let Some(held) = held else { return Ok((Value::default(), 0)) };
+        match Value::read(self.scribe, &held.value) {
+            Ok(value) => Ok((value, held.at)),
+            // All members see the same: if it stopped them, one stray write would end every server at once.
+            Err(Unfit::Unreadable { why, .. }) if !is_newer(&held.value) => {
+                Err(Stop::Broken(Broken::Unreadable { key: self.link.key().to_string(), why }))
+            }
+            Err(why) => Err(why.into()),
+        }
+    }
+
+    /// Puts what was agreed last back in the place of what nobody can read. Whoever knows less than that, by the
+    /// mark, changes nothing.
+    async fn write_again(&self) {
+        let known = self.known();
+        let Some(base @ Base::Made(mark)) = base(&known) else { return };
+        let value = known.write(self.scribe);
+        let written = self.link.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
+        let mended = matches!(written, Ok(Answer::Stands(_)));
+        tracing::warn!(key = self.link.key(), mended, "somebody wrote over the state in etcd");
+    }
+
+    /// Takes in what was found by a question that was asked when `before` was known.
+    fn take(&self, (value, at): (Value, i64), before: &Value) -> Result<Arc<Value>, Stop> {
+        let claim = self.seat.borrow().claim;
+        let ours = before.state.exists() || !value.state.exists() || value.state.store.id == claim;
+        let judged = if ours {
+            continues(before, &value)
+        } else {
+            Err(Broken::Foreign { key: self.link.key().to_string() })
+        };
+        if let Err(why) = judged {
+            self.trouble(&why.to_string());
+            return Err(Stop::Broken(why));
+        }
+        let found = Arc::new(value);
+        self.adopt(&found, at);
+        Ok(found)
+    }
+
+    /// Answers may overtake each other: only what is as new replaces what is known.
+    fn adopt(&self, found: &Arc<Value>, at: i64) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if order(found) < order(&known) {
+            return;
+        }
+        let news = order(found) > order(&known);
+        if found.state.store.generation > known.state.store.generation {
+            self.move_seat(&known.state, &found.state);
+        }
+        *known = found.clone();
+        let at = u64::try_from(at).unwrap_or_default();
+        self.health.send_if_modified(|h| std::mem::replace(&mut h.applied, at) != at);
+        if news {
+            self.state.send_replace(Arc::new(found.state.clone()));
+        }
+    }
+
+    /// Where the store was founded anew, who goes on with its life has a new number.
+    fn move_seat(&self, old: &ClusterState, new: &ClusterState) {
+        let (Some(was), Some(is)) = (old.members.get(&self.me), new.members.get(&self.me)) else { return };
+        if is.has_seat() && is.incarnation == was.incarnation {
+            self.seat.send_modify(|s| s.number = is.raft_id);
+            self.health.send_modify(|h| h.id = is.raft_id);
+        }
+    }
+
+    fn answered(&self) {
+        self.health.send_if_modified(|h| {
+            let changed = h.leader != ELSEWHERE || h.trouble.is_some();
+            (h.leader, h.trouble) = (ELSEWHERE, None);
+            changed
+        });
+    }
+
+    /// Says it once, however often it is met.
+    fn trouble(&self, why: &str) {
+        let news = self.health.send_if_modified(|h| {
+            let changed = h.leader != 0 || h.trouble.as_deref() != Some(why);
+            (h.leader, h.trouble) = (0, Some(why.to_string()));
+            changed
+        });
+        if news {
+            tracing::error!(%why, "the store does not answer as it should; nothing is agreed until it does");
+        }
+    }
+
+    fn stopped(&self, why: &Stop) {
+        match why {
+            Stop::Lost(why) => self.trouble(&why.to_string()),
+            Stop::Broken(why) => self.trouble(&why.to_string()),
+            Stop::Unfit(why) => {
+                tracing::error!(%why, "the store of this node has stopped");
+                self.health.send_modify(|h| h.unfit = Some(why.clone()));
+            }
+        }
+    }
+
+    fn head(&self) -> Head {
+        let number = self.number.fetch_add(1, Ordering::Relaxed) + 1;
+        Head { boot: self.boot, number, level: 0 }
+    }
+
+    /// One command, until its fate is known or the time is over.
+    async fn submit(&self, mut command: Command) -> Result<Arc<ClusterState>, SubmitError> {
+        let until = Instant::now() + SUBMIT_LIMIT;
+        let Ok(_turn) = timeout_at(until, self.turn.lock()).await else { return Err(SubmitError::Unknown) };
+        if let Change::Claim { store, .. } = &mut command.change {
+            *store = self.seat.borrow().claim;
+        }
+        let head = self.head();
+        let entry = self.scribe.propose(head.boot, head.number, &command);
+        let asked = Asked { head, entry, tried: None };
+        self.settle(asked, until).await.map_err(|stop| {
+            self.stopped(&stop);
+            match stop {
+                Stop::Lost(_) => SubmitError::Unknown,
+                Stop::Broken(why) => SubmitError::Distrusted(why.to_string()),
+                Stop::Unfit(_) => SubmitError::Down,
+            }
+        })?
+    }
+
+    async fn settle(
+        &self,
+        mut asked: Asked,
+        until: Instant,
+    ) -> Result<Result<Arc<ClusterState>, SubmitError>, Stop> {
+        // What is known may be old: good enough to try on, but not to refuse on.
+        let (mut found, mut fresh) = (self.known(), false);
+        let mark = Mark::from(asked.head);
+        loop {
+            let judged = next(self.scribe, &found, &asked)?;
+            let (value, base) = match (judged, base(&found)) {
+                (Next::Swap(value), Some(base)) => (value, base),
+                (Next::Swap(_) | Next::Settled(Err(_)), _) if !fresh => {
+                    (found, fresh) = (self.read(until).await?, true);
+                    continue;
+                }
+                (Next::Settled(judged), _) => return Ok(judged.map_err(SubmitError::Refused)),
+                (Next::Unknown | Next::Swap(_), _) => return Ok(Err(SubmitError::Unknown)),
+            };
+            let began = Instant::now();
+            match self.link.swap(base, (mark, &value.write(self.scribe)), until).await? {
+                Answer::Stands(at) => {
+                    self.time(began.elapsed());
+                    let found = Arc::new(*value);
+                    self.adopt(&found, at);
+                    return Ok(Ok(Arc::new(found.state.clone())));
+                }
+                Answer::Other(held) => {
+                    asked.tried.get_or_insert(found.state.revision);
+                    (found, fresh) = (self.take(self.decode(held.as_ref())?, &found)?, true);
+                    // The very value that the swap was based on: only the mark beside it is missing.
+                    if let (Base::Made(mark), Some(held)) = (base, held)
+                        && found.trail.back() == Some(&mark)
+                        && !self.link.mark_again(mark, held.at, until).await?
+                    {
+                        sleep(AGAIN.0).await;
+                    }
+                }
+            }
+        }
+    }
+
+    fn time(&self, took: Duration) {
+        let write_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.health.send_if_modified(|h| {
+            h.write_us = write_us;
+            false
+        });
+        self.answered();
+    }
+
+    /// Puts a state that was founded anew in the place of what can't be believed.
+    async fn found(&self, state: ClusterState) -> Result<(), String> {
+        let until = Instant::now() + SUBMIT_LIMIT;
+        let text = |e: Lost| e.to_string();
+        let known = self.known();
+        let head = self.head();
+        let value = Arc::new(Value::default().then(head, state));
+        loop {
+            let Answer::Other(held) = self.link.read(None, until).await.map_err(text)? else {
+                return Err("etcd gave no answer that can be understood".into());
+            };
+            let there = match self.decode(held.as_ref()) {
+                Ok((there, _)) => Some(there),
+                Err(Stop::Unfit(why)) => return Err(why.to_string()),
+                Err(Stop::Broken(_) | Stop::Lost(_)) => None,
+            };
+            if there.as_ref() != Some(&*value) {
+                let goes_on = |there| known.state.contested.is_none() && continues(&known, there).is_ok();
+                if there.as_ref().is_some_and(goes_on) {
+                    return Err("etcd holds all that was agreed: nothing needs to be founded anew".into());
+                }
+                // Its mark may be missing, or of something else.
+                let base = held.as_ref().map_or(Base::Nothing, |h| Base::At(h.at));
+                let put = (Mark::from(head), value.write(self.scribe));
+                let swapped = self.link.swap(base, (put.0, &put.1), until).await.map_err(text)?;
+                if let Answer::Other(_) = swapped {
+                    continue; // Another was first, or the answer to an earlier try was lost.
+                }
+            }
+            self.adopt(&value, held.map_or(0, |h| h.at));
+            self.answered();
+            return Ok(());
+        }
+    }
+
+    /// Another agent knows of `revision`; if the watch does not bring it soon, we ask.
+    async fn hear(&self, revision: u64) {
+        let Ok(_looking) = self.looking.try_lock() else { return };
+        sleep(LATE).await;
+        if self.known().state.revision < revision
+            && let Err(why) = self.read(Instant::now() + READ_LIMIT).await
+        {
+            tracing::debug!(?why, "news that another agent knows of can't be read yet");
+        }
+    }
+
+    /// Follows the key for as long as it can.
+    ///
+    /// # Errors
+    /// `Unfit` only: everything else is tried again.
+    async fn follow(&self) -> Result<(), Unfit> {
+        let mut pause = AGAIN.0;
+        // What the disk had when it was opened.
+        let reached = Reached::by(&self.seat.borrow(), &self.known());
+        loop {
+            let opened = async {
+                if !self.compared.load(Ordering::Relaxed) {
+                    self.compare(reached).await?;
+                }
+                self.open_watch().await
+            };
+            match opened.await {
+                Ok((turn, stream)) => {
+                    pause = AGAIN.0;
+                    tokio::select! {
+                        ended = self.listen(stream) => ended?,
+                        // That endpoint did not answer somebody else.
+                        () = self.link.moved_on(turn) => {}
+                    }
+                }
+                Err(Stop::Unfit(why)) => return Err(why),
+                Err(why) => {
+                    self.stopped(&why);
+                    sleep(pause).await;
+                    pause = (pause * 2).min(AGAIN.1);
+                }
+            }
+        }
+    }
+
+    /// Whether the disk has all that it ever had: else it has forgotten promises as well.
+    async fn compare(&self, reached: Reached) -> Result<(), Stop> {
+        let text = self.link.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
+        let before = text.and_then(|t| serde_json::from_slice::<Reached>(&t).ok());
+        if before.is_some_and(|before| reached.lacks(before)) {
+            return Err(Unfit::Restored.into());
+        }
+        self.compared.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Has etcd remember how far the disk has come; whether it does.
+    pub(super) async fn tell(&self, reached: Reached) -> bool {
+        let text = serde_json::to_vec(&reached).expect("numbers can be written into memory");
+        self.compared.load(Ordering::Relaxed)
+            && self.link.remember(self.me.as_str(), &text, Instant::now() + READ_LIMIT).await.is_ok()
+    }
+
+    /// First the watch, then the read: nothing falls between them.
+    async fn open_watch(&self) -> Result<(usize, Watch), Stop> {
+        let until = Instant::now() + READ_LIMIT;
+        let opened = self.link.watch(until).await?;
+        self.read(until).await?;
+        Ok(opened)
+    }
+
+    /// Until the watch is over (a lost connection, compaction, no leader), or brings what only a read can judge.
+    async fn listen(&self, mut watch: Watch) -> Result<(), Unfit> {
+        loop {
+            let written = match timeout(QUIET, watch.next()).await {
+                Ok(Ok(News::Written(written))) => written,
+                Ok(Ok(News::Begun)) => continue,
+                Ok(Ok(News::Over(_)) | Err(_)) => return Ok(()),
+                Err(_) => match self.read(Instant::now() + READ_LIMIT).await {
+                    Ok(_) => continue,
+                    Err(_) => return Ok(()),
+                },
+            };
+            for held in written {
+                let Some(held) = held else { return Ok(()) };
+                let before = self.known();
+                let found = match self.decode(Some(&held)) {
+                    Ok(found) => found,
+                    Err(Stop::Unfit(why)) => return Err(why),
+                    Err(Stop::Broken(_) | Stop::Lost(_)) => {
+                        self.write_again().await;
+                        return Ok(()); // The read that follows tells by the mark whether it matters.
+                    }
+                };
+                if order(&found.0) <= order(&before) {
+                    continue; // Our own, or read meanwhile.
+                }
+                match self.take(found, &before) {
+                    Ok(_) => {}
+                    Err(Stop::Unfit(why)) => return Err(why),
+                    Err(_) => return Ok(()),
+                }
+            }
+        }
+    }
+}
+
+/// Until nobody has a handle on the store any more, or this build may not take part.
+pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf, mut asks: mpsc::UnboundedReceiver<Ask>) {
+    let copying = tokio::spawn(copier::run(keeper.clone(), dir));
+    let unfit = {
+        let serving = async {
+            while let Some(ask) = asks.recv().await {
+                tokio::spawn(answer(keeper.clone(), ask));
+            }
+        };
+        tokio::select! {
+            () = serving => None,
+            ended = keeper.follow() => ended.err(),
+        }
+    };
+    copying.abort();
+    if let Some(why) = unfit {
+        keeper.stopped(&Stop::Unfit(why));
+    }
+}
+
+/// Each ends by its own limit.
+async fn answer(keeper: Arc<Keeper>, ask: Ask) {
+    match ask {
+        Ask::Submit(command, answer) => drop(answer.send(keeper.submit(*command).await)),
+        Ask::Read(answer) => match keeper.read(Instant::now() + READ_LIMIT).await {
+            Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),
+            Err(why) => tracing::debug!(?why, "the store can't be read"),
+        },
+        Ask::Found(state, answer) => drop(answer.send(keeper.found(*state).await)),
+        Ask::Hear(revision) => keeper.hear(revision).await,
+    }
+}

@@ -1,0 +1,347 @@
+//! The way to etcd: one endpoint at a time, and the next one when it fails or is slow.
+//!
+//! Each call has a deadline, and each try of it a shorter one, so that an endpoint which accepts and never
+//! answers costs half a second once, and then nobody asks it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::gateway::{Endpoint, Failure, Pieces, decode, encode, number};
+use super::value::Mark;
+
+/// Longest that one endpoint may take to answer before the next is asked.
+pub const TRY: Duration = Duration::from_millis(500);
+/// After every endpoint has failed in a row.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Where etcd is, and as whom we come.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Config {
+    /// `http://host:port` or `https://host:port`, at least one.
+    pub endpoints: Vec<String>,
+    /// What the keys of all clusters begin with that share this etcd.
+    pub prefix: String,
+    /// Name of etcd's user, and the file with its password.
+    pub user: Option<(String, PathBuf)>,
+    /// The authority of etcd's certificates, PEM.
+    pub ca: Option<PathBuf>,
+    /// Our certificate for etcd and its key, PEM.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// A key's value, and the revision of etcd that wrote it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Held {
+    /// The value.
+    pub value: Vec<u8>,
+    /// etcd's `mod_revision`.
+    pub at: i64,
+}
+
+/// What stands in etcd, as far as we know: the last command that made it, or nothing. By its number alone
+/// (`mod_revision`) one value can't be told from another: after the restore of a snapshot etcd counts again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Base {
+    /// There is no such key.
+    Nothing,
+    /// The value that this command made.
+    Made(Mark),
+    /// Whatever etcd's revision of this number wrote, read a moment ago.
+    At(i64),
+}
+
+/// What became of a question on a `Base`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// It stands, and what was to be put has taken its place, at this revision of etcd.
+    Stands(i64),
+    /// Something else is there; also where an earlier try was taken and its answer lost.
+    Other(Option<Held>),
+}
+
+/// What a watch brings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum News {
+    /// It has begun.
+    Begun,
+    /// What was written since, oldest first; `None` where the key was removed.
+    Written(Vec<Option<Held>>),
+    /// It is over, and why.
+    Over(String),
+}
+
+/// No endpoint did what it was asked in time; why the last one did not.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("TAN0217: no endpoint of etcd does what it is asked ({endpoint}: {why})")]
+pub struct Lost {
+    /// Who.
+    pub endpoint: String,
+    /// Why.
+    pub why: String,
+}
+
+/// The connections.
+pub struct Link {
+    config: Config,
+    key: String,
+    endpoints: Vec<Endpoint>,
+    /// Whom we ask now.
+    turn: watch::Sender<usize>,
+}
+
+impl Link {
+    /// For the key of `cluster`. Nothing is connected yet.
+    ///
+    /// # Panics
+    /// Without an endpoint.
+    #[must_use]
+    pub fn new(config: &Config, cluster: &str) -> Link {
+        assert!(!config.endpoints.is_empty(), "a configuration names at least one");
+        let key = format!("{}/{cluster}/state", config.prefix.trim_end_matches('/'));
+        let endpoints: Vec<_> = config.endpoints.iter().map(|url| Endpoint::new(url)).collect();
+        // Not everybody begins with the first.
+        let first = usize::try_from(crate::process_number() >> 10).unwrap_or(0) % endpoints.len();
+        Link { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
+    }
+
+    /// The key that holds the cluster.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// Another key of the same cluster.
+    fn beside(&self, name: &str) -> String {
+        format!("{}/{name}", self.key.trim_end_matches("/state"))
+    }
+
+    /// Returns when another endpoint is asked than that of `turn`.
+    pub async fn moved_on(&self, turn: usize) {
+        // It can't fail: the sender is ours.
+        let _ = self.turn.subscribe().wait_for(|now| *now != turn).await;
+    }
+
+    /// What the endpoint of `turn` did not do.
+    #[must_use]
+    pub fn lost(&self, turn: usize, why: String) -> Lost {
+        Lost { endpoint: self.endpoint(turn).url().to_string(), why }
+    }
+
+    fn endpoint(&self, turn: usize) -> &Endpoint {
+        &self.endpoints[turn % self.endpoints.len()]
+    }
+
+    /// Reads linearizably, and only what is not known already.
+    ///
+    /// # Errors
+    /// `Lost`.
+    pub async fn read(&self, known: Option<Base>, until: Instant) -> Result<Answer, Lost> {
+        self.transact(known, None, until).await
+    }
+
+    /// Puts `value`, made by `mark`, in the place of `base`. Asked again it does no harm: it is taken once at
+    /// most.
+    ///
+    /// # Errors
+    /// `Lost`: it may have been taken.
+    pub async fn swap(
+        &self,
+        base: Base,
+        (mark, value): (Mark, &[u8]),
+        until: Instant,
+    ) -> Result<Answer, Lost> {
+        self.transact(Some(base), Some((mark, value)), until).await
+    }
+
+    /// If `base` stands: puts the value, if any. Else reads what is there.
+    ///
+    /// The read makes the whole transaction linearizable, also where nothing is put.
+    async fn transact(
+        &self,
+        base: Option<Base>,
+        put: Option<(Mark, &[u8])>,
+        until: Instant,
+    ) -> Result<Answer, Lost> {
+        // What names the last command is compared, as the state itself is too long for that.
+        let (key, mark_key) = (encode(self.key.as_bytes()), encode(self.beside("mark").as_bytes()));
+        let written =
+            |key: &str, value: &[u8]| json!({ "request_put": { "key": key, "value": encode(value) } });
+        let puts =
+            put.map(|(mark, value)| vec![written(&key, value), written(&mark_key, mark.text().as_bytes())]);
+        let compare = match base {
+            Some(Base::Made(mark)) => {
+                json!({ "key": mark_key, "target": "VALUE", "result": "EQUAL", "value": encode(mark.text().as_bytes()) })
+            }
+            Some(Base::Nothing) => {
+                json!({ "key": key, "target": "VERSION", "result": "EQUAL", "version": "0" })
+            }
+            Some(Base::At(at)) => stands_at(&key, at),
+            // That can't be, so it is read.
+            None => json!({ "key": key, "target": "VERSION", "result": "LESS", "version": "0" }),
+        };
+        let body = json!({
+            "compare": [compare],
+            "success": puts.unwrap_or_default(),
+            "failure": [{ "request_range": { "key": key } }],
+        });
+        let (turn, answer) = self.ask("/v3/kv/txn", &body, until).await?;
+        if answer["succeeded"] == true {
+            return Ok(Answer::Stands(number(&answer["header"]["revision"])));
+        }
+        let held = held(&answer["responses"][0]["response_range"]["kvs"][0]);
+        held.map(Answer::Other).map_err(|why| self.lost(turn, why.to_string()))
+    }
+
+    /// Names `mark` again as what made the value of revision `at`, where nothing is named; whether that was so.
+    ///
+    /// # Errors
+    /// `Lost`: it may be named.
+    pub async fn mark_again(&self, mark: Mark, at: i64, until: Instant) -> Result<bool, Lost> {
+        let (key, mark_key) = (encode(self.key.as_bytes()), encode(self.beside("mark").as_bytes()));
+        let body = json!({
+            "compare": [
+                { "key": mark_key, "target": "VERSION", "result": "EQUAL", "version": "0" },
+                stands_at(&key, at),
+            ],
+            "success": [{ "request_put": { "key": mark_key, "value": encode(mark.text().as_bytes()) } }],
+        });
+        let (_, answer) = self.ask("/v3/kv/txn", &body, until).await?;
+        Ok(answer["succeeded"] == true)
+    }
+
+    /// What was last written down for this member, if anything.
+    ///
+    /// # Errors
+    /// `Lost`.
+    pub async fn remembered(&self, node: &str, until: Instant) -> Result<Option<Vec<u8>>, Lost> {
+        let body = json!({ "key": encode(self.beside(&format!("member/{node}")).as_bytes()) });
+        let (turn, answer) = self.ask("/v3/kv/range", &body, until).await?;
+        let held = held(&answer["kvs"][0]).map_err(|why| self.lost(turn, why.to_string()))?;
+        Ok(held.map(|h| h.value))
+    }
+
+    /// Writes something down for this member.
+    ///
+    /// # Errors
+    /// `Lost`: it may be written.
+    pub async fn remember(&self, node: &str, what: &[u8], until: Instant) -> Result<(), Lost> {
+        let key = encode(self.beside(&format!("member/{node}")).as_bytes());
+        self.ask("/v3/kv/put", &json!({ "key": key, "value": encode(what) }), until).await.map(drop)
+    }
+
+    async fn ask(&self, path: &str, body: &Value, until: Instant) -> Result<(usize, Value), Lost> {
+        let mut failed = 0;
+        loop {
+            let turn = *self.turn.borrow();
+            let asked = self.endpoint(turn).ask(&self.config, path, body);
+            match self.within(turn, until, asked).await {
+                Ok(answer) => return Ok((turn, answer)),
+                Err(why) => self.go_on(why, &mut failed, until).await?,
+            }
+        }
+    }
+
+    /// Every change of the key from now on, and whose turn it was; what was before has to be read once it has
+    /// begun.
+    ///
+    /// # Errors
+    /// `Lost`.
+    pub async fn watch(&self, until: Instant) -> Result<(usize, Watch), Lost> {
+        let body = json!({ "create_request": { "key": encode(self.key.as_bytes()) } });
+        let mut failed = 0;
+        loop {
+            let turn = *self.turn.borrow();
+            match self.within(turn, until, self.begin_watch(turn, &body)).await {
+                Ok(watch) => return Ok((turn, watch)),
+                Err(why) => self.go_on(why, &mut failed, until).await?,
+            }
+        }
+    }
+
+    async fn begin_watch(&self, turn: usize, body: &Value) -> Result<Watch, Failure> {
+        let mut watch = Watch(self.endpoint(turn).follow(&self.config, "/v3/watch", body).await?);
+        match watch.next().await? {
+            News::Begun => Ok(watch),
+            News::Written(_) => Err(Failure::Other("it begins in the middle".into())),
+            News::Over(why) => Err(Failure::Other(format!("it does not watch: {why}"))),
+        }
+    }
+
+    /// One try. When it fails, the next endpoint is asked from now on.
+    async fn within<T>(
+        &self,
+        turn: usize,
+        until: Instant,
+        asked: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Lost> {
+        let why = match timeout_at(until.min(Instant::now() + TRY), asked).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(why)) => why.to_string(),
+            Err(_) => "no answer in time".to_string(),
+        };
+        // Unless another call has moved on already.
+        self.turn.send_if_modified(|now| {
+            let ours = *now == turn;
+            *now += usize::from(ours);
+            ours
+        });
+        Err(self.lost(turn, why))
+    }
+
+    /// Gives up when the time is over; rests a little when everybody was asked in vain.
+    async fn go_on(&self, why: Lost, failed: &mut usize, until: Instant) -> Result<(), Lost> {
+        if Instant::now() + PAUSE >= until {
+            return Err(why);
+        }
+        *failed += 1;
+        if failed.is_multiple_of(self.endpoints.len()) {
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+}
+
+/// The comparison that holds while nobody has written `key` since.
+fn stands_at(key: &str, at: i64) -> Value {
+    json!({ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string() })
+}
+
+fn held(kv: &Value) -> Result<Option<Held>, Failure> {
+    if kv.is_null() {
+        return Ok(None);
+    }
+    Ok(Some(Held { value: decode(&kv["value"])?, at: number(&kv["mod_revision"]) }))
+}
+
+/// A watch of the key.
+pub struct Watch(Pieces);
+
+impl Watch {
+    /// What comes next.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub async fn next(&mut self) -> Result<News, Failure> {
+        loop {
+            let Some(said) = self.0.next().await? else { return Ok(News::Over("it ended".into())) };
+            let result = &said["result"];
+            if result.is_null() || result["canceled"] == true {
+                // Compacted, no leader, or the login has run out.
+                let why = said["error"]["message"].as_str().or(result["cancel_reason"].as_str());
+                return Ok(News::Over(why.unwrap_or("it was cancelled").to_string()));
+            }
+            if result["created"] == true {
+                return Ok(News::Begun);
+            }
+            let events = result["events"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let written = |e: &Value| if e["type"] == "DELETE" { Ok(None) } else { held(&e["kv"]) };
+            if !events.is_empty() {
+                return events.iter().map(written).collect::<Result<_, _>>().map(News::Written);
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! What a cluster's key in etcd says.
+//!
+//! One key holds all of it, so every change is one compare-and-swap. A first line that people can read
+//! (`etcdctl get KEY | head -1`), then the state as the log's snapshots have it, compressed: a thousand
+//! events of history repeat each other, and etcd keeps every version until it is compacted.
+//!
+//! ```text
+//!   {"tanist":1,"cluster":"shop","revision":812,"term":7,"leader":"n2_1","trail":[[77,1],[93,4]]}
+//!   (deflated JSON of the state)
+//! ```
+
+use std::collections::VecDeque;
+
+use cluster::ClusterState;
+use serde::{Deserialize, Serialize};
+
+use crate::record::{Head, Scribe, Unfit};
+
+/// The form of the value.
+const FORM: u32 = 1;
+/// How many of the last accepted commands are remembered. An answer that was lost is looked for among them.
+pub const TRAIL_MAX: usize = 32;
+/// A state that unfolds to more is not ours: a thousand events are a few hundred kB.
+const STATE_MAX: usize = 64 << 20;
+/// Fast, and within a few per cent of the best.
+const DEFLATE_LEVEL: u8 = 3;
+
+/// A command that was accepted: the process that asked, and its number for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark(pub u64, pub u64);
+
+impl Mark {
+    /// As text: no two commands have the same.
+    #[must_use]
+    pub fn text(self) -> String {
+        format!("{}.{}", self.0, self.1)
+    }
+}
+
+impl From<Head> for Mark {
+    fn from(head: Head) -> Mark {
+        Mark(head.boot, head.number)
+    }
+}
+
+/// All of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Value {
+    /// The last accepted commands, newest last: that one made the state's revision.
+    pub trail: VecDeque<Mark>,
+    /// What is agreed.
+    pub state: ClusterState,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Title {
+    tanist: u32,
+    cluster: String,
+    revision: u64,
+    term: u64,
+    leader: Option<String>,
+    trail: VecDeque<Mark>,
+}
+
+impl Value {
+    /// What follows, once the command of `head` has made `state` of this one.
+    #[must_use]
+    pub fn then(&self, head: Head, state: ClusterState) -> Value {
+        let mut trail = self.trail.clone();
+        trail.push_back(head.into());
+        trail.drain(..trail.len().saturating_sub(TRAIL_MAX));
+        Value { trail, state }
+    }
+
+    /// The command that made `revision`; `None` for one that is not remembered.
+    #[must_use]
+    pub fn mark(&self, revision: u64) -> Option<Mark> {
+        let back = usize::try_from(self.state.revision.checked_sub(revision)?).ok()?;
+        self.trail.iter().rev().nth(back).copied()
+    }
+
+    /// As bytes.
+    #[must_use]
+    pub fn write(&self, scribe: Scribe) -> Vec<u8> {
+        let ctl = &self.state.ctl;
+        let title = Title {
+            tanist: FORM,
+            cluster: self.state.cluster.clone(),
+            revision: self.state.revision,
+            term: ctl.term.0,
+            leader: ctl.leader.as_ref().map(ToString::to_string),
+            trail: self.trail.clone(),
+        };
+        let mut bytes =
+            serde_json::to_vec(&title).expect("words with names for keys can be written into memory");
+        bytes.push(b'\n');
+        bytes.extend(miniz_oxide::deflate::compress_to_vec(&scribe.fold(&self.state), DEFLATE_LEVEL));
+        bytes
+    }
+
+    /// Reads it.
+    ///
+    /// # Errors
+    /// `Outdated` or `Unreadable`.
+    pub fn read(scribe: Scribe, bytes: &[u8]) -> Result<Value, Unfit> {
+        let what = "the cluster state in etcd";
+        let unreadable = |why: String| Unfit::Unreadable { what, why };
+        let end = bytes.iter().position(|b| *b == b'\n');
+        let end = end.ok_or_else(|| unreadable("it has no first line".into()))?;
+        let title: Title = serde_json::from_slice(&bytes[..end]).map_err(|e| unreadable(e.to_string()))?;
+        if title.tanist != FORM {
+            return Err(unreadable(format!("its form is {}, and this build knows {FORM}", title.tanist)));
+        }
+        let state = miniz_oxide::inflate::decompress_to_vec_with_limit(&bytes[end + 1..], STATE_MAX);
+        let state = scribe.unfold(&state.map_err(|e| unreadable(e.to_string()))?)?;
+        Ok(Value { trail: title.trail, state })
+    }
+}
+
+/// Whether a later build wrote it, in a form that this one does not know.
+#[must_use]
+pub fn is_newer(bytes: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Form {
+        tanist: u32,
+    }
+    let title = bytes.split(|b| *b == b'\n').next().unwrap_or_default();
+    serde_json::from_slice::<Form>(title).is_ok_and(|form| form.tanist > FORM)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::state::LEVEL;
+
+    const SCRIBE: Scribe = Scribe { level: LEVEL };
+
+    fn head(number: u64) -> Head {
+        Head { boot: 7, number, level: 1 }
+    }
+
+    fn at(revision: u64) -> ClusterState {
+        ClusterState { revision, cluster: "shop".into(), ..ClusterState::default() }
+    }
+
+    #[test]
+    fn what_was_written_is_read_and_begins_with_a_line_for_people() {
+        let value = Value::default().then(head(1), at(1));
+        let bytes = value.write(SCRIBE);
+        assert!(bytes.starts_with(br#"{"tanist":1,"cluster":"shop","revision":1"#));
+        assert_eq!(Value::read(SCRIBE, &bytes), Ok(value));
+    }
+
+    #[test]
+    fn the_last_commands_are_known_by_the_revision_that_they_made() {
+        let mut value = Value::default();
+        for n in 1..=40 {
+            value = value.then(head(n), at(n));
+        }
+        assert_eq!(value.mark(40), Some(Mark(7, 40)));
+        assert_eq!(value.mark(9), Some(Mark(7, 9)));
+        assert_eq!(value.mark(8), None, "that is too long ago");
+        assert_eq!(value.mark(41), None, "that is still to come");
+    }
+
+    #[test]
+    fn junk_is_refused_and_never_taken_for_an_empty_cluster() {
+        let good = Value::default().then(head(1), at(1)).write(SCRIBE);
+        for bad in [&b""[..], b"junk", b"{}\n", &good[..good.len() - 3], br#"{"tanist":2,"cluster":""}"#] {
+            assert!(matches!(Value::read(SCRIBE, bad), Err(Unfit::Unreadable { .. })));
+            assert_eq!(is_newer(bad), bad.starts_with(br#"{"tanist":2"#));
+        }
+    }
+}

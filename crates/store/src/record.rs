@@ -1,0 +1,211 @@
+//! What the log and its snapshots say, as bytes that other builds can read.
+//!
+//! JSON: a field that is missing or unknown does no harm. What this build can't
+//! read stops it, as a voter that guesses would agree to something else than the
+//! others. A command carries its level beside it, and one above the agreed level is
+//! refused on every voter alike, also by those who could not read the command.
+//!
+//! ```text
+//!   {"boot":7,"number":3,"level":1,"command":{"at_ms":0,"by":"n1","change":"Pause"}}
+//! ```
+
+use cluster::state::{FIRST_LEVEL, LEVEL};
+use cluster::{ClusterState, Command, Refused};
+use serde::{Deserialize, Serialize};
+
+/// Why this build may not take part.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfit {
+    /// It is older than what is agreed.
+    #[error(
+        "TAN0207: the cluster is on level {agreed}, and the Tanist of this host knows {own}: install the version that the other members run. Until then this node neither votes nor serves"
+    )]
+    Outdated {
+        /// What is agreed.
+        agreed: u32,
+        /// What this build knows.
+        own: u32,
+    },
+    /// Its log is older than what it has acknowledged.
+    #[error(
+        "TAN0214: the store of this node is an older copy of itself, as from a backup: it lacks what the node has promised. It takes no part any more; the node asks for a seat as if its disk were empty"
+    )]
+    Restored,
+    /// It should know it, and does not.
+    #[error(
+        "TAN0206: {what} can't be read by this build: {why}. Nothing was changed; until it can, this node neither votes nor serves"
+    )]
+    Unreadable {
+        /// What.
+        what: &'static str,
+        /// Why.
+        why: String,
+    },
+}
+
+/// What every build can read of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    /// The process that asked.
+    pub boot: u64,
+    /// Its number for it.
+    pub number: u64,
+    /// The level that it needs.
+    pub level: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Proposal<C> {
+    #[serde(flatten)]
+    head: Head,
+    command: C,
+}
+
+/// How one build reads and writes.
+#[derive(Clone, Copy, Debug)]
+pub struct Scribe {
+    /// What it understands.
+    pub level: u32,
+}
+
+/// What became of an entry: whose it was, and the state after it or why it was refused.
+pub type Judged = (Head, Result<ClusterState, Refused>);
+
+impl Scribe {
+    /// A command for the log.
+    #[must_use]
+    pub fn propose(self, boot: u64, number: u64, command: &Command) -> Vec<u8> {
+        let head = Head { boot, number, level: command.change.level() };
+        self.write(&Proposal { head, command })
+    }
+
+    /// The state for a snapshot.
+    #[must_use]
+    pub fn fold(self, state: &ClusterState) -> Vec<u8> {
+        self.write(state)
+    }
+
+    /// In a test the same build plays the next one: it says more than this one knows.
+    fn write(self, value: &impl Serialize) -> Vec<u8> {
+        let written = if self.level > LEVEL {
+            let with_more = serde_json::to_value(value).map(|mut all| {
+                all["since_the_next_level"] = self.level.into();
+                all
+            });
+            with_more.and_then(|all| serde_json::to_vec(&all))
+        } else {
+            serde_json::to_vec(value)
+        };
+        written.expect("words with names for keys can be written into memory")
+    }
+
+    /// What a snapshot says; the first of a group says nothing yet.
+    ///
+    /// # Errors
+    /// `Unfit`.
+    pub fn unfold(self, bytes: &[u8]) -> Result<ClusterState, Unfit> {
+        #[derive(Deserialize)]
+        struct Level {
+            level: u32,
+        }
+        if bytes.is_empty() {
+            return Ok(ClusterState::default());
+        }
+        let state = serde_json::from_slice::<ClusterState>(bytes);
+        let level = state.as_ref().map(|s| s.level).ok();
+        let level = level.or_else(|| serde_json::from_slice::<Level>(bytes).ok().map(|l| l.level));
+        self.take_part(level.unwrap_or_default())?;
+        state.map_err(|e| Unfit::Unreadable { what: "the cluster state", why: e.to_string() })
+    }
+
+    /// Judges an entry of the log; `None` for one that says nothing.
+    ///
+    /// # Errors
+    /// `Unfit`: this build can't tell what the others make of it.
+    pub fn judge(self, state: &ClusterState, entry: &[u8]) -> Result<Option<Judged>, Unfit> {
+        let unreadable = |e: serde_json::Error| Unfit::Unreadable {
+            what: "an entry of the store's log",
+            why: e.to_string(),
+        };
+        if entry.is_empty() {
+            return Ok(None);
+        }
+        let head: Head = serde_json::from_slice(entry).map_err(unreadable)?;
+        let agreed = state.level.max(FIRST_LEVEL);
+        if head.level > agreed {
+            return Ok(Some((head, Err(Refused::TooNew { level: head.level, agreed }))));
+        }
+        let proposal: Proposal<Command> = serde_json::from_slice(entry).map_err(unreadable)?;
+        let judged = state.apply(&proposal.command);
+        self.take_part(judged.as_ref().map_or(0, |next| next.level))?;
+        Ok(Some((head, judged)))
+    }
+
+    fn take_part(self, agreed: u32) -> Result<(), Unfit> {
+        if agreed > self.level { Err(Unfit::Outdated { agreed, own: self.level }) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::conformance::{by, claim};
+    use cluster::command::Change;
+
+    const NOW: Scribe = Scribe { level: LEVEL };
+    const NEXT: Scribe = Scribe { level: LEVEL + 1 };
+
+    fn after(scribe: Scribe, state: &ClusterState, entry: &[u8]) -> Result<ClusterState, Refused> {
+        scribe.judge(state, entry).unwrap().unwrap().1
+    }
+
+    fn claimed() -> ClusterState {
+        after(NOW, &ClusterState::default(), &NOW.propose(1, 1, &claim(&["n1", "n2"]))).unwrap()
+    }
+
+    #[test]
+    fn two_builds_read_each_other_below_the_next_level() {
+        let state = claimed();
+        for (writer, reader) in [(NOW, NEXT), (NEXT, NOW)] {
+            assert_eq!(reader.unfold(&writer.fold(&state)), Ok(state.clone()));
+            let entry = writer.propose(1, 2, &by("n1", Change::Pause));
+            assert!(after(reader, &state, &entry).unwrap().ctl.paused);
+        }
+    }
+
+    /// A change that only a later build knows.
+    fn unknown(level: u32) -> Vec<u8> {
+        let change = r#"{"Levitate":{"node":"n2"}}"#;
+        let command = format!(r#"{{"at_ms":1,"by":"n1","change":{change}}}"#);
+        format!(r#"{{"boot":1,"number":3,"level":{level},"command":{command}}}"#).into_bytes()
+    }
+
+    #[test]
+    fn what_needs_a_higher_level_is_refused_by_all_and_stops_nobody() {
+        for scribe in [NOW, NEXT] {
+            let refused = after(scribe, &claimed(), &unknown(LEVEL + 1)).unwrap_err();
+            assert_eq!(refused, Refused::TooNew { level: LEVEL + 1, agreed: LEVEL });
+        }
+    }
+
+    #[test]
+    fn an_older_build_stops_once_the_level_is_raised() {
+        let raise = NEXT.propose(1, 2, &by("n1", Change::Raise { level: LEVEL + 1 }));
+        let raised = after(NEXT, &claimed(), &raise).unwrap();
+        let outdated = Unfit::Outdated { agreed: LEVEL + 1, own: LEVEL };
+        assert_eq!(NOW.judge(&claimed(), &raise), Err(outdated.clone()));
+        // A snapshot that it could not even read otherwise.
+        let mut foreign = serde_json::to_value(&raised).unwrap();
+        foreign["history"] = "kept elsewhere".into();
+        assert_eq!(NOW.unfold(&serde_json::to_vec(&foreign).unwrap()), Err(outdated));
+    }
+
+    #[test]
+    fn what_should_be_known_and_is_not_is_never_taken_for_nothing() {
+        assert!(matches!(NOW.judge(&claimed(), &unknown(LEVEL)), Err(Unfit::Unreadable { .. })));
+        assert!(matches!(NOW.judge(&claimed(), b"\x03junk"), Err(Unfit::Unreadable { .. })));
+        assert!(matches!(NOW.unfold(b"\x03junk"), Err(Unfit::Unreadable { .. })));
+        assert_eq!(NOW.unfold(b""), Ok(ClusterState::default()));
+        assert_eq!(NOW.judge(&claimed(), b""), Ok(None));
+    }
+}

@@ -1,0 +1,398 @@
+//! The store in etcd passes the suite against a real one, and holds while that one fails.
+
+#![allow(clippy::unwrap_used)] // a panic in a test is its report
+
+mod servers;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use base64::Engine;
+use cluster::command::{Addresses, Change};
+use cluster::state::LEVEL;
+use cluster::{ClusterState, Command, NodeId};
+use servers::{Etcd, Tls, ask, is_there};
+use store::conformance::{PATIENCE, agrees, by, claim, serialises, settle, until};
+use store::etcd::{Config, Start, open};
+use store::record::Unfit;
+use store::{ELSEWHERE, Health, Store, SubmitError};
+use tempfile::TempDir;
+
+/// The members of a cluster, each with a folder of its own.
+struct Members {
+    config: Config,
+    root: TempDir,
+}
+
+impl Members {
+    fn new(urls: &[String]) -> Members {
+        let config = Config { endpoints: urls.to_vec(), prefix: "/tanist".into(), ..Config::default() };
+        Members { config, root: tempfile::tempdir().unwrap() }
+    }
+
+    fn open(&self, name: &str, start: &Start) -> Store {
+        let (dir, me) = (self.root.path().join(name), NodeId::new(name).unwrap());
+        open(&self.config, &dir, ("conformance", &me), start, LEVEL).unwrap()
+    }
+
+    async fn three(&self) -> Vec<Store> {
+        let first = self.open("n1", &Start::Claim(77));
+        made(&first, &claim(&["n1", "n2", "n3"])).await;
+        let mut stores = vec![first];
+        for name in ["n2", "n3"] {
+            let node = NodeId::new(name).unwrap();
+            let change = Change::Join { node: node.clone(), addresses: Addresses::default(), nonce: 7 };
+            let state = made(&stores[0], &by(name, change)).await;
+            let start = Start::Join(state.members[&node].raft_id, Box::new((*state).clone()));
+            stores.push(self.open(name, &start));
+        }
+        stores
+    }
+}
+
+/// Has a change made, and tells what is agreed then. A refusal means that it was made by a try whose answer came
+/// too late: nobody else asks for the same.
+async fn made(store: &Store, command: &Command) -> Arc<ClusterState> {
+    if let Ok(state) = settle(store, command).await {
+        return state;
+    }
+    let began = Instant::now();
+    loop {
+        match store.read().await {
+            Ok(state) => return state,
+            Err(why) => assert!(began.elapsed() < PATIENCE, "{why}"),
+        }
+    }
+}
+
+async fn wait_until_health(store: &Store, what: &str, holds: impl FnMut(&Health) -> bool) {
+    let mut health = store.watch_health();
+    let seen = tokio::time::timeout(PATIENCE, health.wait_for(holds)).await;
+    assert!(matches!(seen, Ok(Ok(_))), "waited in vain for {what}: {:?}", store.health());
+}
+
+/// Every store agrees to a change, and hears of it from the others.
+async fn all_go_on(stores: &[Store]) {
+    for (store, name) in stores.iter().zip(["n1", "n2", "n3"]) {
+        assert!(made(store, &by(name, Change::Pause)).await.ctl.paused);
+        let state = made(store, &by(name, Change::Resume)).await;
+        assert!(!state.ctl.paused);
+        for other in stores {
+            // As the agents' reports say, many times a second.
+            other.hear(state.revision);
+            until(other, "the last change", |s| s.revision >= state.revision).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn it_conforms() {
+    if !is_there("it_conforms") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    let members = Members::new(&etcd.urls());
+    // Before anybody has claimed it, all may open it: the suite claims it itself.
+    let stores = ["n1", "n2", "n3"].map(|name| members.open(name, &Start::Claim(77)));
+    agrees(&stores).await;
+    serialises(&stores).await;
+    let began = Instant::now();
+    for _ in 0..20 {
+        made(&stores[1], &by("n2", Change::Pause)).await;
+        made(&stores[2], &by("n3", Change::Resume)).await;
+    }
+    println!("a submission took {} us", began.elapsed().as_micros() / 40);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn endpoints_die_and_hang_and_nobody_notices() {
+    if !is_there("endpoints_die_and_hang_and_nobody_notices") {
+        return;
+    }
+    let mut etcd = Etcd::start(3, None);
+    let stores = Members::new(&etcd.urls()).three().await;
+    for i in 0..3 {
+        etcd.pause(i);
+        all_go_on(&stores).await;
+        etcd.go_on(i);
+        etcd.kill(i);
+        all_go_on(&stores).await;
+        etcd.run(i);
+        all_go_on(&stores).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_quorum_nothing_is_agreed_and_all_heals() {
+    if !is_there("without_a_quorum_nothing_is_agreed_and_all_heals") {
+        return;
+    }
+    let mut etcd = Etcd::start(3, None);
+    let members = Members::new(&etcd.urls());
+    let mut stores = members.three().await;
+    let known = stores[2].read().await.unwrap();
+    (0..2).for_each(|i| etcd.kill(i));
+    assert_eq!(stores[1].submit(by("n2", Change::Pause)).await.unwrap_err(), SubmitError::Unknown);
+    assert_eq!(stores[1].read().await.unwrap_err(), SubmitError::Unknown);
+    wait_until_health(&stores[1], "the outage", |h| h.leader == 0 && h.trouble.is_some()).await;
+    // An agent that is restarted meanwhile knows what was agreed.
+    drop(stores.pop());
+    stores.push(members.open("n3", &Start::Again));
+    assert_eq!(stores[2].state().revision, known.revision);
+    (0..2).for_each(|i| etcd.run(i));
+    // What was asked for without a quorum may have been agreed: whoever goes on must look.
+    let _ = settle(&stores[0], &by("n1", Change::Resume)).await;
+    all_go_on(&stores).await;
+    for store in &stores {
+        wait_until_health(store, "the end of it", |h| h.leader == ELSEWHERE && h.trouble.is_none()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_may_be_compacted_at_any_time() {
+    if !is_there("history_may_be_compacted_at_any_time") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    let stores = Members::new(&etcd.urls()).three().await;
+    for _ in 0..10 {
+        all_go_on(&stores).await;
+        let now = stores[0].health().applied;
+        ask(&etcd.urls()[0], "/v3/kv/compaction", &format!(r#"{{"revision":"{now}"}}"#), "");
+    }
+    all_go_on(&stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_snapshot_is_refused_until_the_store_is_founded_anew() {
+    if !is_there("a_restored_snapshot_is_refused_until_the_store_is_founded_anew") {
+        return;
+    }
+    let mut etcd = Etcd::start(1, None);
+    let stores = Members::new(&etcd.urls()).three().await;
+    etcd.kill(0);
+    etcd.copy(0, "e0", "snapshot");
+    etcd.run(0);
+    made(&stores[0], &by("n1", Change::Pause)).await;
+    for store in &stores {
+        until(store, "the pause", |s| s.ctl.paused).await;
+    }
+    etcd.kill(0);
+    etcd.copy(0, "snapshot", "e0");
+    etcd.run(0);
+    for store in &stores {
+        wait_until_health(store, "the restore", |h| {
+            h.trouble.as_ref().is_some_and(|t| t.contains("TAN0215"))
+        })
+        .await;
+        assert!(store.state().ctl.paused, "what is known stays");
+        assert_eq!(store.read().await.unwrap_err(), SubmitError::Unknown);
+    }
+    let refused = stores[1].submit(by("n2", Change::Resume)).await.unwrap_err().to_string();
+    assert!(refused.starts_with("TAN0215"), "{refused}");
+    let founded = stores[0].state().refounded(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
+    stores[0].found(founded.clone()).await.unwrap();
+    for (store, name) in stores.iter().zip(["n1", "n2", "n3"]) {
+        until(store, "the new store", |s| s.store.generation == 2).await;
+        let seat = founded.members[&NodeId::new(name).unwrap()].raft_id;
+        wait_until_health(store, "its new seat", |h| h.id == seat && h.trouble.is_none()).await;
+    }
+    let again = stores[1].found(founded).await.unwrap_err();
+    assert!(again.contains("all that was agreed"), "{again}");
+    made(&stores[2], &by("n3", Change::Resume)).await;
+}
+
+/// As somebody with `etcdctl` does: `put KEY VALUE`, or `del KEY` without a value.
+fn write(etcd: &Etcd, key: &str, value: Option<&str>) {
+    let (path, value) = match value {
+        Some(value) => ("/v3/kv/put", format!(r#","value":"{}""#, encoded(value))),
+        None => ("/v3/kv/deleterange", String::new()),
+    };
+    ask(&etcd.urls()[0], path, &format!(r#"{{"key":"{}"{value}}}"#, encoded(key)), "");
+}
+
+/// Until what etcd has in `key` is as `holds` wants it.
+async fn wait_until_key(etcd: &Etcd, key: &str, what: &str, holds: impl Fn(&[u8]) -> bool) {
+    let asked = format!(r#"{{"key":"{}"}}"#, encoded(key));
+    let began = Instant::now();
+    while !holds(&decoded(&ask(&etcd.urls()[0], "/v3/kv/range", &asked, ""))) {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
+/// As etcd's JSON has bytes.
+fn encoded(text: &str) -> String {
+    base64::engine::general_purpose::STANDARD.encode(text)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_somebody_else_writes_there_stops_nobody() {
+    if !is_there("what_somebody_else_writes_there_stops_nobody") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    let stores = Members::new(&etcd.urls()).three().await;
+    let (state, mark) = ("/tanist/conformance/state", "/tanist/conformance/mark");
+    all_go_on(&stores).await;
+    write(&etcd, state, Some("x"));
+    wait_until_key(&etcd, state, "the state, written again unasked", |there| there != b"x").await;
+    all_go_on(&stores).await;
+    write(&etcd, mark, None);
+    all_go_on(&stores).await;
+    // Now nothing tells any more what the last change was.
+    write(&etcd, mark, Some("x"));
+    write(&etcd, state, Some(""));
+    for store in &stores {
+        wait_until_health(store, "its doubt", |h| h.trouble.as_ref().is_some_and(|t| t.contains("TAN0215")))
+            .await;
+        assert_eq!(store.health().unfit, None, "its server would be killed");
+    }
+    let refused = stores[1].submit(by("n2", Change::Pause)).await.unwrap_err().to_string();
+    assert!(refused.starts_with("TAN0215"), "{refused}");
+    let founded = stores[0].state().refounded(&NodeId::new("n1").unwrap(), &BTreeSet::new(), 1, 5).unwrap();
+    stores[0].found(founded).await.unwrap();
+    for store in &stores {
+        until(store, "the new store", |s| s.store.generation == 2).await;
+    }
+    all_go_on(&stores).await;
+}
+
+/// What somebody does who restores a host's disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_disk_was_put_back_takes_no_part() {
+    if !is_there("a_member_whose_disk_was_put_back_takes_no_part") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    let members = Members::new(&etcd.urls());
+    let mut stores = members.three().await;
+    let file = members.root.path().join("n3/etcd.copy");
+    let old = std::fs::read(&file).unwrap();
+    let revision = made(&stores[0], &by("n1", Change::Pause)).await.revision;
+    let told = format!("\"revision\":{revision}}}");
+    let (key, what) = ("/tanist/conformance/member/n3", "word of how far the disk of n3 has come");
+    wait_until_key(&etcd, key, what, |there| there.ends_with(told.as_bytes())).await;
+    drop(stores.pop());
+    stores.push(members.open("n3", &Start::Again));
+    wait_until_health(&stores[2], "its return", |h| h.leader == ELSEWHERE).await;
+    assert_eq!(stores[2].health().unfit, None);
+    drop(stores.pop());
+    std::fs::write(&file, old).unwrap();
+    let restored = members.open("n3", &Start::Again);
+    wait_until_health(&restored, "its refusal", |h| h.unfit == Some(Unfit::Restored)).await;
+    // Down, or Unknown for what was taken on in the moment in which the store ended.
+    restored.submit(by("n3", Change::Resume)).await.unwrap_err();
+}
+
+/// The value in an answer of etcd's.
+fn decoded(answer: &str) -> Vec<u8> {
+    let value = answer.split("\"value\":\"").nth(1).and_then(|v| v.split('"').next()).unwrap_or_default();
+    base64::engine::general_purpose::STANDARD.decode(value).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_that_is_taken_is_not_taken_over() {
+    if !is_there("a_name_that_is_taken_is_not_taken_over") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    let theirs = Members::new(&etcd.urls());
+    let stores = theirs.three().await;
+    let ours = Members::new(&etcd.urls());
+    let intruder = ours.open("n1", &Start::Claim(78));
+    let refused = intruder.submit(claim(&["n1"])).await.unwrap_err().to_string();
+    assert!(refused.starts_with("TAN0216"), "{refused}");
+    assert!(!intruder.state().exists(), "nothing of another cluster is acted on");
+    let limit = std::time::Duration::from_secs(5);
+    let found = store::etcd::look(&theirs.config, "conformance", limit).await.unwrap();
+    assert_eq!(found.as_deref(), Some("/tanist/conformance/state"));
+    // Under another prefix there is room.
+    let config = Config { prefix: "/elsewhere".into(), ..ours.config.clone() };
+    let there = Members { config, root: tempfile::tempdir().unwrap() };
+    assert_eq!(store::etcd::look(&there.config, "conformance", limit).await.unwrap(), None);
+    // An earlier cluster of that name had come far.
+    write(&etcd, "/elsewhere/conformance/member/n1", Some(r#"{"seat":1,"store":7,"revision":812}"#));
+    all_go_on(&there.three().await).await;
+    all_go_on(&stores).await;
+}
+
+/// A user that may use the clusters' keys and no others.
+fn with_users(url: &str) {
+    // "/tanist/" to "/tanist0", as etcd's JSON has bytes.
+    let keys = r#"{"permType":"READWRITE","key":"L3RhbmlzdC8=","range_end":"L3RhbmlzdDA="}"#;
+    for (path, body) in [
+        ("/v3/auth/user/add", r#"{"name":"root","password":"root"}"#),
+        ("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("/v3/auth/role/add", r#"{"name":"tanist"}"#),
+        ("/v3/auth/role/grant", &format!(r#"{{"name":"tanist","perm":{keys}}}"#)),
+        ("/v3/auth/user/add", r#"{"name":"tanist","password":"secret"}"#),
+        ("/v3/auth/user/grant", r#"{"user":"tanist","role":"tanist"}"#),
+        ("/v3/auth/enable", "{}"),
+    ] {
+        ask(url, path, body, "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_run_out_and_passwords_change() {
+    if !is_there("logins_run_out_and_passwords_change") {
+        return;
+    }
+    let mut etcd = Etcd::start(1, None);
+    let url = etcd.urls()[0].clone();
+    with_users(&url);
+    let mut members = Members::new(&etcd.urls());
+    let file = members.root.path().join("password");
+    std::fs::write(&file, "wrong\n").unwrap();
+    members.config.user = Some(("tanist".into(), file.clone()));
+    let store = members.open("n1", &Start::Claim(77));
+    let trouble = |h: &Health| {
+        h.trouble.as_ref().is_some_and(|t| t.contains("TAN0217") && t.contains("authentication"))
+    };
+    wait_until_health(&store, "the refusal", trouble).await;
+    std::fs::write(&file, "secret\n").unwrap();
+    drop(store);
+    let stores = members.three().await;
+    all_go_on(&stores).await;
+    // etcd keeps logins in memory: after its restart none of them is good any more.
+    etcd.kill(0);
+    etcd.run(0);
+    all_go_on(&stores).await;
+    // Who changes a password makes every login older than it void.
+    let login = ask(&url, "/v3/auth/authenticate", r#"{"name":"root","password":"root"}"#, "");
+    let token = login.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
+    ask(&url, "/v3/auth/user/changepw", r#"{"name":"tanist","password":"another"}"#, token);
+    std::fs::write(&file, "another").unwrap();
+    all_go_on(&stores).await;
+}
+
+fn issued(ca: &peers::certs::Authority, name: &str, dir: &Path) {
+    let node = NodeId::new(name).unwrap();
+    ca.issue(&node, &["127.0.0.1".to_string()]).unwrap().save_as(dir, name).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn certificates_are_checked_on_both_sides() {
+    if !is_there("certificates_are_checked_on_both_sides") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    let ca = peers::certs::Authority::create("etcd").unwrap();
+    std::fs::write(at("ca.crt"), ca.certificate()).unwrap();
+    issued(&ca, "server", dir.path());
+    issued(&ca, "client", dir.path());
+    let tls = Tls { ca: &at("ca.crt"), cert: &at("server.crt"), key: &at("server.key") };
+    let etcd = Etcd::start(1, Some(&tls));
+    let mut members = Members::new(&etcd.urls());
+    members.config.ca = Some(at("ca.crt"));
+    let stranger = members.open("n1", &Start::Claim(77));
+    wait_until_health(&stranger, "the refusal", |h| h.trouble.is_some()).await;
+    assert_eq!(stranger.submit(claim(&["n1"])).await.unwrap_err(), SubmitError::Unknown);
+    drop(stranger);
+    members.config.identity = Some((at("client.crt"), at("client.key")));
+    all_go_on(&members.three().await).await;
+}

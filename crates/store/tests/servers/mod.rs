@@ -1,0 +1,173 @@
+//! Real etcds for a test: started on free ports of loopback, killed, stopped and started again, gone at its end.
+
+#![allow(dead_code)] // each test uses its part of it
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+/// Longest that one may take to listen.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Certificates for clients and for etcd itself, PEM files.
+pub struct Tls<'a> {
+    pub ca: &'a Path,
+    pub cert: &'a Path,
+    pub key: &'a Path,
+}
+
+pub struct Etcd {
+    members: Vec<Member>,
+    root: TempDir,
+}
+
+struct Member {
+    url: String,
+    arguments: Vec<String>,
+    running: Option<Child>,
+}
+
+/// Whether there is an etcd here; a test that needs one says so when it returns without.
+pub fn is_there(test: &str) -> bool {
+    let there = Command::new("etcd").arg("--version").stdout(Stdio::null()).status().is_ok();
+    if !there {
+        assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "{test} needs etcd");
+        let _ = writeln!(std::io::stderr(), "skipped: {test}: etcd is not installed (etcd-server)");
+    }
+    there
+}
+
+impl Etcd {
+    /// A cluster of `count`, which elects its leader fast.
+    pub fn start(count: usize, tls: Option<&Tls>) -> Etcd {
+        let root = tempfile::tempdir_in("/var/tmp").unwrap();
+        // Held until all are chosen, so that they differ.
+        let doors: Vec<TcpListener> =
+            (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let port = |i: usize| doors[i].local_addr().unwrap().port();
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let peer = |i: usize| format!("http://127.0.0.1:{}", port(2 * i));
+        let url = |i: usize| format!("{scheme}://127.0.0.1:{}", port(2 * i + 1));
+        let all: Vec<String> = (0..count).map(|i| format!("e{i}={}", peer(i))).collect();
+        let member = |i: usize| {
+            let dir = root.path().join(format!("e{i}"));
+            let mut arguments = vec![
+                format!("--name=e{i}"),
+                format!("--data-dir={}", dir.display()),
+                format!("--listen-peer-urls={}", peer(i)),
+                format!("--initial-advertise-peer-urls={}", peer(i)),
+                format!("--listen-client-urls={}", url(i)),
+                format!("--advertise-client-urls={}", url(i)),
+                format!("--initial-cluster={}", all.join(",")),
+                "--heartbeat-interval=50".into(),
+                "--election-timeout=500".into(),
+            ];
+            if let Some(tls) = tls {
+                arguments.extend([
+                    format!("--cert-file={}", tls.cert.display()),
+                    format!("--key-file={}", tls.key.display()),
+                    format!("--trusted-ca-file={}", tls.ca.display()),
+                    "--client-cert-auth".into(),
+                ]);
+            }
+            Member { url: url(i), arguments, running: None }
+        };
+        let members = (0..count).map(member).collect();
+        drop(doors);
+        let mut etcd = Etcd { members, root };
+        (0..count).for_each(|i| etcd.run(i));
+        etcd
+    }
+
+    pub fn urls(&self) -> Vec<String> {
+        self.members.iter().map(|m| m.url.clone()).collect()
+    }
+
+    /// Starts one again, with what is on its disk.
+    pub fn run(&mut self, i: usize) {
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .open(self.root.path().join(format!("e{i}.log")))
+            .unwrap();
+        let mut command = Command::new("etcd");
+        command.args(&self.members[i].arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        self.members[i].running = Some(command.spawn().unwrap());
+    }
+
+    pub fn kill(&mut self, i: usize) {
+        if let Some(mut child) = self.members[i].running.take() {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    /// It stands still, with its connections open, until `go_on`.
+    pub fn pause(&self, i: usize) {
+        self.signal(i, Signal::SIGSTOP);
+    }
+
+    pub fn go_on(&self, i: usize) {
+        self.signal(i, Signal::SIGCONT);
+    }
+
+    fn signal(&self, i: usize, signal: Signal) {
+        let child = self.members[i].running.as_ref().expect("it runs");
+        kill(Pid::from_raw(child.id().try_into().unwrap()), signal).unwrap();
+    }
+
+    /// Copies one's data as it is while it does not run, or brings such a copy back.
+    pub fn copy(&self, i: usize, from: &str, to: &str) {
+        assert!(self.members[i].running.is_none(), "its files would not fit together");
+        let (from, to) = (self.root.path().join(from), self.root.path().join(to));
+        let _ = std::fs::remove_dir_all(&to);
+        let copied = Command::new("cp").arg("-a").args([from, to]).status();
+        assert!(copied.is_ok_and(|s| s.success()));
+    }
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        (0..self.members.len()).for_each(|i| self.kill(i));
+    }
+}
+
+/// Asks an etcd as its administrator would, over its HTTP gateway.
+pub fn ask(url: &str, path: &str, body: &str, token: &str) -> String {
+    let authority = if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
+    let length = body.len();
+    exchange(url, &format!("POST {path} HTTP/1.0\r\nContent-Length: {length}\r\n{authority}\r\n{body}"))
+}
+
+/// A page of its own, such as its metrics.
+pub fn get(url: &str, path: &str) -> String {
+    exchange(url, &format!("GET {path} HTTP/1.0\r\n\r\n"))
+}
+
+fn exchange(url: &str, question: &str) -> String {
+    let mut stream = wait_until_connected(url.strip_prefix("http://").unwrap());
+    stream.write_all(question.as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    assert!(answer.contains(" 200 OK"), "{question}: {answer}");
+    answer.split_once("\r\n\r\n").unwrap().1.to_string()
+}
+
+/// One that was just started does not listen yet.
+fn wait_until_connected(host: &str) -> TcpStream {
+    let began = Instant::now();
+    loop {
+        match TcpStream::connect(host) {
+            Ok(stream) => return stream,
+            Err(why) => assert!(began.elapsed() < PATIENCE, "etcd at {host} does not listen: {why}"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
