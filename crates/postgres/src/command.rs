@@ -62,6 +62,18 @@ impl Drop for Unfinished {
     }
 }
 
+/// What a server said before it failed, without moments, pids and what was no trouble.
+#[must_use]
+pub fn plain_words(output: &Output) -> String {
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    let said = |line: &str| {
+        ["FATAL:  ", "HINT:  "].iter().find_map(|w| line.split_once(w)).map(|(_, s)| s.trim().to_string())
+    };
+    let all: Vec<String> =
+        text.lines().filter_map(said).map(|s| s.trim_end_matches('.').to_string()).collect();
+    if all.is_empty() { last_words(output) } else { all.join(". ") }
+}
+
 /// What a program said before it failed: its last lines, on one.
 #[must_use]
 pub fn last_words(output: &Output) -> String {

@@ -3,7 +3,7 @@
 //! ```text
 //! postgresql.conf          the distribution's and the operator's text, and as its LAST line:
 //!   tanist.conf            defaults, cluster-wide parameters, then what Tanist insists on
-//!     tanist.sync.conf     synchronous_standby_names
+//!     tanist.sync.conf     synchronous_standby_names, and whom logical slots wait for
 //!     tanist.upstream.conf primary_conninfo and its kin (PostgreSQL 12 and newer)
 //! postgresql.auto.conf     ALTER SYSTEM; read after all that, so our names are taken out of it
 //! ```
@@ -25,6 +25,8 @@ pub mod upstream;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
+
+use cluster::{MemberId, Rule};
 
 use crate::durable;
 use crate::error::{Error, Result};
@@ -63,26 +65,46 @@ pub struct ServerConfig {
     pub port: u16,
     /// Needed as soon as an address of `listen` is not a loopback one.
     pub tls: Option<Tls>,
+    /// So many seconds after they were made it replays commits; 0: at once.
+    pub delay_s: u32,
     /// How many members the cluster has, to size walsenders and slots.
     pub members: usize,
     /// Cluster-wide parameters; ours win over them.
     pub parameters: BTreeMap<String, String>,
+    /// The cluster's lines of `pg_hba.conf`.
+    pub hba: Vec<String>,
+    /// The cluster's lines of `pg_ident.conf`.
+    pub ident: Vec<String>,
     /// Least values of the settings that a standby must not have below the
     /// primary's, as its control file has them.
     pub floor: Floor,
+}
+
+/// Whether only this host is reached at `address`.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    address == "localhost" || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 impl ServerConfig {
     /// Whether anybody beyond this host can connect.
     #[must_use]
     pub fn listens_beyond_loopback(&self) -> bool {
-        self.listen.iter().any(|a| a != "localhost" && !a.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
+        self.listen.iter().any(|a| !is_loopback(a))
+    }
+
+    /// Whether PostgreSQL itself keeps copies of the leader's logical slots on standbys, once
+    /// the server has started with this.
+    #[must_use]
+    pub fn has_copied_slots(&self, differences: &Differences) -> bool {
+        let level = self.parameters.get("wal_level").map(|v| v.trim().to_ascii_lowercase());
+        differences.failover_slots && level.as_deref() == Some("logical")
     }
 
     /// Refuses what PostgreSQL would choke on, or what would undo a promise.
     ///
     /// # Errors
-    /// `BadParameter`, naming the first.
+    /// `BadParameter` or `BadRule`, naming the first.
     pub fn check(&self) -> Result<()> {
         if self.tls.is_none() && self.listens_beyond_loopback() {
             return Err(Error::BadParameter {
@@ -90,7 +112,9 @@ impl ServerConfig {
                 why: "listening beyond this host needs certificates".to_string(),
             });
         }
-        self.parameters.iter().try_for_each(|(name, value)| parameters::check(name, value))
+        self.parameters.iter().try_for_each(|(name, value)| parameters::check(name, value))?;
+        hba::File::Hba.check(&self.hba)?;
+        hba::File::Ident.check(&self.ident)
     }
 
     /// The text of `tanist.conf`.
@@ -98,20 +122,43 @@ impl ServerConfig {
     pub fn render(&self, dir: &NodeDir, differences: &Differences, host: Host) -> String {
         let mut text =
             String::from("# Written by Tanist before every start and on every change: edits are lost.\n");
-        let mut section = |title: &str, lines: Vec<(String, String)>| {
+        for (title, lines) in self.sections(dir, differences, host) {
             text.push_str(&format!("\n# {title}\n"));
             for (name, value) in lines {
                 text.push_str(&setting_line(&name, &value));
             }
-        };
-        section("defaults", parameters::defaults(self, differences, host));
-        section("cluster-wide parameters", self.parameters.clone().into_iter().collect());
-        section("what Tanist insists on", parameters::owned(self, dir, differences));
+        }
         text.push_str(&format!("\ninclude '{SYNC_CONF}'\n"));
         if differences.standby_signal {
             text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
         }
         text
+    }
+
+    /// Every setting of `tanist.conf`, by who says so; of two with one name the later counts.
+    #[must_use]
+    pub fn sections(&self, dir: &NodeDir, differences: &Differences, host: Host) -> [Section; 3] {
+        let clusters = self.parameters.clone().into_iter().collect();
+        [
+            ("defaults", parameters::defaults(self, differences, host)),
+            ("cluster-wide parameters", clusters),
+            ("what Tanist insists on", parameters::owned(self, dir, differences)),
+        ]
+    }
+
+    /// What a server runs with, by name in lower case; as far as Tanist says it.
+    #[must_use]
+    pub fn in_force(&self, dir: &NodeDir, differences: &Differences) -> BTreeMap<String, String> {
+        let all = self.sections(dir, differences, Host::default()).into_iter().flat_map(|(_, lines)| lines);
+        all.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
+    }
+
+    /// The texts of `pg_hba.conf` and `pg_ident.conf`.
+    #[must_use]
+    pub fn access(&self, owner: RunAs) -> [(hba::File, String); 2] {
+        let users = hba::local_users(owner);
+        let rules = hba::rules(self.listens_beyond_loopback(), users.is_empty(), &self.hba);
+        [(hba::File::Hba, rules), (hba::File::Ident, hba::map(&users, &self.ident))]
     }
 
     /// Writes everything but sync rule and upstream. Returns whether anything
@@ -121,28 +168,52 @@ impl ServerConfig {
     /// `BadParameter`, `File`.
     pub fn install(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
         self.check()?;
-        let files = [
-            (MAIN_CONF, self.render(dir, differences, Host::of(&dir.pgdata()))),
-            ("pg_hba.conf", hba::rules(self.listens_beyond_loopback(), hba::local_users(owner).is_empty())),
-            ("pg_ident.conf", hba::map(&hba::local_users(owner))),
-        ];
-        let mut changed = false;
-        for (name, text) in files {
-            changed |= durable::replace_if_other(&dir.conf(name), text.as_bytes(), owner)?;
-        }
+        let text = self.render(dir, differences, Host::of(&dir.pgdata()));
+        let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
+        changed |= self.install_access(dir, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
         changed |= include::include_ours_last(dir, owner)?;
         changed |= include::strip_overrides(dir, owner)?;
         Ok(changed)
     }
+
+    /// Writes who may connect. Returns whether that changed.
+    ///
+    /// # Errors
+    /// `File`.
+    pub fn install_access(&self, dir: &NodeDir, owner: RunAs) -> Result<bool> {
+        let mut changed = false;
+        for (file, text) in self.access(owner) {
+            changed |= durable::replace_if_other(&dir.conf(file.name()), text.as_bytes(), owner)?;
+        }
+        Ok(changed)
+    }
 }
 
-/// Puts `names` into `tanist.sync.conf`, durably. Returns whether it changed.
+/// Settings under a title.
+pub type Section = (&'static str, Vec<(String, String)>);
+
+/// Puts `NOBODY` into `tanist.sync.conf`, durably. Returns whether it changed.
 ///
 /// # Errors
 /// `File`.
-pub fn write_sync_names(dir: &NodeDir, names: &str, owner: RunAs) -> Result<bool> {
-    let text = setting_line("synchronous_standby_names", names);
+pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
+    let text = setting_line("synchronous_standby_names", NOBODY);
+    durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)
+}
+
+/// Puts a rule into `tanist.sync.conf`, durably, and with it those whom logical slots wait
+/// for: a subscriber is told of nothing that a failover could lose. All of the rule's
+/// standbys, as PostgreSQL knows no `ANY k` there; one that is gone soon leaves the rule.
+///
+/// # Errors
+/// `File`.
+pub fn write_rule(dir: &NodeDir, rule: &Rule, differences: &Differences, owner: RunAs) -> Result<bool> {
+    let mut text = setting_line("synchronous_standby_names", &rule.to_setting());
+    if differences.failover_slots {
+        let slots: Vec<String> = rule.standbys().iter().map(MemberId::slot_name).collect();
+        text.push_str(&setting_line("synchronized_standby_slots", &slots.join(",")));
+    }
     durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)
 }
 
@@ -157,8 +228,11 @@ pub(crate) mod tests {
             listen: vec!["127.0.0.1".to_string()],
             port: 5501,
             tls: None,
+            delay_s: 0,
             members: 3,
             parameters: BTreeMap::new(),
+            hba: Vec::new(),
+            ident: Vec::new(),
             floor: Floor::default(),
         }
     }

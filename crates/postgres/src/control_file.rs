@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lsn, Timeline};
 
+use crate::config::Floor;
 use crate::wal::page::{Form, u32_at, u64_at};
 
 /// Largest `pg_control` (`PG_CONTROL_FILE_SIZE`).
@@ -107,6 +108,8 @@ pub struct ControlFile {
     pub backup_start: Lsn,
     /// `wal_log_hints` was on.
     pub wal_log_hints: bool,
+    /// What the server that wrote the WAL ran with: a standby must not have less.
+    pub limits: Floor,
     /// Version of the data checksums; 0 when they are off.
     pub checksum_version: u32,
     /// Bytes of a WAL page.
@@ -243,8 +246,22 @@ fn read_fields(bytes: &[u8], version: u32, layout: &Layout) -> Result<ControlFil
         backup_start: Lsn(u64_at(bytes, layout.min_recovery + 16)),
         backup_end_required: flag(layout.min_recovery + 32),
         wal_log_hints: flag(layout.wal_log_hints),
+        limits: limits(bytes, version, layout.wal_log_hints + 4),
         checksum_version: u32_at(bytes, layout.checksum_version),
         page_bytes: u32_at(bytes, sizes),
         segment_bytes: u32_at(bytes, sizes + 4),
     })
+}
+
+/// The limits that stand behind `wal_log_hints`; 11 has no `max_wal_senders` there.
+fn limits(bytes: &[u8], version: u32, at: usize) -> Floor {
+    let senders = usize::from(version != 1100);
+    let limit = |nth: usize| u32_at(bytes, at + 4 * nth);
+    Floor {
+        max_connections: limit(0),
+        max_worker_processes: limit(1),
+        max_wal_senders: if senders == 1 { limit(2) } else { 0 },
+        max_prepared_transactions: limit(2 + senders),
+        max_locks_per_transaction: limit(3 + senders),
+    }
 }

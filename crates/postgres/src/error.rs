@@ -88,6 +88,16 @@ pub enum Error {
         /// Why not.
         why: String,
     },
+    /// A line of `pg_hba.conf` or `pg_ident.conf` that is not taken.
+    #[error("TAN0627: {file} can't have the line '{line}': {why}")]
+    BadRule {
+        /// Of which file.
+        file: &'static str,
+        /// The line.
+        line: String,
+        /// Why not.
+        why: String,
+    },
     /// Another process listens there.
     #[error(
         "TAN0410: PostgreSQL can't listen on port {port}: something else does already ({said}). Stop that, or give this node another [postgres] port"
@@ -237,6 +247,7 @@ impl Error {
             Error::ProgramFailed { .. } => "TAN0407",
             Error::SocketPathTooLong { .. } => "TAN0408",
             Error::BadParameter { .. } => "TAN0409",
+            Error::BadRule { .. } => "TAN0627",
             Error::PortTaken { .. } => "TAN0410",
             Error::StartFailed(_) => "TAN0411",
             Error::Orphans { .. } => "TAN0412",
@@ -281,6 +292,7 @@ impl Error {
             | Error::ProgramFailed { .. }
             | Error::SocketPathTooLong { .. }
             | Error::BadParameter { .. }
+            | Error::BadRule { .. }
             | Error::PortTaken { .. }
             | Error::Orphans { .. }
             | Error::WontStop(_)

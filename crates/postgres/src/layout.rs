@@ -24,7 +24,7 @@ pub const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// The settings that stay as they are while the server runs.
 pub const MAIN_CONF: &str = "tanist.conf";
-/// `synchronous_standby_names`, and nothing else.
+/// What goes with the commit rule: `synchronous_standby_names`, `synchronized_standby_slots`.
 pub const SYNC_CONF: &str = "tanist.sync.conf";
 /// `primary_conninfo` and its kin, and nothing else.
 pub const UPSTREAM_CONF: &str = "tanist.upstream.conf";

@@ -4,6 +4,7 @@
 //! within a bound, and reports what it found. Whether it should is decided
 //! elsewhere.
 
+pub mod checkup;
 pub mod command;
 pub mod config;
 pub mod control_file;
@@ -11,6 +12,8 @@ pub mod durable;
 pub mod error;
 pub mod guard;
 pub mod history;
+mod installed;
+pub mod keyring;
 pub mod layout;
 pub mod os_user;
 pub mod perform;
@@ -24,6 +27,7 @@ pub mod wal;
 pub mod witness;
 
 pub use error::{Error, Result};
+pub use keyring::Keyring;
 pub use layout::NodeDir;
 pub use os_user::RunAs;
 pub use programs::Programs;

@@ -2,7 +2,6 @@
 //!
 //! Never starts a server.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -57,22 +56,13 @@ impl Programs {
     pub fn path(&self, program: &str) -> PathBuf {
         self.bin_dir.join(program)
     }
-    /// Lets PostgreSQL itself judge cluster-wide parameters: one that it does not
-    /// know would keep it from starting, and would make it ignore every reload.
+
+    /// The value of a parameter as `pg_settings` would show it: judged by PostgreSQL itself, without
+    /// a server.
     ///
     /// # Errors
-    /// `BadParameter` with what PostgreSQL says of the first that it refuses.
-    pub async fn check_parameters(&self, parameters: &BTreeMap<String, String>, run_as: RunAs) -> Result<()> {
-        for (name, value) in parameters {
-            // Names with a dot belong to extensions; any is taken until theirs is loaded.
-            if !name.contains('.') {
-                self.check_parameter(name, value, run_as).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn check_parameter(&self, name: &str, value: &str, run_as: RunAs) -> Result<()> {
+    /// `BadParameter` with PostgreSQL's words.
+    pub async fn plain_value(&self, name: &str, value: &str, run_as: RunAs) -> Result<String> {
         // `-C` prints a setting and exits. It wants a configuration file; an empty one will do.
         let args = ["-C", name, "-c", &format!("{name}={value}"), "-c", "config_file=/dev/null", "-D", "/"];
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
@@ -82,8 +72,8 @@ impl Programs {
         });
         let output = output.await?;
         if output.status.success() {
-            return Ok(());
+            return Ok(String::from_utf8_lossy(&output.stdout).trim().to_string());
         }
-        Err(Error::BadParameter { name: name.to_string(), why: command::last_words(&output) })
+        Err(Error::BadParameter { name: name.to_string(), why: command::plain_words(&output) })
     }
 }

@@ -20,7 +20,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/// Statements that make the roles or bring them up to date; may be run again.
+/// Statements that make the roles or bring them up to date, in one transaction; may be run again.
 /// They hold SCRAM verifiers, not passwords, so a statement log gives nothing away.
 #[must_use]
 pub fn statements(secrets: &Secrets) -> Vec<String> {
@@ -29,7 +29,7 @@ pub fn statements(secrets: &Secrets) -> Vec<String> {
         (REWIND, "LOGIN", &secrets.rewind),
         (MONITOR, "LOGIN", &secrets.monitor),
     ];
-    let mut all = vec!["SET log_statement = 'none'".to_string()];
+    let mut all = Vec::new();
     for (name, rights, password) in roles {
         all.push(format!(
             "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $$"

@@ -9,12 +9,19 @@
 use std::fmt;
 use std::path::Path;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use hmac::{Hmac, Mac};
+use sha2::{Digest, Sha256};
+
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::os_user::RunAs;
 
 /// Bytes of randomness in a generated password: 160 bits.
 const PASSWORD_BYTES: usize = 20;
+/// Most rounds of a verifier that are tried: PostgreSQL's own have 4096.
+const ROUNDS_MAX: u32 = 1_000_000;
 
 /// A password; shows nothing of itself.
 #[derive(Clone, PartialEq, Eq)]
@@ -66,6 +73,31 @@ impl Password {
     pub fn verifier(&self) -> String {
         postgres_protocol::password::scram_sha_256(self.0.as_bytes())
     }
+
+    /// Whether `verifier`, as `pg_authid` has it, is of this password. Takes thousands of hashes.
+    #[must_use]
+    pub fn made(&self, verifier: &str) -> bool {
+        self.stored_key(verifier).is_some_and(|(ours, theirs)| ours == theirs)
+    }
+
+    /// `SCRAM-SHA-256$<rounds>:<salt>$<stored key>:<server key>` (RFC 5802): the stored key that the
+    /// password would have there, and the one that is there.
+    fn stored_key(&self, verifier: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+        let (head, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
+        let (rounds, salt) = head.split_once(':')?;
+        let rounds: u32 = rounds.parse().ok().filter(|r| (1..=ROUNDS_MAX).contains(r))?;
+        let theirs = BASE64_STANDARD.decode(keys.split_once(':')?.0).ok()?;
+        let keyed = Hmac::<Sha256>::new_from_slice(self.0.as_bytes()).ok()?;
+        let sign = |text: &[u8]| keyed.clone().chain_update(text).finalize().into_bytes();
+        let mut round = sign(&[&BASE64_STANDARD.decode(salt).ok()?[..], &1u32.to_be_bytes()].concat());
+        let mut salted = round;
+        for _ in 1..rounds {
+            round = sign(&round);
+            salted.iter_mut().zip(&round).for_each(|(all, one)| *all ^= one);
+        }
+        let client = Hmac::<Sha256>::new_from_slice(&salted).ok()?.chain_update("Client Key").finalize();
+        Some((Sha256::digest(client.into_bytes()).to_vec(), theirs))
+    }
 }
 
 impl fmt::Debug for Password {
@@ -104,6 +136,25 @@ impl Secrets {
             replication: Password::generate()?,
             rewind: Password::generate()?,
             monitor: Password::generate()?,
+        })
+    }
+
+    /// Their letters, in the order of the fields. Only for another member, or a file of mode 0600.
+    #[must_use]
+    pub fn reveal(&self) -> [String; 4] {
+        [&self.superuser, &self.replication, &self.rewind, &self.monitor].map(|p| p.reveal().to_string())
+    }
+
+    /// What `reveal` gave.
+    ///
+    /// # Errors
+    /// `BadAnswer`.
+    pub fn revealed([superuser, replication, rewind, monitor]: &[String; 4]) -> Result<Secrets> {
+        Ok(Secrets {
+            superuser: Password::new(superuser)?,
+            replication: Password::new(replication)?,
+            rewind: Password::new(rewind)?,
+            monitor: Password::new(monitor)?,
         })
     }
 
@@ -168,6 +219,17 @@ mod tests {
         assert!(!shown.contains(secrets.superuser.reveal()), "{shown}");
         assert_ne!(secrets.superuser, secrets.replication);
         assert!(secrets.superuser.reveal().len() * 4 >= 128);
+    }
+
+    #[test]
+    fn a_verifier_knows_its_password_and_no_other() {
+        let (one, other) = (Password::generate().unwrap(), Password::generate().unwrap());
+        let verifier = one.verifier();
+        assert!(one.made(&verifier) && !other.made(&verifier));
+        for nonsense in ["", "md5abc", "SCRAM-SHA-256$0:AA==$AA==:AA==", "SCRAM-SHA-256$4096:!$:", &one.0] {
+            assert!(!one.made(nonsense), "{nonsense}");
+        }
+        assert_eq!(Secrets::revealed(&["a", "b", "c", "d"].map(String::from)).unwrap().reveal()[3], "d");
     }
 
     #[test]

@@ -36,12 +36,20 @@ impl Sql {
     /// # Errors
     /// `Unreachable`, `NotReady`, `Hung`.
     pub async fn connect(dir: &NodeDir, port: u16) -> Result<Sql> {
+        Sql::connect_to(dir, port, "postgres").await
+    }
+
+    /// The same, to another of its databases.
+    ///
+    /// # Errors
+    /// As `connect`.
+    pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Sql> {
         let mut config = tokio_postgres::Config::new();
         config
             .host_path(dir.sockets())
             .port(port)
             .user(SUPERUSER)
-            .dbname("postgres")
+            .dbname(database)
             .application_name("tanist");
         config.options("-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s -c client_min_messages=error");
         let connecting = timeout(CONNECT_LIMIT, config.connect(NoTls)).await;

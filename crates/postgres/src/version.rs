@@ -38,10 +38,17 @@ pub struct Differences {
     pub init_sync_method: bool,
     /// `initdb --no-instructions` (14).
     pub initdb_quiet: bool,
+    /// The version of a database's own collation is recorded (15).
+    pub database_collation: bool,
+    /// `postgres --check`, `pg_ident_file_mappings` (15); before, `--boot -x0`.
+    pub tries_settings: bool,
     /// `initdb --locale-provider=builtin` (17): collation that no C library can change.
     pub builtin_locale: bool,
     /// `allow_alter_system` (17).
     pub allow_alter_system: bool,
+    /// Logical slots that PostgreSQL itself keeps on standbys (17): `sync_replication_slots`,
+    /// `synchronized_standby_slots`, a slot's `failover`.
+    pub failover_slots: bool,
 }
 
 const V11: Differences = Differences {
@@ -58,8 +65,11 @@ const V11: Differences = Differences {
     pauses_on_small_settings: false,
     init_sync_method: false,
     initdb_quiet: false,
+    database_collation: false,
+    tries_settings: false,
     builtin_locale: false,
     allow_alter_system: false,
+    failover_slots: false,
 };
 const V12: Differences = Differences {
     major: 12,
@@ -85,9 +95,10 @@ const V14: Differences = Differences {
     initdb_quiet: true,
     ..V13
 };
-const V15: Differences = Differences { major: 15, ..V14 };
+const V15: Differences = Differences { major: 15, database_collation: true, tries_settings: true, ..V14 };
 const V16: Differences = Differences { major: 16, ..V15 };
-const V17: Differences = Differences { major: 17, builtin_locale: true, allow_alter_system: true, ..V16 };
+const V17: Differences =
+    Differences { major: 17, builtin_locale: true, allow_alter_system: true, failover_slots: true, ..V16 };
 const V18: Differences = Differences { major: 18, ..V17 };
 
 /// Every version we run, oldest first.

@@ -7,12 +7,12 @@ mod guarded;
 
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use guarded::{Guarded, Setup, install_agent, lives, skipped, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
-use postgres::guard::protocol::{Answer, Ask, Event, Fault};
+use postgres::guard::protocol::{Answer, Ask, Event, Fault, Hold, Order};
 use postgres::guard::{FIRST_WORD, SILENCE, cgroup::Cgroup, sys};
 
 /// A postmaster with one child in the data directory.
@@ -359,7 +359,7 @@ fn faults_are_refused_where_drills_are_not_allowed() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     for fault in [Fault::FreezeAgent, Fault::KillPostmaster, Fault::KillNode] {
-        assert!(refused(&agent.ask(&Ask::Fault { fault, ms: 100 })).starts_with("TAN0503"));
+        assert!(refused(&agent.ask(&Ask::Fault(Order::plain(fault, 100)))).starts_with("TAN0503"));
     }
     assert_eq!(agent.status().postmaster, Some(postmaster));
 }
@@ -370,20 +370,20 @@ fn faults_happen_last_and_end_where_drills_are_allowed() {
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
     let state = |pid| postgres::guard::tree::state_of(pid);
-    assert!(refused(&agent.ask(&Ask::Fault { fault: Fault::KillNode, ms: 3_600_000 })).contains("at most"));
-    assert_eq!(agent.ask(&Ask::Fault { fault: Fault::FreezePostmaster, ms: 200 }), Answer::Done);
+    assert!(refused(&agent.ask(&Ask::Fault(Order::plain(Fault::KillNode, 3_600_000)))).contains("at most"));
+    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::FreezePostmaster, 200))), Answer::Done);
     agent.wait_until("it to stand still", |_, _| state(postmaster) == Some('T'));
     agent.wait_until("it to go on", |_, _| state(postmaster) != Some('T'));
-    assert_eq!(agent.ask(&Ask::Fault { fault: Fault::FreezeAgent, ms: 200 }), Answer::Done);
+    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::FreezeAgent, 200))), Answer::Done);
     wait_until("it to stand still", || state(agent.pid) == Some('T'));
     wait_until("it to go on", || state(agent.pid) != Some('T'));
-    assert_eq!(agent.ask(&Ask::Fault { fault: Fault::KillPostmaster, ms: 0 }), Answer::Done);
+    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::KillPostmaster, 0))), Answer::Done);
     agent.wait_until("its end", |s, _| s.postmaster.is_none());
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    assert_eq!(agent.ask(&Ask::Fault { fault: Fault::KillAgent, ms: 0 }), Answer::Done);
+    assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::KillAgent, 0))), Answer::Done);
     let mut next = guarded.agent();
     assert_eq!(next.status().postmaster, Some(postmaster));
-    assert_eq!(next.ask(&Ask::Fault { fault: Fault::KillNode, ms: 0 }), Answer::Done);
+    assert_eq!(next.ask(&Ask::Fault(Order::plain(Fault::KillNode, 0))), Answer::Done);
     wait_until("the guard's end", || guarded.process.try_wait().unwrap().is_some());
     wait_until("everybody's end", || !lives(postmaster) && !lives(next.pid));
 }
@@ -403,4 +403,35 @@ fn a_proxy_outlives_agents_and_is_started_again_when_it_dies() {
     wait_until("the other proxy", || lives(another));
     signal(guarded.pid().as_raw(), Signal::SIGTERM);
     wait_until("the end of the proxy", || !lives(another));
+}
+
+#[test]
+fn a_virtual_address_goes_with_its_server_and_outlives_nobody() {
+    if !geteuid().is_root() {
+        return skipped("a virtual address", "it needs root");
+    }
+    let guarded = Guarded::start(Setup { floating: true, ..Setup::default() });
+    let mut agent = guarded.agent();
+    let hold = |postmaster, are_free| {
+        let until_ms = sys::boottime_ms() + 3_000;
+        Ask::Hold(Hold { postmaster, until_ms, are_free })
+    };
+    let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
+    assert!(refused(&agent.ask(&hold(postmaster + 1, true))).contains("does not run any more"));
+    assert_eq!(agent.ask(&hold(postmaster, false)), Answer::Done);
+    assert_eq!(agent.ask(&hold(postmaster, true)), Answer::Done);
+    agent.wait_until("the address", |_, _| guarded.has_address());
+    assert_eq!(agent.ask(&Ask::Kill), Answer::Done);
+    agent.wait_until("it to go with its server", |_, _| !guarded.has_address());
+
+    let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
+    assert_eq!(agent.ask(&hold(postmaster, true)), Answer::Done);
+    agent.wait_until("the address again", |_, _| guarded.has_address());
+    // Nobody is left who could take it off but the kernel.
+    kill(guarded.pid(), Signal::SIGSTOP).unwrap();
+    let began = Instant::now();
+    wait_until("it to go without its guard", || !guarded.has_address());
+    let took = began.elapsed();
+    kill(guarded.pid(), Signal::SIGCONT).unwrap();
+    assert!(took < Duration::from_secs(4), "another may have had it by then: {took:?}");
 }

@@ -25,6 +25,29 @@ pub struct Floor {
     pub max_locks_per_transaction: u32,
 }
 
+impl Floor {
+    /// Each limit, by its name.
+    pub fn of(limit: impl Fn(&str) -> u32) -> Floor {
+        Floor {
+            max_connections: limit("max_connections"),
+            max_worker_processes: limit("max_worker_processes"),
+            max_wal_senders: limit("max_wal_senders"),
+            max_prepared_transactions: limit("max_prepared_transactions"),
+            max_locks_per_transaction: limit("max_locks_per_transaction"),
+        }
+    }
+
+    /// Whether any limit is lower than in `other`.
+    #[must_use]
+    pub fn is_below(&self, other: &Floor) -> bool {
+        self.max_connections < other.max_connections
+            || self.max_worker_processes < other.max_worker_processes
+            || self.max_wal_senders < other.max_wal_senders
+            || self.max_prepared_transactions < other.max_prepared_transactions
+            || self.max_locks_per_transaction < other.max_locks_per_transaction
+    }
+}
+
 /// Fewest walsenders and slots. A restart to raise them is an outage, so a
 /// small cluster gets room to grow: each idle one costs about a kilobyte.
 const SENDERS_MIN: usize = 24;
@@ -96,13 +119,17 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
     }
     if differences.standby_signal {
         set("recovery_target_timeline", "latest".to_string());
-        set("recovery_min_apply_delay", "0".to_string());
+        set("recovery_min_apply_delay", format!("{}s", config.delay_s));
     }
     if differences.settings_of_12 {
         set("tcp_user_timeout", STREAM_TIMEOUT.to_string());
     }
     if differences.allow_alter_system {
         set("allow_alter_system", "off".to_string());
+    }
+    if config.has_copied_slots(differences) {
+        // Or the leader would clean away what the copies on its standbys still read.
+        set("hot_standby_feedback", "on".to_string());
     }
     match &config.tls {
         None => set("ssl", "off".to_string()),
@@ -171,7 +198,7 @@ fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
 
 /// Ours, though not always written: they are taken out of `postgresql.auto.conf`
 /// and refused as cluster-wide parameters.
-const RESERVED: [&str; 34] = [
+const RESERVED: [&str; 36] = [
     "allow_alter_system",
     "cluster_name",
     "config_file",
@@ -203,6 +230,8 @@ const RESERVED: [&str; 34] = [
     "ssl_crl_file",
     "ssl_key_file",
     "ssl_min_protocol_version",
+    "sync_replication_slots",
+    "synchronized_standby_slots",
     "synchronous_standby_names",
     "tcp_user_timeout",
     "unix_socket_directories",

@@ -48,6 +48,9 @@ pub struct Upstream {
     pub me: MemberId,
     /// Encrypted or not.
     pub transport: Transport,
+    /// The server keeps copies of the leader's logical slots (PostgreSQL 17 and newer, with
+    /// `wal_level = logical`).
+    pub syncs_slots: bool,
 }
 
 impl Upstream {
@@ -64,6 +67,8 @@ impl Upstream {
         ];
         pairs.extend(keepalives());
         pairs.extend(of_libpq_12(differences, TCP_USER_TIMEOUT_MS));
+        // Where the leader's slots are read; the stream itself takes no notice of it.
+        pairs.extend(differences.failover_slots.then(|| ("dbname", "postgres".to_string())));
         pairs.extend(self.transport.pairs());
         conninfo(&pairs)
     }
@@ -143,6 +148,11 @@ fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences)
     ));
     // Asked for the next segment and for each history at a promotion: it must be instant.
     text.push_str(&setting_line("restore_command", ""));
+    if differences.failover_slots {
+        // Here, as it goes with the upstream: without one the server would complain each minute.
+        let syncs = upstream.is_some_and(|u| u.syncs_slots);
+        text.push_str(&setting_line("sync_replication_slots", if syncs { "on" } else { "off" }));
+    }
     text
 }
 
@@ -178,6 +188,7 @@ mod tests {
             port: 5432,
             me: "n2_1".parse().unwrap(),
             transport: Transport::Plain,
+            syncs_slots: true,
         };
         let owner = RunAs::current();
         for row in &TABLE {
@@ -198,6 +209,7 @@ mod tests {
             port: 5432,
             me: "n-2_1".parse().unwrap(),
             transport: Transport::Tls { ca: "/it's/ca.pem".into() },
+            syncs_slots: true,
         };
         let text = upstream.conninfo(&dir, &TABLE[7]);
         assert!(text.contains("passfile='/n2/secrets/repl-t7.pass'") && !text.contains("password"));
@@ -208,6 +220,9 @@ mod tests {
             assert!(render(&dir, None, row).starts_with("primary_conninfo = ''\nprimary_slot_name = ''\n"));
             assert_eq!(modern.contains("gssencmode"), row.major >= 12);
             assert_eq!(modern.contains("tcp_user_timeout"), row.major >= 12);
+            assert_eq!(modern.contains("sync_replication_slots = 'on'"), row.major >= 17);
+            assert_eq!(modern.contains("dbname="), row.major >= 17);
+            assert!(!render(&dir, None, row).contains("sync_replication_slots = 'on'"));
         }
         let eleven = render_recovery_conf(&dir, Some(&upstream), &TABLE[0]);
         assert!(eleven.contains("primary_conninfo") && !eleven.contains("gssencmode"));

@@ -42,6 +42,11 @@ impl Agent {
         Agent { command, child: None, again: (Instant::now(), AGAIN.0) }
     }
 
+    /// What is started: also the next version of the guard.
+    pub fn program(&self) -> &str {
+        self.command.first().map_or("", String::as_str)
+    }
+
     pub fn pid(&self) -> Option<i32> {
         self.child.as_ref().map(|c| c.pid)
     }

@@ -110,7 +110,7 @@ fn name(dir: &Path) -> std::io::Result<String> {
 
 /// The directory of our own cgroup: `0::/path` of /proc/self/cgroup below the
 /// mount of the cgroup2 file system, of which a container may see a part only.
-fn locate(own: &str, mounts: &str) -> Option<PathBuf> {
+pub(super) fn locate(own: &str, mounts: &str) -> Option<PathBuf> {
     let own = Path::new(own.lines().find_map(|l| l.strip_prefix("0::"))?);
     mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
@@ -122,9 +122,33 @@ fn locate(own: &str, mounts: &str) -> Option<PathBuf> {
     })
 }
 
+/// The same for one controller of cgroups v1: `7:blkio:/path`.
+pub(super) fn locate_v1(controller: &str, own: &str, mounts: &str) -> Option<PathBuf> {
+    let named = |list: &str| list.split(',').any(|c| c == controller);
+    let own = own.lines().find_map(|l| {
+        let mut fields = l.splitn(3, ':').skip(1);
+        fields.next().filter(|list| named(list)).and_then(|_| fields.next())
+    })?;
+    mounts.lines().find_map(|line| {
+        let (left, right) = line.split_once(" - cgroup ")?;
+        let mut fields = left.split(' ').skip(3);
+        let (root, point) = (fields.next()?, fields.next()?);
+        let below = Path::new(own).strip_prefix(root).ok()?;
+        named(right.rsplit(' ').next()?).then(|| Path::new(point).join(below))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_controller_of_v1_is_found_too() {
+        let own = "7:cpu,cpuacct:/a\n3:cpuset:/b\n0::/\n";
+        assert_eq!(locate_v1("cpu", own, HYBRID), Some(PathBuf::from("/sys/fs/cgroup/cpu/a")));
+        assert_eq!(locate_v1("cpuset", own, HYBRID), None, "it is not mounted");
+        assert_eq!(locate_v1("blkio", own, HYBRID), None);
+    }
 
     const HYBRID: &str = "\
         30 29 0:26 / /sys/fs/cgroup/cpu rw,relatime shared:9 - cgroup cgroup rw,cpu\n\

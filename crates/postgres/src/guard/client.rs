@@ -16,7 +16,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::protocol::{Answer, Ask, Event, Fault, Request, Start, Status};
+use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status};
 use crate::error::{Error, Result};
 
 /// Longest that the guard may take to answer; killing a tree takes longest.
@@ -142,6 +142,15 @@ impl Client {
         done(deed, &self.ask(deed, &Ask::Arm { deadline_ms }).await?)
     }
 
+    /// The virtual addresses are ours for so long.
+    ///
+    /// # Errors
+    /// `Guard`.
+    pub async fn hold(&self, hold: Hold) -> Result<()> {
+        let deed = "hold the virtual address";
+        done(deed, &self.ask(deed, &Ask::Hold(hold)).await?)
+    }
+
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
     /// it answers.
     pub fn intend(&self, deadline_ms: u64) {
@@ -196,9 +205,18 @@ impl Client {
     ///
     /// # Errors
     /// `Guard`, also where drills are not allowed.
-    pub async fn fault(&self, fault: Fault, ms: u64) -> Result<()> {
+    pub async fn fault(&self, order: Order) -> Result<()> {
         let deed = "make a fault";
-        done(deed, &self.ask(deed, &Ask::Fault { fault, ms }).await?)
+        done(deed, &self.ask(deed, &Ask::Fault(order)).await?)
+    }
+
+    /// Tells that a drill runs, or is over.
+    ///
+    /// # Errors
+    /// `Guard`, also by one that does not know of drills.
+    pub async fn drill(&self, runs: bool) -> Result<()> {
+        let deed = "hear of a drill";
+        done(deed, &self.ask(deed, &Ask::Drill { runs }).await?)
     }
 
     /// What is.

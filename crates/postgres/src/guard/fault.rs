@@ -3,8 +3,13 @@
 //!
 //! Off unless the host's configuration allows drills. Each fault is bounded in
 //! time, and begins a moment after it was asked for, so that the one who asked
-//! hears that it will.
+//! hears that it will. One that is `watched` also ends when the drill that
+//! wanted it has fallen silent: whoever was killed undoes nothing.
 
+pub mod disk;
+pub mod network;
+
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -12,64 +17,103 @@ use nix::unistd::Pid;
 
 use super::agent::Agent;
 use super::log::say;
-use super::protocol::Fault;
+use super::protocol::{Fault, Order};
 use super::server::Server;
 
 /// Longest that a fault may last.
 pub const TIME_MS_MAX: u64 = 60_000;
+/// A drill that was not heard of for so long is over, and so is what it had done.
+pub const DRILL_SILENCE: Duration = Duration::from_secs(5);
 /// Between the answer and the fault.
 const NOTICE: Duration = Duration::from_millis(100);
 
 pub(super) struct Faults {
     allowed: bool,
-    due: Option<(Instant, Fault, Duration)>,
-    /// Who stands still, and until when: at most agent and postmaster.
-    frozen: Vec<(Instant, i32)>,
+    due: Option<(Instant, Order)>,
+    held: Vec<Held>,
+    /// When a running drill was last heard of.
+    drill: Option<Instant>,
+}
+
+/// A fault that lasts.
+struct Held {
+    until: Instant,
+    watched: bool,
+    what: What,
+}
+
+enum What {
+    /// Who stands still: at most agent and postmaster.
+    Frozen(i32),
+    Cut(network::Cut),
+    Slow(disk::Slow),
 }
 
 impl Faults {
     pub fn new(allowed: bool) -> Faults {
-        Faults { allowed, due: None, frozen: Vec::new() }
+        Faults { allowed, due: None, held: Vec::new(), drill: None }
     }
 
     /// Takes note of one, or says why not.
-    pub fn order(&mut self, fault: Fault, ms: u64) -> Result<(), String> {
+    pub fn order(&mut self, order: Order) -> Result<(), String> {
         if !self.allowed {
             return Err("TAN0503: this host's configuration does not allow drills; \
                 set allow_drills = true and restart 'tanist run'"
                 .to_string());
         }
-        if ms > TIME_MS_MAX {
-            return Err(format!("a fault lasts {TIME_MS_MAX} ms at most, not {ms}"));
+        if order.ms > TIME_MS_MAX {
+            return Err(format!("a fault lasts {TIME_MS_MAX} ms at most, not {}", order.ms));
         }
         if self.due.is_some() {
             return Err("another fault is about to begin".to_string());
         }
-        self.due = Some((Instant::now() + NOTICE, fault, Duration::from_millis(ms)));
+        self.hear_drill(true);
+        self.due = Some((Instant::now() + NOTICE, order));
         Ok(())
     }
 
+    /// A drill runs, or says that it is over.
+    pub fn hear_drill(&mut self, runs: bool) {
+        self.drill = runs.then(Instant::now);
+    }
+
     /// Begins what is due, ends what has lasted.
-    pub fn turn(&mut self, agent: &mut Agent, server: &Server) {
+    pub fn turn(&mut self, agent: &mut Agent, server: &Server, pgdata: &Path) {
         let now = Instant::now();
-        self.frozen.retain(|(until, pid)| {
+        let silent = self.drill.is_none_or(|at| at.elapsed() > DRILL_SILENCE);
+        self.held.retain_mut(|held| {
             // A pid that is nobody's any more is not ours to wake.
-            let known = agent.pid() == Some(*pid) || server.postmaster() == Some(*pid);
-            if known && now >= *until {
-                let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
+            let known = |pid| agent.pid() == Some(pid) || server.postmaster() == Some(pid);
+            if matches!(held.what, What::Frozen(pid) if !known(pid)) {
+                return false;
             }
-            known && now < *until
+            let left = held.watched && silent;
+            if left {
+                say!("a drill has fallen silent: its fault ends now");
+            }
+            let over = left || now >= held.until;
+            if over {
+                held.end();
+            }
+            !over
         });
-        if let Some((_, fault, time)) = self.due.take_if(|(at, ..)| now >= *at) {
-            say!("a drill asks for {fault:?} ({time:?})");
-            self.begin(fault, time, agent, server);
+        if let Some((_, order)) = self.due.take_if(|(at, ..)| now >= *at) {
+            say!("a drill asks for {:?} ({} ms)", order.fault, order.ms);
+            self.begin(order, agent, server, pgdata);
         }
     }
 
-    fn begin(&mut self, fault: Fault, time: Duration, agent: &mut Agent, server: &Server) {
-        match fault {
-            Fault::FreezeAgent => self.freeze(agent.pid(), time),
-            Fault::FreezePostmaster => self.freeze(server.postmaster(), time),
+    /// Ends all of them: the guard goes.
+    pub fn end(&mut self) {
+        self.held.iter_mut().for_each(Held::end);
+        self.held.clear();
+    }
+
+    fn begin(&mut self, order: Order, agent: &mut Agent, server: &Server, pgdata: &Path) {
+        let time = Duration::from_millis(order.ms);
+        match order.fault {
+            Fault::FreezeAgent => self.freeze(agent.pid(), &order),
+            Fault::FreezePostmaster => self.freeze(server.postmaster(), &order),
             Fault::KillAgent => {
                 agent.kill();
                 agent.stay_away(time);
@@ -82,14 +126,39 @@ impl Faults {
                 server.strike();
                 let _ = kill(Pid::this(), Signal::SIGKILL);
             }
+            Fault::CutNetwork => self.hold(&order, network::cut(order.ms, order.spared).map(What::Cut)),
+            Fault::SlowDisk => {
+                let slow = server.postmaster().ok_or("no postmaster is running".to_string());
+                let slow = slow.and_then(|pid| disk::slow(pgdata, pid, &server.pids()));
+                self.hold(&order, slow.map(What::Slow));
+            }
         }
     }
 
-    fn freeze(&mut self, pid: Option<i32>, time: Duration) {
+    fn freeze(&mut self, pid: Option<i32>, order: &Order) {
         let Some(pid) = pid else { return };
-        self.frozen.retain(|(_, other)| *other != pid);
-        if kill(Pid::from_raw(pid), Signal::SIGSTOP).is_ok() {
-            self.frozen.push((Instant::now() + time, pid));
+        self.held.retain(|held| !matches!(held.what, What::Frozen(other) if other == pid));
+        let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| What::Frozen(pid));
+        self.hold(order, frozen.map_err(|e| e.to_string()));
+    }
+
+    fn hold(&mut self, order: &Order, made: Result<What, String>) {
+        let until = Instant::now() + Duration::from_millis(order.ms);
+        match made {
+            Ok(what) => self.held.push(Held { until, watched: order.watched, what }),
+            Err(why) => say!("{:?} could not be made: {why}", order.fault),
+        }
+    }
+}
+
+impl Held {
+    fn end(&mut self) {
+        match &mut self.what {
+            What::Frozen(pid) => {
+                let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
+            }
+            What::Cut(cut) => cut.mend(),
+            What::Slow(slow) => slow.end(),
         }
     }
 }

@@ -12,19 +12,22 @@
 //!           ├── agent      (says when to start, signal, kill; arms the deadline)
 //!           └── proxy      (where the host has one; started again when it dies)
 //! ```
-//! No async runtime, no thread but the one that writes the log, no TLS; of files it touches its lock, its socket,
+//! No async runtime, no thread but the one that writes the log and the one that holds a virtual address, no TLS; of files it touches its lock, its socket,
 //! /proc, the server's cgroup and, at a start, what that needs: the log, a stale
-//! `postmaster.pid`. Never decides whether the server should run.
+//! `postmaster.pid`. Where drills are allowed it also does what `fault` says.
+//! Never decides whether the server should run.
 
+pub mod address;
 mod agent;
 pub mod cgroup;
 pub mod client;
-mod fault;
+pub mod fault;
 mod line;
 mod lock;
 pub mod log;
 pub mod protocol;
 mod proxy;
+mod renew;
 pub mod second_hand;
 mod server;
 pub mod sys;
@@ -40,12 +43,14 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
+use address::{Addresses, Floating};
 use agent::Agent;
 use fault::Faults;
 use line::Line;
 use log::say;
 use protocol::{Answer, Ask, Event, Status};
 use proxy::Proxy;
+use renew::Held;
 use server::Server;
 
 pub use agent::{FIRST_WORD, SILENCE};
@@ -74,6 +79,8 @@ pub struct GuardConfig {
     pub proxy: Vec<String>,
     /// Whether faults may be made here on request.
     pub allow_drills: bool,
+    /// Addresses that this host has while its server leads.
+    pub floating: Option<Floating>,
 }
 
 /// Why there is no guard.
@@ -97,6 +104,9 @@ pub enum GuardError {
         /// What the system said.
         why: String,
     },
+    /// The virtual address.
+    #[error("TAN0520: this host can't hold the virtual address: {0}. Nothing was started")]
+    Address(String),
 }
 
 struct Guard {
@@ -105,6 +115,8 @@ struct Guard {
     agent: Agent,
     proxy: Proxy,
     server: Server,
+    addresses: Addresses,
+    pgdata: PathBuf,
     faults: Faults,
     turned: Instant,
     deadline_ms: Option<u64>,
@@ -114,6 +126,8 @@ struct Guard {
     /// A deadline has fired and something of the server may still live.
     untold: bool,
     ending: Option<Instant>,
+    /// The agent ends, and then this becomes the next version.
+    renewing: bool,
 }
 
 /// Guards until it is told to end by a signal.
@@ -126,25 +140,39 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let _lock = lock::take(&config.dir)?;
     sys::harden();
     let signals = sys::take_signals().map_err(|e| unusable(&config.dir, e))?;
+    let held = Held::from_before();
+    if held.guard == 0 {
+        config.floating.as_ref().map_or(Ok(()), Floating::check).map_err(GuardError::Address)?;
+    }
+    let addresses =
+        Addresses::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
     let line = Line::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
-    let server = Server::new(&config.pgdata, &config.dir);
+    let mut server = Server::new(&config.pgdata, &config.dir);
+    server.adopt(held.postmaster);
     let mut guard = Guard {
         line,
         signals,
         agent: Agent::new(config.agent),
-        proxy: Proxy::new(config.proxy),
+        proxy: Proxy::new(config.proxy, held.proxy),
         server,
+        addresses,
+        pgdata: config.pgdata,
         faults: Faults::new(config.allow_drills),
         turned: Instant::now(),
-        deadline_ms: None,
-        fired: false,
+        deadline_ms: held.deadline_ms,
+        fired: held.fired,
         dying: None,
         untold: false,
         ending: None,
+        renewing: false,
     };
-    // A server of a guard that was killed may have outlived it.
-    let _ = guard.kill_server();
+    if held.guard == 0 {
+        // A server of a guard that was killed may have outlived it.
+        let _ = guard.kill_server();
+    }
     while !guard.turn() {}
+    guard.faults.end();
+    guard.addresses.end();
     guard.server.leave();
     let _ = std::fs::remove_file(&config.socket);
     log::wait_until_written();
@@ -158,7 +186,7 @@ impl Guard {
         self.enforce_deadline();
         self.strike_again();
         self.reap();
-        self.faults.turn(&mut self.agent, &self.server);
+        self.faults.turn(&mut self.agent, &self.server, &self.pgdata);
         self.keep_agent();
         if self.is_over() {
             return true;
@@ -199,6 +227,7 @@ impl Guard {
     /// Kills the server's tree. What would not die at once is struck again on later
     /// turns, with an ear for the agent between.
     fn kill_server(&mut self) -> Result<(), String> {
+        self.addresses.leave();
         let killed = self.server.kill();
         match &killed {
             Ok(()) => self.is_killed(),
@@ -263,18 +292,48 @@ impl Guard {
             self.agent.forgive();
         }
         self.turned = Instant::now();
-        if self.ending.is_none() {
+        if self.ending.is_some() {
+            return;
+        }
+        if std::mem::take(&mut self.renewing) {
+            self.renew();
+        }
+        if !self.renewing {
             self.agent.keep();
             self.proxy.keep();
         }
     }
 
+    /// Becomes the next version once nothing is under way that this one has to see to.
+    fn renew(&mut self) {
+        if self.agent.pid().is_some() || self.dying.is_some() {
+            self.agent.kill();
+            self.renewing = true;
+            return;
+        }
+        let held = Held {
+            guard: std::process::id(),
+            postmaster: self.server.postmaster(),
+            proxy: self.proxy.pid(),
+            deadline_ms: self.deadline_ms,
+            fired: self.fired,
+            address_ms: self.addresses.until_ms(),
+        };
+        log::wait_until_written();
+        let Err(why) = held.become_next(self.agent.program());
+        say!("TAN0506: the new program can't be run: {why}; this one goes on");
+    }
+
     fn take_signal(&mut self) {
         while let Ok(Some(info)) = self.signals.read_signal() {
             let signal = i32::try_from(info.ssi_signo).ok().and_then(|n| Signal::try_from(n).ok());
-            if signal.is_some_and(|s| s != Signal::SIGCHLD) {
-                let again = self.ending.is_some();
-                self.end(again);
+            match signal {
+                None | Some(Signal::SIGCHLD) => {}
+                Some(Signal::SIGUSR2) => self.renewing = true,
+                Some(_) => {
+                    let again = self.ending.is_some();
+                    self.end(again);
+                }
             }
         }
     }
@@ -313,6 +372,11 @@ impl Guard {
         match ask {
             Ask::Hello => {}
             Ask::Arm { deadline_ms } => self.deadline_ms = deadline_ms,
+            // A word that was on its way while the server was killed is for nobody.
+            Ask::Hold(hold) if self.server.postmaster() != Some(hold.postmaster) => {
+                return Err("that postmaster does not run any more".to_string());
+            }
+            Ask::Hold(hold) => self.addresses.hold(&hold)?,
             Ask::Status => {
                 return Ok(Answer::Status(Status {
                     postmaster: self.server.postmaster(),
@@ -335,7 +399,8 @@ impl Guard {
                 self.is_killed();
                 return Ok(Answer::Started(pid));
             }
-            Ask::Fault { fault, ms } => self.faults.order(fault, ms)?,
+            Ask::Fault(order) => self.faults.order(order)?,
+            Ask::Drill { runs } => self.faults.hear_drill(runs),
         }
         Ok(Answer::Done)
     }

@@ -42,6 +42,8 @@ pub enum Ask {
         /// The deadline.
         deadline_ms: Option<u64>,
     },
+    /// The virtual addresses are this host's.
+    Hold(Hold),
     /// What is.
     Status,
     /// Start the postmaster.
@@ -54,12 +56,46 @@ pub enum Ask {
     /// Kill everything of the server, and answer when nothing is left.
     Kill,
     /// Make a fault, where the host's configuration allows drills.
-    Fault {
-        /// Which.
-        fault: Fault,
-        /// How long it lasts, in milliseconds; of no meaning for some.
-        ms: u64,
+    Fault(Order),
+    /// A drill runs, or is over: what it had done and wants watched ends with it.
+    Drill {
+        /// It runs.
+        runs: bool,
     },
+}
+
+/// For how long the virtual addresses are this host's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// As long as this postmaster lives,
+    pub postmaster: i32,
+    /// and at most until this moment of CLOCK_BOOTTIME, in milliseconds.
+    pub until_ms: u64,
+    /// Nobody else can have them any more; else they are kept, and not taken.
+    pub are_free: bool,
+}
+
+/// A fault as a drill asks for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// Which.
+    pub fault: Fault,
+    /// How long it lasts, in milliseconds; of no meaning for some.
+    pub ms: u64,
+    /// It also ends when the drill falls silent.
+    #[serde(default)]
+    pub watched: bool,
+    /// The port that stays open where the network is cut: the agent's API.
+    #[serde(default)]
+    pub spared: Option<u16>,
+}
+
+impl Order {
+    /// One that ends by its time alone.
+    #[must_use]
+    pub fn plain(fault: Fault, ms: u64) -> Order {
+        Order { fault, ms, watched: false, spared: None }
+    }
 }
 
 /// What a drill may ask for.
@@ -76,6 +112,10 @@ pub enum Fault {
     KillPostmaster,
     /// Guard, agent and server are killed at once, as when the host is lost.
     KillNode,
+    /// Nothing comes or goes by the network, and nobody is told.
+    CutNetwork,
+    /// The server's disk does few writes a second.
+    SlowDisk,
 }
 
 /// How a postmaster is started.

@@ -25,8 +25,9 @@ pub(super) struct Proxy {
 }
 
 impl Proxy {
-    pub fn new(command: Vec<String>) -> Proxy {
-        Proxy { command, child: None, again: (Instant::now(), AGAIN.0) }
+    /// `held`: one that runs already.
+    pub fn new(command: Vec<String>, held: Option<i32>) -> Proxy {
+        Proxy { command, child: held.map(|pid| (pid, Instant::now())), again: (Instant::now(), AGAIN.0) }
     }
 
     pub fn pid(&self) -> Option<i32> {

@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::cgroup::Cgroup;
+use super::fault::disk;
 use super::log::say;
 use super::protocol::Start;
 use super::{sys, tree};
@@ -37,10 +38,19 @@ impl Server {
     pub fn new(pgdata: &Path, dir: &Path) -> Server {
         let cgroup = Cgroup::make(dir);
         match &cgroup {
-            Ok(c) => say!("the server gets the cgroup {}", c.dir().display()),
+            Ok(c) => {
+                // A guard that was killed in a drill had no time to end what it had done.
+                disk::lift_left(c.dir());
+                say!("the server gets the cgroup {}", c.dir().display());
+            }
             Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
         }
         Server { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None }
+    }
+
+    /// Takes over the postmaster of the version before, which is our child as it was its.
+    pub fn adopt(&mut self, postmaster: Option<i32>) {
+        self.postmaster = postmaster;
     }
 
     pub fn postmaster(&self) -> Option<i32> {

@@ -52,14 +52,15 @@ fn run_in_real_time() -> bool {
     }
 }
 
-/// SIGCHLD, and what ends a guard, arrive as bytes to be read from now on. A
+/// SIGCHLD, SIGUSR2 and what ends a guard arrive as bytes to be read from now on. A
 /// terminal that hangs up is no reason to leave a server without its guard.
 ///
 /// # Errors
 /// When the system has no descriptor left.
 pub fn take_signals() -> std::io::Result<SignalFd> {
     let mut set = SigSet::empty();
-    for signal in [Signal::SIGCHLD, Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGHUP] {
+    let ends = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGHUP];
+    for signal in ends.into_iter().chain([Signal::SIGCHLD, Signal::SIGUSR2]) {
         set.add(signal);
     }
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&set), None)?;
@@ -128,7 +129,9 @@ pub fn spawn_postmaster(start: &Start, door: Option<File>) -> std::io::Result<i3
     let log = options.open(&start.log)?;
     std::os::unix::fs::fchown(&log, Some(start.run_as.uid), Some(start.run_as.gid)).ok();
     let mut command = program(&start.argv)?;
-    command.env_clear().envs(start.env.iter().cloned());
+    // PostgreSQL looks for its own files by way of the folder it is started in, and its user may
+    // not enter ours: /root, where somebody typed the command.
+    command.env_clear().envs(start.env.iter().cloned()).current_dir("/");
     command.stdin(Stdio::from(File::open("/dev/null")?)).stdout(log.try_clone()?).stderr(log);
     start.run_as.apply(&mut command);
     // SAFETY: as above; setsid, umask, setpriority and write are plain system calls.

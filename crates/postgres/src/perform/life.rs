@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use crate::command::{ENVIRONMENT, command, run};
 use crate::config::include;
 use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{NOBODY, upstream, write_sync_names};
+use crate::config::{ServerConfig, upstream, write_nobody};
+use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::guard::protocol::Start;
@@ -35,7 +36,6 @@ pub const GUARD_KILLS: Duration = Duration::from_secs(1);
 pub const LOOK: Duration = Duration::from_millis(4);
 
 const SIGINT: i32 = 2;
-const SIGHUP: i32 = 1;
 
 impl Hands {
     /// Whether there is a data directory at all.
@@ -81,11 +81,14 @@ impl Hands {
     fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
         let owner = self.site.run_as;
         durable::replace_if_other(&dir.conf("standby.signal"), b"", owner)?;
-        write_sync_names(dir, NOBODY, owner)?;
+        write_nobody(dir, owner)?;
         if !dir.conf(crate::layout::UPSTREAM_CONF).exists() {
             upstream::write(dir, None, self.site.programs.differences, owner)?;
         }
-        self.config().install(dir, self.site.programs.differences, owner)?;
+        // What its WAL was written with binds a standby, whatever is agreed.
+        let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
+        let config = ServerConfig { floor, ..self.config() };
+        config.install(dir, self.site.programs.differences, owner)?;
         Ok(())
     }
 
@@ -101,13 +104,15 @@ impl Hands {
 
     pub(super) async fn start(&self) -> Result<()> {
         let started = self.start_and_wait().await;
-        let why = started.as_ref().err().map_or(String::new(), ToString::to_string);
-        *self.why_down.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        if let Err(why) = &started {
+            self.set_failure(why.to_string());
+        }
         started
     }
 
     async fn start_and_wait(&self) -> Result<()> {
         drop(self.cutting.lock().await);
+        let _held = self.configuring.lock().await;
         if self.site.guard.status().await?.postmaster.is_none() {
             self.check_version()?;
             self.prepare_directory()?;
@@ -164,25 +169,6 @@ impl Hands {
         }
     }
 
-    /// Why it ended, in its own words.
-    fn start_failure(&self) -> Error {
-        let log = std::fs::read(&self.site.log).unwrap_or_default();
-        let tail = String::from_utf8_lossy(&log[log.len().saturating_sub(8192)..]).into_owned();
-        let telling = |l: &&str| {
-            ["FATAL", "PANIC", "could not bind", "Address already in use"].iter().any(|w| l.contains(w))
-        };
-        let lines: Vec<&str> = tail.lines().filter(telling).collect();
-        let said = lines[lines.len().saturating_sub(3)..].join("; ");
-        if said.contains("Address already in use") {
-            return Error::PortTaken { port: self.port(), said };
-        }
-        Error::StartFailed(if said.is_empty() {
-            "it ended at once and said nothing".to_string()
-        } else {
-            said
-        })
-    }
-
     /// Kills everything of the server; returns when nothing is left. The
     /// directory is made to start as a standby at once: a crash may come next.
     ///
@@ -232,6 +218,22 @@ impl Hands {
         self.kill_tree().await
     }
 
+    /// Stops the server in order if `pid` is still its postmaster: whoever asks twice stops it
+    /// once. What it has in memory is written first, while it still serves.
+    ///
+    /// # Errors
+    /// `Guard`, `File`.
+    pub async fn stop_that(&self, pid: u32) -> Result<()> {
+        let runs = self.site.guard.status().await?.postmaster;
+        if runs.is_none_or(|p| p.unsigned_abs() != pid) {
+            return Ok(());
+        }
+        if let Err(why) = self.prepare().await {
+            tracing::info!(%why, "it is stopped without a checkpoint before");
+        }
+        self.stop().await
+    }
+
     /// P1 of a switchover: a fast shutdown, watched by the control file and not
     /// by the postmaster's end, which waits for archiver and logger too. `None`
     /// when it took too long and the tree was killed.
@@ -273,22 +275,12 @@ impl Hands {
         if include::strip_overrides(&self.site.dir, self.site.run_as)? {
             self.reload_owed.store(true, Ordering::Release);
         }
-        let owed = self.reload_owed.load(Ordering::Acquire);
-        // A server that is down reads the file when it starts.
-        if owed && self.site.guard.status().await?.postmaster.is_some() {
-            // One that has just begun has no handler yet, and would die of the signal.
-            if !self.says_it_runs() {
-                return Err(Error::NotReady("it is starting".to_string()));
-            }
-            self.site.guard.signal(SIGHUP).await?;
-        }
-        self.reload_owed.store(false, Ordering::Release);
-        Ok(owed)
+        self.reload_if_owed().await
     }
 
     /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
     /// are there (PM_STATUS_READY and PM_STATUS_STANDBY of miscadmin.h).
-    fn says_it_runs(&self) -> bool {
+    pub(super) fn says_it_runs(&self) -> bool {
         let text = std::fs::read_to_string(self.site.dir.pgdata().join("postmaster.pid"));
         let status = text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string();
         matches!(status.as_str(), "ready" | "standby")

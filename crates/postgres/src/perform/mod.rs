@@ -3,13 +3,20 @@
 //! `Hands` is what an agent acts with. Every deed may be repeated, and one that
 //! was broken off leaves a state from which the next can go on.
 
+mod configure;
+mod failure;
+mod judge;
 mod life;
+mod limits;
 mod opening;
+mod passwords;
+mod pending;
 mod probe;
 mod rebuild;
 mod rule;
 mod slots;
 mod stream;
+pub mod vitals;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -20,13 +27,17 @@ use cluster::{Lineage, Lsn, MemberId};
 use crate::config::{ServerConfig, Transport};
 use crate::error::{Error, Result};
 use crate::guard::client::Client;
+use crate::installed::Installed;
+use crate::keyring::Keyring;
 use crate::layout::NodeDir;
 use crate::os_user::RunAs;
+use crate::perform::pending::Pending;
 use crate::programs::Programs;
-use crate::secrets::Secrets;
 use crate::sql::Sql;
 
+pub use judge::{Judgement, Waits};
 pub use opening::PromoteOrder;
+pub use passwords::Superuser;
 pub use probe::Probe;
 pub use slots::SlotNeed;
 
@@ -39,7 +50,7 @@ pub struct Site {
     /// Whom they run as.
     pub run_as: RunAs,
     /// The cluster's passwords.
-    pub secrets: Secrets,
+    pub secrets: Keyring,
     /// How standbys and clones connect to a leader.
     pub transport: Transport,
     /// What kills and starts.
@@ -55,8 +66,8 @@ pub struct Hands {
     me: Mutex<Option<MemberId>>,
     /// End of the WAL of a server that is down; read once.
     still: Mutex<Option<WalEnd>>,
-    /// Why the last start failed, while it is down for that.
-    why_down: Mutex<String>,
+    /// Why the server failed last; empty once it works again.
+    failure: Mutex<String>,
     /// The server may not have been told yet that settings of ours were put right on disk.
     /// Holds at first: an agent before this one may have died between the two.
     reload_owed: AtomicBool,
@@ -67,6 +78,16 @@ pub struct Hands {
     /// Held while the log of a server that is down is being cut, also by a deed that
     /// nobody waits for any more: until then nothing starts or replaces the directory.
     cutting: Arc<tokio::sync::Mutex<()>>,
+    /// Held while configuration files are written, and from then until a start has read them.
+    configuring: tokio::sync::Mutex<()>,
+    /// Held while our roles are given their passwords.
+    minding_roles: tokio::sync::Mutex<()>,
+    /// Who may connect may stand on disk as it was only to be judged.
+    access_owed: AtomicBool,
+    /// What waits for a restart, as last seen.
+    pending: Mutex<Pending>,
+    /// Which programs the next start takes.
+    installed: Installed,
 }
 
 /// Where our log ends.
@@ -91,11 +112,16 @@ impl Hands {
             config: Mutex::new(config),
             me: Mutex::default(),
             still: Mutex::default(),
-            why_down: Mutex::default(),
+            failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),
             probing: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),
             cutting: Arc::default(),
+            configuring: tokio::sync::Mutex::default(),
+            minding_roles: tokio::sync::Mutex::default(),
+            access_owed: AtomicBool::new(false),
+            pending: Mutex::default(),
+            installed: Installed::default(),
         }
     }
 
@@ -127,7 +153,7 @@ impl Hands {
     }
 
     fn port(&self) -> u16 {
-        self.config().port
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).port
     }
 
     async fn sql(&self) -> Result<Sql> {

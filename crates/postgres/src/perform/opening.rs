@@ -4,12 +4,11 @@ use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Rule, Timeline};
 
-use crate::config::{NOBODY, write_sync_names};
+use crate::config::{write_nobody, write_rule};
 use crate::error::{Error, Result};
 use crate::history::{self, Growth};
 use crate::perform::Hands;
 use crate::perform::life::LOOK;
-use crate::roles;
 use crate::sql::{Sql, read, text};
 use crate::wal::between;
 
@@ -57,7 +56,7 @@ impl Hands {
         self.put_in_force(&order.rule).await?;
         if let Err(why) = validate(xid.parse().unwrap_or(0)).await {
             history::remove_placeholders(&pg_wal)?;
-            write_sync_names(&self.site.dir, NOBODY, self.site.run_as)?;
+            write_nobody(&self.site.dir, self.site.run_as)?;
             return Err(why);
         }
         sql.rows("be promoted", "SELECT pg_promote(false)").await?;
@@ -126,7 +125,8 @@ impl Hands {
     /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
     pub(super) async fn put_in_force(&self, rule: &Rule) -> Result<()> {
         let names = rule.to_setting();
-        write_sync_names(&self.site.dir, &names, self.site.run_as)?;
+        self.have_slots_of(rule).await?;
+        write_rule(&self.site.dir, rule, self.site.programs.differences, self.site.run_as)?;
         // Also when the file says so already: whoever wrote it may have died before it signalled.
         self.site.guard.signal(SIGHUP).await?;
         let began = Instant::now();
@@ -169,17 +169,5 @@ impl Hands {
             tracing::error!(%why, "the history file is not what the election reserved");
             Error::WrongHistory(expected)
         })
-    }
-
-    /// Makes or refreshes the roles; only on an open leader.
-    ///
-    /// # Errors
-    /// `Sql` and its kin.
-    pub async fn ensure_roles(&self) -> Result<()> {
-        let sql = self.sql().await?;
-        for statement in roles::statements(&self.site.secrets) {
-            sql.rows("make Tanist's roles", &statement).await?;
-        }
-        Ok(())
     }
 }

@@ -12,6 +12,7 @@ use crate::error::{Error, Result};
 use crate::guard::tree;
 use crate::history;
 use crate::layout::term_of_passfile;
+use crate::perform::pending::PENDING;
 use crate::perform::{Hands, WalEnd};
 use crate::sql::{Sql, read, text};
 
@@ -26,6 +27,8 @@ pub struct Probe {
     pub hung: bool,
     /// Milliseconds since the walreceiver last heard its leader.
     pub wal_silent_ms: Option<u64>,
+    /// Host and port of the server that WAL comes from.
+    pub upstream: Option<(String, u16)>,
 }
 
 const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
@@ -59,6 +62,13 @@ const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_
 impl Hands {
     /// Looks at the server; never fails, for not to be reached is a finding too.
     pub async fn probe(&self) -> Probe {
+        let mut probe = self.look().await;
+        self.recall_failure(&mut probe.server);
+        probe.server.installed = self.installed.version(&self.site.programs).await;
+        probe
+    }
+
+    async fn look(&self) -> Probe {
         let postmaster = match self.site.guard.status().await {
             Ok(status) => status.postmaster,
             Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
@@ -77,9 +87,10 @@ impl Hands {
                 probe.hung = tree::state_of(pid) == Some('T');
                 probe
             }
-            Err(Error::NotReady(why)) => trouble(ServerState::Starting, pid_number, why),
-            Err(Error::Unreachable(why)) if tree::state_of(pid) != Some('T') => {
-                trouble(ServerState::Starting, pid_number, why)
+            // It starts: no trouble, unless it failed before.
+            Err(Error::NotReady(_)) => trouble(ServerState::Starting, pid_number, String::new()),
+            Err(Error::Unreachable(_)) if tree::state_of(pid) != Some('T') => {
+                trouble(ServerState::Starting, pid_number, String::new())
             }
             Err(why) => Probe { hung: true, ..self.unanswered(pid_number, &why) },
         }
@@ -102,12 +113,22 @@ impl Hands {
             // Planned once: views as these take ten times as long to plan as to read.
             sql.prepare("tanist_one", ONE).await?;
             sql.prepare("tanist_standbys", STANDBYS).await?;
+            sql.prepare("tanist_pending", PENDING).await?;
+            self.look_for_pending();
             *kept = Some(sql);
         }
         let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
-        let rows = sql.rows("tell how it is", "EXECUTE tanist_one").await?;
-        let row = rows.first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
-        if text(row, "standby") == Some("t") { self.standby(row).await } else { self.primary(row, sql).await }
+        // Both in one question: each costs two processes a wake-up.
+        let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
+        let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        let asked = if text(row, "standby") == Some("t") {
+            self.standby(row).await
+        } else {
+            self.primary(row, standbys)
+        };
+        let mut probe = asked?;
+        probe.server.pending_restart = self.pending_restart(sql).await?;
+        Ok(probe)
     }
 
     async fn standby(&self, row: &SimpleQueryRow) -> Result<Probe> {
@@ -123,6 +144,7 @@ impl Hands {
             (scanned.lineage, scanned.end)
         };
         let term = text(row, "conninfo").and_then(term_of_conninfo);
+        let upstream = text(row, "conninfo").filter(|_| streams).and_then(server_of_conninfo);
         let caught_up = replay >= end;
         let server = ServerReport {
             state: ServerState::Standby,
@@ -134,20 +156,17 @@ impl Hands {
             replay_paused: text(row, "paused") == Some("t"),
             replay_lag_ms: if caught_up { 0 } else { read(row, "replay_age").unwrap_or(0) },
             streaming: term.filter(|_| streams),
-            postmaster_pid: 0,
-            trouble: None,
-            unfit: false,
+            ..ServerReport::default()
         };
         // A walreceiver that gets nothing counts from its own start.
         let wal_silent_ms = read(row, "silent").filter(|_| streams);
-        Ok(Probe { server, leading: None, hung: false, wal_silent_ms })
+        Ok(Probe { server, leading: None, hung: false, wal_silent_ms, upstream })
     }
 
-    async fn primary(&self, row: &SimpleQueryRow, sql: &Sql) -> Result<Probe> {
+    fn primary(&self, row: &SimpleQueryRow, rows: &[SimpleQueryRow]) -> Result<Probe> {
         let file = text(row, "file").and_then(|f| f.get(..8));
         let tli = file.and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
         let end = read(row, "flushed").unwrap_or(Lsn::ZERO);
-        let rows = sql.rows("list its standbys", "EXECUTE tanist_standbys").await?;
         let server = ServerReport {
             state: ServerState::Primary,
             sysid: read(row, "sysid").unwrap_or(0),
@@ -160,7 +179,7 @@ impl Hands {
         let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
         let standbys = rows.iter().filter_map(progress).collect();
         let leading = Leading { end, standbys, waiters, ..Leading::default() };
-        Ok(Probe { server, leading: Some(leading), hung: false, wal_silent_ms: None })
+        Ok(Probe { server, leading: Some(leading), ..Probe::default() })
     }
 
     fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
@@ -184,8 +203,7 @@ impl Hands {
         let end = self.still_end().await;
         // A directory that can't be started is for an operator, not to be tried or made anew.
         let unfit = self.check_version().err().map(|e| e.to_string());
-        let why = self.why_down.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut probe = trouble(ServerState::Down, 0, unfit.clone().unwrap_or(why));
+        let mut probe = trouble(ServerState::Down, 0, unfit.clone().unwrap_or_default());
         probe.server.unfit = unfit.is_some();
         probe.server.sysid = control.map_or(0, |c| c.sysid);
         if let Some(end) = end {
@@ -200,6 +218,7 @@ impl Hands {
         if known.is_some() {
             return known;
         }
+        self.look_for_panic().await;
         let found = self.wal_end().await.ok()?;
         *self.still.lock().unwrap_or_else(PoisonError::into_inner) = Some(found.clone());
         Some(found)
@@ -230,8 +249,18 @@ fn is_streaming(status: Option<&str>, waits: Option<&str>, heard: Option<&str>) 
 
 /// The term whose credential a conninfo refers to.
 fn term_of_conninfo(conninfo: &str) -> Option<Term> {
-    let value = conninfo.split_whitespace().find_map(|pair| pair.strip_prefix("passfile="))?;
-    term_of_passfile(value.trim_matches('\''))
+    term_of_passfile(value_of(conninfo, "passfile=")?)
+}
+
+/// Host and port that a conninfo leads to.
+fn server_of_conninfo(conninfo: &str) -> Option<(String, u16)> {
+    let (host, port) = (value_of(conninfo, "host=")?, value_of(conninfo, "port=")?);
+    Some((host.to_string(), port.parse().ok()?))
+}
+
+fn value_of<'a>(conninfo: &'a str, key: &str) -> Option<&'a str> {
+    let value = conninfo.split_whitespace().find_map(|pair| pair.strip_prefix(key))?;
+    Some(value.trim_matches('\''))
 }
 
 fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
@@ -253,6 +282,14 @@ fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_conninfo_tells_whose_server_it_leads_to() {
+        let text = "user=x passfile='/n2/secrets/repl-t7.pass' host=10.0.0.1 port=5432 hostaddr=";
+        assert_eq!(server_of_conninfo(text), Some(("10.0.0.1".to_string(), 5432)));
+        assert_eq!(term_of_conninfo(text), Some(Term(7)));
+        assert_eq!(server_of_conninfo("host='::1'"), None);
+    }
 
     #[test]
     fn a_walreceiver_that_only_asks_does_not_stream() {

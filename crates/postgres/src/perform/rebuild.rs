@@ -51,7 +51,7 @@ impl Hands {
         }
         tell(progress("rewind", None, "pg_rewind runs"));
         let pgdata = self.site.dir.pgdata();
-        let source = self.source(address, REWIND, &self.site.secrets.rewind.passfile_line(REWIND))?;
+        let source = self.source(address, REWIND, &self.site.secrets.shown().rewind.passfile_line(REWIND))?;
         let mut args =
             vec![format!("--target-pgdata={}", pgdata.display()), format!("--source-server={source}")];
         if self.site.programs.differences.rewind_recovers {
@@ -65,17 +65,23 @@ impl Hands {
     }
 
     /// Makes our directory anew from the leader at `address`. The old one stays
-    /// until the new one is whole.
+    /// until the new one is whole. It comes at `rate_mb` MB/s at most; 0: as fast as it goes.
     ///
     /// # Errors
     /// `ProgramFailed`, `WrongSystem`, `File`.
-    pub async fn copy_from(&self, address: &str, sysid: u64, tell: impl Fn(Progress)) -> Result<u64> {
+    pub async fn copy_from(
+        &self,
+        address: &str,
+        sysid: u64,
+        rate_mb: u32,
+        tell: impl Fn(Progress),
+    ) -> Result<u64> {
         let fresh = self.site.dir.pgdata_new();
         self.stop().await?;
         drop(self.cutting.lock().await);
         remove_tree(&fresh)?;
         tell(progress("clone", Some(0), "base backup begins"));
-        self.base_backup(address, &fresh, &tell).await?;
+        self.base_backup(address, &fresh, rate_mb, &tell).await?;
         let found = ControlFile::read(&fresh)?.sysid;
         if sysid != 0 && found != sysid {
             remove_tree(&fresh)?;
@@ -94,10 +100,19 @@ impl Hands {
         self.after_rebuild(&pgdata)
     }
 
-    async fn base_backup(&self, address: &str, into: &Path, tell: &impl Fn(Progress)) -> Result<()> {
-        let source =
-            self.source(address, REPLICATION, &self.site.secrets.replication.passfile_line(REPLICATION))?;
-        let args = vec![
+    async fn base_backup(
+        &self,
+        address: &str,
+        into: &Path,
+        rate_mb: u32,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let source = self.source(
+            address,
+            REPLICATION,
+            &self.site.secrets.shown().replication.passfile_line(REPLICATION),
+        )?;
+        let mut args = vec![
             format!("--dbname={source}"),
             format!("--pgdata={}", into.display()),
             "--wal-method=stream".to_string(),
@@ -105,6 +120,9 @@ impl Hands {
             "--checkpoint=fast".to_string(),
             "--no-password".to_string(),
         ];
+        if rate_mb > 0 {
+            args.push(format!("--max-rate={rate_mb}M"));
+        }
         let program = self.site.programs.path("pg_basebackup");
         let running = run("pg_basebackup", command(&program, &args, self.site.run_as, self.site.dir.dir()));
         tokio::pin!(running);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::{Lsn, MemberId};
+use cluster::{Lsn, MemberId, Rule};
 
 use crate::error::{Error, Result};
 use crate::perform::Hands;
@@ -16,9 +16,12 @@ use crate::sql::{Sql, read, text};
 /// A slot that should be there, and how far its member has flushed.
 pub type SlotNeed = BTreeMap<MemberId, Lsn>;
 
+/// Columns that not every version has come out of the row's JSON.
 const SLOTS: &str = "SELECT slot_name, active, restart_lsn, pg_is_in_recovery() AS standby, \
-    pg_last_wal_replay_lsn() AS replay \
-    FROM pg_replication_slots WHERE slot_type = 'physical' AND slot_name LIKE 'tanist\\_%'";
+    pg_last_wal_replay_lsn() AS replay, coalesce(to_jsonb(s) ->> 'wal_status', '') = 'lost' AS lost, \
+    NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL \
+    AND (to_jsonb(s) ->> 'inactive_since')::timestamptz < clock_timestamp() - interval '10 min' AS hinders \
+    FROM pg_replication_slots s WHERE slot_type = 'physical' AND slot_name LIKE 'tanist\\_%'";
 
 impl Hands {
     /// Makes the slots of all other members, drops those of members that are no
@@ -38,31 +41,63 @@ impl Hands {
         *kept = Some(sql);
         Ok(())
     }
+
+    /// Makes those that a rule's standbys lack: from PostgreSQL 17 on the rule names slots
+    /// too, and a name without a slot would hold up every logical subscriber.
+    pub(super) async fn have_slots_of(&self, rule: &Rule) -> Result<()> {
+        if !self.site.programs.differences.failover_slots || rule.standbys().is_empty() {
+            return Ok(());
+        }
+        let sql = self.sql().await?;
+        let there = sql.rows("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
+        let there: Vec<&str> = there.iter().filter_map(|row| row.get(0)).collect();
+        for name in rule.standbys().iter().map(MemberId::slot_name) {
+            if !there.contains(&name.as_str()) {
+                make(&sql, &name).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// `duplicate_object`.
 const DUPLICATE_OBJECT: &str = "42710";
+
+async fn make(sql: &Sql, name: &str) -> Result<()> {
+    let make = format!("SELECT pg_create_physical_replication_slot('{name}', true)");
+    match sql.rows("make a slot", &make).await {
+        // One that was broken off a moment ago has made it since we looked.
+        Err(Error::Sql { sqlstate, .. }) if sqlstate == DUPLICATE_OBJECT => Ok(()),
+        made => made.map(drop),
+    }
+}
 
 async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
     let rows = sql.rows("list its slots", SLOTS).await?;
     let names: BTreeMap<String, Lsn> = wanted.iter().map(|(m, lsn)| (m.slot_name(), *lsn)).collect();
     let there: Vec<&str> = rows.iter().filter_map(|r| text(r, "slot_name")).collect();
     for name in names.keys().filter(|n| !there.contains(&n.as_str())) {
-        let make = format!("SELECT pg_create_physical_replication_slot('{name}', true)");
-        match sql.rows("make a slot", &make).await {
-            // One that was broken off a moment ago has made it since we looked.
-            Err(Error::Sql { sqlstate, .. }) if sqlstate == DUPLICATE_OBJECT => {}
-            made => drop(made?),
-        }
+        make(sql, name).await?;
     }
     for row in &rows {
         let Some(name) = text(row, "slot_name") else { continue };
-        let idle = text(row, "active") == Some("f");
+        let is = |column| text(row, column) == Some("t");
+        if is("active") {
+            continue;
+        }
         match names.get(name) {
-            None if idle => {
-                sql.rows("drop a slot", &format!("SELECT pg_drop_replication_slot('{name}')")).await?;
+            None => drop_it(sql, name).await?,
+            Some(_) if is("lost") => {
+                // Nobody streams through a lost one ever again, also not once its member was made anew.
+                tracing::warn!(
+                    slot = name,
+                    "lost WAL that its member needs; it is made anew, and so will the member be"
+                );
+                drop_it(sql, name).await?;
+                make(sql, name).await?;
             }
-            Some(flushed) if idle && text(row, "standby") == Some("t") => {
+            Some(_) if is("hinders") => release(sql, name).await?,
+            Some(flushed) if is("standby") => {
                 let replay: Lsn = read(row, "replay").unwrap_or(Lsn::ZERO);
                 let at: Lsn = read(row, "restart_lsn").unwrap_or(Lsn::ZERO);
                 let to = (*flushed).min(replay);
@@ -71,8 +106,26 @@ async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
                     sql.rows("advance a slot", &advance).await?;
                 }
             }
-            None | Some(_) => {}
+            Some(_) => {}
         }
+    }
+    Ok(())
+}
+
+async fn drop_it(sql: &Sql, name: &str) -> Result<()> {
+    sql.rows("drop a slot", &format!("SELECT pg_drop_replication_slot('{name}')")).await.map(drop)
+}
+
+/// The feedback of a standby that is gone keeps VACUUM from cleaning up on all others, for as
+/// long as its slot remembers it. A copy of the slot keeps the WAL and has no such memory.
+async fn release(sql: &Sql, name: &str) -> Result<()> {
+    tracing::info!(slot = name, "its member is away, and holds VACUUM up no longer");
+    let spare = format!("{name}_spare");
+    for (from, to) in [(name, spare.as_str()), (spare.as_str(), name)] {
+        let copy = format!(
+            "SELECT pg_copy_physical_replication_slot('{from}', '{to}'); SELECT pg_drop_replication_slot('{from}')"
+        );
+        sql.rows("copy a slot", &copy).await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Term};
 
-use crate::config::{NOBODY, Upstream, upstream, write_sync_names};
+use crate::config::{Upstream, upstream, write_nobody};
 use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
@@ -38,7 +38,7 @@ impl Hands {
         self.remove_credentials(None)?;
         upstream::write(&self.site.dir, None, self.site.programs.differences, self.site.run_as)?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
-        write_sync_names(&self.site.dir, NOBODY, self.site.run_as)?;
+        write_nobody(&self.site.dir, self.site.run_as)?;
         if self.site.guard.status().await?.postmaster.is_none() {
             return Ok(());
         }
@@ -106,10 +106,12 @@ impl Hands {
         }
         self.come_with_no_hole(term).await?;
         let (host, port) = split_address(address)?;
-        let credential = self.site.secrets.replication.passfile_line(REPLICATION);
+        let credential = self.site.secrets.shown().replication.passfile_line(REPLICATION);
         durable::replace_if_other(&dir.passfile(term), credential.as_bytes(), owner)?;
         self.remove_credentials(Some(term))?;
-        let up = Upstream { term, host, port, me: self.me()?, transport: self.site.transport.clone() };
+        let (me, transport, syncs_slots) =
+            (self.me()?, self.site.transport.clone(), self.copies_slots().await);
+        let up = Upstream { term, host, port, me, transport, syncs_slots };
         upstream::write(dir, Some(&up), self.site.programs.differences, owner)?;
         if self.site.guard.status().await?.postmaster.is_none() {
             return self.start().await;
@@ -117,6 +119,17 @@ impl Hands {
         // Also when the file says so already: whoever wrote it may have died before it signalled.
         self.site.guard.signal(SIGHUP).await?;
         self.resume_replay().await
+    }
+
+    /// Whether our server is to keep copies of the leader's logical slots. One that runs below
+    /// `wal_level = logical` is not told to, as early releases of 17 end over it.
+    async fn copies_slots(&self) -> bool {
+        if !self.config().has_copied_slots(self.site.programs.differences) {
+            return false;
+        }
+        // One that is down, or has just been started, has the level that is configured.
+        let Ok(sql) = self.sql().await else { return true };
+        sql.value("show its wal_level", "SHOW wal_level").await.is_ok_and(|level| level == "logical")
     }
 
     /// Before the first connection to the leader of a term: where our log ends within a

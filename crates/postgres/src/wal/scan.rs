@@ -143,12 +143,18 @@ fn fits_recovery(past: &Lineage, control: &ControlFile) -> bool {
 fn scan_all(pgdata: &Path, control: &ControlFile, from: ScanStart) -> Result<WalEnd, WalError> {
     let pg_wal = pgdata.join("pg_wal");
     let form = control.form()?;
-    let pasts = pasts(&pg_wal, control)?;
+    let mut pasts = pasts(&pg_wal, control)?;
+    // The newest first, and no further than they can tell more: a store that was founded anew
+    // leaves more than a hundred timelines out, and each has a history.
+    pasts.sort_by_key(|past| std::cmp::Reverse(past.timeline));
     let best = |replayed: Option<Lsn>| -> Result<Option<WalEnd>, WalError> {
         let mut best: Option<WalEnd> = None;
         for past in &pasts {
+            if best.as_ref().is_some_and(|found| past.timeline < found.timeline) {
+                break;
+            }
             let found = scan_past(&pg_wal, &form, past, control.redo, replayed)?;
-            best = best.into_iter().chain(found).max_by_key(|e| (e.timeline, e.end));
+            best = found.into_iter().chain(best).max_by_key(|e| (e.timeline, e.end));
         }
         Ok(best)
     };

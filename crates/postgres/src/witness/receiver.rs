@@ -23,8 +23,8 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::error::{Error, Result};
+use crate::keyring::Keyring;
 use crate::perform::WalEnd;
-use crate::secrets::Password;
 use crate::wal::page::Form;
 use crate::wal::segment::holders;
 use crate::witness::replication::{Heard, Replication};
@@ -50,8 +50,8 @@ pub struct Upstream {
     pub term: Term,
     /// Who we are there: `application_name` and slot (C-8).
     pub me: MemberId,
-    /// The password of the replication role.
-    pub password: Password,
+    /// The password of the replication role is among them.
+    pub secrets: Keyring,
 }
 
 /// How the receiving goes.
@@ -243,7 +243,8 @@ impl Job<'_> {
     {
         let name = self.upstream.me.to_string();
         let asking = async {
-            let mut leader = Replication::login(connect().await?, &self.upstream.password, &name).await?;
+            let password = self.upstream.secrets.shown().replication;
+            let mut leader = Replication::login(connect().await?, &password, &name).await?;
             let system = leader.identify().await?;
             let origin = self.store.origin();
             if system.sysid != origin.sysid {

@@ -78,13 +78,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
     pub async fn login(stream: S, password: &Password, name: &str) -> Result<Replication<S>> {
-        let mut it = Replication { stream, input: BytesMut::with_capacity(READ_BYTES) };
         let parameters = [
             ("user", REPLICATION),
             ("replication", "true"),
             ("application_name", name),
             ("client_encoding", "UTF8"),
         ];
+        Replication::login_with(stream, password, parameters).await
+    }
+
+    /// Logs in with other parameters, to see whether that can be done.
+    ///
+    /// # Errors
+    /// As `login`.
+    pub async fn login_with(
+        stream: S,
+        password: &Password,
+        parameters: [(&str, &str); 4],
+    ) -> Result<Replication<S>> {
+        let mut it = Replication { stream, input: BytesMut::with_capacity(READ_BYTES) };
         it.say(|out| frontend::startup_message(parameters, out)).await?;
         let mut scram: Option<ScramSha256> = None;
         for _ in 0..LOGIN_MESSAGES_MAX {
@@ -233,6 +245,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
         body.push(u8::from(asks));
         self.say(|out| {
             frontend::CopyData::new(body.as_slice())?.write(out);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Says goodbye, so that the server's log has nothing to tell of it.
+    ///
+    /// # Errors
+    /// `Unreachable`.
+    pub async fn end(mut self) -> Result<()> {
+        self.say(|out| {
+            frontend::terminate(out);
             Ok(())
         })
         .await

@@ -18,6 +18,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::Pid;
 use postgres::RunAs;
+use postgres::guard::address::{Floating, Net};
 use postgres::guard::cgroup::Cgroup;
 use postgres::guard::protocol::{Answer, Ask, Event, Start, Status};
 use postgres::guard::{self, GuardConfig, tree};
@@ -33,7 +34,12 @@ pub struct Setup {
     pub proxy: bool,
     /// In a mount namespace without the cgroup file system; needs root.
     pub hide_cgroup: bool,
+    /// In a network namespace with a virtual address, `FLOATING`; needs root.
+    pub floating: bool,
 }
+
+/// The virtual address of a guard that has one.
+pub const FLOATING: &str = "10.9.0.100";
 
 /// A guard and its directory.
 pub struct Guarded {
@@ -122,12 +128,22 @@ fn play_guard(dir: &Path) -> ! {
         agent: vec![dir.join("agent").display().to_string()],
         proxy: std::env::var("TANIST_TEST_PROXY").map(|program| vec![program]).unwrap_or_default(),
         allow_drills: std::env::var("TANIST_TEST_DRILLS").is_ok(),
+        floating: std::env::var("TANIST_TEST_FLOATING").ok().map(|_| make_floating()),
     };
     let ended = guard::run(config);
     if let Err(why) = &ended {
         eprintln!("error {why}");
     }
     std::process::exit(i32::from(ended.is_err()));
+}
+
+/// An interface with somebody at its other end.
+fn make_floating() -> Floating {
+    for line in ["link add eth0 type veth peer name far", "link set far up", "link set eth0 up"] {
+        assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "{line}");
+    }
+    let addresses = vec![Net { ip: FLOATING.parse().unwrap(), prefix: 24 }];
+    Floating { interface: "eth0".to_string(), addresses }
 }
 
 /// Carries lines both ways, and runs a program as an agent would.
@@ -169,6 +185,13 @@ impl Guarded {
         control.set_nonblocking(true).unwrap();
         install_agent(dir.path(), "first");
         let mut command = role("guard", dir.path());
+        if setup.floating {
+            let inside = command;
+            command = Command::new("unshare");
+            command.arg("--net").arg(inside.get_program()).args(inside.get_args());
+            command.envs(inside.get_envs().filter_map(|(name, value)| Some((name, value?))));
+            command.env("TANIST_TEST_FLOATING", "1");
+        }
         if setup.allow_drills {
             command.env("TANIST_TEST_DRILLS", "1");
         }
@@ -185,6 +208,14 @@ impl Guarded {
 
     pub fn pid(&self) -> Pid {
         Pid::from_raw(i32::try_from(self.process.id()).unwrap())
+    }
+
+    /// Whether it has its virtual address.
+    pub fn has_address(&self) -> bool {
+        let target = self.process.id().to_string();
+        let shown =
+            Command::new("nsenter").args(["--net", "--target", &target, "ip", "-o", "address"]).output();
+        String::from_utf8_lossy(&shown.unwrap().stdout).contains(FLOATING)
     }
 
     pub fn pgdata(&self) -> PathBuf {

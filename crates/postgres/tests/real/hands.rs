@@ -11,7 +11,7 @@ use postgres::guard::client::Client;
 use postgres::guard::protocol::{Answer, Event, Request, Start, Status};
 use postgres::guard::tree;
 use postgres::perform::{Hands, Site};
-use postgres::{NodeDir, Programs, RunAs, Secrets};
+use postgres::{Keyring, NodeDir, Programs, RunAs, Secrets};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
@@ -82,8 +82,11 @@ async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
         listen: vec!["127.0.0.1".to_string()],
         port: server.port,
         tls: None,
+        delay_s: 0,
         members: 3,
         parameters: BTreeMap::new(),
+        hba: Vec::new(),
+        ident: Vec::new(),
         floor: postgres::config::Floor::default(),
     };
     let site = Site {
@@ -91,7 +94,7 @@ async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
         dir: node,
         programs: Programs::find(&bin15()).unwrap(),
         run_as: RunAs::for_server().unwrap(),
-        secrets: Secrets::generate().unwrap(),
+        secrets: Keyring::new(Secrets::generate().unwrap()),
         transport: Transport::Plain,
         guard: guard(&dir.join("guard.sock"), server.pgdata.clone(), pid).await,
     };

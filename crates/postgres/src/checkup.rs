@@ -1,0 +1,269 @@
+//! Questions to our own server that only `tanist doctor` asks: whatever would hurt
+//! in the next failover and that the server knows of itself.
+//!
+//! PostgreSQL puts the answers together as JSON, with the names of the fields of the
+//! API's document, so nothing is written down twice. One question that fails does not
+//! take the others with it: what it was about is told as not known.
+//!
+//! Never changes anything, and never reads a value that could hold a password.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use serde_json::{Map, Value};
+
+use crate::config::hba;
+use crate::durable;
+use crate::error::{Error, Result};
+use crate::layout::NodeDir;
+use crate::os_user::RunAs;
+use crate::sql::Sql;
+use crate::version::Differences;
+
+/// Longest that all questions may take together.
+pub const LIMIT: Duration = Duration::from_secs(3);
+/// Databases that are looked into, the oldest first.
+pub const DATABASES_MAX: usize = 20;
+
+/// What was found.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// Fields of the document.
+    pub facts: Map<String, Value>,
+    /// What could not be found out, and why.
+    pub failed: Vec<(String, String)>,
+}
+
+/// What a question is about, and the question: one JSON object whose keys are the document's.
+const QUESTIONS: [(&str, &str); 9] = [
+    ("replay and WAL", STATE),
+    ("settings", SETTINGS),
+    ("errors in configuration files", FILE_ERRORS),
+    ("libraries to load", LIBRARIES),
+    ("replication slots", SLOTS),
+    ("synchronous_commit of roles and databases", COMMITS),
+    ("prepared transactions", PREPARED),
+    ("sessions", SESSIONS),
+    ("the archiver", ARCHIVER),
+];
+
+const STATE: &str = "SELECT json_build_object(
+    'version', current_setting('server_version_num')::int,
+    'replay_paused', CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
+    'replay_backlog_bytes', CASE WHEN pg_is_in_recovery() THEN
+        greatest(coalesce(pg_wal_lsn_diff(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()), 0), 0)::int8
+        ELSE 0 END,
+    'wal_bytes', (SELECT coalesce(sum(size), 0)::int8 FROM pg_ls_waldir()))";
+
+/// The files' last word on a setting is what the next start takes. Of settings beyond the list
+/// only the names are told.
+const SETTINGS: &str = "WITH filed AS (
+        SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting, sourcefile, error
+        FROM pg_file_settings WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC),
+    known AS (SELECT unnest(ARRAY['archive_mode', 'fsync', 'full_page_writes', 'wal_log_hints', 'data_checksums',
+        'max_connections', 'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions',
+        'max_locks_per_transaction', 'max_slot_wal_keep_size', 'max_wal_size', 'shared_preload_libraries',
+        'synchronous_commit', 'wal_level']) AS name),
+    found AS (SELECT s.name, s.setting, s.source, s.boot_val, f.setting AS filed, f.sourcefile,
+        s.pending_restart OR (s.context = 'postmaster' AND f.error IS NOT NULL) AS pending,
+        s.name IN (SELECT name FROM known) AS known
+        FROM pg_settings s LEFT JOIN filed f ON f.name = lower(s.name))
+    SELECT json_build_object('settings', coalesce(json_object_agg(name, json_build_object(
+        'running', CASE WHEN known THEN setting ELSE '' END,
+        'next', CASE WHEN NOT known THEN '' WHEN source = 'command line' OR source = 'override' THEN setting
+            ELSE coalesce(filed, boot_val, '') END,
+        'file', coalesce(sourcefile, ''),
+        'pending', coalesce(pending, false))), '{}')) FROM found WHERE known OR pending";
+
+/// 'could not be applied' is also what is said of a change that waits for a restart.
+const FILE_ERRORS: &str = "SELECT json_build_object('file_errors', coalesce(json_agg(json_build_object(
+        'file', sourcefile, 'line', sourceline, 'why', concat_ws(': ', name, error))), '[]'))
+    FROM (SELECT f.sourcefile, f.sourceline, f.name, f.error FROM pg_file_settings f
+        LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name)
+        WHERE f.error IS NOT NULL AND f.sourcefile IS NOT NULL
+        AND NOT (coalesce(s.context, '') = 'postmaster' AND f.error = 'setting could not be applied')
+        ORDER BY f.seqno LIMIT 20) AS e";
+
+/// As PostgreSQL looks for them: with and without its suffix, in its own folder unless a path says otherwise.
+const LIBRARIES: &str = "WITH named AS (SELECT btrim(n, ' \"') AS name FROM regexp_split_to_table(coalesce(
+        (SELECT setting FROM pg_file_settings WHERE lower(name) = 'shared_preload_libraries'
+            ORDER BY seqno DESC LIMIT 1), ''), ',') AS n),
+    placed AS (SELECT named.name, CASE WHEN named.name LIKE '%/%' THEN replace(named.name, '$libdir', c.setting)
+        ELSE c.setting || '/' || named.name END AS path
+        FROM named, pg_config c WHERE c.name = 'PKGLIBDIR' AND named.name <> '')
+    SELECT json_build_object('missing_libraries', coalesce(json_agg(name), '[]')) FROM placed
+    WHERE current_setting('dynamic_library_path') = '$libdir'
+    AND (pg_stat_file(path, true)).size IS NULL AND (pg_stat_file(path || '.so', true)).size IS NULL";
+
+const SLOTS: &str = "SELECT json_build_object('slots', coalesce(json_agg(json_build_object(
+        'name', s.slot_name, 'logical', s.slot_type = 'logical', 'active', s.active,
+        'wal_status', coalesce(to_jsonb(s) ->> 'wal_status', ''),
+        'retained_bytes', greatest(coalesce(pg_wal_lsn_diff(e.lsn, s.restart_lsn), 0), 0)::int8)), '[]'))
+    FROM pg_replication_slots s, (SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+        ELSE pg_current_wal_lsn() END AS lsn) AS e WHERE NOT s.temporary";
+
+const COMMITS: &str = "SELECT json_build_object('commit_overrides', coalesce(json_agg(json_build_object(
+        'role', coalesce(r.rolname, ''), 'database', coalesce(d.datname, ''), 'value', split_part(c, '=', 2))), '[]'))
+    FROM pg_db_role_setting s CROSS JOIN unnest(s.setconfig) AS c
+    LEFT JOIN pg_roles r ON r.oid = s.setrole LEFT JOIN pg_database d ON d.oid = s.setdatabase
+    WHERE split_part(c, '=', 1) = 'synchronous_commit'";
+
+const PREPARED: &str = "SELECT json_build_object('prepared', coalesce(json_agg(json_build_object(
+        'gid', gid, 'database', database, 'age_ms', age)), '[]'))
+    FROM (SELECT gid, database, (extract(epoch FROM clock_timestamp() - prepared) * 1000)::int8 AS age
+        FROM pg_prepared_xacts ORDER BY prepared LIMIT 20) AS p";
+
+const SESSIONS: &str = "WITH clients AS (SELECT *, clock_timestamp() - xact_start AS age
+        FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename NOT LIKE 'tanist\\_%')
+    SELECT json_build_object(
+        'transactions', (SELECT coalesce(json_agg(json_build_object('pid', pid, 'role', usename,
+            'idle', state LIKE 'idle%', 'age_ms', (extract(epoch FROM age) * 1000)::int8)), '[]')
+            FROM (SELECT * FROM clients WHERE age > interval '1 min' ORDER BY age DESC LIMIT 20) AS t),
+        'clients', (SELECT coalesce(json_object_agg(address, sessions), '{}')
+            FROM (SELECT host(client_addr) AS address, count(*) AS sessions FROM clients
+                WHERE client_addr IS NOT NULL GROUP BY 1 ORDER BY 2 DESC LIMIT 20) AS a))";
+
+/// The command itself may hold a password, and is not read.
+const ARCHIVER: &str = "SELECT json_build_object('archiver', json_build_object(
+        'has_command', EXISTS (SELECT FROM (SELECT DISTINCT ON (lower(name)) setting FROM pg_file_settings
+            WHERE lower(name) IN ('archive_command', 'archive_library') ORDER BY lower(name), seqno DESC) AS c
+            WHERE setting <> ''),
+        'failing', coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false),
+        'failed_file', coalesce(last_failed_wal, '')))
+    FROM pg_stat_archiver";
+
+const DATABASES: &str =
+    "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid";
+
+/// Of the collations only those that an index uses; the library is asked about them alone.
+const DATABASE: &str = "SELECT json_build_object('name', current_database(),
+    'unlogged', (SELECT coalesce(json_agg(name), '[]') FROM (SELECT oid::regclass::text AS name FROM pg_class
+        WHERE relpersistence = 'u' AND relkind IN ('r', 'm') ORDER BY relpages DESC, oid LIMIT 20) AS t),
+    'missing_extensions', (SELECT coalesce(json_agg(extname), '[]') FROM pg_extension
+        WHERE extname NOT IN (SELECT name FROM pg_available_extensions())),
+    'collations', (SELECT coalesce(json_agg(json_build_object('name', name, 'recorded', recorded, 'actual', actual)), '[]')
+        FROM (SELECT name, recorded, pg_collation_actual_version(oid) AS actual FROM (
+            SELECT c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.collname) AS name,
+                c.collversion AS recorded
+            FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace
+            WHERE c.collversion IS NOT NULL
+            AND EXISTS (SELECT FROM pg_index i WHERE c.oid = ANY (i.indcollation)) OFFSET 0) AS used
+        OWN) AS v WHERE actual <> recorded))";
+
+/// The database's own collation, which most indexes use; from 15 on its version is recorded too.
+const OWN: &str = "UNION ALL SELECT '', datcollversion, pg_database_collation_actual_version(oid)
+        FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL";
+
+/// Asks the server of `dir` on `port`, for `LIMIT` at most.
+///
+/// # Errors
+/// As `Sql::connect`: nothing is known then.
+pub async fn ask(dir: &NodeDir, port: u16, differences: &Differences) -> Result<Found> {
+    let began = Instant::now();
+    let sql = Sql::connect(dir, port).await?;
+    let mut found = Found::default();
+    for (about, question) in QUESTIONS {
+        match object(&sql, question, began).await {
+            Ok(facts) => found.facts.extend(facts),
+            Err(why) => found.failed.push((about.to_string(), why.to_string())),
+        }
+    }
+    let rows = sql.rows_within("list its databases", DATABASES, left(began)).await;
+    let rows = rows.unwrap_or_else(|why| {
+        found.failed.push(("databases".to_string(), why.to_string()));
+        Vec::new()
+    });
+    let names: Vec<&str> = rows.iter().filter_map(|row| row.get(0)).collect();
+    let question = DATABASE.replace("OWN", if differences.database_collation { OWN } else { "" });
+    let mut databases = Vec::new();
+    for name in names.iter().take(DATABASES_MAX) {
+        match database(dir, port, name, &question, began).await {
+            Ok(facts) => databases.push(Value::Object(facts)),
+            Err(why) => found.failed.push((format!("database {name}"), why.to_string())),
+        }
+    }
+    if let Some(more) = names.len().checked_sub(DATABASES_MAX).filter(|n| *n > 0) {
+        let why = format!("only the first {DATABASES_MAX} are looked into");
+        found.failed.push((format!("{more} more databases"), why));
+    }
+    found.facts.insert("databases".to_string(), Value::Array(databases));
+    Ok(found)
+}
+
+async fn database(
+    dir: &NodeDir,
+    port: u16,
+    name: &str,
+    question: &str,
+    began: Instant,
+) -> Result<Map<String, Value>> {
+    let connecting = tokio::time::timeout(left(began), Sql::connect_to(dir, port, name)).await;
+    let sql = connecting.map_err(|_| Error::Hung { what: "connect", limit: LIMIT })??;
+    object(&sql, question, began).await
+}
+
+async fn object(sql: &Sql, question: &str, began: Instant) -> Result<Map<String, Value>> {
+    let rows = sql.rows_within("examine itself", question, left(began)).await?;
+    let text = rows.first().and_then(|row| row.get(0)).unwrap_or("{}");
+    serde_json::from_str(text).map_err(|e| Error::BadAnswer(e.to_string()))
+}
+
+fn left(began: Instant) -> Duration {
+    LIMIT.saturating_sub(began.elapsed())
+}
+
+/// Lines of the server's `pg_hba.conf` that Tanist did not write, by number; its next start takes
+/// them out. `encrypted` and `lines`: as for `hba::rules`. Options are left out: some are passwords.
+///
+/// # Errors
+/// `File`.
+pub fn foreign_hba(
+    dir: &NodeDir,
+    encrypted: bool,
+    lines: &[String],
+    owner: RunAs,
+) -> Result<Vec<(u32, String)>> {
+    let text = durable::text_if_there(&hba_file(dir))?;
+    let ours = hba::rules(encrypted, hba::local_users(owner).is_empty(), lines);
+    Ok(foreign(&text, &ours))
+}
+
+/// Where that file is.
+#[must_use]
+pub fn hba_file(dir: &NodeDir) -> std::path::PathBuf {
+    dir.conf("pg_hba.conf")
+}
+
+fn foreign(text: &str, ours: &str) -> Vec<(u32, String)> {
+    let is_ours = |line: &str| ours.lines().any(|o| o.trim() == line);
+    let rules = text.lines().map(str::trim).zip(1u32..);
+    let foreign = rules.filter(|(l, _)| !l.is_empty() && !l.starts_with('#') && !is_ours(l));
+    let rule =
+        |line: &str| line.split_whitespace().take_while(|w| !w.contains('=')).collect::<Vec<_>>().join(" ");
+    foreign.map(|(line, n)| (n, rule(line))).collect()
+}
+
+/// Free bytes for the server's user where `pg_wal` is, which may be a file system of its own.
+///
+/// # Errors
+/// `File`.
+pub fn free_bytes(pgdata: &Path) -> Result<u64> {
+    let path = pgdata.join("pg_wal");
+    let found = rustix::fs::statvfs(&path).map_err(|e| Error::file("look at", &path)(e.into()))?;
+    Ok(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_others_are_found_and_their_passwords_are_not_told() {
+        let ours = hba::rules(true, false, &[]);
+        assert_eq!(foreign(&ours, &ours), []);
+        let line = "host all bob 10.0.0.0/8 ldap ldapserver=x ldapbindpasswd=\"se cret\"";
+        let edited = format!("# mine\n\n{line}\n{ours}");
+        let found = foreign(&edited, &ours);
+        assert_eq!(found, [(3, "host all bob 10.0.0.0/8 ldap".to_string())]);
+    }
+}

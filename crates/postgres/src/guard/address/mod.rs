@@ -1,0 +1,317 @@
+//! Addresses that move with the leader: this host has them while its server leads, and not longer.
+//!
+//! ```text
+//!   agent: "until then" ─▶ guard ─▶ a thread ─▶ nobody else has it? ▶ add ▶ announce ▶ renew …
+//!                                     │ then has come, or the server is gone ▶ remove
+//!                                     └ nobody is left to remove it ▶ the kernel does: it has a lifetime
+//! ```
+//! Say the guard is killed with all that is below it, and the host lives: nobody here would take the
+//! address away, and the next leader must have it. So it is never added for longer than what is
+//! left of the agent's word, and renewed as that is.
+//!
+//! A thread of its own, as the kernel may let whoever changes an address wait for a driver, and the
+//! guard must not wait. Never decides who leads.
+
+mod frame;
+mod link;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{JoinHandle, park_timeout};
+use std::time::{Duration, Instant};
+
+use super::log::say;
+use super::protocol::Hold;
+use super::sys::boottime_ms;
+
+/// The thread looks at everything at least this often.
+const TURN: Duration = Duration::from_millis(100);
+/// Between two renewals of a lifetime.
+const RENEW: Duration = Duration::from_millis(400);
+/// How much sooner than the agent's word an address ends by itself, in milliseconds: the kernel may be
+/// more than a second late.
+const SOONER_MS: u64 = 500;
+/// Before an address is tried for again that somebody else has, or that can't be added.
+const AGAIN: Duration = Duration::from_secs(1);
+/// When a new holder says that it has the address, counted from when it does: a frame may be lost.
+const ANNOUNCE_MS: [u64; 5] = [0, 100, 500, 1000, 2000];
+/// After these, for a switch that has forgotten.
+const ANNOUNCE_LATER: Duration = Duration::from_secs(30);
+/// How long they stay when their server is killed, in milliseconds: the kernel ends its connections from the
+/// address that they came to, and a client that was not told would wait for an answer for hours.
+const FAREWELL_MS: u64 = 30;
+/// Longest that the end of the guard waits for it; then the kernel sees to it.
+const LEAVE_LIMIT: Duration = Duration::from_millis(500);
+/// Bits of `CapEff` in /proc/self/status (capabilities(7)).
+const RIGHTS: [(u32, &str); 2] = [(12, "CAP_NET_ADMIN"), (13, "CAP_NET_RAW")];
+
+/// An address and the length of its network's part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Net {
+    /// The address.
+    pub ip: IpAddr,
+    /// Bits of the network.
+    pub prefix: u8,
+}
+
+/// What moves with the leader, and where it is here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Floating {
+    /// The interface, by name.
+    pub interface: String,
+    /// The addresses.
+    pub addresses: Vec<Net>,
+}
+
+/// Whether this host has the address now; where that can't be told, it is taken to have it.
+#[must_use]
+pub fn is_here(ip: IpAddr) -> bool {
+    !matches!(link::find(ip), Ok(None))
+}
+
+impl Floating {
+    /// Whether it could be had here.
+    ///
+    /// # Errors
+    /// What is in the way, and what to do.
+    pub fn check(&self) -> Result<(), String> {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let rights =
+            status.lines().find_map(|l| u64::from_str_radix(l.strip_prefix("CapEff:")?.trim(), 16).ok());
+        for (bit, name) in RIGHTS {
+            if rights.is_some_and(|all| all & (1 << bit) == 0) {
+                return Err(format!(
+                    "this process has no {name}: run it as root, or give its unit AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW"
+                ));
+            }
+        }
+        for net in &self.addresses {
+            let opened = link::Segment::open(&self.interface, net.ip);
+            opened.map_err(|e| {
+                format!(
+                    "the interface '{}' can't be used: {e}; 'ip link' lists those there are",
+                    self.interface
+                )
+            })?;
+            if matches!(link::find(net.ip), Ok(Some(true))) {
+                return Err(format!(
+                    "{} is an address of this host's own, for good: give one that nobody has, or take it off with 'ip address del'",
+                    net.ip
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What guard and thread share.
+#[derive(Debug, Default)]
+struct Word {
+    /// Until when, by the boot clock; 0: not at all.
+    until_ms: AtomicU64,
+    /// The guard ends.
+    over: AtomicBool,
+}
+
+/// The guard's hand on them.
+pub(super) struct Addresses {
+    word: Arc<Word>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Addresses {
+    /// Begins with what the guard before had; 0: with none of them. Without a configuration there is no
+    /// thread either.
+    ///
+    /// # Errors
+    /// The system has no thread left.
+    pub fn keep(floating: Option<Floating>, until_ms: u64) -> std::io::Result<Addresses> {
+        let word = Arc::new(Word { until_ms: until_ms.into(), over: false.into() });
+        let keeper = floating.map(|floating| Keeper::new(floating, word.clone()));
+        let begin =
+            |keeper: Keeper| std::thread::Builder::new().name("address".into()).spawn(|| keeper.run());
+        Ok(Addresses { thread: keeper.map(begin).transpose()?, word })
+    }
+
+    /// They are this host's for so long.
+    ///
+    /// # Errors
+    /// There are none.
+    pub fn hold(&self, hold: &Hold) -> Result<(), String> {
+        self.thread.as_ref().ok_or("this guard was started without a virtual address")?;
+        // The word of before is good as long as it lasts: it ended with any server that ended.
+        if hold.are_free || left_ms(&self.word).is_some() {
+            self.tell(hold.until_ms);
+        }
+        Ok(())
+    }
+
+    /// Until when they are, by the boot clock; 0: not at all.
+    pub fn until_ms(&self) -> u64 {
+        self.word.until_ms.load(Ordering::SeqCst)
+    }
+
+    /// They are not, in a moment: nobody waits for that.
+    pub fn leave(&self) {
+        self.tell(self.until_ms().min(boottime_ms() + FAREWELL_MS));
+    }
+
+    fn tell(&self, until_ms: u64) {
+        self.word.until_ms.store(until_ms, Ordering::SeqCst);
+        if let Some(thread) = &self.thread {
+            thread.thread().unpark();
+        }
+    }
+
+    /// Takes them off, and the thread ends.
+    pub fn end(&mut self) {
+        self.word.over.store(true, Ordering::SeqCst);
+        self.leave();
+        let began = Instant::now();
+        while self.thread.as_ref().is_some_and(|t| !t.is_finished()) && began.elapsed() < LEAVE_LIMIT {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// One address, as the thread knows it.
+struct Seat {
+    net: Net,
+    /// Since when we have it, when it was renewed last, and how often announced.
+    held: Option<(Instant, Instant, usize)>,
+    /// It is not tried for before then.
+    again: Instant,
+}
+
+struct Keeper {
+    interface: String,
+    seats: Vec<Seat>,
+    word: Arc<Word>,
+}
+
+impl Keeper {
+    fn new(floating: Floating, word: Arc<Word>) -> Keeper {
+        let seat = |net| Seat { net, held: None, again: Instant::now() };
+        let seats = floating.addresses.into_iter().map(seat).collect();
+        Keeper { interface: floating.interface, seats, word }
+    }
+
+    fn run(mut self) {
+        for seat in &mut self.seats {
+            // Of the version before, or of a guard that was killed: to be kept or taken off as our own.
+            if matches!(link::find(seat.net.ip), Ok(Some(false))) {
+                seat.held = Some((Instant::now(), Instant::now(), 0));
+            }
+        }
+        loop {
+            for seat in &mut self.seats {
+                match left_ms(&self.word) {
+                    None => seat.leave(&self.interface),
+                    Some(_) if seat.held.is_some() => seat.stay(&self.interface, &self.word),
+                    Some(_) if Instant::now() >= seat.again => seat.take(&self.interface, &self.word),
+                    Some(_) => {}
+                }
+            }
+            let gone = self.seats.iter().all(|seat| seat.held.is_none());
+            if gone && self.word.over.load(Ordering::SeqCst) {
+                return;
+            }
+            let left = left_ms(&self.word).map_or(TURN, Duration::from_millis);
+            park_timeout(left.min(TURN));
+        }
+    }
+}
+
+/// How long the addresses are ours from now on.
+fn left_ms(word: &Word) -> Option<u64> {
+    word.until_ms.load(Ordering::SeqCst).checked_sub(boottime_ms()).filter(|left| *left > 0)
+}
+
+/// Seconds that an address may live by itself where so much is left; none: what it has must do.
+fn lifetime_s(left_ms: u64) -> Option<u32> {
+    u32::try_from(left_ms.saturating_sub(SOONER_MS) / 1000).ok().filter(|s| *s > 0)
+}
+
+impl Seat {
+    fn take(&mut self, interface: &str, word: &Word) {
+        self.again = Instant::now() + AGAIN;
+        let ip = self.net.ip;
+        let taken = link::Segment::open(interface, ip).and_then(|segment| {
+            if let Some(card) = segment.ask(ip)? {
+                let card = card.map(|byte| format!("{byte:02x}")).join(":");
+                say!("TAN0521: {ip} is not taken: the host with the card {card} has it");
+                return Ok(false);
+            }
+            // Asking took a while: the leadership may be over.
+            let Some(seconds) = left_ms(word).and_then(lifetime_s) else { return Ok(false) };
+            link::add(interface, self.net, seconds).map(|()| true)
+        });
+        match taken {
+            Ok(true) => {
+                say!("{ip} is on {interface} now");
+                self.held = Some((Instant::now(), Instant::now(), 0));
+                // This host may have stood still just before it was added.
+                if left_ms(word).is_some() { self.stay(interface, word) } else { self.leave(interface) }
+            }
+            Ok(false) => {}
+            Err(why) => say!("TAN0522: {ip} can't be put on {interface}: {why}; it is tried again"),
+        }
+    }
+
+    fn stay(&mut self, interface: &str, word: &Word) {
+        let Some((since, renewed, announced)) = &mut self.held else { return };
+        if renewed.elapsed() >= RENEW
+            && let Some(seconds) = left_ms(word).and_then(lifetime_s)
+        {
+            // The guard stood still and the kernel took it off: somebody else may have it by now.
+            if matches!(link::find(self.net.ip), Ok(None)) {
+                say!("{} has gone from {interface} by itself", self.net.ip);
+                (self.held, self.again) = (None, Instant::now());
+                return;
+            }
+            *renewed = Instant::now();
+            if let Err(why) = link::add(interface, self.net, seconds) {
+                say!("TAN0522: {} can't be kept on {interface}: {why}; it is tried again", self.net.ip);
+            }
+        }
+        let later = |n: usize| ANNOUNCE_LATER * u32::try_from(n + 1 - ANNOUNCE_MS.len()).unwrap_or(u32::MAX);
+        let due =
+            ANNOUNCE_MS.get(*announced).map_or_else(|| later(*announced), |ms| Duration::from_millis(*ms));
+        if since.elapsed() >= due {
+            *announced += 1;
+            // Who does not hear it asks when its cache has run out.
+            let _ = link::Segment::open(interface, self.net.ip).and_then(|s| s.announce(self.net.ip));
+        }
+    }
+
+    fn leave(&mut self, interface: &str) {
+        if self.held.is_none() {
+            return;
+        }
+        match link::remove(interface, self.net) {
+            Ok(()) => {
+                say!("{} is off {interface}", self.net.ip);
+                (self.held, self.again) = (None, Instant::now());
+            }
+            Err(why) => {
+                say!("TAN0522: {} can't be taken off {interface}: {why}; it is tried again", self.net.ip)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The kernel may be a second and a quarter late.
+    #[test]
+    fn an_address_ends_by_itself_with_the_word_for_it() {
+        for left in 0..10_000 {
+            let ends = lifetime_s(left).map_or(0, |s| u64::from(s) * 1000 + 1250);
+            assert!(ends <= left + 750, "{left}");
+        }
+        assert_eq!(lifetime_s(2_600), Some(2));
+    }
+}

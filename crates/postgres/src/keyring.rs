@@ -1,0 +1,81 @@
+//! The passwords that are in use, and those before or after them while all are being replaced.
+//!
+//! ```text
+//!   a server of ours that leads:   its roles have the passwords in use
+//!   a server of ours that follows: shows its leader those that the leader's roles have
+//! ```
+//! Both sets are known to every member before the first one uses the new one, so whoever leads
+//! next, everybody has what it asks for.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::secrets::Secrets;
+
+/// Shared by all that logs in somewhere; replaced whole.
+#[derive(Clone, Debug)]
+pub struct Keyring(Arc<Mutex<Ring>>);
+
+#[derive(Debug)]
+struct Ring {
+    used: Secrets,
+    other: Option<Secrets>,
+    /// The leader's roles have the others still, or already.
+    shows_other: bool,
+}
+
+impl Keyring {
+    /// With these alone.
+    #[must_use]
+    pub fn new(used: Secrets) -> Keyring {
+        Keyring(Arc::new(Mutex::new(Ring { used, other: None, shows_other: false })))
+    }
+
+    /// What our roles are to have where our server leads.
+    #[must_use]
+    pub fn used(&self) -> Secrets {
+        self.with(|ring| ring.used.clone())
+    }
+
+    /// The same, and those before or after them.
+    #[must_use]
+    pub fn both(&self) -> (Secrets, Option<Secrets>) {
+        self.with(|ring| (ring.used.clone(), ring.other.clone()))
+    }
+
+    /// What a leader is shown.
+    #[must_use]
+    pub fn shown(&self) -> Secrets {
+        self.with(|ring| ring.other.as_ref().filter(|_| ring.shows_other).unwrap_or(&ring.used).clone())
+    }
+
+    /// Uses `used` from now on, also towards a leader.
+    pub fn replace(&self, used: Secrets, other: Option<Secrets>) {
+        self.with(|ring| *ring = Ring { used, other, shows_other: false });
+    }
+
+    /// Whether the leader has those that are not in use here.
+    pub fn show_other(&self, other: bool) {
+        self.with(|ring| ring.shows_other = other);
+    }
+
+    fn with<T>(&self, deed: impl FnOnce(&mut Ring) -> T) -> T {
+        deed(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_is_shown_what_it_has() {
+        let [one, two] = std::array::from_fn(|_| Secrets::generate().unwrap());
+        let ring = Keyring::new(one.clone());
+        ring.show_other(true);
+        assert_eq!(ring.shown(), one, "there is no other");
+        ring.replace(two.clone(), Some(one.clone()));
+        assert_eq!((ring.used(), ring.shown()), (two.clone(), two.clone()));
+        ring.show_other(true);
+        assert_eq!((ring.used(), ring.shown()), (two, one));
+    }
+}

@@ -1,0 +1,113 @@
+//! Why the server ended, in its own words, and for how long that is worth telling.
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+use std::sync::PoisonError;
+
+use cluster::report::{ServerReport, ServerState};
+
+use crate::durable;
+use crate::error::Error;
+use crate::perform::Hands;
+
+/// Bytes at the end of a server's log that are looked through.
+const TAIL: u64 = 8192;
+/// What the last start of a server begins with in its log.
+const BEGINS: &str = "starting PostgreSQL";
+
+impl Hands {
+    /// Why a start failed.
+    pub(super) fn start_failure(&self) -> Error {
+        let tail = tail(&self.site.log);
+        let telling = |l: &&str| {
+            ["FATAL", "PANIC", "could not bind", "Address already in use"].iter().any(|w| l.contains(w))
+        };
+        let lines: Vec<&str> = tail.lines().filter(telling).collect();
+        let said = lines[lines.len().saturating_sub(3)..].join("; ");
+        if said.contains("Address already in use") {
+            return Error::PortTaken { port: self.port(), said };
+        }
+        Error::StartFailed(if said.is_empty() {
+            "it ended at once and said nothing".to_string()
+        } else {
+            said
+        })
+    }
+
+    pub(super) fn set_failure(&self, why: String) {
+        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = why;
+    }
+
+    /// A server that has gone down by itself may have said why.
+    pub(super) async fn look_for_panic(&self) {
+        let log = self.site.log.clone();
+        if let Ok(Some(why)) = durable::off_loop(move || Ok(panic_in(&tail(&log)))).await {
+            self.set_failure(why);
+        }
+    }
+
+    /// Tells why it failed last until it does its work again: one that is started over and over
+    /// is between two failures most of the time.
+    pub(super) fn recall_failure(&self, server: &mut ServerReport) {
+        let works = match server.state {
+            ServerState::Primary => server.trouble.is_none(),
+            ServerState::Standby => server.streaming.is_some(),
+            ServerState::Empty => true,
+            ServerState::Down | ServerState::Starting | ServerState::Promoting => false,
+        };
+        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if works {
+            failure.clear();
+        } else if !failure.is_empty() && !server.unfit {
+            server.trouble = Some(failure.clone());
+        }
+    }
+}
+
+/// Its last bytes; of a log that can't be read, nothing.
+fn tail(log: &Path) -> String {
+    let read = || -> std::io::Result<Vec<u8>> {
+        let mut file = File::open(log)?;
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(length.saturating_sub(TAIL)))?;
+        let mut bytes = Vec::new();
+        file.take(TAIL).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    };
+    String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
+}
+
+/// The last PANIC since the last start. Whatever else a server says when it ends, it also says
+/// when it is told to.
+fn panic_in(tail: &str) -> Option<String> {
+    let since = tail.rfind(BEGINS).map_or(tail, |at| &tail[at..]);
+    let said = since.lines().rev().find_map(|l| l.split_once("PANIC:"))?.1.trim();
+    Some(format!("it ended: {said}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOG: &str = "2026-12-22 17:04:28 UTC [7] LOG:  starting PostgreSQL 15.18 (Debian)\n\
+        2026-12-22 17:04:29 UTC [9] PANIC:  could not write to file \"pg_wal/xlogtemp.9\": No space left on device\n\
+        2026-12-22 17:04:29 UTC [7] LOG:  database system is shut down\n";
+
+    #[test]
+    fn a_panic_is_told_until_the_next_start() {
+        let why = "it ended: could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
+        assert_eq!(panic_in(LOG).as_deref(), Some(why));
+        assert_eq!(panic_in(&format!("{LOG}x [8] LOG:  starting PostgreSQL 15.18\n")), None);
+    }
+
+    #[test]
+    fn only_the_end_of_a_log_is_read() {
+        let log = std::env::temp_dir().join(format!("tanist-tail-{}", std::process::id()));
+        std::fs::write(&log, "x".repeat(20_000) + "end").unwrap();
+        let read = tail(&log);
+        std::fs::remove_file(&log).unwrap();
+        assert!(read.len() == 8192 && read.ends_with("xend"), "{}", read.len());
+        assert_eq!(tail(Path::new("/nowhere/at/all")), "");
+    }
+}

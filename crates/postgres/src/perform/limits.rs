@@ -1,0 +1,71 @@
+//! Lets limits fall that a standby must not have below its primary's.
+//!
+//! Every server of ours starts as a standby, and PostgreSQL refuses to start one with less than
+//! the control file says its WAL was written with. So a lower limit would never take effect. It
+//! does when the server that was just elected was shut down cleanly before: then it has replayed
+//! all there is, and PostgreSQL in single-user mode writes the new limits into the log, as its
+//! start as a primary would (`XLOG_PARAMETER_CHANGE`, 176 bytes with its checkpoint). Standbys
+//! learn of them by that record, and may follow.
+//!
+//! Safe for what was acknowledged: nobody connects, no transaction runs, and the log only grows,
+//! on a server that nobody else has succeeded. Should another be elected after all, this is a tail
+//! like any other, and is rewound.
+//!
+//! Never runs on a server that crashed: that one recovers as a standby, with the limits it had.
+
+use crate::command::{command, run};
+use crate::config::parameters::ON_COMMAND_LINE;
+use crate::config::{Floor, ServerConfig};
+use crate::control_file::{ControlFile, DbState};
+use crate::durable;
+use crate::error::Result;
+use crate::perform::Hands;
+
+/// What has to be so in single-user mode: nothing that an extension does, and no waiting.
+const ALONE: [(&str, &str); 3] =
+    [("shared_preload_libraries", ""), ("synchronous_commit", "local"), ("synchronous_standby_names", "")];
+
+impl Hands {
+    /// Writes lower limits into the log of a server that is down and was elected, if any are
+    /// asked for. Returns whether it did.
+    ///
+    /// # Errors
+    /// `File`, `Guard`, `ProgramFailed`; the server can be started as before.
+    pub async fn lower_limits(&self) -> Result<bool> {
+        let pgdata = self.site.dir.pgdata();
+        if !self.has_data() || self.site.guard.status().await?.postmaster.is_some() {
+            return Ok(false);
+        }
+        let control = ControlFile::read(&pgdata)?;
+        let config = ServerConfig { floor: Floor::default(), ..self.config() };
+        let wished = self.limits_of(&config);
+        if control.state != DbState::ShutDown || !wished.is_below(&control.limits) {
+            return Ok(false);
+        }
+        let _held = self.configuring.lock().await;
+        drop(self.cutting.lock().await);
+        let (owner, signal) = (self.site.run_as, self.site.dir.conf("standby.signal"));
+        config.install(&self.site.dir, self.site.programs.differences, owner)?;
+        self.forget_still();
+        // PostgreSQL has no standby in single-user mode. Every start of ours puts the file back first.
+        durable::remove(&signal)?;
+        let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
+        let always = ON_COMMAND_LINE.iter().chain(&ALONE);
+        args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
+        args.push("postgres".to_string());
+        let program = self.site.programs.path("postgres");
+        let ran = run("postgres", command(&program, &args, owner, self.site.dir.dir())).await;
+        durable::replace_if_other(&signal, b"", owner)?;
+        ran?;
+        tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
+        Ok(true)
+    }
+
+    /// What a server would run with.
+    pub(super) fn limits_of(&self, config: &ServerConfig) -> Floor {
+        let all = config.in_force(&self.site.dir, self.site.programs.differences);
+        // What can't be read as a number says nothing, and is for PostgreSQL to judge.
+        let limit = |name: &str| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(u32::MAX);
+        Floor::of(limit)
+    }
+}

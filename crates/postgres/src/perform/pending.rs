@@ -1,0 +1,56 @@
+//! Which settings wait for a restart of our server, as `pg_settings` tells.
+//!
+//! That view costs ten times as much as all else in a probe, so it is read when something may
+//! have changed: after a reload of ours, with a new connection, and now and then, for somebody
+//! else may have had the server reload.
+
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use crate::error::Result;
+use crate::perform::Hands;
+use crate::sql::{Sql, text};
+
+pub(super) const PENDING: &str = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
+
+/// Longest that what we know is taken for new.
+const AGE_MAX: Duration = Duration::from_secs(15);
+/// A reload reaches our connection some time after the signal.
+const AFTER_RELOAD: Duration = Duration::from_secs(3);
+
+/// What waits, and until when it is looked up again and again.
+#[derive(Debug, Default)]
+pub(super) struct Pending {
+    names: Vec<String>,
+    seen: Option<Instant>,
+    reloaded: Option<Instant>,
+}
+
+impl Hands {
+    /// A reload has begun: what waits may be different from now on.
+    pub(super) fn look_for_pending(&self) {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).reloaded = Some(Instant::now());
+    }
+
+    /// The same, as last seen.
+    pub(super) fn known_pending(&self) -> Vec<String> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
+    }
+
+    /// Names of settings that wait for a restart.
+    pub(super) async fn pending_restart(&self, sql: &Sql) -> Result<Vec<String>> {
+        {
+            let known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
+            if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
+                return Ok(known.names.clone());
+            }
+        }
+        let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
+        let names: Vec<String> =
+            rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
+        let mut known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        (known.names, known.seen) = (names.clone(), Some(Instant::now()));
+        Ok(names)
+    }
+}

@@ -1,0 +1,111 @@
+//! Figures that people want of our server: sessions, commits, streams, slots, checkpoints.
+//!
+//! Asked in a conversation of its own, which is opened when somebody looks and closed
+//! soon after: neither the probe nor a deed ever waits for it, and at rest it costs nothing.
+//!
+//! One question, one answer: the server itself writes the JSON that people read
+//! (`api::vitals::Server`), so no figure is named a third time between the two.
+
+use std::time::Duration;
+
+use crate::error::{Error, Result};
+use crate::perform::Hands;
+use crate::sql::{Sql, read, text};
+use crate::version::Differences;
+
+/// One column, `vitals`. `{wal_status}` differs between versions.
+///
+/// - A standby's end is what it received or replayed, whichever is farther: the first is
+///   of an earlier stream once it follows none.
+/// - A receiver that has not replied yet has what it asked to be sent from; one that never
+///   replays (`pg_receivewal`) is as far as it has flushed.
+/// - Our own conversations are no clients.
+/// - Functions, where there is a view above them: for a new conversation views take longest.
+const VITALS: &str = "SELECT json_build_object( \
+    'in_recovery', w.standby, \
+    'version', current_setting('server_version_num')::int4, \
+    'started_ms', (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8, \
+    'wal_bytes', (w.lsn - '0/0')::int8, \
+    'commits', d.commits, 'rollbacks', d.rollbacks, 'rows_read', d.rows_read, 'rows_written', d.rows_written, \
+    'sessions', a.sessions, 'sessions_max', current_setting('max_connections')::int4, \
+    'active', a.active, 'waiting_for_sync', a.waiting_for_sync, \
+    'oldest_transaction_ms', (SELECT greatest(a.oldest, (extract(epoch FROM clock_timestamp() - min(prepared)) * 1000)::int8, 0) FROM pg_prepared_xact()), \
+    'checkpoint_age_ms', greatest((extract(epoch FROM clock_timestamp() - c.checkpoint_time) * 1000)::int8, 0), \
+    'checkpoint_distance_bytes', greatest((w.lsn - c.redo_lsn)::int8, 0), \
+    'streams', (SELECT coalesce(json_agg(json_build_object( \
+        'name', b.application_name, 'state', r.state, \
+        'sent_lag_bytes', greatest((w.lsn - r.sent_lsn)::int8, 0), \
+        'write_lag_bytes', greatest((w.lsn - coalesce(r.write_lsn, r.sent_lsn))::int8, 0), \
+        'flush_lag_bytes', greatest((w.lsn - coalesce(r.flush_lsn, r.sent_lsn))::int8, 0), \
+        'replay_lag_bytes', greatest((w.lsn - coalesce(r.replay_lsn, r.flush_lsn, r.sent_lsn))::int8, 0), \
+        'write_lag_ms', (extract(epoch FROM r.write_lag) * 1000)::float8, \
+        'flush_lag_ms', (extract(epoch FROM r.flush_lag) * 1000)::float8, \
+        'replay_lag_ms', (extract(epoch FROM r.replay_lag) * 1000)::float8 \
+        ) ORDER BY b.application_name), '[]') FROM pg_stat_get_wal_senders() r, \
+        LATERAL pg_stat_get_activity(r.pid) b WHERE r.state <> 'backup' AND r.sent_lsn IS NOT NULL), \
+    'slots', (SELECT coalesce(json_agg(json_build_object( \
+        'name', s.slot_name, 'kind', s.slot_type, 'active', s.active, \
+        'retained_bytes', greatest((w.lsn - s.restart_lsn)::int8, 0), 'wal_status', {wal_status} \
+        ) ORDER BY s.slot_name), '[]') FROM pg_get_replication_slots() s) \
+    ) AS vitals \
+    FROM (SELECT pg_is_in_recovery() AS standby, CASE WHEN pg_is_in_recovery() \
+        THEN coalesce(greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()), '0/0') \
+        ELSE pg_current_wal_lsn() END AS lsn) w, \
+    pg_control_checkpoint() c, \
+    (SELECT sum(pg_stat_get_db_xact_commit(oid))::int8 AS commits, \
+        sum(pg_stat_get_db_xact_rollback(oid))::int8 AS rollbacks, \
+        sum(pg_stat_get_db_tuples_returned(oid))::int8 AS rows_read, \
+        sum(pg_stat_get_db_tuples_inserted(oid) + pg_stat_get_db_tuples_updated(oid) \
+            + pg_stat_get_db_tuples_deleted(oid))::int8 AS rows_written FROM pg_database) d, \
+    (SELECT count(*) AS sessions, count(*) FILTER (WHERE state = 'active') AS active, \
+        count(*) FILTER (WHERE wait_event = 'SyncRep') AS waiting_for_sync, \
+        (extract(epoch FROM clock_timestamp() - min(xact_start)) * 1000)::int8 AS oldest FROM pg_stat_get_activity(NULL) \
+        WHERE backend_type = 'client backend' AND application_name <> 'tanist') a";
+
+/// Looks at every file: where there are many, it takes seconds.
+const SIZE: &str = "SELECT sum(pg_database_size(oid)) AS bytes FROM pg_database";
+/// Longest that it may take.
+const SIZE_LIMIT: Duration = Duration::from_secs(60);
+
+/// A conversation about figures; closed when dropped.
+pub struct Gauge(Sql);
+
+impl Hands {
+    /// Opens one.
+    ///
+    /// # Errors
+    /// `Unreachable`, `NotReady`, `Hung`.
+    pub async fn gauge(&self) -> Result<Gauge> {
+        let sql = self.sql().await?;
+        sql.prepare("tanist_vitals", &question(self.site.programs.differences)).await?;
+        Ok(Gauge(sql))
+    }
+
+    /// The size of all databases, in a conversation of its own, as it may take long.
+    ///
+    /// # Errors
+    /// `Hung` and its kin.
+    pub async fn database_bytes(&self) -> Result<u64> {
+        let rows = self.sql().await?.rows_within("tell its size", SIZE, SIZE_LIMIT).await?;
+        rows.first().and_then(|row| read(row, "bytes")).ok_or_else(|| Error::BadAnswer("no size".to_string()))
+    }
+}
+
+impl Gauge {
+    /// The server's figures now, as the JSON of `api::vitals::Server`.
+    ///
+    /// # Errors
+    /// `Hung`, `Unreachable`, `Sql`; it is of no more use then.
+    pub async fn read(&self) -> Result<String> {
+        let rows = self.0.rows("tell its figures", "EXECUTE tanist_vitals").await?;
+        let said = rows.first().and_then(|row| text(row, "vitals")).map(ToString::to_string);
+        said.ok_or_else(|| Error::BadAnswer("no figures".to_string()))
+    }
+}
+
+/// The question, as a server of this version understands it.
+#[must_use]
+pub fn question(differences: &Differences) -> String {
+    let wal_status = if differences.wal_limits { "coalesce(s.wal_status, '')" } else { "''" };
+    VITALS.replace("{wal_status}", wal_status)
+}
