@@ -61,6 +61,8 @@ pub struct Client {
     goodbye: bool,
     /// Its task is woken when it says something.
     listening: bool,
+    /// When it last looked at its server: which of all clients' turns on this thread.
+    turn: u64,
 }
 
 impl Drop for Client {
@@ -104,6 +106,7 @@ impl Client {
             unsure: None,
             goodbye: false,
             listening: false,
+            turn: 0,
         }
     }
 
@@ -127,6 +130,7 @@ impl Client {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.control.wakes(cx.waker());
+        self.reactor.turns.set(self.reactor.turns.get() + 1);
         let polled = loop {
             match self.turn(cx) {
                 Ok(true) => {}
@@ -222,7 +226,9 @@ impl Client {
 
     fn read_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(server) = self.server.as_mut() else { return Ok(false) };
-        match server.line.poll_fill(cx) {
+        let alone = self.reactor.turns.get() == self.turn + 1;
+        self.turn = self.reactor.turns.get();
+        match server.line.poll_gather(cx, alone) {
             Poll::Pending => Ok(false),
             Poll::Ready(Ok(0)) => self.lose(cx, Loss::Ended, None).map(|()| true),
             Poll::Ready(Err(why)) => {

@@ -292,7 +292,7 @@ impl Config {
             (None, None) => None,
             _ => return Err(wrong("proxy.cert and proxy.key belong together")),
         };
-        let on = |port: u16| ports.listen.iter().map(move |a| format!("{a}:{port}")).collect();
+        let on = |port: u16| ports.listen.iter().map(move |a| api::host_config::host_port(a, port)).collect();
         let own = host.addresses().peers;
         let local = host.address.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let cluster = Cluster {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::proxies::ProxyStatus;
 use api::routes::{Drained, Routes};
 use bytes::Bytes;
 use cluster::NodeId;
@@ -24,7 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use route::lease::RENEW;
-use route::merge::{Merged, Word, merge};
+use route::merge::{Merged, Word, merge, went_back};
 
 use crate::leases::Leases;
 
@@ -32,6 +33,8 @@ use crate::leases::Leases;
 pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 /// Agents that are watched at a time.
 pub const AGENTS_MAX: usize = 32;
+/// Agents that have just started need a moment to read what they agreed to.
+const BACK_PATIENCE: Duration = Duration::from_secs(5);
 /// Words that may wait to be merged; whoever says more waits.
 pub const WORDS_MAX: usize = 64;
 /// The picture is made anew on every word, and else this often: words grow old.
@@ -42,6 +45,7 @@ pub const RECKON: Duration = Duration::from_millis(250);
 pub struct Follower {
     merged: watch::Receiver<Arc<Merged>>,
     drained: watch::Sender<Option<u64>>,
+    presence: watch::Sender<Bytes>,
     leases: Arc<Leases>,
     task: JoinHandle<()>,
 }
@@ -57,6 +61,7 @@ impl Follower {
     #[must_use]
     pub fn start(identity: Identity, agents: &[String]) -> Follower {
         let (drained, drained_rx) = watch::channel(None);
+        let (presence, presence_rx) = watch::channel(Bytes::new());
         let (merged_tx, merged) = watch::channel(Arc::default());
         let (words_tx, words_rx) = mpsc::channel(WORDS_MAX);
         let given = agents.iter().cloned().collect();
@@ -69,9 +74,11 @@ impl Follower {
             heard: BTreeMap::new(),
             words: words_tx,
             drained: drained_rx,
+            presence: presence_rx,
             merged: merged_tx,
+            back: None,
         };
-        Follower { merged, drained, leases, task: tokio::spawn(desk.run(words_rx)) }
+        Follower { merged, drained, presence, leases, task: tokio::spawn(desk.run(words_rx)) }
     }
 
     /// The picture. Wakes its reader on what routes anybody otherwise; ages and lags
@@ -92,6 +99,11 @@ impl Follower {
     /// whoever is connected to anew.
     pub fn set_drained(&self, term: Option<u64>) {
         self.drained.send_replace(term);
+    }
+
+    /// Tells the agents how the clients here fare.
+    pub fn set_presence(&self, presence: &ProxyStatus) {
+        self.presence.send_replace(Bytes::from(presence.to_bytes()));
     }
 }
 
@@ -122,7 +134,9 @@ struct Desk {
     heard: BTreeMap<NodeId, (Routes, Instant)>,
     words: mpsc::Sender<Heard>,
     drained: watch::Receiver<Option<u64>>,
+    presence: watch::Receiver<Bytes>,
     merged: watch::Sender<Arc<Merged>>,
+    back: Option<Instant>,
 }
 
 impl Desk {
@@ -155,9 +169,26 @@ impl Desk {
         }
     }
 
-    fn reckon(&self) {
+    /// Says so once for each time that the cluster seems to have gone back.
+    fn look_back(&mut self, words: &BTreeMap<NodeId, Word>) {
+        let known = self.merged.borrow().clone();
+        let Some(term) = went_back(words, &known) else {
+            self.back = None;
+            return;
+        };
+        let since = *self.back.get_or_insert_with(Instant::now);
+        if since.elapsed() >= BACK_PATIENCE && since.elapsed() < BACK_PATIENCE + RECKON {
+            tracing::error!(
+                "TAN0803: every agent speaks of term {term}, and this proxy has heard of term {}: if the whole cluster was put back to an older copy, restart this proxy",
+                known.term
+            );
+        }
+    }
+
+    fn reckon(&mut self) {
         let word = |(routes, at): &(Routes, Instant)| Word { routes: routes.clone(), age: at.elapsed() };
         let words = self.heard.iter().map(|(name, heard)| (name.clone(), word(heard))).collect();
+        self.look_back(&words);
         self.merged.send_if_modified(|merged| {
             let now = merge(&words, merged);
             let changed = !now.routes_as(merged);
@@ -192,6 +223,7 @@ impl Desk {
                     address: address.clone(),
                     words: self.words.clone(),
                     drained: self.drained.clone(),
+                    presence: self.presence.clone(),
                 };
                 self.lines.insert(address, Line { who: None, task: tokio::spawn(line.keep()) });
             }
@@ -207,6 +239,7 @@ struct Watcher {
     address: String,
     words: mpsc::Sender<Heard>,
     drained: watch::Receiver<Option<u64>>,
+    presence: watch::Receiver<Bytes>,
 }
 
 impl Watcher {
@@ -248,10 +281,10 @@ impl Watcher {
         }
     }
 
-    /// Says when nothing runs any more, and, to the leader's agent, that the next lease is due.
+    /// Says when nothing runs any more, how clients fare, and, to the leader's agent, that the next lease is due.
     async fn say(&self, who: &NodeId, mut to: Saying) -> Result<(), PeersError> {
         let (mut drained, mut merged) = (self.drained.clone(), self.merged.clone());
-        let mut wanted = self.leases.wanted();
+        let (mut wanted, mut presence) = (self.leases.wanted(), self.presence.clone());
         drained.mark_changed();
         let mut ask_at = Instant::now();
         loop {
@@ -268,6 +301,11 @@ impl Watcher {
                 () = sleep_until(ask_at), if asks => {
                     ask_at = Instant::now() + RENEW;
                     to.ask_lease(self.leases.ask()).await?;
+                }
+                changed = presence.changed() => {
+                    if changed.is_err() { return Ok(()) }
+                    let body = presence.borrow_and_update().clone();
+                    to.presence(body).await?;
                 }
                 changed = merged.changed() => {
                     if changed.is_err() { return Ok(()) }

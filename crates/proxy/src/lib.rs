@@ -43,6 +43,7 @@ pub mod patience;
 pub mod peering;
 pub mod pgbouncer;
 pub mod pool;
+pub mod presence;
 pub mod reactor;
 pub mod replication;
 pub mod reserve;

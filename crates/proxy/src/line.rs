@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use route::Plan;
 
@@ -16,6 +17,10 @@ pub const BUFFER_BYTES: usize = 32 << 10;
 const SPARE_MAX: usize = 64;
 /// Stretches that are written by one call.
 const SLICES_MAX: usize = 16;
+/// An answer that has brought so much goes on for long.
+const LONG_BYTES: usize = 256 << 10;
+/// How long more of it is waited for; the kernel adds up to 50 us (`PR_SET_TIMERSLACK`).
+const GATHER: Duration = Duration::from_micros(20);
 
 thread_local! {
     static SPARE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
@@ -109,13 +114,26 @@ pub struct Line {
     rest: Vec<u8>,
     rest_at: usize,
     flushes: bool,
+    /// Bytes that came since something was last sent.
+    run: usize,
+    /// The last read left nothing behind.
+    emptied: bool,
 }
 
 impl Line {
     /// Of a socket.
     #[must_use]
     pub fn new(stream: Stream) -> Line {
-        Line { stream, input: Input::default(), whole: 0, rest: Vec::new(), rest_at: 0, flushes: false }
+        Line {
+            stream,
+            input: Input::default(),
+            whole: 0,
+            rest: Vec::new(),
+            rest_at: 0,
+            flushes: false,
+            run: 0,
+            emptied: false,
+        }
     }
 
     /// The socket.
@@ -143,6 +161,27 @@ impl Line {
         // Most looks find nothing: a buffer is lent only where something is.
         ready!(self.stream.poll_readable(cx))?;
         self.poll_something(cx)
+    }
+
+    /// The same for what may be long. PostgreSQL sends 8 kB at a time, and each would wake this thread: in the middle of
+    /// a long answer more comes together while it sleeps, if that is `alone` what it has to do.
+    #[inline]
+    pub fn poll_gather(&mut self, cx: &mut Context<'_>, alone: bool) -> Poll<io::Result<usize>> {
+        ready!(self.stream.poll_readable(cx))?;
+        if alone && self.is_long() {
+            std::thread::sleep(GATHER);
+        }
+        let polled = self.poll_something(cx);
+        if let Poll::Ready(Ok(n)) = polled {
+            self.run += n;
+            self.emptied = self.input.end < self.input.bytes.len();
+        }
+        polled
+    }
+
+    /// Whether it is in the middle of a long answer, and has read all that was there.
+    fn is_long(&self) -> bool {
+        self.run >= LONG_BYTES && self.emptied
     }
 
     /// The same for a socket that one task asks all the time: while it `listens`, and the poll knows nothing new, it is
@@ -196,6 +235,7 @@ impl Line {
     }
 
     fn send_some(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
+        self.run = 0;
         if !self.rest.is_empty() {
             plan.slices(came_in).for_each(|slice| self.rest.extend_from_slice(slice));
             return Ok(());
@@ -325,7 +365,6 @@ impl Line {
 mod tests {
     use std::future::poll_fn;
     use std::pin::pin;
-    use std::time::Duration;
 
     use tokio::net::UnixStream;
     use tokio::task::{LocalSet, coop};
@@ -334,6 +373,25 @@ mod tests {
 
     /// Longest that the test waits for what comes at once.
     const WAIT_LIMIT: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn only_a_long_answer_is_waited_for() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(async {
+            let (ours, theirs) = UnixStream::pair().expect("a pair");
+            let mut line = Line::new(Stream::Unix(ours));
+            let rows = vec![0; BUFFER_BYTES / 2];
+            for read in 0..LONG_BYTES / rows.len() {
+                assert!(!line.is_long(), "after {read} reads");
+                assert_eq!(theirs.try_write(&rows).expect("room"), rows.len());
+                let n = poll_fn(|cx| line.poll_gather(cx, true)).await.expect("bytes");
+                line.input.consume(n);
+            }
+            assert!(line.is_long());
+            line.tell(b"next").await.expect("room");
+            assert!(!line.is_long(), "what comes now answers something else");
+        });
+    }
 
     #[test]
     fn whoever_asks_when_its_time_is_up_is_still_woken() {

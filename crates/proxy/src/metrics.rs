@@ -6,11 +6,11 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::Write as _;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::exposition::{Form, Page};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -38,8 +38,6 @@ use crate::threads::Threads;
 const ASKING_MAX: usize = 16;
 /// Longest that one connection may last: it must leave room for others.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(60);
-/// What Prometheus takes this text for.
-const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Begins to answer, if that is configured.
 ///
@@ -89,33 +87,13 @@ async fn answer(
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(TEXT));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(Form::Text.content_type()));
     if status == StatusCode::METHOD_NOT_ALLOWED {
         response.headers_mut().insert(ALLOW, hyper::header::HeaderValue::from_static("GET, HEAD"));
     }
     Ok(response)
-}
-
-/// Writes families one after the other.
-#[derive(Default)]
-struct Page(String);
-
-impl Page {
-    fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = writeln!(self.0, "# HELP tanist_proxy_{name} {help}\n# TYPE tanist_proxy_{name} {kind}");
-    }
-
-    fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        let escape = |v: &str| v.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        let labels: Vec<String> = labels.iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
-        let braces = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let _ = writeln!(self.0, "tanist_proxy_{name}{braces} {value}");
-    }
-
-    fn one(&mut self, name: &str, kind: &str, help: &str, value: impl std::fmt::Display) {
-        self.family(name, kind, help);
-        self.value(name, &[], value);
-    }
 }
 
 /// What is counted on all threads.
@@ -150,12 +128,12 @@ pub async fn text(reactor: &Rc<Reactor>) -> String {
     let threads = &reactor.threads;
     let (sums, held) = (sums(threads).await, show::held(threads).await);
     let (tallies, done) = (tally::by_key(threads).await, stats::by_database(threads).await);
-    let mut page = Page::default();
+    let mut page = Page::new("tanist_proxy_", Form::Text, &[]);
     whole(&mut page, reactor, &sums, held);
     cluster(&mut page, reactor, &sums);
     pools(&mut page, &tallies);
     databases(&mut page, reactor, &tallies, &done);
-    page.0
+    page.end()
 }
 
 fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, held: Held) {
@@ -279,9 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_escaped_and_times_are_in_seconds() {
-        let mut page = Page::default();
-        page.value("x", &[("database", "a\"b\\c\nd")], seconds(1_500_000));
-        assert_eq!(page.0, "tanist_proxy_x{database=\"a\\\"b\\\\c\\nd\"} 1.500000\n");
+    fn times_are_in_seconds() {
+        assert_eq!(seconds(1_500_000), "1.500000");
     }
 }

@@ -94,6 +94,8 @@ pub struct Reactor {
     pub now: Cell<Instant>,
     /// Cancels that are being passed on to other proxies.
     pub forwards: Cell<usize>,
+    /// How often any client was woken.
+    pub turns: Cell<u64>,
     /// Clients with a transaction on the leader.
     pub busy: Cell<usize>,
     pools: RefCell<BTreeMap<Key, Rc<Pool>>>,
@@ -161,6 +163,7 @@ impl Reactor {
             clients: RefCell::default(),
             now: Cell::new(Instant::now()),
             forwards: Cell::new(0),
+            turns: Cell::new(0),
             busy: Cell::new(0),
             pools: RefCell::default(),
             logins: Cell::new(0),

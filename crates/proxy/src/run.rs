@@ -5,12 +5,14 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use crate::accept::{Door, Way};
+use crate::admin::change::reload;
 use crate::client_tls::FrontTls;
 use crate::config::{Cluster, Config, FixedServer};
 use crate::follow::Follower;
@@ -24,6 +26,8 @@ use crate::threads::{self, Job, Threads};
 use crate::unix_door;
 use crate::verifiers::Verifiers;
 
+/// Between two looks whether there are new certificates.
+const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
 /// Connections that may wait to be accepted.
 pub const BACKLOG: u32 = 4096;
 
@@ -80,7 +84,11 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
         reactor.doors.borrow_mut().push(task.abort_handle());
     }
     metrics::serve(&config, &reactor).await?;
+    tokio::task::spawn_local(crate::presence::tell(reactor.clone()));
     tokio::task::spawn_local(crate::signals::obey(reactor.clone()));
+    if let Some(identity) = parts.identity.clone() {
+        tokio::task::spawn_local(follow_files(identity, reactor.clone()));
+    }
     reactor.ended().await;
     threads.post_others(0, |reactor| reactor.over.set(true));
     for thread in others {
@@ -88,6 +96,19 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
         let _ = tokio::task::spawn_blocking(|| thread.join()).await;
     }
     Ok(())
+}
+
+/// Takes new certificates when they come: the host's agent renews them, or an operator does.
+async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
+    loop {
+        tokio::time::sleep(CERTIFICATES_EVERY).await;
+        match identity.refresh() {
+            Ok(false) => {}
+            // Clients may be shown the same one. What is wrong with it is logged.
+            Ok(true) => drop(reload(&reactor)),
+            Err(why) => tracing::debug!(%why, "certificates stay as they were"),
+        }
+    }
 }
 
 /// What every thread begins with.

@@ -97,13 +97,13 @@ macro_rules! on_the_wire {
             /// As it is sent.
             #[must_use]
             pub fn to_bytes(self) -> Vec<u8> {
-                postcard::to_allocvec(&self).unwrap_or_default()
+                serde_json::to_vec(&self).unwrap_or_default()
             }
 
             /// What was sent; `None` for anything else.
             #[must_use]
             pub fn from_bytes(bytes: &[u8]) -> Option<$of> {
-                postcard::from_bytes(bytes).ok()
+                serde_json::from_slice(bytes).ok()
             }
         }
     )* };

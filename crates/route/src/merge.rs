@@ -121,6 +121,16 @@ pub fn merge(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Merged {
     }
 }
 
+/// The newest term that is spoken of, if more than half of the members are heard and none of them
+/// knows the term that was: as where a whole cluster was put back to an older copy. No proof, as
+/// agents that have just started may not have read yet what they agreed to.
+#[must_use]
+pub fn went_back(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Option<u64> {
+    let fresh: Vec<u64> = words.values().filter(|w| w.age <= WORD_AGE_MAX).map(|w| w.routes.term).collect();
+    let newest = fresh.iter().copied().max().filter(|term| *term < before.term)?;
+    (fresh.len() * 2 > before.members.len()).then_some(newest)
+}
+
 /// Who takes writes: the leader's own word where it can be heard, else anybody's. A
 /// leader that has said that it resigned the term does not come back in it, however
 /// long ago that was.
@@ -201,6 +211,16 @@ mod tests {
 
     fn led(term: u64, name: &str) -> (u64, Option<String>) {
         (term, Some(name.to_string()))
+    }
+
+    #[test]
+    fn a_cluster_that_went_back_is_told_from_a_few_that_lag() {
+        let before = merge(&[open("n2", 7, "n2", 0)].into(), &Merged::default());
+        let back = |words: &[(NodeId, Word)]| went_back(&words.iter().cloned().collect(), &before);
+        let (one, two) = (open("n1", 2, "n1", 0), open("n2", 3, "n1", 0));
+        assert_eq!(back(&[one.clone(), two]), Some(3));
+        assert_eq!(back(&[one.clone(), open("n2", 7, "n2", 0)]), None, "one knows it");
+        assert_eq!(back(&[one]), None, "too few to tell");
     }
 
     #[test]

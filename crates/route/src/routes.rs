@@ -1,7 +1,8 @@
 //! Where clients may go: what an agent pushes to whoever routes them.
 //!
 //! One picture, always whole, so that a lost or late one costs nothing: the next
-//! says everything again. Postcard between processes, JSON for people.
+//! says everything again. As JSON: a proxy may be of another build than its agents
+//! (docs/versions.md).
 //!
 //! Never an opinion: what is agreed, and what members said of themselves.
 
@@ -237,7 +238,7 @@ fn member(
         streaming: readable.is_some_and(|s| s.streaming == Some(state.ctl.term)),
         replay_lag_ms: readable.map(|s| s.replay_lag_ms),
         lag_bytes: leading.and_then(|l| behind(l.end)),
-        maintenance: m.state != MemberState::Voter || m.leaving || m.reinit,
+        maintenance: m.state != MemberState::Voter || m.leaving || m.reinit || m.maintenance,
         unreachable: fresh.is_none(),
     }
 }
@@ -271,13 +272,13 @@ impl Routes {
     /// As it goes over the wire.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        serde_json::to_vec(self).unwrap_or_default()
     }
 
     /// What `to_bytes` made; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Routes> {
-        postcard::from_bytes(bytes).ok()
+        serde_json::from_slice(bytes).ok()
     }
 
     /// Who was elected in its term, as far as it says: open or not.
@@ -301,12 +302,30 @@ impl Drained {
     /// As it goes over the wire.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        serde_json::to_vec(self).unwrap_or_default()
     }
 
     /// What `to_bytes` made; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Drained> {
-        postcard::from_bytes(bytes).ok()
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_readers_are_sent_where_somebody_works() {
+        let name = NodeId::new("n2").expect("it is a name");
+        let told = |change: fn(&mut Member)| {
+            let mut m = Member { raft_id: 2, state: MemberState::Voter, ..Member::default() };
+            change(&mut m);
+            let state = ClusterState { members: [(name.clone(), m)].into(), ..ClusterState::default() };
+            routes(&state, &BTreeMap::new(), &name, Own::default()).members[0].maintenance
+        };
+        assert!(!told(|_| ()));
+        assert!(told(|m| m.maintenance = true) && told(|m| m.leaving = true));
     }
 }

@@ -1,0 +1,56 @@
+//! Tells the agents how this proxy's clients fare, for whoever looks at the cluster.
+//!
+//! Once a second, and more often while clients are held: a failover is over within one.
+//! Nothing is counted for it, as the console's tables are made from the same.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use api::proxies::ProxyStatus;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::admin::tally;
+use crate::reactor::Reactor;
+use crate::routing::{Target, Wants};
+
+/// Between two looks at whether clients are held.
+const LOOK: Duration = Duration::from_millis(200);
+/// Every so many looks it is told in any case.
+const LOOKS_A_SECOND: u32 = 5;
+
+/// Tells it until the proxy ends, if there is a cluster to tell.
+pub async fn tell(reactor: Rc<Reactor>) {
+    let Some(follower) = reactor.threads.follower() else { return };
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut held = false;
+    for look in 0u32.. {
+        looks.tick().await;
+        let holds = holds(&reactor, Target::Primary, reactor.config.pool.lag_ms_max);
+        // Once more when it is over.
+        if holds || held || look % LOOKS_A_SECOND == 0 {
+            follower.set_presence(&presence(&reactor).await);
+        }
+        held = holds;
+    }
+}
+
+async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
+    let config = &reactor.config;
+    let doors = config.listen.iter().chain(&config.listen_read);
+    let mut all = ProxyStatus { listens: doors.take(1).cloned().collect(), ..ProxyStatus::default() };
+    let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
+    for (key, tally) in tally::by_key(&reactor.threads).await {
+        all.clients += number(tally.clients);
+        all.active += number(tally.active + tally.active_cancel);
+        all.servers += number(tally.servers());
+        all.wait_ms = all.wait_ms.max(tally.longest_wait_ms);
+        let held = holds(reactor, key.target, config.pool.lag_ms_max);
+        *(if held { &mut all.held } else { &mut all.waiting }) += number(tally.waiting);
+    }
+    all
+}
+
+fn holds(reactor: &Reactor, target: Target, lag_ms_max: u64) -> bool {
+    reactor.routing.borrow().holds(Wants { target, lag_ms_max })
+}
