@@ -79,7 +79,8 @@ impl Client {
     {
         let mut asked = tokio::task::JoinSet::new();
         for url in &self.urls {
-            let (one, path) = (Client { urls: vec![url.clone()], token: None }, path.to_string());
+            let one = Client { urls: vec![url.clone()], token: self.token.clone() };
+            let path = path.to_string();
             asked.spawn(async move { one.get::<T>(&path).await });
         }
         let mut best: Option<T> = None;

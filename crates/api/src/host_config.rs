@@ -10,6 +10,9 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::store_config::{self, Store};
+use crate::virtual_ip::VirtualIp;
+
 /// One host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,6 +42,9 @@ pub struct HostConfig {
     /// Whether faults may be made here on request.
     #[serde(default)]
     pub allow_drills: bool,
+    /// An OpenTelemetry collector, `http://host:4318`: it gets a trace of each change of leaders.
+    #[serde(default)]
+    pub traces: Option<String>,
     /// Where this node stands.
     #[serde(default)]
     pub zone: String,
@@ -52,18 +58,27 @@ pub struct HostConfig {
     pub listen: Listen,
     /// Our certificates.
     pub tls: Tls,
+    /// Where the cluster state is kept; without it in the agents themselves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<Store>,
     /// Our server; not on a witness.
     #[serde(default)]
     pub postgres: Option<Postgres>,
     /// A proxy on this host; none without it.
     #[serde(default)]
     pub proxy: Option<ProxyPorts>,
+    /// Commands that run when our role changes.
+    #[serde(default)]
+    pub hooks: Hooks,
+    /// Addresses that this host has while its server leads; none without it.
+    #[serde(default)]
+    pub virtual_ip: Option<VirtualIp>,
     /// Everybody else, for a cluster made here.
     #[serde(default, rename = "member")]
     pub members: Vec<Listed>,
 }
 
-/// Where an agent listens, `host:port` each.
+/// Where an agent listens: `host:port`, or several of them with commas between.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
@@ -123,6 +138,45 @@ pub struct ProxyPorts {
     /// The key, mode 0600.
     #[serde(default)]
     pub key: Option<PathBuf>,
+}
+
+/// Commands of the operator's: a program with its path, and arguments.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Hooks {
+    /// Told that this host is `primary` or `replica` now.
+    #[serde(default)]
+    pub on_role_change: Vec<String>,
+    /// Asked before this host is promoted; when it fails, another host leads.
+    #[serde(default)]
+    pub pre_promote: Vec<String>,
+    /// Each is killed after so many seconds, 1 to 3600.
+    #[serde(default = "hook_limit_s")]
+    pub limit_s: u64,
+}
+
+impl Default for Hooks {
+    fn default() -> Hooks {
+        Hooks { on_role_change: Vec::new(), pre_promote: Vec::new(), limit_s: hook_limit_s() }
+    }
+}
+
+impl Hooks {
+    fn check(&self) -> Result<(), String> {
+        for (key, command) in [("on_role_change", &self.on_role_change), ("pre_promote", &self.pre_promote)] {
+            if command.first().is_some_and(|program| !program.starts_with('/')) {
+                return Err(format!(
+                    "hooks.{key} must begin with the path of a program, as [\"/usr/local/bin/tell\"]"
+                ));
+            }
+        }
+        let limits = 1..=3600;
+        limits.contains(&self.limit_s).then_some(()).ok_or("hooks.limit_s must be from 1 to 3600".to_string())
+    }
+}
+
+fn hook_limit_s() -> u64 {
+    30
 }
 
 fn yes() -> bool {
@@ -224,27 +278,51 @@ impl HostConfig {
             );
         }
         let addresses = [("listen.api", &self.listen.api), ("listen.peers", &self.listen.peers)];
-        for (key, address) in addresses.into_iter().chain(self.join.iter().map(|a| ("join", a))) {
-            check_address(address).map_err(|why| format!("{key} = \"{address}\": {why}"))?;
+        for (key, all) in addresses.into_iter().chain(self.join.iter().map(|a| ("join", a))) {
+            let checked = each(all).try_for_each(check_address);
+            checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
+        }
+        self.hooks.check()?;
+        if let Some(virtual_ip) = &self.virtual_ip {
+            let Some(postgres) = &self.postgres else {
+                return Err("a witness never leads: take [virtual_ip] out".into());
+            };
+            let proxy = self.proxy.iter().filter(|p| p.enabled).flat_map(|p| &p.listen);
+            let listen: Vec<String> = postgres.listen.iter().chain(proxy).cloned().collect();
+            virtual_ip.check(&self.address, &listen)?;
+        }
+        if let Some(store) = &self.store {
+            store.check().map_err(|why| format!("[store]: {why}"))?;
+        }
+        if let Some(url) = &self.traces {
+            let address = url.strip_prefix("http://").ok_or("it is no http://host:port");
+            let checked = address.and_then(|a| check_address(a.trim_end_matches('/')));
+            checked.map_err(|why| format!("traces = \"{url}\": {why}"))?;
         }
         Ok(())
+    }
+
+    /// The etcd that keeps the cluster state, if one does.
+    #[must_use]
+    pub fn etcd(&self) -> Option<&Store> {
+        self.store.as_ref().filter(|s| s.kind == store_config::Kind::Etcd)
     }
 
     /// Where others reach us.
     #[must_use]
     pub fn addresses(&self) -> Addresses {
         let at = |address: &str| {
-            address.rsplit_once(':').map_or(String::new(), |(_, port)| format!("{}:{port}", self.address))
+            let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+            port.map_or(String::new(), |port| host_port(&self.address, port))
         };
-        let postgres =
-            self.postgres.as_ref().map_or(String::new(), |p| format!("{}:{}", self.address, p.port));
+        let postgres = self.postgres.as_ref().map_or(String::new(), |p| host_port(&self.address, p.port));
         Addresses { peers: at(&self.listen.peers), api: at(&self.listen.api), postgres }
     }
 
     /// The members of a cluster made here, ourselves among them.
     #[must_use]
     pub fn registrations(&self) -> BTreeMap<NodeId, Registration> {
-        let tags = Tags { no_failover: false, priority: self.priority, zone: self.zone.clone() };
+        let tags = Tags { priority: self.priority, zone: self.zone.clone(), ..Tags::default() };
         let own = Registration { kind: self.kind, addresses: self.addresses(), tags };
         let other = |m: &Listed| {
             let addresses =
@@ -253,6 +331,17 @@ impl HostConfig {
         };
         self.members.iter().map(other).chain([(self.name.clone(), own)]).collect()
     }
+}
+
+/// The addresses in one that names several.
+pub fn each(addresses: &str) -> impl Iterator<Item = &str> {
+    addresses.split(',').map(str::trim)
+}
+
+/// `host:port`; IPv6 addresses are put in brackets.
+#[must_use]
+pub fn host_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Whether `address` is a `host:port`; IPv6 addresses stand in brackets.
@@ -276,6 +365,13 @@ pub fn check_address(address: &str) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_address_of_version_six_stands_in_brackets() {
+        assert_eq!(host_port("fd00::1", 5432), "[fd00::1]:5432");
+        assert_eq!(host_port("db1", 5432), "db1:5432");
+        assert_eq!(each("[::1]:1, db1:2").collect::<Vec<_>>(), ["[::1]:1", "db1:2"]);
+    }
 
     #[test]
     fn addresses_are_checked() {

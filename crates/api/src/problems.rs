@@ -2,7 +2,7 @@
 
 use cluster::report::Leading;
 use cluster::state::Phase;
-use cluster::{ClusterState, MemberId, Rule};
+use cluster::{ClusterState, Durability, MemberId, Rule};
 
 use crate::status::MemberStatus;
 use crate::verbs::Problem;
@@ -14,6 +14,33 @@ pub(crate) fn one_copy() -> Problem {
         what: "commits wait for a witness alone: its WAL keeps them, and the database has one copy"
             .to_string(),
         advice: "bring a standby back; it acknowledges again by itself".to_string(),
+    }
+}
+
+/// Nothing can be agreed: the leader goes on, and nobody could follow it.
+pub(crate) fn no_etcd(trouble: &str) -> Problem {
+    let (code, why) = trouble.split_once(": ").unwrap_or(("TAN0217", trouble));
+    Problem {
+        code: code.to_string(),
+        what: format!("nobody can be elected, and nothing can be changed: {why}"),
+        advice: "a leader that takes writes goes on meanwhile; should it fail, nobody follows it".to_string(),
+    }
+}
+
+/// Whether commits are to reach another zone, and may be acknowledged without.
+pub(crate) fn is_one_zone(state: &ClusterState, rule: &Rule, leader: &MemberId) -> bool {
+    let zone = |m: &MemberId| state.members.get(&m.node).map_or("", |m| m.tags.zone.as_str());
+    let near = |m: &&MemberId| zone(m).is_empty() || zone(m) == zone(leader);
+    let asked = state.settings.across_zones && state.settings.durability != Durability::Async;
+    asked && rule.standbys().iter().filter(near).count() >= rule.acks().max(1) as usize
+}
+
+pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
+    let zone = state.members.get(&leader.node).map_or("", |m| m.tags.zone.as_str());
+    Problem {
+        code: "TAN0646".to_string(),
+        what: format!("commits are acknowledged within zone '{zone}' alone, and are to reach another"),
+        advice: "bring a standby of another zone back; it acknowledges again by itself".to_string(),
     }
 }
 
@@ -95,19 +122,22 @@ pub(crate) fn problems(
             "bring a standby back; it acknowledges again by itself",
         );
     }
-    for m in members.iter().filter(|m| matches!(m.state.as_str(), "unreachable" | "quarantined" | "stopped"))
-    {
+    let away = ["unreachable", "quarantined", "stopped"];
+    let amiss = |m: &&MemberStatus| away.contains(&m.state.as_str()) || m.trouble.is_some();
+    // Who is worked on may be away.
+    for m in members.iter().filter(|m| !m.maintenance || m.state == "quarantined").filter(amiss) {
         if m.standing == "registered" {
             let advice = "start its agent, with a certificate of this cluster's CA in that name";
             add("TAN0621", format!("{} may join and has not yet", m.name), advice);
             continue;
         }
         let why = m.trouble.clone().map_or(String::new(), |t| format!(" ({t})"));
-        add(
-            "TAN0612",
-            format!("{} is {}{why}", m.name, m.state),
-            "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew",
-        );
+        // A leader's copy may be the only whole one.
+        let advice = match m.role.as_str() {
+            "leader" => "look at its host and its agent's log",
+            _ => "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew",
+        };
+        add("TAN0612", format!("{} is {}{why}", m.name, m.state), advice);
     }
     if state.ctl.paused {
         add("TAN0613", "automatic failover is paused".into(), "'tanist resume' when the work is done");

@@ -11,7 +11,11 @@ use cluster::state::Phase;
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::problems::{one_copy, problems, stall};
+use crate::notes;
+use crate::outlook::{Outlook, outlook};
+use crate::problems::{is_one_zone, no_etcd, one_copy, one_zone, problems, stall};
+use crate::proxies::ProxyStatus;
+use crate::upkeep::{PlanStatus, planned};
 use crate::verbs::Problem;
 
 pub use crate::routes::REPORT_AGE_MS_MAX;
@@ -52,6 +56,28 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// What is wrong now, and what to do.
     pub problems: Vec<Problem>,
+    /// What the next failure would cost; empty while no writes are taken.
+    #[serde(default)]
+    pub outlook: Outlook,
+    /// Proxies that follow the answering agent, as they last told.
+    #[serde(default)]
+    pub proxies: Vec<ProxyStatus>,
+    /// Whose servers are still to be restarted, in this order.
+    #[serde(default)]
+    pub restarts: Vec<String>,
+    /// What is to be done later, the next first.
+    #[serde(default)]
+    pub plans: Vec<PlanStatus>,
+    /// The etcd that keeps what is agreed; none where the members do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdStatus>,
+}
+
+/// How the answering agent fares with the cluster's etcd.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdStatus {
+    /// Why nothing can be agreed now, if so: a code, and what it means.
+    pub trouble: Option<String>,
 }
 
 /// A commit rule, as people say it.
@@ -94,6 +120,16 @@ pub struct MemberStatus {
     pub trouble: Option<String>,
     /// What it may do.
     pub tags: BTreeMap<String, String>,
+    /// The version of Tanist that it runs; empty while that can't be told.
+    #[serde(default)]
+    pub build: String,
+    /// An operator works on it: nobody is alarmed by its absence.
+    #[serde(default)]
+    pub maintenance: bool,
+    /// What else is worth knowing, in words: maintenance, what sort of replica it is, what waits
+    /// for a restart. Empty for a member like any other.
+    #[serde(default)]
+    pub note: String,
 }
 
 /// The picture of one agent, whose own report is among `reports` with age 0.
@@ -102,6 +138,7 @@ pub fn status(
     state: &ClusterState,
     reports: &BTreeMap<NodeId, (Report, u64)>,
     waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
 ) -> Status {
     let fresh = |n: &NodeId| reports.get(n).filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(r, _)| r);
     let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase != Phase::Revoking);
@@ -124,9 +161,15 @@ pub fn status(
     // WAL without a base is no second copy ((g), C-15).
     let data = |m: &MemberId| state.member(m).is_some_and(|m| m.kind == Kind::Data);
     let baseless = acks > 0 && several && !rule.iter().flat_map(|r| r.standbys()).any(data);
-    let mut problems = problems(state, (open, leads.is_some()), lonely, &members);
+    let agents = state.members.iter().filter(|(n, m)| m.votes() && fresh(n).is_some()).count();
+    let heard = who_agrees(state, agents, etcd);
+    let leader_heard = leader.is_some_and(|l| fresh(&l.node).is_some());
+    let mut problems = problems(state, (open, leader_heard), lonely, &members);
     problems.extend(stalled);
+    problems.extend(etcd.and_then(|e| e.trouble.as_deref()).map(no_etcd));
     problems.extend(baseless.then(one_copy));
+    let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
+    problems.extend(near.map(|(_, l)| one_zone(state, l)));
     Status {
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
@@ -138,7 +181,7 @@ pub fn status(
         writable,
         durability: state.settings.durability.to_string(),
         sync: Sync { names, acks },
-        degraded: lonely || baseless,
+        degraded: lonely || baseless || near.is_some(),
         paused: state.ctl.paused,
         switchover: state
             .ctl
@@ -148,6 +191,22 @@ pub fn status(
         waiting,
         members,
         problems,
+        outlook: leads.filter(|_| writable).map(|l| outlook(state, l, heard)).unwrap_or_default(),
+        proxies: Vec::new(),
+        restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
+        plans: planned(state),
+        etcd: etcd.cloned(),
+    }
+}
+
+/// How many members count as heard where a majority of them has to agree. An etcd that answers stands for all
+/// of them, however many are lost; without it nobody can be elected. In async the time that an election waits
+/// rests on the members themselves.
+fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) -> usize {
+    match etcd {
+        Some(EtcdStatus { trouble: Some(_) }) => 0,
+        Some(_) if state.settings.durability != Durability::Async => 2 * state.members.len(),
+        Some(_) | None => agents,
     }
 }
 
@@ -160,7 +219,8 @@ fn phase(phase: Phase) -> &'static str {
 }
 
 /// Why the current term is led as it is: its newest telling event.
-fn why(state: &ClusterState) -> String {
+#[must_use]
+pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
     let telling = |r: &R| matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. });
     let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
@@ -189,16 +249,7 @@ fn member(
         Some(percent) => format!("{} {percent} %: {}", p.what, p.detail),
         None => format!("{}: {}", p.what, p.detail),
     });
-    let mut tags = BTreeMap::new();
-    if m.tags.no_failover {
-        tags.insert("no_failover".to_string(), "true".to_string());
-    }
-    if m.tags.priority != 0 {
-        tags.insert("priority".to_string(), m.tags.priority.to_string());
-    }
-    if !m.tags.zone.is_empty() {
-        tags.insert("zone".to_string(), m.tags.zone.clone());
-    }
+    let tags = m.tags.named().into_iter().map(|(name, value)| (name.to_string(), value)).collect();
     MemberStatus {
         name: node.to_string(),
         role: role.to_string(),
@@ -212,8 +263,18 @@ fn member(
         postgres: m.addresses.postgres.clone(),
         progress: in_words,
         standing: standing(&m.state).to_string(),
-        trouble: server.and_then(|s| s.trouble.clone()),
+        trouble: server.and_then(|s| s.trouble.clone()).or_else(|| match &m.state {
+            MemberState::Quarantined { why } => Some(why.clone()),
+            _ => None,
+        }),
         tags,
+        build: report.map(|r| r.build.clone()).unwrap_or_default(),
+        maintenance: m.maintenance,
+        note: notes::in_words(
+            m,
+            server,
+            server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up)),
+        ),
     }
 }
 
@@ -244,7 +305,8 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
         ServerState::Empty if m.state == MemberState::Clone => "cloning",
         ServerState::Empty | ServerState::Down => "stopped",
         ServerState::Primary if leads => "running",
-        ServerState::Starting | ServerState::Primary | ServerState::Promoting => "catching-up",
+        ServerState::Starting => "starting",
+        ServerState::Primary | ServerState::Promoting => "catching-up",
         ServerState::Standby if server.streaming.is_some() && m.state == MemberState::Voter => "streaming",
         ServerState::Standby => "catching-up",
     }
@@ -264,6 +326,10 @@ mod tests {
     /// What status says where n1 leads, commits wait for one of n2 and n3, and these replied
     /// so many milliseconds ago.
     fn said(replies: &[(&str, u64)]) -> Status {
+        said_with(replies, None)
+    }
+
+    fn said_with(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
         let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
         let mut state = ClusterState::default();
         (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
@@ -282,7 +348,19 @@ mod tests {
         let standbys = replies.iter().map(row).collect();
         let leading = Leading { writable: true, standbys, ..Leading::default() };
         let report = Report { leading: Some(leading), ..Report::first(id("n1")) };
-        status(&state, &BTreeMap::from([(id("n1").node, (report, 0))]), None)
+        status(&state, &BTreeMap::from([(id("n1").node, (report, 0))]), None, etcd)
+    }
+
+    #[test]
+    fn where_an_etcd_agrees_no_majority_of_members_is_needed() {
+        let replies = [("n2", 10), ("n3", 10)];
+        let etcd = EtcdStatus { trouble: None };
+        assert_eq!(said_with(&replies, Some(&etcd)).problems, []);
+        let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()) };
+        let said = said_with(&replies, Some(&lost));
+        assert_eq!((said.writable, said.outlook.may_fail), (true, 0), "the leader goes on");
+        assert_eq!(said.problems[0].code, "TAN0217");
+        assert!(said.problems[0].what.ends_with("no endpoint answers"), "{said:?}");
     }
 
     #[test]
@@ -292,8 +370,19 @@ mod tests {
         (state.ctl.term, state.ctl.phase) = (Term(2), Phase::Revoking);
         let mode = state.settings.durability;
         state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
-        let said = status(&state, &BTreeMap::new(), None);
+        let said = status(&state, &BTreeMap::new(), None, None);
         assert_eq!((said.sync.acks, said.degraded), (1, false));
+    }
+
+    #[test]
+    fn a_leader_without_a_server_is_heard_all_the_same() {
+        let mut state = ClusterState::default();
+        (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
+        let first = |reports| status(&state, &reports, None, None).problems[0].what.clone();
+        let heard = first(BTreeMap::from([(id("n1").node, (Report::first(id("n1")), 0))]));
+        assert!(heard.starts_with("no writes are taken: n1 leads"), "{heard}");
+        let silent = first(BTreeMap::new());
+        assert!(silent.starts_with("whether writes are taken is not known"), "{silent}");
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Bodies of requests and answers of the changing verbs.
 
 use cluster::NodeId;
+use cluster::command::Tags;
+use cluster::node::BadName;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/switchover`.
@@ -30,6 +32,17 @@ pub struct FailoverBody {
     pub dry_run: bool,
 }
 
+/// `POST /v1/store/new`: the store is founded anew by the agent that is asked, after the loss of
+/// its majority.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct FoundingBody {
+    /// Who is declared dead: exactly those that the agent does not hear.
+    pub dead: Vec<NodeId>,
+    /// Only say what would happen.
+    pub dry_run: bool,
+}
+
 /// `POST /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,6 +51,49 @@ pub struct MemberBody {
     pub name: NodeId,
     /// What it is and where.
     pub registration: cluster::command::Registration,
+}
+
+/// `POST /v1/members/{name}/tags`: what is to change; the rest stays.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TagsBody {
+    /// Must not lead unless an operator names it.
+    pub no_failover: Option<bool>,
+    /// Among equals the highest leads.
+    pub priority: Option<i32>,
+    /// Where it stands; empty: nowhere in particular.
+    pub zone: Option<String>,
+    /// No commit waits for it.
+    pub no_sync: Option<bool>,
+    /// A member of a second site: it listens to the store and has no vote in it.
+    pub no_vote: Option<bool>,
+    /// It replays commits so many seconds late.
+    pub delay_s: Option<u32>,
+    /// Whose server it streams from; empty: the leader's.
+    pub upstream: Option<String>,
+}
+
+impl TagsBody {
+    /// `tags` as they are to be.
+    ///
+    /// # Errors
+    /// That an upstream has no good name.
+    pub fn onto(&self, tags: &Tags) -> Result<Tags, BadName> {
+        let upstream = match self.upstream.as_deref() {
+            None => tags.upstream.clone(),
+            Some("") => None,
+            Some(name) => Some(NodeId::new(name)?),
+        };
+        Ok(Tags {
+            no_failover: self.no_failover.unwrap_or(tags.no_failover),
+            priority: self.priority.unwrap_or(tags.priority),
+            zone: self.zone.clone().unwrap_or_else(|| tags.zone.clone()),
+            no_sync: self.no_sync.unwrap_or(tags.no_sync),
+            no_vote: self.no_vote.unwrap_or(tags.no_vote),
+            delay_s: self.delay_s.unwrap_or(tags.delay_s),
+            upstream,
+        })
+    }
 }
 
 /// `POST /v1/drill/fault`.
@@ -49,6 +105,18 @@ pub struct FaultBody {
     /// How long it lasts, in milliseconds; of no meaning for some.
     #[serde(default)]
     pub ms: u64,
+    /// It also ends when no drill has been heard of for some seconds (`PUT /v1/drill`).
+    #[serde(default)]
+    pub watched: bool,
+}
+
+/// One line of `GET /v1/drill/faults`: whether a fault can be made on the node that is asked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ability {
+    /// Which.
+    pub fault: Fault,
+    /// Why not, if it can't.
+    pub why_not: Option<String>,
 }
 
 /// What a drill may have done to the node that is asked.
@@ -65,6 +133,43 @@ pub enum Fault {
     KillPostmaster,
     /// Guard, agent and server are killed at once.
     KillNode,
+    /// Nothing comes or goes by the network, but for ssh and this API, and nobody is told.
+    CutNetwork,
+    /// The server's disk does few writes a second.
+    SlowDisk,
+}
+
+impl Fault {
+    /// All of them.
+    pub const ALL: [Fault; 7] = [
+        Fault::FreezeAgent,
+        Fault::KillAgent,
+        Fault::FreezePostmaster,
+        Fault::KillPostmaster,
+        Fault::KillNode,
+        Fault::CutNetwork,
+        Fault::SlowDisk,
+    ];
+}
+
+/// `PUT /v1/drill`: a running drill tells the agents what it does, once a second. `GET` gives it to whoever shows it;
+/// `null` when none runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Notice {
+    /// Name of its plan.
+    pub plan: String,
+    /// What it does now, in words.
+    pub step: String,
+    /// Which step that is, from 1 on.
+    pub at: u32,
+    /// Of how many.
+    pub of: u32,
+    /// When the drill began, Unix milliseconds.
+    pub began_ms: u64,
+    /// It is over, and how it ended.
+    #[serde(default)]
+    pub verdict: Option<String>,
 }
 
 /// What a verb did.

@@ -30,12 +30,12 @@ impl Known {
     /// As it is sent.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        serde_json::to_vec(self).unwrap_or_default()
     }
 
     /// What `to_bytes` made; `None` for anything else.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Known> {
-        postcard::from_bytes(bytes).ok()
+        serde_json::from_slice(bytes).ok()
     }
 }

@@ -90,8 +90,7 @@ fn member(kind: Kind, state: MemberState) -> Member {
         addresses: Default::default(),
         tags: Default::default(),
         state,
-        leaving: false,
-        reinit: false,
+        ..Member::default()
     }
 }
 

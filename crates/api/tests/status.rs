@@ -21,8 +21,7 @@ fn member(state: MemberState) -> Member {
         addresses: Default::default(),
         tags: Default::default(),
         state,
-        leaving: false,
-        reinit: false,
+        ..Member::default()
     }
 }
 
@@ -37,7 +36,7 @@ fn rebuilt_by(what: &str) -> (String, String) {
         progress: Some(progress),
         ..Report::first(MemberId::new(node.clone(), 1))
     };
-    let said = status(&state, &BTreeMap::from([(node, (report, 0))]), None);
+    let said = status(&state, &BTreeMap::from([(node, (report, 0))]), None, None);
     (said.members[0].state.clone(), said.members[0].standing.clone())
 }
 
@@ -60,7 +59,7 @@ fn of_writes(phase: Phase, paused: bool, heard: &[&str]) -> String {
         Report { leading, ..Report::first(MemberId::new(node(n), 1)) }
     };
     let reports = heard.iter().map(|n| (node(n), (report(n), 0))).collect();
-    let all = status(&state, &reports, None).problems;
+    let all = status(&state, &reports, None, None).problems;
     let problem = all.into_iter().find(|p| p.code == "TAN0610").expect("nobody takes writes");
     format!("{}. {}", problem.what, problem.advice)
 }

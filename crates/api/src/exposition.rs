@@ -1,0 +1,119 @@
+//! The text in which Prometheus reads figures, in both of its forms.
+//!
+//! Written by agents and proxies alike. Knows no figure: whoever has some names them.
+
+use std::fmt::{Display, Write as _};
+
+/// Which of the two forms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Form {
+    /// Prometheus's own, which everybody reads.
+    #[default]
+    Text,
+    /// OpenMetrics 1.0: for those who ask for it.
+    OpenMetrics,
+}
+
+impl Form {
+    /// What a request's `Accept` asks for.
+    #[must_use]
+    pub fn wanted(accept: Option<&str>) -> Form {
+        let open = accept.is_some_and(|a| a.contains("application/openmetrics-text"));
+        if open { Form::OpenMetrics } else { Form::Text }
+    }
+
+    /// What the answer is to be called.
+    #[must_use]
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Form::Text => "text/plain; version=0.0.4; charset=utf-8",
+            Form::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+        }
+    }
+}
+
+/// Writes families one after the other.
+#[derive(Debug)]
+pub struct Page {
+    prefix: &'static str,
+    common: String,
+    form: Form,
+    text: String,
+}
+
+impl Page {
+    /// An empty page, whose names all begin with `prefix` and whose values all have the labels `common`.
+    #[must_use]
+    pub fn new(prefix: &'static str, form: Form, common: &[(&str, &str)]) -> Page {
+        Page { prefix, common: pairs(common), form, text: String::new() }
+    }
+
+    /// Begins a family: the values that follow belong to it. A counter's name ends in `_total`.
+    pub fn family(&mut self, name: &str, kind: &str, help: &str) {
+        let bare = name.strip_suffix("_total").filter(|_| self.form == Form::OpenMetrics);
+        let (prefix, name) = (self.prefix, bare.unwrap_or(name));
+        let _ = writeln!(self.text, "# HELP {prefix}{name} {help}\n# TYPE {prefix}{name} {kind}");
+    }
+
+    /// One value of the family.
+    pub fn value(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+        let own = pairs(labels);
+        let comma = if self.common.is_empty() || own.is_empty() { "" } else { "," };
+        let labels = format!("{}{comma}{own}", self.common);
+        let braces = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
+        let _ = writeln!(self.text, "{}{name}{braces} {value}", self.prefix);
+    }
+
+    /// A family of one value.
+    pub fn one(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
+        self.family(name, kind, help);
+        self.value(name, &[], value);
+    }
+
+    /// The page, whole.
+    #[must_use]
+    pub fn end(mut self) -> String {
+        if self.form == Form::OpenMetrics {
+            self.text.push_str("# EOF\n");
+        }
+        self.text
+    }
+}
+
+fn pairs(labels: &[(&str, &str)]) -> String {
+    let escape = |v: &str| v.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    let pairs: Vec<String> = labels.iter().map(|(k, v)| format!("{k}=\"{}\"", escape(v))).collect();
+    pairs.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(form: Form, common: &[(&str, &str)]) -> String {
+        let mut page = Page::new("tanist_", form, common);
+        page.family("commits_total", "counter", "Commits.");
+        page.value("commits_total", &[("database", "a\"b\\c\nd")], 7);
+        page.one("term", "gauge", "The term.", 1.5);
+        page.end()
+    }
+
+    #[test]
+    fn labels_are_escaped_and_names_have_their_prefix() {
+        let text = "# HELP tanist_commits_total Commits.\n# TYPE tanist_commits_total counter\n\
+                    tanist_commits_total{database=\"a\\\"b\\\\c\\nd\"} 7\n\
+                    # HELP tanist_term The term.\n# TYPE tanist_term gauge\ntanist_term 1.5\n";
+        assert_eq!(page(Form::Text, &[]), text);
+    }
+
+    #[test]
+    fn who_asks_for_openmetrics_gets_it() {
+        let asked = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
+        assert_eq!(Form::wanted(Some(asked)), Form::OpenMetrics);
+        assert_eq!((Form::wanted(Some("*/*")), Form::wanted(None)), (Form::Text, Form::Text));
+        let text = page(Form::OpenMetrics, &[("node", "n1")]);
+        assert!(text.contains("# TYPE tanist_commits counter\n"), "{text}");
+        assert!(text.contains("\ntanist_commits_total{node=\"n1\",database="), "{text}");
+        assert!(text.ends_with("\ntanist_term{node=\"n1\"} 1.5\n# EOF\n"), "{text}");
+    }
+}

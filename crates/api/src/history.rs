@@ -1,0 +1,37 @@
+//! `/v1/history`: what happened and why, as every agent tells it.
+
+use cluster::state::Event;
+use serde::{Deserialize, Serialize};
+
+use crate::{Client, ClientError};
+
+/// One event.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// When, Unix milliseconds.
+    pub at_ms: u64,
+    /// The term.
+    pub term: u64,
+    /// Its number.
+    pub revision: u64,
+    /// Who asked for it.
+    pub by: String,
+    /// What and why, in one sentence.
+    pub what: String,
+}
+
+impl From<&Event> for Entry {
+    fn from(e: &Event) -> Entry {
+        let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
+        Entry { at_ms: e.at_ms, term, revision: e.revision, by, what }
+    }
+}
+
+/// Events after a revision, by whoever knows the newest.
+///
+/// # Errors
+/// As `Client::best`.
+pub async fn since(client: &Client, revision: u64) -> Result<Vec<Entry>, ClientError> {
+    let path = format!("/v1/history?since={revision}");
+    client.best(&path, |all: &Vec<Entry>| all.last().map(|e| e.revision)).await
+}

@@ -1,0 +1,82 @@
+//! What is worth knowing of a member beside its figures, as people say it: what an operator does
+//! with it, what sort of replica it is, what waits for a restart.
+
+use cluster::NodeId;
+use cluster::command::{Member, Tags};
+use cluster::report::ServerReport;
+
+use crate::units::span;
+
+/// In words; empty for a member like any other. `from`: the standby that it streams from.
+pub(crate) fn in_words(member: &Member, server: Option<&ServerReport>, from: Option<&NodeId>) -> String {
+    let on = |set: bool, words: &str| set.then(|| words.to_string());
+    let mut all = vec![
+        on(member.maintenance, "under maintenance"),
+        on(member.restart.is_some(), "is to be restarted"),
+        server.and_then(new_programs),
+        server.and_then(new_settings),
+    ];
+    all.extend(kind(&member.tags, from));
+    all.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+/// The programs on disk are not those that run.
+fn new_programs(server: &ServerReport) -> Option<String> {
+    let (runs, waits) = (server.version, server.installed);
+    let name = |version: u32| format!("{}.{}", version / 10_000, version % 10_000);
+    let differs = runs != 0 && waits != 0 && runs != waits;
+    differs.then(|| format!("PostgreSQL {} runs, {} is installed", name(runs), name(waits)))
+}
+
+fn new_settings(server: &ServerReport) -> Option<String> {
+    let names = &server.pending_restart;
+    let verb = if names.len() == 1 { "waits" } else { "wait" };
+    (!names.is_empty()).then(|| format!("{} {verb} for a restart", names.join(", ")))
+}
+
+fn kind(tags: &Tags, from: Option<&NodeId>) -> [Option<String>; 7] {
+    let on = |set: bool, words: &str| set.then(|| words.to_string());
+    let upstream = match (from, &tags.upstream) {
+        (Some(from), _) => Some(format!("streams from {from}")),
+        (None, Some(to)) => Some(format!("is to stream from {to}")),
+        (None, None) => None,
+    };
+    [
+        on(!tags.zone.is_empty(), &format!("zone {}", tags.zone)),
+        on(tags.no_vote, "second site"),
+        on(tags.delay_s > 0, &format!("delayed by {}", span(u64::from(tags.delay_s) * 1000))),
+        upstream,
+        on(tags.no_failover && !tags.no_vote, "never leads by itself"),
+        on(tags.no_sync && !tags.no_vote, "no commit waits for it"),
+        on(tags.priority != 0, &format!("priority {}", tags.priority)),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_like_any_other_needs_no_words() {
+        let same = ServerReport { version: 150_017, installed: 150_017, ..ServerReport::default() };
+        assert_eq!(in_words(&Member::default(), Some(&same), None), "");
+        let tags = Tags { zone: "b".into(), delay_s: 3600, no_failover: true, ..Tags::default() };
+        let delayed = Member { tags, ..Member::default() };
+        assert_eq!(
+            in_words(&delayed, None, Some(&NodeId::new("n2").unwrap())),
+            "zone b, delayed by 60 min, streams from n2, never leads by itself"
+        );
+    }
+
+    #[test]
+    fn what_waits_for_a_restart_is_told() {
+        let pending_restart = vec!["max_connections".to_string()];
+        let old =
+            ServerReport { version: 150_017, installed: 150_019, pending_restart, ..Default::default() };
+        let member = Member { maintenance: true, ..Member::default() };
+        assert_eq!(
+            in_words(&member, Some(&old), None),
+            "under maintenance, PostgreSQL 15.17 runs, 15.19 is installed, max_connections waits for a restart"
+        );
+    }
+}

@@ -1,0 +1,224 @@
+//! What the next failure would cost: how many hosts may go, who would lead, how
+//! long writes would be away, and what would be lost.
+//!
+//! A forecast from what one agent knows now, for people. The election itself asks
+//! nobody here.
+
+use std::cmp::Reverse;
+
+use cluster::command::{Kind, MemberState};
+use cluster::report::{Leading, StandbyProgress};
+use cluster::{ClusterState, Durability, MemberId, Rule};
+use serde::{Deserialize, Serialize};
+
+use crate::units::bytes;
+
+/// From the election to the first acknowledged write, where nothing is left to replay (docs/benchmarks.md: the
+/// leader's processes killed, less the silence until it is missed).
+pub const PROMOTION_MS: u64 = 380;
+
+/// What the next failure costs then.
+const PAUSED: &str = "Failover is paused: if the leader is lost, writes stop until it is back or somebody asks for a failover.";
+
+/// The forecast.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outlook {
+    /// So many hosts may fail at once, whichever they are, and writes go on.
+    pub may_fail: u32,
+    /// Who would most likely lead if the leader were lost now.
+    pub successor: Option<String>,
+    /// Writes would be away for about so long, in milliseconds.
+    pub away_ms: Option<u64>,
+    /// Acknowledged bytes of WAL that would be lost with the leader; always 0 in the quorum durabilities.
+    pub at_risk_bytes: u64,
+    /// All of it in one sentence.
+    pub words: String,
+}
+
+/// What counts for it.
+struct Margin {
+    /// Who may acknowledge, how many must, and who does.
+    named: usize,
+    acks: usize,
+    replying: usize,
+    /// Standbys that could lead.
+    fit: usize,
+    /// The store's voters: all, and those who were heard.
+    voters: usize,
+    heard: usize,
+    /// Commits go on without standbys.
+    alone_will_do: bool,
+}
+
+impl Margin {
+    /// Whether writes go on after any `lost` hosts are gone at once.
+    fn survives(&self, lost: usize) -> bool {
+        let others = lost - 1;
+        // With the leader among them: enough of its rule must answer, and one of them must be able to lead.
+        let blocked = self.replying.saturating_sub(others) + self.acks > self.named || self.named == 0;
+        let led = blocked && self.fit > others;
+        let acked = self.alone_will_do || self.replying.saturating_sub(lost) >= self.acks;
+        led && acked && self.heard.saturating_sub(lost) > self.voters / 2
+    }
+}
+
+/// The forecast while `leads` takes writes; `heard` are the members whose agents are heard.
+#[must_use]
+pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
+    let rule = state.newest_rule().map_or_else(Rule::leader_only, |r| r.rule.clone());
+    let asynchronous = state.settings.durability == Durability::Async;
+    let limit = state.settings.timing.shrink_ms;
+    let replies = |m: &MemberId| leads.hears(m, limit);
+    let counts = |m: &MemberId| rule.is_leader_only() || rule.names(m);
+    let fit = |p: &&StandbyProgress| {
+        let member = state.member(&p.member);
+        let able = member.is_some_and(|m| m.kind == Kind::Data && m.state == MemberState::Voter && m.leads());
+        able && replies(&p.member) && counts(&p.member)
+    };
+    let mut successors: Vec<&StandbyProgress> = leads.standbys.iter().filter(fit).collect();
+    // As an election chooses: most WAL, then priority, then by name.
+    let priority = |p: &StandbyProgress| state.member(&p.member).map(|m| m.tags.priority);
+    successors.sort_by_key(|p| (p.flush, priority(p), Reverse(p.member.clone())));
+    let next = successors.last();
+    // Alone, and not by choice: nobody else holds what was acknowledged.
+    let lonely = rule.is_leader_only() && !asynchronous;
+    let margin = Margin {
+        named: rule.standbys().len(),
+        acks: rule.acks() as usize,
+        replying: rule.standbys().iter().filter(|m| replies(m)).count(),
+        fit: if lonely { 0 } else { successors.len() },
+        voters: state.members.values().filter(|m| m.votes()).count(),
+        heard,
+        alone_will_do: state.settings.durability != Durability::Quorum,
+    };
+    let survivable = (1..=margin.voters).take_while(|lost| margin.survives(*lost)).count();
+    let missed =
+        if asynchronous { state.settings.timing.async_wait_ms } else { state.settings.timing.suspicion_ms };
+    // While failover is paused nobody takes over by itself, however many could.
+    let paused = state.ctl.paused;
+    let (next, may_fail) = if paused { (None, 0) } else { (next, survivable) };
+    let mut said = Outlook {
+        may_fail: u32::try_from(may_fail).unwrap_or(u32::MAX),
+        successor: next.filter(|_| !lonely).map(|p| p.member.node.to_string()),
+        away_ms: next.filter(|_| !lonely).map(|p| missed + PROMOTION_MS + p.replay_lag_ms),
+        at_risk_bytes: successors
+            .last()
+            .filter(|_| asynchronous)
+            .map_or(0, |p| leads.end.bytes_past(p.flush)),
+        words: String::new(),
+    };
+    said.words =
+        if paused && survivable > 0 { PAUSED.to_string() } else { words(&said, lonely, asynchronous) };
+    said
+}
+
+fn words(o: &Outlook, lonely: bool, asynchronous: bool) -> String {
+    if lonely {
+        return "Commits are on the leader's disk alone: if it is lost, writes stop until it is back."
+            .to_string();
+    }
+    let Some(away) = o.away_ms.filter(|_| o.may_fail > 0) else {
+        return "No host may fail now: one more, and writes stop until it is back.".to_string();
+    };
+    let who = match o.may_fail {
+        1 => "Any one host may fail".to_string(),
+        n => format!("Any {n} hosts may fail"),
+    };
+    let lost = match o.at_risk_bytes {
+        0 if asynchronous => "the last moment's writes may be lost".to_string(),
+        0 => "nothing lost".to_string(),
+        n => format!("{} of acknowledged writes lost", bytes(n)),
+    };
+    format!("{who}: {lost}, about {}.{} s away.", away / 1000, away % 1000 / 100)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::command::Member;
+    use cluster::{ActiveRule, Lsn, NodeId, Term};
+    use std::collections::BTreeSet;
+
+    fn id(name: &str) -> MemberId {
+        MemberId::new(NodeId::new(name).unwrap(), 1)
+    }
+
+    /// n1 leads `nodes` members, `acks` of the others must acknowledge, and the first `replying` of them reply.
+    fn foreseen(nodes: usize, acks: u32, replying: usize, mode: Durability) -> Outlook {
+        foreseen_with(nodes, acks, replying, mode, false)
+    }
+
+    fn foreseen_with(nodes: usize, acks: u32, replying: usize, mode: Durability, paused: bool) -> Outlook {
+        let names: Vec<MemberId> = (1..=nodes).map(|i| id(&format!("n{i}"))).collect();
+        let mut state = ClusterState::default();
+        state.settings.durability = mode;
+        for (i, name) in names.iter().enumerate() {
+            let member = Member {
+                incarnation: 1,
+                raft_id: i as u64 + 1,
+                kind: Kind::Data,
+                state: MemberState::Voter,
+                ..Member::default()
+            };
+            state.members.insert(name.node.clone(), member);
+        }
+        let standbys = BTreeSet::from_iter(names[1..].iter().cloned());
+        let rule = if acks == 0 { Rule::leader_only() } else { Rule::new(standbys, acks).unwrap() };
+        (state.ctl.leader, state.ctl.paused) = (Some(names[0].clone()), paused);
+        state.rules.push(ActiveRule { term: Term(0), leader: names[0].clone(), sub: 1, rule, mode });
+        let row = |member: &MemberId| StandbyProgress {
+            member: member.clone(),
+            streaming: true,
+            sent: Lsn(90),
+            write: Lsn(90),
+            flush: Lsn(90),
+            replay: Lsn(90),
+            reply_age_ms: 10,
+            replay_lag_ms: 0,
+        };
+        let leads = Leading {
+            writable: true,
+            end: Lsn(100),
+            standbys: names[1..=replying].iter().map(row).collect(),
+            ..Leading::default()
+        };
+        outlook(&state, &leads, replying + 1)
+    }
+
+    #[test]
+    fn so_many_hosts_may_fail() {
+        let quorum = Durability::Quorum;
+        let cases = [(3, 1, 2, 1), (3, 1, 1, 0), (5, 2, 4, 2), (5, 1, 4, 1), (5, 2, 3, 1), (2, 1, 1, 0)];
+        for (nodes, acks, replying, may_fail) in cases {
+            let said = foreseen(nodes, acks, replying, quorum);
+            assert_eq!(said.may_fail, may_fail, "{nodes} nodes, {acks} acks, {replying} reply: {said:?}");
+        }
+    }
+
+    #[test]
+    fn of_equals_the_first_by_name_is_next_as_in_an_election() {
+        assert_eq!(foreseen(3, 1, 2, Durability::Quorum).successor.as_deref(), Some("n2"));
+    }
+
+    #[test]
+    fn nobody_takes_over_while_failover_is_paused() {
+        let said = foreseen_with(3, 1, 2, Durability::Quorum, true);
+        assert_eq!((said.may_fail, said.successor, said.away_ms), (0, None, None));
+        assert!(said.words.starts_with("Failover is paused"), "{}", said.words);
+        assert_eq!(foreseen_with(3, 0, 2, Durability::Async, true).at_risk_bytes, 10);
+        let said = foreseen_with(3, 1, 1, Durability::Quorum, true);
+        assert!(said.words.starts_with("No host may fail"), "{}", said.words);
+    }
+
+    #[test]
+    fn it_is_said_in_words() {
+        let said = foreseen(3, 1, 2, Durability::Quorum);
+        assert_eq!(said.words, "Any one host may fail: nothing lost, about 0.8 s away.");
+        let said = foreseen(3, 0, 2, Durability::Async);
+        assert_eq!((said.at_risk_bytes, said.may_fail), (10, 1));
+        assert_eq!(said.words, "Any one host may fail: 10 B of acknowledged writes lost, about 3.5 s away.");
+        let said = foreseen(3, 0, 2, Durability::QuorumRelaxed);
+        assert!(said.words.starts_with("Commits are on the leader's disk alone"), "{said:?}");
+    }
+}

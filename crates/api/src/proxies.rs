@@ -1,0 +1,83 @@
+//! What a proxy tells the agents of itself: `proxies` of `/v1/status`.
+//!
+//! Told as JSON: a proxy and an agent of different versions leave out what one of them does not know.
+
+use serde::{Deserialize, Serialize};
+
+use crate::units;
+
+/// One proxy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyStatus {
+    /// Its name, as its certificate says.
+    pub name: String,
+    /// Where its clients come in: the first of its addresses.
+    pub listens: String,
+    /// Clients that are connected.
+    pub clients: u64,
+    /// Of those, who has a server now.
+    pub active: u64,
+    /// Who waits for one, as all that may be open are in use.
+    pub waiting: u64,
+    /// Who is held, as nobody takes their work now: during a failover or a switchover.
+    pub held: u64,
+    /// How long the first of those who are held or wait does so, in milliseconds.
+    pub wait_ms: u64,
+    /// Its connections to servers.
+    pub servers: u64,
+}
+
+impl ProxyStatus {
+    /// As it goes over the wire.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// What a proxy with this name said; `None` if it is no such word.
+    #[must_use]
+    pub fn from_bytes(name: &str, body: &[u8]) -> Option<ProxyStatus> {
+        let said: ProxyStatus = serde_json::from_slice(body).ok()?;
+        Some(ProxyStatus { name: name.to_string(), ..said })
+    }
+
+    /// `40 clients, 28 active, 12 held for 300 ms`.
+    #[must_use]
+    pub fn words(&self) -> String {
+        let clients = if self.clients == 1 { "client" } else { "clients" };
+        let mut words = format!("{} {clients}", self.clients);
+        let lasts = format!("for {}", units::span(self.wait_ms));
+        let mut add = |n: u64, what: String| {
+            if n > 0 {
+                words += &format!(", {n} {what}");
+            }
+        };
+        add(self.active, "active".to_string());
+        add(self.held, format!("held {lasts}"));
+        add(self.waiting, if self.held > 0 { "waiting".to_string() } else { format!("waiting {lasts}") });
+        words
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_says_what_its_clients_do() {
+        let mut proxy = ProxyStatus { clients: 40, active: 28, held: 12, wait_ms: 300, ..Default::default() };
+        assert_eq!(proxy.words(), "40 clients, 28 active, 12 held for 300 ms");
+        (proxy.active, proxy.held, proxy.waiting) = (0, 0, 2);
+        assert_eq!(proxy.words(), "40 clients, 2 waiting for 300 ms");
+        assert_eq!(ProxyStatus { clients: 1, ..Default::default() }.words(), "1 client");
+    }
+
+    #[test]
+    fn its_certificate_names_it_and_other_versions_are_understood() {
+        let said = br#"{"name":"somebody else","clients":3,"of a later version":[1]}"#;
+        let heard = ProxyStatus::from_bytes("app1", said).expect("it is understood");
+        assert_eq!(heard, ProxyStatus { name: "app1".to_string(), clients: 3, ..Default::default() });
+        assert_eq!(ProxyStatus::from_bytes("app1", b"4"), None);
+    }
+}

@@ -1,0 +1,316 @@
+//! Cluster-wide settings as the API gives and takes them, and as text that people edit.
+//!
+//! The text is TOML. What is not named in it has its default, so a line that is taken out undoes
+//! what it said.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use cluster::state::OldSettings;
+use cluster::{Durability, Settings, Timing};
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+/// `GET /v1/settings`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Document {
+    /// Those in force.
+    pub settings: Settings,
+    /// The revision with which they came.
+    pub since: u64,
+    /// Those of before, oldest first.
+    pub old: Vec<OldSettings>,
+    /// By member, what waits for a restart of its server.
+    pub waiting: BTreeMap<String, Vec<String>>,
+}
+
+/// `PUT /v1/settings`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Body {
+    /// All of them.
+    pub settings: Settings,
+    /// The revision that they were edited from: refused if others have come since.
+    pub from: Option<u64>,
+    /// Only say what would happen.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// What became of settings that were put.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Taken {
+    /// In one sentence.
+    pub said: String,
+    /// What differs from before, a line each.
+    pub changes: Vec<String>,
+    /// What waits for a restart.
+    pub restart: Vec<Restart>,
+    /// Members whose PostgreSQL could not be asked, and why.
+    pub unasked: BTreeMap<String, String>,
+    /// The revision of the settings in force.
+    pub since: u64,
+    /// Nothing was changed.
+    pub dry_run: bool,
+}
+
+/// A parameter that PostgreSQL takes only when it starts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restart {
+    /// Its name.
+    pub name: String,
+    /// As servers run with it, in PostgreSQL's own unit.
+    pub from: String,
+    /// As it is to be; empty: as built.
+    pub to: String,
+    /// Where the leader has to be restarted first, and where its standbys; `None`: in any order.
+    pub leader_first: Option<bool>,
+}
+
+/// Limits that a standby must not have below its leader's.
+pub const LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
+impl Restart {
+    /// The order follows from name and direction.
+    #[must_use]
+    pub fn new(name: &str, from: &str, to: &str) -> Restart {
+        let number = |text: &str| text.parse::<u64>().unwrap_or(0);
+        let leader_first = LIMITS.contains(&name).then(|| number(to) < number(from));
+        Restart { name: name.into(), from: from.into(), to: to.into(), leader_first }
+    }
+}
+
+/// Whoever has no token is shown this where a value may hold a password.
+pub const HIDDEN: &str = "(set, not shown)";
+
+/// The revision that a text was made from stands behind this, in its first line.
+const REVISION: &str = "# Settings of the cluster, revision ";
+
+/// The text of `settings`.
+#[must_use]
+pub fn to_text(settings: &Settings, since: u64) -> String {
+    let quoted = |text: &str| Value::String(text.to_string()).to_string();
+    let mut text = format!("{REVISION}{since}. What is not named has its default.\n\n");
+    let mut add = |line: String| text.push_str(&(line + "\n"));
+    add(format!("durability = \"{}\" # quorum, quorum-relaxed or async", settings.durability));
+    add(format!("acks = {} # standbys that acknowledge each commit", settings.acks));
+    add(format!(
+        "across_zones = {} # commits wait for another zone than the leader's",
+        settings.across_zones
+    ));
+    add(format!(
+        "clone_rate_mb = {} # MB/s for a new copy of the database; 0: no limit",
+        settings.clone_rate_mb
+    ));
+    for (name, lines) in [("hba", &settings.hba), ("ident", &settings.ident)] {
+        add(format!("\n# Lines of pg_{name}.conf for every member."));
+        add(format!("{name} = ["));
+        lines.iter().for_each(|line| add(format!("  {},", quoted(line))));
+        add("]".to_string());
+    }
+    add("\n# Parameters of PostgreSQL for every member.\n[parameters]".to_string());
+    for (name, value) in &settings.parameters {
+        let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        add(format!("{} = {}", if plain { name.clone() } else { quoted(name) }, quoted(value)));
+    }
+    let usual = Settings::default().timing.named();
+    add("\n# Patience and deadlines, in milliseconds.\n[timing]".to_string());
+    for ((name, value), (_, usual)) in settings.timing.named().into_iter().zip(usual) {
+        let name = name.trim_start_matches("timing.");
+        let mark = if value == usual { "# " } else { "" };
+        add(format!("{mark}{name} = {value}"));
+    }
+    text
+}
+
+/// The revision that a text was made from, if it says so.
+#[must_use]
+pub fn revision_of(text: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(REVISION))?;
+    line.split('.').next()?.trim().parse().ok()
+}
+
+/// The settings that a text says.
+///
+/// # Errors
+/// What is wrong with it, in words.
+pub fn from_text(text: &str) -> Result<Settings, String> {
+    let mut table: Table = text.parse().map_err(|e: toml::de::Error| e.to_string().trim_end().to_string())?;
+    let known =
+        ["durability", "acks", "across_zones", "clone_rate_mb", "hba", "ident", "parameters", "timing"];
+    if let Some(other) = table.keys().find(|key| !known.contains(&key.as_str())) {
+        return Err(format!("there is no setting '{other}'; PostgreSQL's own stand under [parameters]"));
+    }
+    let timing = table.get("timing").and_then(Value::as_table).cloned().unwrap_or_default();
+    if let Some(other) = timing.keys().find(|key| !is_timing(key)) {
+        return Err(format!("there is no setting 'timing.{other}'"));
+    }
+    if let Some(Value::Table(parameters)) = table.get_mut("parameters") {
+        for (name, value) in parameters.iter_mut() {
+            let said = match &*value {
+                Value::String(text) => text.clone(),
+                Value::Integer(number) => number.to_string(),
+                Value::Float(number) => number.to_string(),
+                Value::Boolean(on) => if *on { "on" } else { "off" }.to_string(),
+                Value::Datetime(_) | Value::Array(_) | Value::Table(_) => {
+                    return Err(format!("the value of '{name}' must be text in quotes"));
+                }
+            };
+            *value = Value::String(said);
+        }
+    }
+    Value::Table(table).try_into().map_err(|e: toml::de::Error| e.message().to_string())
+}
+
+fn is_timing(name: &str) -> bool {
+    let timing = Settings::default().timing.named();
+    timing.iter().any(|(known, _)| known.trim_start_matches("timing.") == name)
+}
+
+/// Changes one setting; an empty value takes a parameter out, and gives others their default.
+///
+/// # Errors
+/// What is wrong with the value, in words.
+pub fn set(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
+    let usual = Settings::default();
+    let name = name.trim().to_ascii_lowercase();
+    let value = value.trim();
+    let wrong = |wanted: &str| format!("'{value}' is no value of {name}: it takes {wanted}");
+    if let Some(constant) = name.strip_prefix("timing.") {
+        if !is_timing(constant) {
+            return Err(format!("there is no setting '{name}'"));
+        }
+        let mut all = Table::try_from(&settings.timing).map_err(|e| e.to_string())?;
+        all.remove(constant);
+        if !value.is_empty() {
+            let ms = value.trim_end_matches("ms").trim_end().parse::<u32>();
+            let ms = ms.map_err(|_| wrong("whole milliseconds"))?;
+            all.insert(constant.to_string(), Value::Integer(ms.into()));
+        }
+        settings.timing = all.try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
+        return Ok(());
+    }
+    match name.as_str() {
+        "durability" => {
+            let all = [Durability::Quorum, Durability::QuorumRelaxed, Durability::Async];
+            let found = all.into_iter().find(|d| d.to_string() == value || value.is_empty());
+            settings.durability = found.ok_or_else(|| wrong("quorum, quorum-relaxed or async"))?;
+        }
+        "acks" if value.is_empty() => settings.acks = usual.acks,
+        "acks" => settings.acks = value.parse().map_err(|_| wrong("a whole number"))?,
+        "timing" => {
+            settings.timing = match value {
+                "default" | "" => usual.timing,
+                "wide-area" => Timing::wide_area(),
+                _ => return Err(wrong("default or wide-area; single constants are set as timing.NAME")),
+            };
+        }
+        "clone_rate_mb" if value.is_empty() => settings.clone_rate_mb = usual.clone_rate_mb,
+        "clone_rate_mb" => settings.clone_rate_mb = value.parse().map_err(|_| wrong("whole MB/s"))?,
+        "across_zones" => {
+            settings.across_zones = match value {
+                "true" | "on" | "yes" => true,
+                "false" | "off" | "no" | "" => false,
+                _ => return Err(wrong("true or false")),
+            };
+        }
+        "hba" | "ident" => {
+            return Err(format!("lines of pg_{name}.conf are changed by 'settings {name} add' and 'remove'"));
+        }
+        _ if value.is_empty() => drop(settings.parameters.remove(&name)),
+        _ => drop(settings.parameters.insert(name, value.to_string())),
+    }
+    Ok(())
+}
+
+/// What waits and why, in lines that people read; none if nothing does.
+#[must_use]
+pub fn restart_words(restart: &[Restart]) -> String {
+    let mut text = String::new();
+    for r in restart {
+        let to = if r.to.is_empty() { "its default" } else { &r.to };
+        let order = match r.leader_first {
+            Some(true) => "; leader first, as no standby may have less than it",
+            Some(false) => "; standbys first, as none may have less than the leader",
+            None => "",
+        };
+        let _ = writeln!(text, "  {}: {} to {to}{order}", r.name, r.from);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_says_what_it_was_made_from() {
+        let mut settings = Settings { acks: 2, across_zones: true, ..Settings::default() };
+        settings.hba.push(r#"host all "a b" 10.0.0.0/8 cert"#.into());
+        settings.timing.shrink_ms = 3000;
+        settings.parameters.insert("archive_command".into(), r#"cp "%p" 'x\y'"#.into());
+        settings.parameters.insert("pg_stat_statements.max".into(), "100".into());
+        let text = to_text(&settings, 41);
+        assert_eq!(from_text(&text).as_ref(), Ok(&settings), "{text}");
+        assert_eq!(revision_of(&text), Some(41));
+        assert_eq!(from_text(""), Ok(Settings::default()));
+        let plain = from_text("[parameters]\nmax_connections = 300\njit = false\n").unwrap();
+        assert_eq!((&*plain.parameters["max_connections"], &*plain.parameters["jit"]), ("300", "off"));
+        for (bad, says) in [
+            ("ack = 1", "'ack'"),
+            ("[timing]\nx = 1", "'timing.x'"),
+            ("acks = \"two\"", "u32"),
+            ("a", "TOML"),
+        ] {
+            assert!(from_text(bad).unwrap_err().contains(says), "{:?}", from_text(bad));
+        }
+    }
+
+    #[test]
+    fn settings_are_set_by_name_and_unset_by_nothing() {
+        let mut s = Settings::default();
+        let pairs = [
+            ("Work_Mem", "8MB"),
+            ("acks", "2"),
+            ("timing.shrink_ms", "2500ms"),
+            ("durability", "async"),
+            ("across_zones", "on"),
+            ("clone_rate_mb", "7"),
+            ("timing", "wide-area"),
+        ];
+        for (name, value) in pairs {
+            set(&mut s, name, value).unwrap();
+        }
+        assert_eq!((s.parameters["work_mem"].as_str(), s.acks, s.timing.shrink_ms), ("8MB", 2, 5000));
+        assert!(s.across_zones && s.durability == Durability::Async);
+        for (name, _) in pairs {
+            set(&mut s, name, "").unwrap();
+        }
+        assert_eq!(s, Settings::default());
+        for (name, value) in [
+            ("acks", "many"),
+            ("timing.shrink", "1"),
+            ("timing.shrink_ms", "1s"),
+            ("durability", "much"),
+            ("hba", "x"),
+        ] {
+            assert!(set(&mut s, name, value).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_order_follows_from_the_limits() {
+        assert_eq!(Restart::new("max_connections", "200", "300").leader_first, Some(false));
+        assert_eq!(Restart::new("max_connections", "200", "100").leader_first, Some(true));
+        assert_eq!(Restart::new("shared_buffers", "200", "100").leader_first, None);
+    }
+}

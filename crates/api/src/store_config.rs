@@ -1,0 +1,157 @@
+//! Where a host's cluster state is kept: in the agents themselves, or in an etcd.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// What the keys of clusters in an etcd begin with, unless somebody says otherwise.
+pub const PREFIX: &str = "/tanist";
+
+/// `[store]`. The same on all hosts of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Store {
+    /// Who keeps it.
+    pub kind: Kind,
+    /// etcd's members, `http://host:port` or `https://host:port`.
+    #[serde(default)]
+    pub endpoints: Vec<String>,
+    /// What the keys of all clusters begin with that share the etcd.
+    #[serde(default = "prefix")]
+    pub prefix: String,
+    /// Name of etcd's user, where it asks for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// File with that user's password, mode 0600.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_file: Option<PathBuf>,
+    /// The authority of etcd's certificates, PEM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// Our certificate for etcd, PEM, where it asks for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cert: Option<PathBuf>,
+    /// Its key, mode 0600.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+}
+
+/// Who keeps the state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    /// The agents, between them.
+    #[default]
+    Embedded,
+    /// An etcd.
+    Etcd,
+}
+
+fn prefix() -> String {
+    PREFIX.to_string()
+}
+
+/// `embedded`, or `etcd=URL[,URL…]`, as verbs take it.
+impl std::str::FromStr for Store {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Store, String> {
+        let store = match text.split_once('=') {
+            None if text == "embedded" => Store { prefix: prefix(), ..Store::default() },
+            Some(("etcd", urls)) => {
+                let endpoints = urls.split(',').map(|u| u.trim().trim_end_matches('/').to_string()).collect();
+                Store { kind: Kind::Etcd, endpoints, prefix: prefix(), ..Store::default() }
+            }
+            _ => return Err("it is neither 'embedded' nor 'etcd=http://host:2379'".to_string()),
+        };
+        store.check_endpoints().map(|()| store)
+    }
+}
+
+impl Store {
+    /// Whether it can be used as it stands.
+    ///
+    /// # Errors
+    /// What is wrong, in words.
+    pub fn check(&self) -> Result<(), String> {
+        self.check_endpoints()?;
+        let of_etcd = [
+            (!self.endpoints.is_empty(), "endpoints"),
+            (self.user.is_some(), "user"),
+            (self.password_file.is_some(), "password_file"),
+            (self.ca.is_some(), "ca"),
+            (self.cert.is_some() || self.key.is_some(), "cert and key"),
+        ];
+        if self.kind == Kind::Embedded {
+            let stray = of_etcd.iter().find(|(given, _)| *given);
+            return stray.map_or(Ok(()), |(_, key)| Err(format!("{key} is for kind = \"etcd\" only")));
+        }
+        if self.prefix.trim_matches('/').is_empty() || !self.prefix.starts_with('/') {
+            return Err(format!(
+                "prefix = \"{}\": it must begin with a slash and be more than that",
+                self.prefix
+            ));
+        }
+        if self.user.is_some() != self.password_file.is_some() {
+            return Err("user and password_file go together".into());
+        }
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("cert and key go together".into());
+        }
+        let encrypted = self.endpoints.iter().any(|e| e.starts_with("https://"));
+        if encrypted && self.ca.is_none() {
+            return Err("https endpoints need ca, the authority of etcd's certificates".into());
+        }
+        if !encrypted && (self.ca.is_some() || self.cert.is_some()) {
+            return Err("certificates are for https endpoints, and these are http".into());
+        }
+        Ok(())
+    }
+
+    fn check_endpoints(&self) -> Result<(), String> {
+        if self.kind == Kind::Etcd && self.endpoints.is_empty() {
+            return Err("kind = \"etcd\" needs endpoints, such as [\"http://10.0.0.1:2379\"]".into());
+        }
+        for url in &self.endpoints {
+            let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+            let checked = address.ok_or("it begins with neither http:// nor https://");
+            let checked = checked.and_then(crate::host_config::check_address);
+            checked.map_err(|why| format!("endpoint \"{url}\": {why}"))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verb_names_a_store() {
+        let store: Store = "etcd=http://10.0.0.1:2379/, https://db2:2379".parse().unwrap();
+        assert_eq!(store.endpoints, ["http://10.0.0.1:2379", "https://db2:2379"]);
+        assert_eq!(("embedded".parse::<Store>().unwrap().kind, store.kind), (Kind::Embedded, Kind::Etcd));
+        for bad in ["", "etcd", "etcd=", "etcd=10.0.0.1:2379", "etcd=http://db1", "consul=http://db1:1"] {
+            assert!(bad.parse::<Store>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn what_does_not_fit_together_is_refused() {
+        let good: Store = "etcd=https://db1:2379".parse().unwrap();
+        let good = Store { ca: Some("/ca".into()), ..good };
+        assert_eq!(good.check(), Ok(()));
+        let one = || Some(PathBuf::from("/f"));
+        for bad in [
+            Store { ca: None, ..good.clone() },
+            Store { user: Some("u".into()), ..good.clone() },
+            Store { cert: one(), ..good.clone() },
+            Store { prefix: "/".into(), ..good.clone() },
+            Store { prefix: "tanist".into(), ..good.clone() },
+            Store { kind: Kind::Embedded, ..good.clone() },
+            Store { endpoints: Vec::new(), ..good.clone() },
+            Store { endpoints: vec!["http://db1:1".into()], ..good.clone() },
+        ] {
+            assert!(bad.check().is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! An address that moves with the leader, as a host's configuration has it.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// Addresses of one host that move.
+const ADDRESSES_MAX: usize = 8;
+
+/// What this host has while its server leads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VirtualIp {
+    /// The interface that gets them, such as `eth0`.
+    pub interface: String,
+    /// Addresses with the length of their network, such as `10.0.0.100/24`.
+    pub addresses: Vec<Net>,
+}
+
+/// `10.0.0.100/24`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Net {
+    /// The address.
+    pub ip: IpAddr,
+    /// Bits of its network.
+    pub prefix: u8,
+}
+
+impl TryFrom<String> for Net {
+    type Error = String;
+    fn try_from(text: String) -> Result<Net, String> {
+        let parts = text.split_once('/');
+        let net = parts.and_then(|(ip, bits)| Some(Net { ip: ip.parse().ok()?, prefix: bits.parse().ok()? }));
+        let bits_max = |net: &Net| if net.ip.is_ipv4() { 32 } else { 128 };
+        let net = net.filter(|net| (1..=bits_max(net)).contains(&net.prefix));
+        net.ok_or_else(|| format!("'{text}' is no address with its network, such as 10.0.0.100/24"))
+    }
+}
+
+impl From<Net> for String {
+    fn from(net: Net) -> String {
+        format!("{}/{}", net.ip, net.prefix)
+    }
+}
+
+impl Net {
+    /// Whether it is one that a host can have, and not its network's or everybody's.
+    fn is_of_a_host(self) -> bool {
+        let (IpAddr::V4(ip), 1..=30) = (self.ip, self.prefix) else { return true };
+        let rest = u32::from(ip) & (u32::MAX >> self.prefix);
+        rest != 0 && rest != u32::MAX >> self.prefix
+    }
+}
+
+impl VirtualIp {
+    /// Whether they could be had by the host at `address`, whose server and proxy listen there.
+    ///
+    /// # Errors
+    /// What is wrong, in words.
+    pub fn check(&self, address: &str, listen: &[String]) -> Result<(), String> {
+        if self.interface.is_empty() || self.addresses.is_empty() || self.addresses.len() > ADDRESSES_MAX {
+            return Err(format!("virtual_ip needs an interface and 1 to {ADDRESSES_MAX} addresses"));
+        }
+        for net in &self.addresses {
+            let ip = net.ip;
+            let wrong = |why: &str| Err(format!("virtual_ip.addresses: {ip} {why}"));
+            if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || !net.is_of_a_host() {
+                return wrong("can't be the address of one host");
+            }
+            if address.parse() == Ok(ip) {
+                return wrong("is this host's own, and would be taken from it: give one that nobody has");
+            }
+            let any = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
+            // What listens on one address alone can't be reached by one that comes later.
+            if !listen.iter().any(|at| at == "*" || at == "::" || at == any) {
+                return wrong("would lead nowhere: say listen = [\"*\"] in [postgres], or for the proxy");
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(address: &str, listen: &str) -> Result<(), String> {
+        let addresses = vec![Net::try_from(address.to_string())?];
+        VirtualIp { interface: "eth0".into(), addresses }.check("10.0.0.1", &[listen.to_string()])
+    }
+
+    #[test]
+    fn only_what_a_host_can_have_is_taken() {
+        for good in ["10.0.0.100/24", "fd00::100/64", "10.0.0.0/32", "10.0.0.0/31"] {
+            assert_eq!(check(good, "*"), Ok(()), "{good}");
+        }
+        let bad = [
+            "10.0.0.100",
+            "10.0.0.100/33",
+            "10.0.0.0/24",
+            "10.0.0.255/24",
+            "127.0.0.1/8",
+            "db1/24",
+            "10.0.0.1/24",
+        ];
+        assert!(bad.iter().all(|address| check(address, "*").is_err()));
+        assert!(check("10.0.0.100/24", "10.0.0.1").unwrap_err().contains("would lead nowhere"));
+    }
+}
