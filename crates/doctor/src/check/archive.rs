@@ -1,0 +1,102 @@
+//! The archive: whether it works, whether it goes on when another member leads, and
+//! whether there is one.
+
+use crate::facts::Member;
+use crate::{Facts, Finding, Level};
+
+fn archives(m: &Member<'_>) -> bool {
+    m.next("archive_mode").is_some_and(|v| !matches!(v.as_str(), "off" | "false" | "no" | "0"))
+}
+
+/// An archive that takes nothing: WAL piles up on the leader.
+pub fn failing(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
+    let archiver = &leader.server.archiver;
+    let (what, fix) = if !archiver.has_command {
+        (
+            format!("{} is to archive WAL and has no archive_command", leader.name),
+            "set archive_command, or archive_mode to off".to_string(),
+        )
+    } else if archiver.failing {
+        (
+            format!("{} can't archive {}", leader.name, archiver.failed_file),
+            "run its archive_command by hand for that file; the server's log has what it said".to_string(),
+        )
+    } else {
+        return Vec::new();
+    };
+    let then =
+        format!("WAL is kept until it is archived: the disk of {} fills, and then writes stop.", leader.name);
+    vec![Finding::new("TAN0772", Level::Harm, what, then, fix)]
+}
+
+/// Standbys that would not archive once they lead.
+pub fn ends(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader().filter(archives) else { return Vec::new() };
+    let silent = |m: &Member<'_>| {
+        !archives(m) || (leader.server.archiver.has_command && !m.server.archiver.has_command)
+    };
+    let finding = |m: Member<'_>| {
+        let lacks = if archives(&m) { "no archive_command" } else { "archive_mode = off" };
+        Finding::new(
+            "TAN0773",
+            Level::Harm,
+            format!("{} archives its WAL, and {} has {lacks}", leader.name, m.name),
+            format!("When {} leads, the archive has a gap, and backups can't be restored beyond it.", m.name),
+            format!(
+                "set archive_mode and archive_command on {} as on {}; the first takes a restart",
+                m.name, leader.name
+            ),
+        )
+    };
+    facts.standbys().filter(silent).map(finding).collect()
+}
+
+/// No archive at all, which may be meant.
+pub fn none(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader().filter(|m| !archives(m)) else { return Vec::new() };
+    vec![Finding::new(
+        "TAN0774",
+        Level::Remark,
+        format!("{} archives no WAL", leader.name),
+        "A failover needs none, but what is deleted by mistake is deleted on every member at once.",
+        "have a backup tool archive WAL, with archive_mode and archive_command alike on every member",
+    )]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn an_archive_that_fails_is_found() {
+        let fails = |f: &mut Facts, is: bool| f.server("n1").archiver.failing = is;
+        fires(failing, "TAN0772", |f| fails(f, true), |f| fails(f, false));
+        let command = |f: &mut Facts, is: bool| f.server("n1").archiver.has_command = is;
+        fires(failing, "TAN0772", |f| command(f, false), |f| command(f, true));
+    }
+
+    #[test]
+    fn the_next_leader_must_archive_too() {
+        fires(
+            ends,
+            "TAN0773",
+            |f| f.set("n2", "archive_mode", "off"),
+            |f| f.set("n2", "archive_mode", "always"),
+        );
+        let command = |f: &mut Facts, is: bool| f.server("n3").archiver.has_command = is;
+        fires(ends, "TAN0773", |f| command(f, false), |f| command(f, true));
+    }
+
+    #[test]
+    fn no_archive_is_a_remark() {
+        let found = fires(
+            none,
+            "TAN0774",
+            |f| f.set("n1", "archive_mode", "off"),
+            |f| f.set("n1", "archive_mode", "on"),
+        );
+        assert_eq!(found[0].level, Level::Remark);
+    }
+}

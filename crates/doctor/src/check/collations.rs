@@ -1,0 +1,107 @@
+//! Text that sorts differently than when its indexes were built: a lookup by such an
+//! index misses rows, and a unique one lets duplicates in.
+
+use api::checkup::{Collation, Database};
+
+use crate::facts::Member;
+use crate::finding::identifier;
+use crate::{Facts, Finding, Level};
+
+/// Databases on members whose libraries are of another version than is recorded.
+pub fn changed(facts: &Facts) -> Vec<Finding> {
+    let leader = facts.leader();
+    // What the leader mends is mended everywhere: the record is replicated.
+    let at_leader = |database: &str, c: &Collation| {
+        let databases = leader.iter().flat_map(|l| &l.server.databases);
+        databases.filter(|d| d.name == database).any(|d| d.collations.contains(c))
+    };
+    let mut found = Vec::new();
+    for m in facts.members() {
+        for d in &m.server.databases {
+            if facts.leads(m.name) && !d.collations.is_empty() {
+                found.push(here(&m, d));
+            } else if let Some(c) = d.collations.iter().find(|c| !at_leader(&d.name, c)) {
+                found.push(there(&m, d, c));
+            }
+        }
+    }
+    found
+}
+
+fn named(c: &Collation) -> &str {
+    if c.name.is_empty() { "its own collation" } else { &c.name }
+}
+
+fn here(leader: &Member<'_>, d: &Database) -> Finding {
+    let name = identifier(&d.name);
+    let refresh = d.collations.iter().map(|c| match c.name.as_str() {
+        "" => format!("ALTER DATABASE {name} REFRESH COLLATION VERSION"),
+        collation => format!("ALTER COLLATION {collation} REFRESH VERSION"),
+    });
+    let statements: Vec<String> = [format!("REINDEX DATABASE {name}")].into_iter().chain(refresh).collect();
+    let all: Vec<String> =
+        d.collations.iter().map(|c| format!("{} {} → {}", named(c), c.recorded, c.actual)).collect();
+    Finding::new(
+        "TAN0767",
+        Level::Danger,
+        format!(
+            "indexes of database {} were built with other collation versions: {}",
+            d.name,
+            all.join(", ")
+        ),
+        "Lookups by text may miss rows already, on every member.",
+        "build its indexes anew, which locks each while it is built, and then record the new versions",
+    )
+    .run(leader.name, leader.sql(&d.name, &statements))
+}
+
+fn there(m: &Member<'_>, d: &Database, c: &Collation) -> Finding {
+    Finding::new(
+        "TAN0767",
+        Level::Danger,
+        format!(
+            "{} sorts text of database {} by version {} of {}, and its indexes were built by {}",
+            m.name,
+            d.name,
+            c.actual,
+            named(c),
+            c.recorded
+        ),
+        format!("When {} leads, lookups by text miss rows, and unique indexes let duplicates in.", m.name),
+        format!("bring {} to the operating system's release that the leader has", m.name),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    fn other() -> Collation {
+        Collation { name: String::new(), recorded: "2.36".into(), actual: "2.41".into() }
+    }
+
+    #[test]
+    fn a_standby_that_sorts_differently_is_named() {
+        let found = fires(
+            changed,
+            "TAN0767",
+            |f| f.server("n2").databases[0].collations.push(other()),
+            |f| f.server("n2").databases[0].collations.clear(),
+        );
+        assert!(found[0].what.starts_with("n2 sorts"), "{found:?}");
+    }
+
+    #[test]
+    fn what_changed_everywhere_is_mended_once_on_the_leader() {
+        let all = |f: &mut Facts, collations: Vec<Collation>| {
+            for n in ["n1", "n2", "n3"] {
+                f.server(n).databases[0].collations.clone_from(&collations);
+            }
+        };
+        let found = fires(changed, "TAN0767", |f| all(f, vec![other()]), |f| all(f, Vec::new()));
+        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
+        let command = found[0].command.as_ref().unwrap();
+        assert!(command.contains("REINDEX") && command.contains("REFRESH COLLATION VERSION"), "{command}");
+    }
+}

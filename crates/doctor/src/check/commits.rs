@@ -1,0 +1,98 @@
+//! Who is told "committed" before a standby has it, though the cluster promises otherwise.
+
+use api::checkup::CommitOverride;
+
+use crate::facts::Member;
+use crate::finding::identifier;
+use crate::{Facts, Finding, Level};
+
+const NAME: &str = "synchronous_commit";
+
+/// Roles, databases and members that have set `synchronous_commit` below `on`.
+pub fn weakened(facts: &Facts) -> Vec<Finding> {
+    if facts.status.durability == "async" {
+        return Vec::new();
+    }
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let weak = leader.server.commit_overrides.iter().filter(|o| is_weak(&o.value));
+    let servers = facts.members().filter(|m| m.next(NAME).is_some_and(|v| is_weak(&v)));
+    weak.map(|o| by_name(&leader, o)).chain(servers.map(|m| by_server(&m))).collect()
+}
+
+fn is_weak(value: &str) -> bool {
+    !matches!(value.to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply")
+}
+
+fn by_name(leader: &Member<'_>, found: &CommitOverride) -> Finding {
+    let CommitOverride { role, database, value } = found;
+    let (who, statement) = match (role.as_str(), database.as_str()) {
+        ("", "") => ("every role".to_string(), "ROLE ALL".to_string()),
+        (role, "") => (format!("role {role}"), format!("ROLE {}", identifier(role))),
+        ("", database) => (format!("database {database}"), format!("DATABASE {}", identifier(database))),
+        (role, database) => (
+            format!("role {role} in database {database}"),
+            format!("ROLE {} IN DATABASE {}", identifier(role), identifier(database)),
+        ),
+    };
+    Finding::new(
+        "TAN0760",
+        Level::Danger,
+        format!("{who} has {NAME} = {value}"),
+        "Its last commits before a failover are lost, though it was told that they are done.",
+        "take the setting back; it holds for new sessions",
+    )
+    .run(leader.name, leader.sql("postgres", &[format!("ALTER {statement} RESET {NAME}")]))
+}
+
+fn by_server(m: &Member<'_>) -> Finding {
+    let value = m.next(NAME).unwrap_or_default();
+    let file = m.setting(NAME).map_or("", |s| &s.file);
+    let found = Finding::new(
+        "TAN0760",
+        Level::Danger,
+        format!("the server of {} has {NAME} = {value}, from {file}", m.name),
+        format!("While {} leads, commits are acknowledged that a failover loses.", m.name),
+        "take the setting back",
+    );
+    if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn each_way_to_weaken_a_commit_has_its_own_way_back() {
+        let cases = [
+            ("app", "", r#"ALTER ROLE "app" RESET"#),
+            ("", "shop", r#"ALTER DATABASE "shop" RESET"#),
+            ("app", "shop", r#"ALTER ROLE "app" IN DATABASE "shop" RESET"#),
+            ("", "", "ALTER ROLE ALL RESET"),
+        ];
+        for (role, database, statement) in cases {
+            let set = CommitOverride { role: role.into(), database: database.into(), value: "off".into() };
+            let found = fires(
+                weakened,
+                "TAN0760",
+                |f| f.server("n1").commit_overrides.push(set.clone()),
+                |f| f.server("n1").commit_overrides[0].value = "remote_apply".to_string(),
+            );
+            assert!(found[0].command.as_ref().unwrap().contains(statement), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_standby_that_would_lead_with_less_is_found() {
+        let found = fires(weakened, "TAN0760", |f| f.set("n3", NAME, "local"), |f| f.set("n3", NAME, "on"));
+        assert_eq!(found[0].on.as_deref(), Some("n3"));
+    }
+
+    #[test]
+    fn async_promises_nothing() {
+        let mut facts = crate::sample::healthy();
+        facts.set("n1", NAME, "off");
+        facts.status.durability = "async".to_string();
+        assert_eq!(weakened(&facts), []);
+    }
+}

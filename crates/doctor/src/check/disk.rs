@@ -1,0 +1,91 @@
+//! A disk that WAL would fill: its server stops, and if it leads, everybody's writes do.
+//!
+//! Reckoned from the limits that PostgreSQL keeps to, not from how fast it grew lately.
+
+use api::units::bytes;
+
+use crate::facts::Member;
+use crate::{Facts, Finding, Level};
+
+const KEEP: &str = "max_slot_wal_keep_size";
+const MB: u64 = 1 << 20;
+/// Less than that is no use to a member that comes back.
+const KEEP_MB_MIN: u64 = 64;
+
+/// Members whose `pg_wal` may outgrow what is free.
+pub fn room(facts: &Facts) -> Vec<Finding> {
+    facts.members().filter_map(|m| outgrown(&m)).collect()
+}
+
+fn outgrown(m: &Member<'_>) -> Option<Finding> {
+    let free = m.checkup.free_bytes?;
+    let interval = m.setting("max_wal_size")?.running.parse::<u64>().ok()? * MB;
+    // Before PostgreSQL 13 nothing could bound it.
+    let keep = m.setting(KEEP).map_or(Some(-1), |s| s.running.parse::<i64>().ok())?;
+    let now = m.server.wal_bytes;
+    let most = u64::try_from(keep).ok().map(|keep| (keep * MB).saturating_add(interval));
+    let (level, what) = match most {
+        _ if free < interval.saturating_sub(now) => (
+            Level::Danger,
+            format!(
+                "{} has {} free, and WAL takes up to {} between checkpoints",
+                m.name,
+                bytes(free),
+                bytes(interval)
+            ),
+        ),
+        None => (
+            Level::Harm,
+            format!("nothing bounds the WAL that {} keeps for a member that is away ({KEEP} = -1)", m.name),
+        ),
+        Some(most) if most.saturating_sub(now) > free => (
+            Level::Harm,
+            format!(
+                "{} may keep {} of WAL for a member that is away, has {} now, and {} are free",
+                m.name,
+                bytes(most),
+                bytes(now),
+                bytes(free)
+            ),
+        ),
+        Some(_) => return None,
+    };
+    let found = Finding::new(
+        "TAN0763",
+        level,
+        what,
+        format!("While another member is away, the disk of {} fills and its server stops.", m.name),
+        format!("make room there, or bound what is kept for others: beyond {KEEP} they are copied anew"),
+    );
+    let fits = ((free + now) / 2).saturating_sub(interval) / MB;
+    let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Level::Danger;
+    Some(if can { found.run(m.name, m.set(&format!("SET {KEEP} = '{fits}MB'"))) } else { found })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    fn keep(facts: &mut Facts, mb: &str) {
+        facts.server("n1").settings.get_mut(KEEP).unwrap().running = mb.to_string();
+    }
+
+    #[test]
+    fn wal_for_others_must_fit() {
+        for (broken, says) in [("-1", "nothing bounds"), ("900000", "may keep")] {
+            let found = fires(room, "TAN0763", |f| keep(f, broken), |f| keep(f, "4096"));
+            assert!(found[0].what.contains(says), "{found:?}");
+            // What it advises is what silences it: half of 100 GB, less one interval.
+            assert!(found[0].command.as_ref().unwrap().contains("= '\\''50176MB'\\'''"), "{found:?}");
+            fires(room, "TAN0763", |f| keep(f, broken), |f| keep(f, "50176"));
+        }
+    }
+
+    #[test]
+    fn a_disk_that_is_almost_full_is_a_danger() {
+        let free = |f: &mut Facts, n: u64| f.host("n3").checkup.free_bytes = Some(n);
+        let found = fires(room, "TAN0763", |f| free(f, 100 << 20), |f| free(f, 100 << 30));
+        assert_eq!((found[0].level, found[0].command.as_ref()), (Level::Danger, None));
+    }
+}

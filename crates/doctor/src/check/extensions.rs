@@ -1,0 +1,49 @@
+//! Extensions that are in the database, and so on every member, without their files there.
+
+use std::collections::BTreeMap;
+
+use crate::facts::names;
+use crate::{Facts, Finding, Level};
+
+/// One finding for each extension, with everybody who lacks it.
+pub fn missing(facts: &Facts) -> Vec<Finding> {
+    let mut lacking: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
+    for m in facts.members() {
+        for d in &m.server.databases {
+            for extension in &d.missing_extensions {
+                lacking.entry((&d.name, extension)).or_default().push(m.name);
+            }
+        }
+    }
+    let finding = |((database, extension), members): ((&str, &str), Vec<&str>)| {
+        let who = names(&members);
+        Finding::new(
+            "TAN0768",
+            Level::Danger,
+            format!("database {database} has the extension '{extension}', and its files are not on {who}"),
+            format!("Statements that need it fail as soon as {} leads.", members.join(" or ")),
+            format!("install the package with '{extension}' on {who}, of the version that the others have"),
+        )
+    };
+    lacking.into_iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn an_extension_without_its_files_is_told_once() {
+        let found = fires(
+            missing,
+            "TAN0768",
+            |f| {
+                f.server("n2").databases[0].missing_extensions.push("postgis".into());
+                f.server("n3").databases[0].missing_extensions.push("postgis".into());
+            },
+            |f| ["n2", "n3"].iter().for_each(|n| f.server(n).databases[0].missing_extensions.clear()),
+        );
+        assert!(found.len() == 1 && found[0].what.ends_with("not on n2 and n3"), "{found:?}");
+    }
+}

@@ -1,0 +1,68 @@
+//! What keeps a server from starting again, though it runs now.
+
+use crate::{Facts, Finding, Level};
+
+/// Lines that PostgreSQL refuses.
+pub fn errors(facts: &Facts) -> Vec<Finding> {
+    let each = facts.members().flat_map(|m| m.server.file_errors.iter().map(move |e| (m, e)));
+    let finding = |(m, e): (crate::facts::Member<'_>, &api::checkup::FileError)| {
+        let file = api::checkup::shell_word(&e.file);
+        let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
+        Finding::new(
+            "TAN0755",
+            Level::Danger,
+            format!("{}: {} line {}: {}", m.name, e.file, e.line, e.why),
+            format!("The server of {} does not start again, and takes no new settings until then.", m.name),
+            "correct that line, or take it out",
+        )
+        .run(m.name, format!("sed -i '{}s/^/# /' {file} && {reload}", e.line))
+    };
+    each.map(finding).collect()
+}
+
+/// Libraries that are to be loaded and are not there.
+pub fn libraries(facts: &Facts) -> Vec<Finding> {
+    const NAME: &str = "shared_preload_libraries";
+    let each = facts.members().flat_map(|m| m.server.missing_libraries.iter().map(move |l| (m, l)));
+    let finding = |(m, library): (crate::facts::Member<'_>, &String)| {
+        let found = Finding::new(
+            "TAN0756",
+            Level::Danger,
+            format!("{} has no library '{library}', which its {NAME} names", m.name),
+            format!("The server of {} does not start again.", m.name),
+            format!("install the package with '{library}' on {}, or take the name out of {NAME}", m.name),
+        );
+        if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
+    };
+    each.map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+    use api::checkup::FileError;
+
+    #[test]
+    fn a_line_that_postgresql_refuses_is_put_out_of_force() {
+        let error = FileError { file: "/pgdata/postgresql.conf".into(), line: 7, why: "unrecognized".into() };
+        let found = fires(
+            errors,
+            "TAN0755",
+            |f| f.server("n2").file_errors.push(error.clone()),
+            |f| f.server("n2").file_errors.clear(),
+        );
+        let command = found[0].command.as_ref().unwrap();
+        assert!(command.starts_with("sed -i '7s/^/# /' /pgdata/postgresql.conf"), "{command}");
+    }
+
+    #[test]
+    fn a_library_that_is_not_there_is_named() {
+        fires(
+            libraries,
+            "TAN0756",
+            |f| f.server("n3").missing_libraries.push("timescaledb".into()),
+            |f| f.server("n3").missing_libraries.clear(),
+        );
+    }
+}

@@ -1,0 +1,49 @@
+//! Who may log in here and not there: rules that somebody wrote into one member's `pg_hba.conf`.
+
+use crate::facts::Member;
+use crate::{Facts, Finding, Level};
+
+/// Members whose file has more than Tanist writes into it.
+pub fn foreign(facts: &Facts) -> Vec<Finding> {
+    facts.members().filter(|m| !m.checkup.foreign_hba.is_empty()).map(|m| added(&m)).collect()
+}
+
+fn added(m: &Member<'_>) -> Finding {
+    let lines = &m.checkup.foreign_hba;
+    let rules: Vec<String> = lines.iter().map(|l| format!("line {}, '{}'", l.line, l.rule)).collect();
+    let out: String = lines.iter().map(|l| format!(" -e '{}s/^/# /'", l.line)).collect();
+    let file = api::checkup::shell_word(lines.first().map_or("", |l| &l.file));
+    let reload = m.sql("postgres", &["SELECT pg_reload_conf()".to_string()]);
+    Finding::new(
+        "TAN0770",
+        Level::Harm,
+        format!("pg_hba.conf of {} has rules that Tanist did not write: {}", m.name, rules.join("; ")),
+        format!("Whoever logs in by them can't when another member leads, nor at {} after its next start.", m.name),
+        "let these clients log in with a password by SCRAM, which every member takes from every address, and take the rules out",
+    )
+    .run(m.name, format!("sed -i{out} {file} && {reload}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+    use api::checkup::HbaLine;
+
+    #[test]
+    fn a_rule_of_one_member_alone_is_taken_out() {
+        let line =
+            |line| HbaLine { file: "/pgdata/pg_hba.conf".into(), line, rule: "host all bob all md5".into() };
+        let found = fires(
+            foreign,
+            "TAN0770",
+            |f| f.host("n2").checkup.foreign_hba = vec![line(2), line(9)],
+            |f| f.host("n2").checkup.foreign_hba.clear(),
+        );
+        let command = found[0].command.as_ref().unwrap();
+        assert!(
+            command.starts_with("sed -i -e '2s/^/# /' -e '9s/^/# /' /pgdata/pg_hba.conf &&"),
+            "{command}"
+        );
+    }
+}

@@ -1,0 +1,76 @@
+//! Settings that matter once a member leads, and that nobody misses before.
+
+use crate::{Facts, Finding, Level};
+
+/// Settings without which a crash or a rewind leaves a damaged database.
+pub fn whole(facts: &Facts) -> Vec<Finding> {
+    let off = |m: &crate::facts::Member<'_>, name: &str| m.setting(name).is_some_and(|s| s.running == "off");
+    let finding = |m: crate::facts::Member<'_>| {
+        let mut names: Vec<&str> = ["fsync", "full_page_writes"].into_iter().filter(|n| off(&m, n)).collect();
+        if off(&m, "wal_log_hints") && off(&m, "data_checksums") {
+            names.push("wal_log_hints");
+        }
+        (!names.is_empty()).then(|| {
+            Finding::new(
+                "TAN0779",
+                Level::Danger,
+                format!("{} runs with {} off", m.name, crate::facts::names(&names)),
+                "After a crash its database may be damaged, and pg_rewind can't bring it back.",
+                format!("restart 'tanist run' on {}, which starts the server with them on", m.name),
+            )
+        })
+    };
+    facts.members().filter_map(finding).collect()
+}
+
+/// Logical decoding that works here and would not there.
+pub fn wal_level(facts: &Facts) -> Vec<Finding> {
+    const NAME: &str = "wal_level";
+    let logical = |m: &crate::facts::Member<'_>| m.next(NAME).is_some_and(|v| v == "logical");
+    let Some(leader) = facts.leader().filter(logical) else { return Vec::new() };
+    let finding = |m: crate::facts::Member<'_>| {
+        Finding::new(
+            "TAN0783",
+            Level::Harm,
+            format!("{} has wal_level = logical and {} has not", leader.name, m.name),
+            format!("When {} leads, logical replication from this cluster ends.", m.name),
+            format!(
+                "set it on {} too, and restart 'tanist run' there; or take it back on {}, if nobody needs it",
+                m.name, leader.name
+            ),
+        )
+        .run(m.name, m.set("SET wal_level = 'logical'"))
+    };
+    facts.standbys().filter(|m| !logical(m)).map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn a_server_that_does_not_make_wal_whole_is_found() {
+        let turn = |f: &mut Facts, name: &str, value: &str| {
+            f.server("n2").settings.get_mut(name).unwrap().running = value.to_string();
+        };
+        fires(
+            whole,
+            "TAN0779",
+            |f| turn(f, "full_page_writes", "off"),
+            |f| turn(f, "full_page_writes", "on"),
+        );
+        let no_hints = |f: &mut Facts| {
+            turn(f, "wal_log_hints", "off");
+            turn(f, "data_checksums", "off");
+        };
+        fires(whole, "TAN0779", no_hints, |f| turn(f, "data_checksums", "on"));
+    }
+
+    #[test]
+    fn logical_decoding_must_go_on_elsewhere() {
+        let all = |f: &mut Facts| ["n2", "n3"].iter().for_each(|n| f.set(n, "wal_level", "logical"));
+        let found = fires(wal_level, "TAN0783", |f| f.set("n1", "wal_level", "logical"), all);
+        assert_eq!(found.len(), 2);
+    }
+}

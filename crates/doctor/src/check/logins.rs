@@ -1,0 +1,161 @@
+//! Passwords that would not work the other way round: a stream that runs was let in
+//! long ago, and only its next login tells whether it would be again.
+
+use api::checkup::Login;
+
+use crate::{Facts, Finding, Level};
+
+/// Logins that were tried and refused.
+pub fn logins(facts: &Facts) -> Vec<Finding> {
+    // A server that its own agent can't reach either is no matter of passwords.
+    let up = |at: &str| facts.members().any(|m| m.name == at);
+    let tried: Vec<(&str, &Login)> = facts
+        .hosts
+        .iter()
+        .flat_map(|(from, host)| host.checkup.logins.iter().map(move |l| (from.as_str(), l)))
+        .filter(|(_, l)| up(&l.at))
+        .collect();
+    let mut roles: Vec<&str> = tried.iter().map(|(_, l)| l.role.as_str()).collect();
+    roles.sort_unstable();
+    roles.dedup();
+    let passwords = roles.into_iter().flat_map(|role| passwords(facts, role, &tried));
+    let others = tried.iter().filter(|(_, l)| !l.wrong_password);
+    passwords.chain(others.filter_map(|(from, l)| refused(from, l))).collect()
+}
+
+fn passwords(facts: &Facts, role: &str, tried: &[(&str, &Login)]) -> Vec<Finding> {
+    let of_role = || tried.iter().filter(|(_, l)| l.role == role);
+    let file = format!("{}.pass", role.trim_start_matches("tanist_"));
+    // What one member alone has tried does not tell whose password is the wrong one.
+    if of_role().all(|(from, _)| Some(from) == of_role().next().map(|(first, _)| first)) {
+        return of_role()
+            .filter(|(_, l)| l.wrong_password)
+            .filter_map(|(from, l)| refused(from, l))
+            .collect();
+    }
+    if of_role().all(|(_, l)| l.wrong_password) {
+        return changed(facts, role, &file);
+    }
+    let mut wrong: Vec<&str> = of_role().filter(|(_, l)| l.wrong_password).map(|(from, _)| *from).collect();
+    wrong.dedup();
+    let right: Vec<&str> = of_role().filter(|(_, l)| l.refused.is_none()).map(|(from, _)| *from).collect();
+    let finding = |from: &&str| {
+        let dir = facts.hosts.get(*from).map_or("", |h| &h.checkup.secrets);
+        let good = right.iter().find(|r| **r != *from).copied().unwrap_or("another member");
+        Finding::new(
+            "TAN0753",
+            Level::Danger,
+            format!("{from} has a wrong password for {role}: the others' servers refuse it"),
+            format!("When another member leads, {from} can't follow it."),
+            format!(
+                "copy {dir}/{file} from {good} to {from}, with its owner and mode 0600, and restart the agent there"
+            ),
+        )
+    };
+    wrong.iter().map(finding).collect()
+}
+
+/// No member's password fits: it was changed in the database.
+fn changed(facts: &Facts, role: &str, file: &str) -> Vec<Finding> {
+    let found = Finding::new(
+        "TAN0753",
+        Level::Danger,
+        format!(
+            "nobody can log in as {role}: its password in the database is not the one that the members have"
+        ),
+        "The next leader gets no standby, and without one it acknowledges no write; streams that run now end with their connection.",
+        "give the role its password back",
+    );
+    let Some(leader) = facts.leader() else { return vec![found] };
+    let path = api::checkup::shell_word(&format!("{}/{file}", leader.checkup.secrets));
+    // Read by psql itself: a password has no place in arguments, and none in the server's log. And it waits for
+    // no standby: after a failover there is none that could log in.
+    let lines = [
+        format!("\\set p `cat {path}`"),
+        "SET synchronous_commit = local; SET log_statement = 'none';".to_string(),
+        format!("ALTER ROLE {role} PASSWORD :'p';"),
+    ];
+    let lines = lines.map(|l| api::checkup::shell_word(&l)).join(" ");
+    vec![found.run(leader.name, format!("printf '%s\\n' {lines} | {} -d postgres", leader.checkup.psql))]
+}
+
+/// A login that was refused, with the server's own words.
+fn refused(from: &str, login: &Login) -> Option<Finding> {
+    let why = login.refused.as_ref()?;
+    let at = &login.at;
+    Some(Finding::new(
+        "TAN0753",
+        Level::Danger,
+        format!("{from} can't log in at {at} as {}: {why}", login.role),
+        format!("When {at} leads, {from} can't follow it."),
+        format!("open the way from {from} to {at}'s PostgreSQL port; what else it takes, the message says"),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    fn refuse(facts: &mut Facts, from: &str, at: &str, why: Option<&str>, wrong_password: bool) {
+        for l in &mut facts.host(from).checkup.logins {
+            if l.at == at && l.role == "tanist_replication" {
+                (l.refused, l.wrong_password) = (why.map(ToString::to_string), wrong_password);
+            }
+        }
+    }
+
+    const ALL: [(&str, &str); 6] =
+        [("n1", "n2"), ("n1", "n3"), ("n2", "n1"), ("n2", "n3"), ("n3", "n1"), ("n3", "n2")];
+
+    #[test]
+    fn a_password_that_was_changed_in_the_database_is_given_back_there() {
+        let all = |f: &mut Facts, why: Option<&str>| {
+            ALL.iter().for_each(|(from, at)| refuse(f, from, at, why, why.is_some()));
+        };
+        let found = fires(logins, "TAN0753", |f| all(f, Some("no")), |f| all(f, None));
+        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
+        let command = found[0].command.as_ref().unwrap();
+        assert!(
+            command.contains("/secrets/replication.pass") && command.contains(":'\\''p'\\'';"),
+            "{command}"
+        );
+    }
+
+    #[test]
+    fn a_member_with_another_password_is_named() {
+        let one = |f: &mut Facts, why: Option<&str>| {
+            ["n1", "n2"].iter().for_each(|at| refuse(f, "n3", at, why, why.is_some()));
+        };
+        let found = fires(logins, "TAN0753", |f| one(f, Some("no")), |f| one(f, None));
+        assert!(found.len() == 1 && found[0].what.starts_with("n3 has a wrong password"), "{found:?}");
+    }
+
+    #[test]
+    fn one_members_tries_do_not_tell_whose_password_is_wrong() {
+        let mut facts = crate::sample::healthy();
+        ["n1", "n2"].iter().for_each(|n| facts.host(n).checkup.logins.clear());
+        refuse(&mut facts, "n3", "n1", Some("password authentication failed"), true);
+        refuse(&mut facts, "n3", "n2", Some("password authentication failed"), true);
+        let found = logins(&facts);
+        assert!(
+            found.len() == 2 && found.iter().all(|f| f.what.starts_with("n3 can't log in at")),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn a_closed_way_is_told_once_and_a_dead_server_is_not() {
+        let found = fires(
+            logins,
+            "TAN0753",
+            |f| refuse(f, "n2", "n3", Some("connection refused"), false),
+            |f| refuse(f, "n2", "n3", None, false),
+        );
+        assert_eq!(found.len(), 1);
+        let mut facts = crate::sample::healthy();
+        refuse(&mut facts, "n2", "n3", Some("connection refused"), false);
+        facts.host("n3").checkup.server = None;
+        assert_eq!(logins(&facts), []);
+    }
+}

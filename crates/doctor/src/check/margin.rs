@@ -1,0 +1,137 @@
+//! Whether anybody may fail at all: what `status` shows already, and what is left to lose.
+
+use crate::facts::names;
+use crate::{Facts, Finding, Level};
+
+/// What is wrong now. The code is the one of `status`.
+pub fn known(facts: &Facts) -> Vec<Finding> {
+    let finding = |p: &api::verbs::Problem| {
+        let (level, then) = match p.code.as_str() {
+            "TAN0612" => (Level::Harm, "It can neither take over nor acknowledge a commit."),
+            "TAN0613" => (Level::Danger, "When the leader fails, nobody takes over."),
+            "TAN0621" => (Level::Harm, "It can't help in a failover before it has joined."),
+            _ => (Level::Danger, ""),
+        };
+        Finding::new(&p.code, level, &p.what, then, &p.advice)
+    };
+    facts.status.problems.iter().map(finding).collect()
+}
+
+/// A leader without an heir.
+pub fn successor(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = &facts.status.leader else { return Vec::new() };
+    let standbys: Vec<&str> = facts.followers().map(|m| m.name.as_str()).collect();
+    let barred = |m: &&api::status::MemberStatus| m.tags.get("no_failover").is_some_and(|v| v == "true");
+    let (what, fix) = if standbys.is_empty() {
+        (
+            format!("{leader} has the only copy of the database"),
+            "'tanist member add NAME HOST:PORT' lets another host in; then start its agent".to_string(),
+        )
+    } else if facts.followers().filter(barred).count() == standbys.len() {
+        (
+            format!("nobody but {leader} may lead: {} tagged no_failover", are(&standbys)),
+            "take one of them out and let it in again without that tag: 'tanist member remove NODE', 'tanist member add NODE HOST:PORT'".to_string(),
+        )
+    } else {
+        return Vec::new();
+    };
+    let then = format!("When {leader} fails, writes stay away until it is back.");
+    vec![Finding::new("TAN0750", Level::Danger, what, then, fix)]
+}
+
+fn are(all: &[&str]) -> String {
+    format!("{} {}", names(all), if all.len() == 1 { "is" } else { "are" })
+}
+
+/// A store that needs everybody who is left.
+pub fn voters(facts: &Facts) -> Vec<Finding> {
+    let seats = || facts.status.members.iter().filter(|m| m.standing != "registered");
+    let away: Vec<&str> = seats().filter(|m| m.state == "unreachable").map(|m| m.name.as_str()).collect();
+    let (all, heard) = (seats().count(), seats().count() - away.len());
+    // One alone is told of as the only copy; an etcd agrees for them, however few there are.
+    if facts.status.etcd.is_some() || all < 2 || heard.saturating_sub(1) > all / 2 {
+        return Vec::new();
+    }
+    let fix = if away.is_empty() {
+        "add a witness on a third host: 'tanist member add --witness NAME HOST:PORT'".to_string()
+    } else {
+        format!("bring {} back, or 'tanist member remove NODE' what is gone for good", names(&away))
+    };
+    let what = format!("{heard} of {all} members are there, and agreeing on a leader takes {}", all / 2 + 1);
+    let then = "When one more host fails, nobody can be elected, and nothing can be agreed on.";
+    vec![Finding::new("TAN0751", Level::Danger, what, then, fix)]
+}
+
+/// A commit rule that needs everybody it names, where the two above have nothing to say.
+pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
+    let s = &facts.status;
+    // An agent that foretells nothing is older than the forecast.
+    // While failover is paused it foretells nothing of the rule, and that is a finding of its own.
+    let spare = s.outlook.may_fail > 0 || s.outlook.words.is_empty() || s.paused;
+    if !s.writable || spare || s.degraded || !successor(facts).is_empty() || !voters(facts).is_empty() {
+        return Vec::new();
+    }
+    let away: Vec<&str> =
+        facts.followers().filter(|m| m.state != "streaming").map(|m| m.name.as_str()).collect();
+    let fix = if away.is_empty() {
+        "let another host in: 'tanist member add NAME HOST:PORT'".to_string()
+    } else {
+        format!("bring {} back to streaming: 'tanist status' tells what keeps it", names(&away))
+    };
+    let what = format!("commits wait for {} of {}, and none is to spare", s.sync.acks, names(&s.sync.names));
+    vec![Finding::new("TAN0752", Level::Danger, what, &s.outlook.words, fix)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+    use api::verbs::Problem;
+
+    #[test]
+    fn what_status_shows_is_told_with_its_own_code() {
+        let paused = Problem { code: "TAN0613".into(), what: "paused".into(), advice: "resume".into() };
+        fires(known, "TAN0613", |f| f.status.problems.push(paused.clone()), |f| f.status.problems.clear());
+    }
+
+    #[test]
+    fn somebody_must_be_able_to_lead() {
+        let tag = |f: &mut Facts, value: &str| {
+            for m in &mut f.status.members[1..] {
+                m.tags.insert("no_failover".to_string(), value.to_string());
+            }
+        };
+        fires(successor, "TAN0750", |f| tag(f, "true"), |f| f.status.members[1].tags.clear());
+        let third = crate::sample::healthy().status.members[2].clone();
+        fires(
+            successor,
+            "TAN0750",
+            |f| f.status.members.truncate(1),
+            |f| f.status.members.push(third.clone()),
+        );
+    }
+
+    #[test]
+    fn the_store_must_do_without_one() {
+        let away = |f: &mut Facts| f.status.members[2].state = "unreachable".to_string();
+        fires(voters, "TAN0751", away, |f| f.status.members[2].state = "streaming".to_string());
+        let witness = crate::sample::healthy().status.members[2].clone();
+        let found = fires(
+            voters,
+            "TAN0751",
+            |f| f.status.members.truncate(2),
+            |f| f.status.members.push(witness.clone()),
+        );
+        assert!(found[0].fix.contains("witness"), "{found:?}");
+    }
+
+    #[test]
+    fn commits_must_do_without_one() {
+        let catching_up = |f: &mut Facts| {
+            f.status.outlook.may_fail = 0;
+            f.status.members[2].state = "catching-up".to_string();
+        };
+        let found = fires(acknowledgements, "TAN0752", catching_up, |f| f.status.outlook.may_fail = 1);
+        assert!(found[0].fix.contains("n3"), "{found:?}");
+    }
+}

@@ -1,0 +1,203 @@
+//! Settings of which a standby needs as much as its leader (PostgreSQL's documentation,
+//! "Hot Standby", administrator's overview), and settings that wait for a restart.
+
+use crate::facts::{Member, names};
+use crate::{Facts, Finding, Level};
+
+const FLOOR: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
+/// What a member has of one setting: now, and after its next start.
+struct Has<'a> {
+    member: Member<'a>,
+    now: u32,
+    next: u32,
+}
+
+/// That a member has less than another one.
+struct Lack<'a> {
+    member: Member<'a>,
+    has: u32,
+    /// The one with the most.
+    top: Member<'a>,
+    needs: u32,
+    /// Its files give it enough already.
+    restart_does: bool,
+}
+
+impl<'a> Has<'a> {
+    fn of(member: Member<'a>, name: &str) -> Option<Has<'a>> {
+        let setting = member.setting(name)?;
+        Some(Has { member, now: setting.running.parse().ok()?, next: setting.next.parse().ok()? })
+    }
+
+    /// Raised on all and restarted nowhere yet is well; lowered on all is not: a standby that starts
+    /// with less than the leader still has does not come up.
+    fn lacks(&self, other: &Has<'a>) -> Option<Lack<'a>> {
+        let later = other.now.max(other.next);
+        let (has, needs) = if self.now < other.now { (self.now, other.now) } else { (self.next, later) };
+        let (member, top, restart_does) = (self.member, other.member, self.next >= later);
+        (has < needs).then_some(Lack { member, has, top, needs, restart_does })
+    }
+
+    fn lacks_most(&self, all: &[Has<'a>]) -> Option<Lack<'a>> {
+        let others = all.iter().filter(|o| o.member.name != self.member.name);
+        others.filter_map(|o| self.lacks(o)).max_by_key(|l| l.needs)
+    }
+}
+
+/// Members that have less than another.
+pub fn uneven(facts: &Facts) -> Vec<Finding> {
+    FLOOR.iter().flat_map(|name| uneven_in(facts, name)).collect()
+}
+
+fn uneven_in(facts: &Facts, name: &str) -> Vec<Finding> {
+    let all: Vec<Has<'_>> = facts.members().filter_map(|m| Has::of(m, name)).collect();
+    let lacks = all.iter().filter_map(|has| has.lacks_most(&all));
+    // A leader that is replaced starts again before it follows anybody.
+    let lacks = lacks.filter(|l| !(l.restart_does && facts.leads(l.member.name)));
+    let lacks: Vec<Lack<'_>> = lacks.collect();
+    // Who went a way of its own is to come back, be it the one with less or the one with more.
+    let own = |l: &&Lack<'_>| !l.restart_does && l.member.has_own(name);
+    if lacks.iter().any(|l| own(&l)) {
+        return lacks.iter().filter(own).map(|l| less(name, l)).collect();
+    }
+    match lacks.first().filter(|l| !l.restart_does && l.top.has_own(name)) {
+        Some(l) => vec![higher(name, l, &lacks)],
+        None => lacks.iter().map(|l| less(name, l)).collect(),
+    }
+}
+
+fn less(name: &str, l: &Lack<'_>) -> Finding {
+    let (member, top) = (l.member.name, l.top.name);
+    let fix = if l.restart_does {
+        format!("restart 'tanist run' on {member}: its files give it enough already")
+    } else {
+        format!("give {member} as much as {top}; to lower it everywhere, begin with the leader")
+    };
+    let found = Finding::new(
+        "TAN0754",
+        Level::Danger,
+        format!("{member} has {name} = {}, and {top} has {}", l.has, l.needs),
+        format!(
+            "PostgreSQL replays nothing where a standby has less than its leader: {member} does not start again as a standby, or its replay stops."
+        ),
+        fix,
+    );
+    let can = !l.restart_does && l.member.has_own(name);
+    if can { found.run(member, l.member.reset(name)) } else { found }
+}
+
+fn higher(name: &str, most: &Lack<'_>, lacks: &[Lack<'_>]) -> Finding {
+    let others: Vec<&str> = lacks.iter().map(|l| l.member.name).collect();
+    let (others, member) = (names(&others), most.top.name);
+    Finding::new(
+        "TAN0754",
+        Level::Danger,
+        format!("{member} has {name} = {}, and {others} only {}", most.needs, most.has),
+        format!("Once {member} leads with that, replay stops on {others}."),
+        format!("set it on all members, standbys first, or take it back on {member}"),
+    )
+    .run(member, most.top.reset(name))
+}
+
+/// Settings that the next start changes, where no other check has more to say of them.
+pub fn pending(facts: &Facts) -> Vec<Finding> {
+    let told = |m: &Member<'_>, name: &str| {
+        let libraries = name == "shared_preload_libraries" && !m.server.missing_libraries.is_empty();
+        libraries || (FLOOR.contains(&name) && !uneven_in(facts, name).is_empty())
+    };
+    let finding = |m: Member<'_>| {
+        let waiting = m.server.settings.iter().filter(|(name, s)| s.pending && !told(&m, name));
+        let waiting: Vec<&str> = waiting.map(|(name, _)| name.as_str()).collect();
+        (!waiting.is_empty()).then(|| {
+            Finding::new(
+                "TAN0777",
+                Level::Remark,
+                format!(
+                    "the server of {} takes changes of {} at its next start only",
+                    m.name,
+                    names(&waiting)
+                ),
+                "The change comes with the next failover, when nobody expects one.",
+                format!(
+                    "restart 'tanist run' on {}, a standby first and the leader after a switchover",
+                    m.name
+                ),
+            )
+        })
+    };
+    facts.members().filter_map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    fn same(facts: &mut Facts) {
+        ["n1", "n2", "n3"].iter().for_each(|n| facts.set(n, "max_connections", "200"));
+    }
+
+    #[test]
+    fn a_standby_with_less_is_told_to_take_it_back() {
+        let found = fires(uneven, "TAN0754", |f| f.set("n2", "max_connections", "50"), same);
+        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n2")));
+        assert!(found[0].command.as_ref().unwrap().contains("ALTER SYSTEM RESET max_connections"));
+    }
+
+    #[test]
+    fn a_leader_that_would_start_with_less_is_found_too() {
+        let found = fires(uneven, "TAN0754", |f| f.set("n1", "max_connections", "50"), same);
+        assert_eq!((found.len(), found[0].on.as_deref()), (1, Some("n1")));
+    }
+
+    #[test]
+    fn one_with_more_than_all_others_is_the_odd_one() {
+        for member in ["n1", "n3"] {
+            let found = fires(uneven, "TAN0754", |f| f.set(member, "max_connections", "500"), same);
+            assert_eq!((found.len(), found[0].on.as_deref()), (1, Some(member)), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn one_that_was_raised_everywhere_waits_for_restarts_only() {
+        let mut facts = crate::sample::healthy();
+        ["n1", "n2", "n3"].iter().for_each(|n| facts.set(n, "max_connections", "500"));
+        assert_eq!(uneven(&facts), []);
+        facts.server("n1").settings.get_mut("max_connections").unwrap().running = "500".to_string();
+        let found = uneven(&facts);
+        assert!(found.len() == 2 && found.iter().all(|f| f.command.is_none()), "{found:?}");
+        assert!(found[0].fix.contains("restart 'tanist run' on n2"), "{found:?}");
+        // In the right order nothing is in danger at any time.
+        facts.server("n1").settings.get_mut("max_connections").unwrap().running = "200".to_string();
+        for n in ["n2", "n3"] {
+            facts.server(n).settings.get_mut("max_connections").unwrap().running = "500".to_string();
+        }
+        assert_eq!(uneven(&facts), []);
+    }
+
+    #[test]
+    fn one_that_was_lowered_everywhere_keeps_standbys_from_starting() {
+        let lower = |f: &mut Facts| ["n1", "n2", "n3"].iter().for_each(|n| f.set(n, "max_connections", "50"));
+        fires(uneven, "TAN0754", lower, same);
+    }
+
+    #[test]
+    fn a_change_that_waits_is_a_remark() {
+        let wait = |f: &mut Facts, waits: bool| {
+            f.server("n1").settings.get_mut("wal_level").unwrap().pending = waits;
+        };
+        let found = fires(pending, "TAN0777", |f| wait(f, true), |f| wait(f, false));
+        assert_eq!(found[0].level, Level::Remark);
+        let mut facts = crate::sample::healthy();
+        facts.set("n2", "max_connections", "50");
+        facts.server("n2").settings.get_mut("max_connections").unwrap().pending = true;
+        assert_eq!(pending(&facts), [], "the other check says more");
+    }
+}

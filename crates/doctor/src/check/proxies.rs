@@ -1,0 +1,48 @@
+//! Clients that are connected to the leader's server itself, where no proxy would
+//! bring them to the next one.
+
+use crate::facts::names;
+use crate::{Facts, Finding, Level};
+
+/// Sessions from the network, and no proxy that follows the cluster.
+pub fn absent(facts: &Facts) -> Vec<Finding> {
+    let proxied = facts.hosts.values().any(|h| !h.checkup.proxies.is_empty());
+    let Some(leader) = facts.leader().filter(|l| !proxied && !l.server.clients.is_empty()) else {
+        return Vec::new();
+    };
+    let sessions: u32 = leader.server.clients.values().sum();
+    let sessions = if sessions == 1 { "a session".to_string() } else { format!("{sessions} sessions") };
+    let from: Vec<&String> = leader.server.clients.keys().collect();
+    let servers = facts.status.members.iter().filter(|m| !m.postgres.is_empty());
+    let servers: Vec<&str> = servers.map(|m| m.postgres.as_str()).collect();
+    vec![Finding::new(
+        "TAN0780",
+        Level::Remark,
+        format!(
+            "no proxy follows the cluster, and the server of {} has {sessions} from {}",
+            leader.name,
+            names(&from)
+        ),
+        "A client that knows one host alone does not find the next leader.",
+        format!(
+            "connect through 'tanist proxy', or name every host: postgresql://{}/DATABASE?target_session_attrs=read-write",
+            servers.join(",")
+        ),
+    )]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn clients_without_a_proxy_are_told_of() {
+        let alone = |f: &mut Facts| {
+            f.hosts.values_mut().for_each(|h| h.checkup.proxies.clear());
+            f.server("n1").clients.insert("10.0.0.9".into(), 12);
+        };
+        let found = fires(absent, "TAN0780", alone, |f| f.host("n2").checkup.proxies.push("proxy-1".into()));
+        assert!(found[0].fix.contains("n1:5432,n2:5432,n3:5432"), "{found:?}");
+    }
+}

@@ -1,0 +1,148 @@
+//! Replication slots: those that lose what they keep, those that keep it for nobody,
+//! and those that no failover carries over.
+
+use api::checkup::Slot;
+use api::units::bytes;
+
+use crate::facts::Member;
+use crate::finding::literal;
+use crate::{Facts, Finding, Level};
+
+/// The slots of members, which their agents look after, begin so.
+const OURS: &str = "tanist_";
+
+fn drop_it(m: &Member<'_>, slot: &Slot) -> String {
+    m.sql("postgres", &[format!("SELECT pg_drop_replication_slot({})", literal(&slot.name))])
+}
+
+/// The member that streams through a slot.
+fn owner<'a>(facts: &'a Facts, slot: &Slot) -> Option<&'a str> {
+    let begins = |name: &str| slot.name.starts_with(&format!("{OURS}{}_", name.replace('-', "_")));
+    facts.status.members.iter().map(|m| m.name.as_str()).find(|name| begins(name))
+}
+
+/// Slots on the leader that have lost WAL, or are about to.
+pub fn at_risk(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let risky = |s: &&Slot| matches!(s.wal_status.as_str(), "unreserved" | "lost");
+    let finding = |s: &Slot| {
+        let lost = s.wal_status == "lost";
+        let what = if lost {
+            format!("slot {} on {} has lost WAL that its reader needs", s.name, leader.name)
+        } else {
+            format!("slot {} on {} loses WAL at the next checkpoint", s.name, leader.name)
+        };
+        let (then, fix) = match owner(facts, s) {
+            Some(member) if lost => (
+                format!("{member} can't follow any more, so it can't take over."),
+                format!("'tanist reinit {member}' copies it anew"),
+            ),
+            Some(member) => (
+                format!("{member} can't follow then, and can't take over."),
+                format!("bring {member} back at once, or raise max_slot_wal_keep_size"),
+            ),
+            None => {
+                ("Its reader must begin anew.".to_string(), "drop it, and make its reader anew".to_string())
+            }
+        };
+        let found = Finding::new("TAN0757", Level::Harm, what, then, fix);
+        if lost && owner(facts, s).is_none() { found.run(leader.name, drop_it(&leader, s)) } else { found }
+    };
+    leader.server.slots.iter().filter(risky).map(finding).collect()
+}
+
+/// Slots of others that keep WAL and that nobody reads from.
+pub fn unused(facts: &Facts) -> Vec<Finding> {
+    let each = facts.members().flat_map(|m| m.server.slots.iter().map(move |s| (m, s)));
+    // A standby's logical slots may be copies that PostgreSQL itself keeps.
+    let idle = |(m, s): &(Member<'_>, &Slot)| {
+        let keeps = s.wal_status != "lost" && s.retained_bytes > 0;
+        !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name))
+    };
+    let finding = |(m, s): (Member<'_>, &Slot)| {
+        Finding::new(
+            "TAN0758",
+            Level::Harm,
+            format!(
+                "nobody reads from slot {} on {}, and it keeps {} of WAL",
+                s.name,
+                m.name,
+                bytes(s.retained_bytes)
+            ),
+            format!("It grows until max_slot_wal_keep_size or the disk of {} ends it.", m.name),
+            "start its reader, or drop it if there is none any more",
+        )
+        .run(m.name, drop_it(&m, s))
+    };
+    each.filter(idle).map(finding).collect()
+}
+
+/// Logical slots that some standby has no copy of.
+pub fn logical(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let copied = |s: &Slot| {
+        let mut standbys = facts.standbys().peekable();
+        standbys.peek().is_some()
+            && standbys.all(|m| m.server.slots.iter().any(|o| o.logical && o.name == s.name))
+    };
+    let finding = |s: &Slot| {
+        let found = Finding::new(
+            "TAN0759",
+            Level::Harm,
+            format!("logical slot {} is on {} alone", s.name, leader.name),
+            "The next leader has no such slot: its subscriber stops, and what is written until it is made anew is missed.",
+            "plan for it: after a failover make the slot on the new leader and copy the subscriber's tables anew; drop it if nobody needs it",
+        );
+        // One that is read from is needed.
+        if s.active { found } else { found.run(leader.name, drop_it(&leader, s)) }
+    };
+    leader.server.slots.iter().filter(|s| s.logical && !copied(s)).map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    fn slot(name: &str, wal_status: &str, logical: bool) -> Slot {
+        Slot {
+            name: name.into(),
+            wal_status: wal_status.into(),
+            logical,
+            active: false,
+            retained_bytes: 1 << 30,
+        }
+    }
+
+    fn with(s: Slot) -> impl Fn(&mut Facts) {
+        move |f| f.server("n1").slots.push(s.clone())
+    }
+
+    fn dropped(f: &mut Facts) {
+        f.server("n1").slots.clear();
+    }
+
+    #[test]
+    fn a_member_whose_slot_has_lost_wal_is_copied_anew() {
+        let found = fires(at_risk, "TAN0757", with(slot("tanist_n2_1", "lost", false)), dropped);
+        assert!(found[0].fix.contains("tanist reinit n2"), "{found:?}");
+        fires(at_risk, "TAN0757", with(slot("backup", "unreserved", false)), dropped);
+    }
+
+    #[test]
+    fn a_slot_that_nobody_reads_is_dropped_and_members_slots_are_not() {
+        let found = fires(unused, "TAN0758", with(slot("old'one", "reserved", false)), dropped);
+        assert!(found[0].command.as_ref().unwrap().contains("pg_drop_replication_slot("), "{found:?}");
+        let mut facts = crate::sample::healthy();
+        facts.server("n2").slots.push(slot("tanist_n3_1", "reserved", false));
+        assert_eq!(unused(&facts), []);
+    }
+
+    #[test]
+    fn a_logical_slot_is_safe_once_every_standby_has_it() {
+        let copy = |f: &mut Facts| {
+            ["n2", "n3"].iter().for_each(|n| f.server(n).slots.push(slot("cdc", "reserved", true)));
+        };
+        fires(logical, "TAN0759", with(slot("cdc", "reserved", true)), copy);
+    }
+}

@@ -1,0 +1,78 @@
+//! Standbys that would first have to catch up before they can lead.
+
+use api::units::{bytes, span};
+
+use crate::facts::Member;
+use crate::{Facts, Finding, Level};
+
+/// Behind by less is nothing to speak of: four segments.
+const BEHIND_BYTES_MIN: u64 = 64 << 20;
+/// The same for what a standby shows.
+const BEHIND_MS_MIN: u64 = 10_000;
+
+/// Somebody stopped its replay.
+pub fn paused(facts: &Facts) -> Vec<Finding> {
+    let finding = |m: Member<'_>| {
+        let backlog = bytes(m.server.replay_backlog_bytes);
+        Finding::new(
+            "TAN0765",
+            Level::Harm,
+            format!("replay is paused on {}, which has {backlog} still to replay", m.name),
+            format!("Before {} can lead it has to replay all that came meanwhile, and writes stay away for so long.", m.name),
+            "resume it",
+        )
+        .run(m.name, m.sql("postgres", &["SELECT pg_wal_replay_resume()".to_string()]))
+    };
+    facts.standbys().filter(|m| m.server.replay_paused).map(finding).collect()
+}
+
+/// Far behind at both looks, and no nearer at the second.
+pub fn behind(facts: &Facts) -> Vec<Finding> {
+    let is_paused = |name: &str| facts.standbys().any(|m| m.name == name && m.server.replay_paused);
+    let lags = |now: Option<u64>, before: Option<u64>, least: u64| {
+        now.zip(before).filter(|(now, before)| *before >= least && now >= before).map(|(now, _)| now)
+    };
+    let finding = |m: &api::status::MemberStatus| {
+        // One that is delayed lags because it is told to, and gets WAL only when it has replayed what it has.
+        if m.tags.contains_key("delay_s") {
+            return None;
+        }
+        let before = facts.before.members.iter().find(|b| b.name == m.name)?;
+        let lacks = lags(m.lag_bytes, before.lag_bytes, BEHIND_BYTES_MIN);
+        let lacks = lacks.map(|n| format!("{} lacks {} of the leader's WAL", m.name, bytes(n)));
+        let old = lags(m.replay_lag_ms, before.replay_lag_ms, BEHIND_MS_MIN).filter(|_| !is_paused(&m.name));
+        let old = old.map(|ms| format!("{} is {} behind with its replay", m.name, span(ms)));
+        Some(Finding::new(
+            "TAN0766",
+            Level::Harm,
+            format!("{}, and does not get nearer", lacks.or(old)?),
+            format!("A failover to {} takes as much longer, and it acknowledges late or not at all.", m.name),
+            "find what holds it up: its disk, its link to the leader, or its processor, on which one process replays",
+        ))
+    };
+    facts.followers().filter_map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn a_paused_replay_is_resumed() {
+        let pause = |f: &mut Facts, is: bool| f.server("n2").replay_paused = is;
+        fires(paused, "TAN0765", |f| pause(f, true), |f| pause(f, false));
+    }
+
+    #[test]
+    fn one_that_does_not_get_nearer_can_not_keep_up() {
+        let lag = |f: &mut Facts, before: u64, now: u64| {
+            (f.before.members[1].lag_bytes, f.status.members[1].lag_bytes) = (Some(before), Some(now));
+        };
+        fires(behind, "TAN0766", |f| lag(f, 100 << 20, 120 << 20), |f| lag(f, 100 << 20, 50 << 20));
+        let late = |f: &mut Facts, ms: u64| {
+            (f.before.members[2].replay_lag_ms, f.status.members[2].replay_lag_ms) = (Some(ms), Some(ms));
+        };
+        fires(behind, "TAN0766", |f| late(f, 30_000), |f| late(f, 900));
+    }
+}

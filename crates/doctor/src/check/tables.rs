@@ -1,0 +1,119 @@
+//! What the next leader has not, or has and can't let go: unlogged tables, prepared
+//! transactions, and work that has been open for long.
+
+use api::checkup::{Database, Prepared, Transaction};
+use api::units::span;
+
+use crate::facts::names;
+use crate::finding::literal;
+use crate::{Facts, Finding, Level};
+
+/// A coordinator ends what it has prepared within moments.
+const PREPARED_MS_MIN: u64 = 1_000;
+/// A client that does nothing in its transaction for longer has forgotten it.
+const IDLE_MS_MIN: u64 = 300_000;
+/// Work that would be a pity to do again.
+const BUSY_MS_MIN: u64 = 3_600_000;
+
+/// Tables that are empty after a failover.
+pub fn unlogged(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let finding = |d: &Database| {
+        let statements: Vec<String> =
+            d.unlogged.iter().map(|t| format!("ALTER TABLE {t} SET LOGGED")).collect();
+        Finding::new(
+            "TAN0761",
+            Level::Harm,
+            format!("unlogged in database {}: {}", d.name, names(&d.unlogged)),
+            "Standbys have no rows of them: they are empty once another member leads.",
+            "have them logged, which writes each anew under a lock, if what is in them can't be made again",
+        )
+        .run(leader.name, leader.sql(&d.name, &statements))
+    };
+    leader.server.databases.iter().filter(|d| !d.unlogged.is_empty()).map(finding).collect()
+}
+
+/// Prepared transactions that nobody ends.
+pub fn prepared(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let finding = |p: &Prepared| {
+        let gid = literal(&p.gid);
+        Finding::new(
+            "TAN0762",
+            Level::Harm,
+            format!(
+                "transaction {gid} in database {} was prepared {} ago and not ended",
+                p.database,
+                span(p.age_ms)
+            ),
+            "Its locks outlive every failover, and vacuum cleans up nothing that is younger.",
+            "have its coordinator end it; if that is gone, roll it back, or commit it with COMMIT PREPARED",
+        )
+        .run(leader.name, leader.sql(&p.database, &[format!("ROLLBACK PREPARED {gid}")]))
+    };
+    leader.server.prepared.iter().filter(|p| p.age_ms >= PREPARED_MS_MIN).map(finding).collect()
+}
+
+/// Transactions that have been open for long: a failover ends them.
+pub fn open(facts: &Facts) -> Vec<Finding> {
+    let Some(leader) = facts.leader() else { return Vec::new() };
+    let finding = |t: &Transaction| {
+        let least = if t.idle { IDLE_MS_MIN } else { BUSY_MS_MIN };
+        (t.age_ms >= least).then(|| {
+            let (level, does) = if t.idle { (Level::Harm, "waits for its client") } else { (Level::Remark, "works") };
+            let (role, pid) = (&t.role, t.pid);
+            let found = Finding::new(
+                "TAN0778",
+                level,
+                format!("a transaction of {role} (pid {pid}) is open for {} and {does}", span(t.age_ms)),
+                "A failover or switchover undoes all that it did; until then vacuum cleans up nothing younger.",
+                "wait for it before a planned switchover; end it if its client has forgotten it",
+            );
+            let end = leader.sql("postgres", &[format!("SELECT pg_terminate_backend({pid})")]);
+            if t.idle { found.run(leader.name, end) } else { found }
+        })
+    };
+    leader.server.transactions.iter().filter_map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn unlogged_tables_become_logged() {
+        let found = fires(
+            unlogged,
+            "TAN0761",
+            |f| f.server("n1").databases[0].unlogged.push("public.cache".into()),
+            |f| f.server("n1").databases[0].unlogged.clear(),
+        );
+        assert!(found[0].command.as_ref().unwrap().contains("ALTER TABLE public.cache SET LOGGED"));
+    }
+
+    #[test]
+    fn a_prepared_transaction_that_was_left_is_ended() {
+        let left = Prepared { gid: "order-7".into(), database: "app".into(), age_ms: 3_600_000 };
+        fires(
+            prepared,
+            "TAN0762",
+            |f| f.server("n1").prepared.push(left.clone()),
+            |f| f.server("n1").prepared.clear(),
+        );
+    }
+
+    #[test]
+    fn a_forgotten_transaction_is_ended_and_a_busy_one_is_told_of() {
+        let long = |idle: bool| Transaction { pid: 42, role: "app".into(), idle, age_ms: 7_200_000 };
+        for (idle, level) in [(true, Level::Harm), (false, Level::Remark)] {
+            let found = fires(
+                open,
+                "TAN0778",
+                |f| f.server("n1").transactions.push(long(idle)),
+                |f| f.server("n1").transactions.clear(),
+            );
+            assert_eq!((found[0].level, found[0].command.is_some()), (level, idle));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! What the checks look at: the cluster as one agent sees it, twice, and what each
+//! member found when it examined itself.
+
+use std::collections::BTreeMap;
+
+use api::checkup::{Checkup, Server, Setting, Unchecked, shell_word};
+use api::status::{MemberStatus, Status};
+
+/// All of it.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The status before the members were examined.
+    pub before: Status,
+    /// And after.
+    pub status: Status,
+    /// The members that answered, by name.
+    pub hosts: BTreeMap<String, Host>,
+    /// Those that did not, and why.
+    pub silent: BTreeMap<String, String>,
+}
+
+/// One member's answer.
+#[derive(Clone, Debug, Default)]
+pub struct Host {
+    /// What it found.
+    pub checkup: Checkup,
+    /// When it was asked, Unix milliseconds by the clock of whoever asked.
+    pub sent_ms: u64,
+    /// When its answer came, by the same clock.
+    pub received_ms: u64,
+}
+
+/// A member whose server answered.
+#[derive(Clone, Copy, Debug)]
+pub struct Member<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// What its agent found.
+    pub checkup: &'a Checkup,
+    /// What its server said.
+    pub server: &'a Server,
+}
+
+impl Member<'_> {
+    /// What is known of a setting.
+    #[must_use]
+    pub fn setting(&self, name: &str) -> Option<&Setting> {
+        self.server.settings.get(name)
+    }
+
+    /// The value that the next start takes, in lower case.
+    #[must_use]
+    pub fn next(&self, name: &str) -> Option<String> {
+        self.setting(name).map(|s| s.next.to_ascii_lowercase())
+    }
+
+    /// Whether ALTER SYSTEM set it here.
+    #[must_use]
+    pub fn has_own(&self, name: &str) -> bool {
+        self.setting(name).is_some_and(|s| s.file.ends_with("postgresql.auto.conf"))
+    }
+
+    /// A command for a shell on this host that runs each statement by itself.
+    #[must_use]
+    pub fn sql(&self, database: &str, statements: &[String]) -> String {
+        let each = statements.iter().map(|s| format!(" -c {}", shell_word(s)));
+        format!("{} -d {}{}", self.checkup.psql, shell_word(database), each.collect::<String>())
+    }
+
+    /// The command that takes back what ALTER SYSTEM set.
+    #[must_use]
+    pub fn reset(&self, setting: &str) -> String {
+        self.set(&format!("RESET {setting}"))
+    }
+
+    /// `ALTER SYSTEM` and a reload.
+    #[must_use]
+    pub fn set(&self, what: &str) -> String {
+        self.sql("postgres", &[format!("ALTER SYSTEM {what}"), "SELECT pg_reload_conf()".to_string()])
+    }
+}
+
+impl Facts {
+    /// Members whose server answered.
+    pub fn members(&self) -> impl Iterator<Item = Member<'_>> {
+        self.hosts.iter().filter_map(|(name, host)| {
+            let server = host.checkup.server.as_ref()?;
+            Some(Member { name, checkup: &host.checkup, server })
+        })
+    }
+
+    /// The leader, if its server answered.
+    #[must_use]
+    pub fn leader(&self) -> Option<Member<'_>> {
+        self.members().find(|m| self.leads(m.name))
+    }
+
+    /// The others with a server that answered.
+    pub fn standbys(&self) -> impl Iterator<Item = Member<'_>> {
+        self.members().filter(|m| !self.leads(m.name))
+    }
+
+    /// Whether `name` leads.
+    #[must_use]
+    pub fn leads(&self, name: &str) -> bool {
+        self.status.leader.as_deref() == Some(name)
+    }
+
+    /// The standbys in the status, whether they answered or not.
+    pub fn followers(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.status.members.iter().filter(|m| m.role == "standby")
+    }
+
+    /// What members could not find out, and who did not answer at all.
+    #[must_use]
+    pub fn unchecked(&self) -> Vec<Unchecked> {
+        let silent = self.silent.iter().map(|(n, why)| Unchecked { what: n.clone(), why: why.clone() });
+        let parts = self.hosts.iter().flat_map(|(name, host)| {
+            let named =
+                move |u: &Unchecked| Unchecked { what: format!("{name}: {}", u.what), why: u.why.clone() };
+            host.checkup.unchecked.iter().map(named)
+        });
+        silent.chain(parts).collect()
+    }
+}
+
+/// `n1`, `n1 and n2`, `n1, n2 and n3`.
+#[must_use]
+pub fn names<S: AsRef<str>>(all: &[S]) -> String {
+    match all {
+        [] => String::new(),
+        [one] => one.as_ref().to_string(),
+        [first @ .., last] => {
+            let first: Vec<&str> = first.iter().map(AsRef::as_ref).collect();
+            format!("{} and {}", first.join(", "), last.as_ref())
+        }
+    }
+}

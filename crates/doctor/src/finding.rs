@@ -1,0 +1,96 @@
+//! One thing that is wrong: what, what comes of it, and what mends it.
+
+use serde::Serialize;
+
+/// How much it would hurt, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Level {
+    /// Writes stay away, a server does not come back, or acknowledged commits are lost.
+    Danger,
+    /// Something else is lost, fails or is slow.
+    Harm,
+    /// Good to know; may be meant.
+    Remark,
+}
+
+/// A finding.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// The code under which `errors/` explains it.
+    pub code: String,
+    /// How much it would hurt.
+    pub level: Level,
+    /// What is wrong, in one sentence.
+    pub what: String,
+    /// What would come of it, in one sentence.
+    pub then: String,
+    /// What to do, in one sentence.
+    pub fix: String,
+    /// Where the command is to be run.
+    pub on: Option<String>,
+    /// A shell's command that does it.
+    pub command: Option<String>,
+}
+
+impl Finding {
+    /// One without a command.
+    #[must_use]
+    pub fn new(
+        code: &str,
+        level: Level,
+        what: impl AsRef<str>,
+        then: impl AsRef<str>,
+        fix: impl AsRef<str>,
+    ) -> Finding {
+        Finding {
+            code: code.to_string(),
+            level,
+            what: printable(what.as_ref()),
+            then: printable(then.as_ref()),
+            fix: printable(fix.as_ref()),
+            on: None,
+            command: None,
+        }
+    }
+
+    /// Adds the command that mends it, to be run by root or the server's user on the host `on`.
+    #[must_use]
+    pub fn run(self, on: &str, command: String) -> Finding {
+        // Names in a database may hold anything; what a terminal would not show as it is, nobody should paste.
+        if command.chars().any(char::is_control) {
+            return self;
+        }
+        Finding { on: Some(on.to_string()), command: Some(command), ..self }
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+}
+
+/// A name as an SQL identifier.
+#[must_use]
+pub fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// A string as an SQL literal.
+#[must_use]
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_a_hostile_database_reach_neither_terminal_nor_shell() {
+        let found = Finding::new("X", Level::Harm, "role \u{1b}[2Jx", "", "");
+        assert_eq!(found.what, "role \u{fffd}[2Jx");
+        assert_eq!(found.clone().run("n1", "a\nb".to_string()).command, None);
+        assert_eq!(found.run("n1", "a".to_string()).command.as_deref(), Some("a"));
+        assert_eq!((identifier("a\"b"), literal("it's")), ("\"a\"\"b\"".into(), "'it''s'".into()));
+    }
+}

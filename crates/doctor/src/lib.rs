@@ -1,0 +1,148 @@
+//! What would hurt in the next failover: facts in, findings out.
+//!
+//! Each check is a short function in `check` that looks at the facts of all members
+//! and says what is wrong, what would come of it, and what mends it. One that can't
+//! know says nothing: what was not looked at is listed apart, so that nobody takes
+//! silence for health.
+//!
+//! Never asks anybody, reads no clock and changes nothing.
+#![forbid(unsafe_code)]
+
+pub mod check;
+pub mod facts;
+pub mod finding;
+#[cfg(test)]
+mod sample;
+
+use api::checkup::Unchecked;
+use serde::Serialize;
+
+pub use facts::{Facts, Host};
+pub use finding::{Finding, Level};
+
+/// What no agent can find out, and why: said each time, or somebody would rely on it.
+const UNKNOWABLE: [(&str, &str); 2] = [
+    ("backups", "PostgreSQL keeps no record of them: only restoring one tells"),
+    (
+        "whether clients find the new leader by themselves",
+        "what their connection strings say is not seen here",
+    ),
+];
+
+/// Everything that was found.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Diagnosis {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Who leads.
+    pub leader: Option<String>,
+    /// Something would hurt; remarks alone would not.
+    pub hurts: bool,
+    /// The most dangerous first.
+    pub findings: Vec<Finding>,
+    /// What was looked at and is well.
+    pub well: Vec<String>,
+    /// What was not, and why.
+    pub unchecked: Vec<Unchecked>,
+    /// Codes that were found and left out, as somebody asked for.
+    pub excepted: Vec<String>,
+}
+
+impl Diagnosis {
+    /// Without the findings of `codes`, which are known and meant.
+    #[must_use]
+    pub fn except(mut self, codes: &[String]) -> Diagnosis {
+        let (out, kept): (Vec<Finding>, _) = self.findings.into_iter().partition(|f| codes.contains(&f.code));
+        self.excepted.extend(out.into_iter().map(|f| f.code));
+        self.excepted.dedup();
+        self.findings = kept;
+        self.hurts = hurts(&self.findings);
+        self
+    }
+}
+
+fn hurts(findings: &[Finding]) -> bool {
+    findings.iter().any(|f| f.level != Level::Remark)
+}
+
+/// Runs every check.
+#[must_use]
+pub fn examine(facts: &Facts) -> Diagnosis {
+    let (mut findings, mut well, mut unchecked) = (Vec::new(), Vec::new(), facts.unchecked());
+    for check in &check::ALL {
+        if let Some(why) = check.needs.missing(facts) {
+            unchecked.push(Unchecked { what: check.about.to_string(), why });
+            continue;
+        }
+        let found = (check.run)(facts);
+        if found.is_empty() {
+            well.push(check.about.to_string());
+        }
+        findings.extend(found);
+    }
+    // Among equals the order of the checks stays.
+    findings.sort_by_key(|f| f.level);
+    let unknowable = UNKNOWABLE.map(|(what, why)| Unchecked { what: what.into(), why: why.into() });
+    unchecked.extend(unknowable);
+    Diagnosis {
+        cluster: facts.status.cluster.clone(),
+        leader: facts.status.leader.clone(),
+        hurts: hurts(&findings),
+        findings,
+        well,
+        unchecked,
+        excepted: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::healthy;
+
+    #[test]
+    fn a_healthy_cluster_has_nothing_that_hurts() {
+        let said = examine(&healthy());
+        assert_eq!((said.findings, said.hurts), (Vec::new(), false));
+        assert_eq!(said.well.len(), check::ALL.len());
+    }
+
+    #[test]
+    fn the_most_dangerous_comes_first() {
+        let mut facts = healthy();
+        facts.host("n3").checkup.agent = "0.0.9".to_string();
+        facts.server("n1").databases[0].unlogged = vec!["public.cache".to_string()];
+        facts.server("n2").missing_libraries = vec!["absent".to_string()];
+        let said = examine(&facts);
+        let levels: Vec<Level> = said.findings.iter().map(|f| f.level).collect();
+        assert_eq!(levels, [Level::Danger, Level::Harm, Level::Remark]);
+        assert!(said.hurts);
+    }
+
+    #[test]
+    fn what_could_not_be_asked_is_not_well() {
+        let mut facts = healthy();
+        facts.hosts.remove("n1");
+        facts.silent.insert("n1".to_string(), "its agent did not answer".to_string());
+        let said = examine(&facts);
+        assert!(!said.well.iter().any(|w| w.contains("unlogged")), "{:?}", said.well);
+        assert!(said.unchecked.iter().any(|u| u.what == "n1"));
+        assert!(said.unchecked.iter().any(|u| u.what.contains("unlogged")));
+    }
+
+    #[test]
+    fn what_is_meant_can_be_left_out_and_is_told() {
+        let mut facts = healthy();
+        facts.server("n1").databases[0].unlogged = vec!["public.cache".to_string()];
+        let said = examine(&facts).except(&["TAN0761".to_string(), "TAN0750".to_string()]);
+        assert_eq!((said.hurts, said.findings.len()), (false, 0));
+        assert_eq!(said.excepted, ["TAN0761"]);
+    }
+
+    #[test]
+    fn remarks_do_not_hurt() {
+        let mut facts = healthy();
+        facts.host("n3").checkup.agent = "0.0.9".to_string();
+        assert!(!examine(&facts).hurts);
+    }
+}

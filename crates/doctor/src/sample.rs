@@ -1,0 +1,122 @@
+//! A healthy cluster of three, for tests to break in one place.
+
+use std::collections::BTreeMap;
+
+use api::Outlook;
+use api::checkup::{Archiver, Checkup, Database, Login, Server, Setting};
+use api::status::{MemberStatus, Status};
+
+use crate::{Facts, Finding, Host};
+
+const SETTINGS: [(&str, &str); 14] = [
+    ("archive_mode", "on"),
+    ("data_checksums", "on"),
+    ("fsync", "on"),
+    ("full_page_writes", "on"),
+    ("max_connections", "200"),
+    ("max_locks_per_transaction", "64"),
+    ("max_prepared_transactions", "0"),
+    ("max_slot_wal_keep_size", "4096"),
+    ("max_wal_senders", "24"),
+    ("max_wal_size", "1024"),
+    ("max_worker_processes", "8"),
+    ("synchronous_commit", "on"),
+    ("wal_level", "replica"),
+    ("wal_log_hints", "on"),
+];
+
+/// n1 leads, n2 and n3 follow, a proxy is there, WAL is archived.
+pub fn healthy() -> Facts {
+    let member = |name: &str| MemberStatus {
+        name: name.to_string(),
+        role: if name == "n1" { "leader" } else { "standby" }.to_string(),
+        state: if name == "n1" { "running" } else { "streaming" }.to_string(),
+        standing: "voter".to_string(),
+        lag_bytes: Some(0),
+        replay_lag_ms: Some(0),
+        postgres: format!("{name}:5432"),
+        ..MemberStatus::default()
+    };
+    let status = Status {
+        cluster: "shop".to_string(),
+        leader: Some("n1".to_string()),
+        writable: true,
+        durability: "quorum".to_string(),
+        members: ["n1", "n2", "n3"].map(member).to_vec(),
+        outlook: Outlook { may_fail: 1, words: "Any one host may fail.".into(), ..Outlook::default() },
+        ..Status::default()
+    };
+    let hosts = ["n1", "n2", "n3"].map(|name| (name.to_string(), host(name)));
+    Facts { before: status.clone(), status, hosts: BTreeMap::from(hosts), silent: BTreeMap::new() }
+}
+
+fn host(name: &str) -> Host {
+    let value = |(name, value): (&str, &str)| {
+        let (running, next) = (value.to_string(), value.to_string());
+        (name.to_string(), Setting { running, next, file: "/pgdata/tanist.conf".into(), pending: false })
+    };
+    let server = Server {
+        version: 150_018,
+        settings: SETTINGS.map(value).into(),
+        archiver: Archiver { has_command: true, ..Archiver::default() },
+        databases: vec![Database { name: "app".to_string(), ..Database::default() }],
+        ..Server::default()
+    };
+    let others = ["n1", "n2", "n3"].into_iter().filter(|n| *n != name);
+    let login = |at: &str, role: &str| Login { at: at.into(), role: role.into(), ..Login::default() };
+    let logins = others.flat_map(|at| ["tanist_replication", "tanist_rewind"].map(|role| login(at, role)));
+    let checkup = Checkup {
+        node: name.to_string(),
+        asked_ms: 1_000_020,
+        answered_ms: 1_000_080,
+        agent: "0.1.0".to_string(),
+        certificate_ends_ms: Some(u64::MAX),
+        proxies: vec!["proxy-1".to_string()],
+        free_bytes: Some(100 << 30),
+        psql: "psql".to_string(),
+        secrets: "/secrets".to_string(),
+        programs: Some(150_018),
+        server: Some(server),
+        logins: logins.collect(),
+        ..Checkup::default()
+    };
+    Host { checkup, sent_ms: 1_000_000, received_ms: 1_000_100 }
+}
+
+impl Facts {
+    /// To break something there.
+    pub fn host(&mut self, name: &str) -> &mut Host {
+        self.hosts.get_mut(name).expect("one of the three")
+    }
+
+    /// To break something there.
+    pub fn server(&mut self, name: &str) -> &mut Server {
+        self.host(name).checkup.server.as_mut().expect("each has one")
+    }
+
+    /// To break something there.
+    pub fn set(&mut self, name: &str, setting: &str, value: &str) {
+        let setting = self.server(name).settings.get_mut(setting).expect("one of the sample");
+        setting.next = value.to_string();
+        setting.file = "/pgdata/postgresql.auto.conf".to_string();
+    }
+}
+
+/// Silent on a healthy cluster, fires once it is broken, silent again once that is mended.
+#[track_caller]
+pub fn fires(
+    run: fn(&Facts) -> Vec<Finding>,
+    code: &str,
+    break_it: impl Fn(&mut Facts),
+    mend: impl Fn(&mut Facts),
+) -> Vec<Finding> {
+    let mut facts = healthy();
+    assert_eq!(run(&facts), [], "on a healthy cluster");
+    break_it(&mut facts);
+    let found = run(&facts);
+    assert!(!found.is_empty() && found.iter().all(|f| f.code == code), "{found:?}");
+    assert!(found.iter().all(|f| !f.what.is_empty() && !f.fix.is_empty()), "{found:?}");
+    mend(&mut facts);
+    assert_eq!(run(&facts), [], "once mended");
+    found
+}
