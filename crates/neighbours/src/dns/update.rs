@@ -1,0 +1,254 @@
+//! DNS that somebody else answers: its server is told of every change (RFC 2136), signed with a key
+//! that both know (TSIG, RFC 8945).
+//!
+//! ```text
+//!   scene ▶ the names of our own zone ▶ those that changed, in one message ▶ all of them or none
+//! ```
+//! Touches no name but these, and at them only A, AAAA and SRV records. Nobody's records are removed
+//! while nobody leads: how long "no such name" is remembered is the zone's to say, maybe an hour.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use hickory_proto::op::{Message, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType, TSigner};
+use serde::Deserialize;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{At, Dns, DomainName, TTL_S_MAX, Zone, hosts};
+use crate::Steered;
+
+/// Longest that the server may take over an update.
+const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// Waits between two tries: the first, and the longest.
+const AGAIN: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// After so many the server is left alone until the next change, or until `ASSURE`.
+const TRIES: u32 = 10;
+/// So often everything is said again: somebody may have edited our names.
+const ASSURE: Duration = Duration::from_secs(300);
+/// The kinds of records that are ours at our names.
+const OURS: [RecordType; 3] = [RecordType::A, RecordType::AAAA, RecordType::SRV];
+
+/// A zone at another server, and our names in it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DnsUpdate {
+    /// The server that takes updates, `address:port`.
+    pub server: At,
+    /// The zone there, such as `example.com`.
+    pub zone: DomainName,
+    /// Below which our names are, such as `db.example.com`; without it the zone itself.
+    #[serde(default)]
+    pub below: Option<DomainName>,
+    /// File with the key, as `tsig-keygen` prints it; mode 0600.
+    pub key_file: PathBuf,
+    /// How long an answer holds, in seconds.
+    #[serde(default = "super::a_second")]
+    pub ttl_s: u32,
+}
+
+impl DnsUpdate {
+    /// # Errors
+    /// What can't be so, in words.
+    pub fn check(&self) -> Result<(), String> {
+        if self.ttl_s > TTL_S_MAX {
+            return Err(format!("dns_update.ttl_s = {}: at most {TTL_S_MAX}", self.ttl_s));
+        }
+        let inside = self.below.as_ref().is_none_or(|below| self.zone.0.zone_of(&below.0));
+        if inside { Ok(()) } else { Err("dns_update.below is not in dns_update.zone".to_string()) }
+    }
+
+    /// As if we answered for these names ourselves.
+    fn names(&self) -> Dns {
+        let zone = self.below.clone().unwrap_or_else(|| self.zone.clone());
+        Dns { name_servers: vec![zone.clone()], zone, listen: Vec::new(), ttl_s: self.ttl_s }
+    }
+}
+
+/// A key that a name server knows as well.
+#[derive(Clone)]
+pub struct Key(TSigner);
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Key({})", self.0.signer_name())
+    }
+}
+
+impl Key {
+    /// Out of what `tsig-keygen` prints: `key "tanist" { algorithm hmac-sha256; secret "…"; };`
+    ///
+    /// # Errors
+    /// What is wrong with it, without a word of the secret.
+    pub fn parse(text: &str) -> Result<Key, String> {
+        use base64::Engine;
+        let is_end = |c: char| c.is_whitespace() || "\"{};".contains(c);
+        let words: Vec<&str> = text.split(is_end).filter(|word| !word.is_empty()).collect();
+        let after = |word: &str| {
+            let at = words.iter().position(|w| *w == word).and_then(|at| words.get(at + 1));
+            at.copied().ok_or_else(|| format!("it has no '{word}': let 'tsig-keygen tanist' write it"))
+        };
+        let name = Name::from_ascii(after("key")?).map_err(|_| "the key's name is none".to_string())?;
+        let algorithm = match after("algorithm")?.to_ascii_lowercase().as_str() {
+            "hmac-sha256" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha256,
+            "hmac-sha384" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha384,
+            "hmac-sha512" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha512,
+            other => {
+                return Err(format!("'{other}' is not taken: use hmac-sha256, hmac-sha384 or hmac-sha512"));
+            }
+        };
+        let secret = base64::engine::general_purpose::STANDARD.decode(after("secret")?);
+        let secret = secret.map_err(|_| "its secret is no base64".to_string())?;
+        // Five minutes apart, as BIND has it.
+        TSigner::new(secret, algorithm, name, 300).map(Key).map_err(|e| e.to_string())
+    }
+}
+
+type Names = BTreeMap<Name, Vec<RData>>;
+
+/// Tells the server until nobody says any more who leads.
+pub async fn update(to: DnsUpdate, key: Key, mut steered: Steered) {
+    let book = hosts::keep(steered.scene.clone());
+    let (mut hosts, dns) = (book.subscribe(), to.names());
+    let (mut told, mut assured) = (Names::new(), Instant::now());
+    loop {
+        let scene = steered.scene.borrow_and_update().clone();
+        steered.say_drained(scene.leaving.then_some(scene.term));
+        let zone = Zone::of(&dns, &scene, &hosts.borrow_and_update(), 0);
+        if assured.elapsed() >= ASSURE {
+            told.values_mut().for_each(Vec::clear);
+            assured = Instant::now();
+        }
+        let leads = scene.leader.is_some();
+        let mut now = if leads { wanted(&zone) } else { told.clone() };
+        // What a host's name means is not known yet, or not any more.
+        now.retain(|_, data| !data.is_empty());
+        // A leader that leaves, or another one, is not kept waiting by a server that does not answer.
+        let mut news = steered.scene.clone();
+        let telling = async {
+            tokio::select! {
+                done = tell(&to, &key, (&told, &now)) => done,
+                _ = news.changed() => false,
+            }
+        };
+        if now != told && leads {
+            if telling.await {
+                let leader = scene.leader.as_ref().map_or("nobody", |(name, _)| name);
+                tracing::info!(zone = %to.zone.0, %leader, "the name server was told who leads");
+                told = now;
+            } else {
+                // It may have taken it all the same: what it has is not known, and the next message says everything.
+                told.extend(now);
+                told.values_mut().for_each(Vec::clear);
+            }
+        }
+        tokio::select! {
+            changed = steered.scene.changed() => if changed.is_err() { return },
+            _ = hosts.changed() => {}
+            () = sleep_until(assured + ASSURE) => {}
+        }
+    }
+}
+
+/// All names but those that belong to whoever answers for a zone.
+fn wanted(zone: &Zone) -> Names {
+    let all = zone.names.iter().filter(|(name, _)| **name != zone.apex);
+    all.map(|(name, entry)| (name.clone(), entry.data.clone())).collect()
+}
+
+/// Tries again and again, within a limit. Whether it was done.
+async fn tell(to: &DnsUpdate, key: &Key, (told, now): (&Names, &Names)) -> bool {
+    let (mut wait, mut last) = (AGAIN.0, String::new());
+    for _ in 0..TRIES {
+        match ask(to.server.0, key, message(to, told, now)).await {
+            Ok(()) => return true,
+            Err(why) if why != last => {
+                tracing::warn!(server = %to.server.0, "TAN0831: the name server does not know who leads: {why}; it is told again");
+                last = why;
+            }
+            Err(_) => {}
+        }
+        sleep(wait).await;
+        wait = (wait * 2).min(AGAIN.1);
+    }
+    tracing::error!(server = %to.server.0, "TAN0832: the name server was not told who leads, in {TRIES} tries: {last}; the next is at the next change, or in {ASSURE:?}");
+    false
+}
+
+/// Everything that differs, in one message: it is done whole or not at all (RFC 2136, 3.4).
+fn message(to: &DnsUpdate, told: &Names, now: &Names) -> Message {
+    let mut message = Message::query();
+    message.metadata.op_code = OpCode::Update;
+    message.metadata.recursion_desired = false;
+    message.add_query(Query::query(to.zone.0.clone(), RecordType::SOA));
+    let gone = told.keys().filter(|name| !now.contains_key(*name)).map(|name| (name, &[][..]));
+    let other = now.iter().filter(|(name, data)| told.get(*name) != Some(data));
+    for (name, data) in other.map(|(name, data)| (name, data.as_slice())).chain(gone) {
+        let none = |class, kind| {
+            let mut record = Record::update0(name.clone(), 0, kind);
+            record.dns_class = class;
+            record
+        };
+        // Beside an alias nothing else may stand, and the server would leave ours out silently.
+        message.add_answer(none(DNSClass::NONE, RecordType::CNAME));
+        message.add_authorities(OURS.map(|kind| none(DNSClass::ANY, kind)));
+        message.add_authorities(data.iter().map(|d| Record::from_rdata(name.clone(), to.ttl_s, d.clone())));
+    }
+    message
+}
+
+async fn ask(server: SocketAddr, key: &Key, mut message: Message) -> Result<(), String> {
+    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let verifier = message.finalize(&key.0, now_s).map_err(|e| e.to_string())?;
+    let asked = message.to_vec().map_err(|e| e.to_string())?;
+    let answer = timeout(ANSWER_LIMIT, exchange(server, &asked)).await;
+    let answer = answer.map_err(|_| "it does not answer")?.map_err(|e| e.to_string())?;
+    let code = Message::from_vec(&answer).map_err(|_| "its answer can't be read")?.metadata.response_code;
+    let why = match code {
+        ResponseCode::NoError => {
+            // Whoever does not know the key could have said so too.
+            let mut verifier = verifier.ok_or("the update was not signed")?;
+            return verifier
+                .verify(&answer)
+                .map(drop)
+                .map_err(|_| "its answer is not signed with our key".to_string());
+        }
+        ResponseCode::NotAuth => {
+            "it does not know our key, or not this zone (NOTAUTH); the clocks may also be apart"
+        }
+        ResponseCode::Refused => "our key may not change these names (REFUSED): see its update-policy",
+        ResponseCode::YXRRSet => "an alias (CNAME) stands at one of our names: remove it",
+        ResponseCode::NotZone => "our names are not in that zone (NOTZONE)",
+        other => return Err(format!("it says {other}")),
+    };
+    Err(why.to_string())
+}
+
+async fn exchange(server: SocketAddr, asked: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = u16::try_from(asked.len()).map_err(std::io::Error::other)?;
+    stream.write_all(&[length.to_be_bytes().as_slice(), asked].concat()).await?;
+    let mut answer = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut answer).await?;
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_read_as_bind_writes_it() {
+        let good = "key \"tanist\" {\n\talgorithm hmac-sha256;\n\tsecret \"c2VjcmV0\";\n};\n";
+        assert_eq!(format!("{:?}", Key::parse(good).unwrap()), "Key(tanist.)");
+        for bad in ["", "key tanist {};", &good.replace("sha256", "md5"), &good.replace("c2VjcmV0", "not!")] {
+            let why = Key::parse(bad).unwrap_err();
+            assert!(!why.contains("c2VjcmV0"), "{why}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! HAProxy: its configuration, and what it is told over its Runtime API.
+
+mod runtime;
+
+use std::fmt::Write;
+
+use crate::{Address, Server};
+
+pub use runtime::{Backend, steer};
+
+/// How HAProxy finds out who leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// It asks each agent over HTTP.
+    Http,
+    /// It logs in at each server as this role, without a password, and reads whether that is in hot
+    /// standby: for networks where the agents can't be reached. PostgreSQL 14 and newer.
+    Login(String),
+}
+
+/// Where clients of HAProxy connect, and how it is told things.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Doors {
+    /// Those who write.
+    pub write: Address,
+    /// Those who read.
+    pub read: Address,
+    /// Its Runtime API, for a configuration that is to be whole; without it there are only our sections.
+    pub socket: Option<String>,
+}
+
+/// Name of the section for those who write; `steer` is told it.
+#[must_use]
+pub fn write_section(cluster: &str) -> String {
+    format!("{cluster}_write")
+}
+
+/// Two `listen` sections that stand by themselves in any configuration.
+#[must_use]
+pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -> String {
+    let write = write_section(cluster);
+    let mut out = format!(
+        "# Clients of the cluster {cluster}: {} for those who write, {} for those who read.\n",
+        doors.write, doors.read
+    );
+    out += "# To be printed anew whenever a member comes or goes.\n";
+    if let Check::Login(role) = check {
+        let _ = writeln!(
+            out,
+            "# It logs in as a role that may do nothing. Once:  CREATE ROLE {role} LOGIN CONNECTION LIMIT 20;\n\
+             # and in 'tanist settings edit', for HAProxy's address alone:  hba = [\"host postgres {role} ADDRESS/32 trust\"]"
+        );
+    }
+    if let Some(socket) = &doors.socket {
+        let _ = write!(out, "global\n    stats socket {socket} mode 660 level admin\n");
+    }
+    for (section, address) in [(&write, &doors.write), (&format!("{cluster}_read"), &doors.read)] {
+        let reads = section != &write;
+        let _ = write!(
+            out,
+            "\nlisten {section}\n    bind {address}\n    mode tcp\n    balance {}\n",
+            if reads { "leastconn" } else { "first" }
+        );
+        // Sessions may rest for hours; keepalives find those whose client is gone.
+        out +=
+            "    timeout connect 2s\n    timeout client 24h\n    timeout server 24h\n    timeout check 1s\n";
+        out += "    option clitcpka\n    option srvtcpka\n    option redispatch\n    retries 3\n";
+        out += &asked(check, reads);
+        // An agent that restarts does not answer for half a second, and nobody is to lose a session for that. One
+        // that comes to lead is seen within 500 ms.
+        out += "    default-server inter 1s fastinter 300ms downinter 500ms fall 3 rise 1 on-marked-down shutdown-sessions init-addr last,libc,none\n";
+        for server in servers {
+            let port = match (&server.api, check) {
+                (Some(api), Check::Http) if api.host == server.postgres.host => format!(" port {}", api.port),
+                (Some(api), Check::Http) => format!(" addr {} port {}", api.host, api.port),
+                _ => String::new(),
+            };
+            let _ = writeln!(out, "    server {} {} check{port}", server.name, server.postgres);
+        }
+        if reads {
+            out += "    # While no standby can be read from, the leader is.\n";
+            for server in servers {
+                let (name, at) = (&server.name, &server.postgres);
+                let _ = writeln!(out, "    server {name}_leader {at} backup track {write}/{name}");
+            }
+        }
+    }
+    out
+}
+
+/// The lines that say what a server is asked.
+fn asked(check: &Check, reads: bool) -> String {
+    match check {
+        Check::Http => {
+            let path = if reads { "/replica" } else { "/primary" };
+            format!("    option httpchk OPTIONS {path}\n    http-check expect status 200\n")
+        }
+        Check::Login(role) => {
+            let wanted: &[u8] = if reads { b"in_hot_standby\0on\0" } else { b"in_hot_standby\0off\0" };
+            format!(
+                "    option tcp-check\n    tcp-check connect\n    tcp-check send-binary {}\n    tcp-check expect binary {}\n    tcp-check send-binary 5800000004\n",
+                hex(&startup(role)),
+                hex(wanted)
+            )
+        }
+    }
+}
+
+/// A client's first message (PostgreSQL's manual, "Message Formats", StartupMessage).
+fn startup(role: &str) -> Vec<u8> {
+    let words = ["user", role, "database", "postgres", "application_name", "haproxy"];
+    let mut body = 196_608_u32.to_be_bytes().to_vec();
+    for word in words {
+        body.extend_from_slice(word.as_bytes());
+        body.push(0);
+    }
+    body.push(0);
+    let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
+    [length.to_be_bytes().as_slice(), &body].concat()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut all, byte| {
+        let _ = write!(all, "{byte:02x}");
+        all
+    })
+}

@@ -1,0 +1,118 @@
+//! Tells HAProxy who leads, over its Runtime API (HAProxy's Management Guide, 9.3).
+//!
+//! Only the state of its health checks is set, never its configuration: its next check has the last
+//! word, so a word of ours that was wrong is corrected within a second.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::{sleep, timeout};
+
+use crate::steer::{Scene, Steered};
+
+/// Longest that HAProxy may take over an answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(2);
+/// Between two tries to reach it.
+const AGAIN: Duration = Duration::from_millis(200);
+/// After so many it is left to its own checks until the next change.
+const TRIES: u32 = 10;
+/// Longest answer that is read.
+const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+
+/// Where HAProxy is told things, and whose servers they are about.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Backend {
+    /// Its `stats socket` with `level admin`: a path, or `host:port`.
+    pub socket: String,
+    /// The section for those who write.
+    pub section: String,
+}
+
+/// Tells it whenever somebody else leads, until nobody says any more who does.
+pub async fn steer(haproxy: Backend, mut steered: Steered) {
+    let mut told = None;
+    loop {
+        let scene = steered.scene.borrow_and_update().clone();
+        // It can't hold clients back: what runs ends with the leader.
+        steered.say_drained(scene.leaving.then_some(scene.term));
+        // That nobody leads, or that we hear nobody, it finds out by itself: it may hear more than we do.
+        if let Some((leader, _)) = &scene.leader
+            && told.as_ref() != Some(leader)
+            && tell(&haproxy, &scene, leader, &steered).await
+        {
+            told = Some(leader.clone());
+        }
+        if steered.scene.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Tries until it is done, there is something newer to tell, or HAProxy had better find out itself.
+/// Whether it was done, or is to be left at that.
+async fn tell(haproxy: &Backend, scene: &Scene, leader: &str, steered: &Steered) -> bool {
+    let servers: Vec<&str> = scene.servers.iter().map(|s| s.name.as_str()).collect();
+    let commands = commands(&haproxy.section, &servers, leader);
+    for _ in 0..TRIES {
+        match ask(&haproxy.socket, &commands).await {
+            Ok(answer) if answer.trim().is_empty() => {
+                tracing::info!(%leader, "HAProxy was told who leads");
+                return true;
+            }
+            Ok(answer) => {
+                tracing::warn!(section = %haproxy.section, "TAN0810: HAProxy does not take it that somebody else leads: {}", answer.trim());
+                return true;
+            }
+            Err(why) => tracing::debug!(%why, "HAProxy is not reached"),
+        }
+        if steered.scene.has_changed().unwrap_or(true) {
+            return false;
+        }
+        sleep(AGAIN).await;
+    }
+    tracing::warn!(socket = %haproxy.socket, "TAN0811: HAProxy's Runtime API can't be reached: it learns by its own checks who leads");
+    true
+}
+
+/// Whoever does not lead goes first, with its sessions.
+fn commands(section: &str, servers: &[&str], leader: &str) -> String {
+    let down = servers.iter().filter(|name| **name != leader);
+    let down = down.map(|name| format!("set server {section}/{name} health down"));
+    let up = format!("set server {section}/{leader} health up");
+    down.chain([up]).collect::<Vec<_>>().join("; ") + "\n"
+}
+
+async fn ask(socket: &str, commands: &str) -> std::io::Result<String> {
+    let talk = async {
+        if socket.contains('/') {
+            exchange(UnixStream::connect(socket).await?, commands).await
+        } else {
+            exchange(TcpStream::connect(socket).await?, commands).await
+        }
+    };
+    timeout(ANSWER_LIMIT, talk).await?
+}
+
+async fn exchange(
+    mut to: impl AsyncReadExt + AsyncWriteExt + Unpin,
+    commands: &str,
+) -> std::io::Result<String> {
+    to.write_all(commands.as_bytes()).await?;
+    let mut answer = String::new();
+    to.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
+    Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_old_leader_goes_before_the_new_one_comes() {
+        let said = commands("shop_write", &["n1", "n2"], "n2");
+        assert_eq!(said, "set server shop_write/n1 health down; set server shop_write/n2 health up\n");
+    }
+}

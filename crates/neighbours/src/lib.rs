@@ -1,0 +1,15 @@
+//! Other people's programs between clients and servers: their configuration, and how they learn at
+//! once that somebody else leads.
+//!
+//! Nothing rests on it: HAProxy finds out by itself too, later, and PgBouncer's clients are held for a
+//! limited time.
+
+pub mod dns;
+pub mod haproxy;
+pub mod libpq;
+pub mod pgbouncer;
+mod server;
+mod steer;
+
+pub use server::{Address, Server};
+pub use steer::{Drained, Scene, Standing, Steered, all_drained};

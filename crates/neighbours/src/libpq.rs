@@ -1,0 +1,109 @@
+//! Connection strings that name every server, so that a driver finds the leader, or a standby, itself.
+//!
+//! Names and meanings of the parameters are each driver's own: libpq's manual ("Connection
+//! Strings"), pgJDBC's, Npgsql's and pgx's documents.
+
+use std::fmt::Write;
+
+use crate::Server;
+
+/// Whom the connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Want {
+    /// The leader.
+    Write,
+    /// A standby, and the leader while there is none.
+    Read,
+}
+
+/// One driver's string.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectionString {
+    /// Whose: `libpq`, `jdbc`, `npgsql` or `pgx`.
+    pub driver: &'static str,
+    /// What else speaks it.
+    pub speaks: &'static str,
+    /// The string, without a password.
+    pub text: String,
+}
+
+/// For `user` and `database` on `servers`, in each driver's words.
+#[must_use]
+pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Vec<ConnectionString> {
+    let hosts = list(servers, ToString::to_string);
+    let (user_part, name) = (encoded(user), encoded(database));
+    let libpq = match want {
+        Want::Write => "read-write",
+        Want::Read => "prefer-standby",
+    };
+    let (jdbc, npgsql) = match want {
+        Want::Write => ("primary", "primary"),
+        Want::Read => ("preferSecondary&loadBalanceHosts=true", "prefer-standby;Load Balance Hosts=true"),
+    };
+    // A host that is gone refuses nobody: without limits a client waits for minutes.
+    let patience = "connect_timeout=2&tcp_user_timeout=2000&keepalives_idle=1&keepalives_interval=1";
+    let one = |driver, speaks, text| ConnectionString { driver, speaks, text };
+    vec![
+        one(
+            "libpq",
+            "psql, psycopg, Ruby's pg, PHP, Perl's DBD::Pg",
+            format!("postgresql://{user_part}@{hosts}/{name}?target_session_attrs={libpq}&{patience}"),
+        ),
+        one(
+            "jdbc",
+            "Java, Kotlin, Scala",
+            format!(
+                "jdbc:postgresql://{hosts}/{name}?user={user_part}&targetServerType={jdbc}&connectTimeout=2&hostRecheckSeconds=1&tcpKeepAlive=true"
+            ),
+        ),
+        one(
+            "npgsql",
+            ".NET",
+            format!(
+                "Host={hosts};Username={user};Database={database};Target Session Attributes={npgsql};Timeout=2;Host Recheck Seconds=1"
+            ),
+        ),
+        one(
+            "pgx",
+            "Go",
+            format!("postgresql://{user_part}@{hosts}/{name}?target_session_attrs={libpq}&connect_timeout=2"),
+        ),
+    ]
+}
+
+fn list(servers: &[Server], text: impl Fn(&crate::Address) -> String) -> String {
+    servers.iter().map(|s| text(&s.postgres)).collect::<Vec<_>>().join(",")
+}
+
+/// For a URI (RFC 3986, 2.1): everything but unreserved characters.
+fn encoded(text: &str) -> String {
+    text.bytes().fold(String::new(), |mut all, byte| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            all.push(char::from(byte));
+        } else {
+            let _ = write!(all, "%{byte:02X}");
+        }
+        all
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Address;
+
+    #[test]
+    fn every_driver_is_told_every_server() {
+        let server = |name: &str, address| Server {
+            name: name.to_string(),
+            postgres: Address::parse(address).unwrap(),
+            api: None,
+            leads: false,
+        };
+        let servers = [server("n1", "db1:5432"), server("n2", "[fd00::2]:5433")];
+        let all = strings(&servers, Want::Write, "shop app", "shop");
+        assert!(all.iter().all(|s| s.text.contains("db1:5432,[fd00::2]:5433")), "{all:?}");
+        assert!(all[0].text.starts_with("postgresql://shop%20app@"), "{}", all[0].text);
+        assert!(all[2].text.contains("Username=shop app;"), "{}", all[2].text);
+    }
+}

@@ -1,0 +1,223 @@
+//! Moves PgBouncer to another leader over its console: PAUSE, another address, RELOAD, RESUME.
+//!
+//! ```text
+//!   the leader is about to go ─▶ PAUSE ─▶ nothing runs there any more: the leader is told so
+//!   the leader is lost ────────▶ PAUSE
+//!   somebody leads ────────────▶ its address into the file, RELOAD, RESUME
+//!   nobody for `hold_s`, or the move fails for so long ─▶ RESUME: clients are told, not left waiting
+//! ```
+//! A pause outlives whoever asked for it, so the first thing said at a start, and the last at an end, is RESUME.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_postgres::NoTls;
+
+use super::{PgBouncer, ini};
+use crate::Address;
+use crate::steer::{Scene, Steered};
+
+/// Longest that commands may take that wait for nobody's transactions.
+const COMMAND_LIMIT: Duration = Duration::from_secs(5);
+/// Between two tries to move it, or to let its clients go on.
+const AGAIN: Duration = Duration::from_millis(500);
+
+/// Follows the leader until nobody says any more who leads. Clients are never left on hold.
+pub async fn steer(pgbouncer: PgBouncer, mut steered: Steered) {
+    let mut bouncer = Bouncer { pgbouncer, at: None, hold: None, paused: true, again: None };
+    loop {
+        let scene = steered.scene.borrow_and_update().clone();
+        bouncer.follow(&scene, &steered).await;
+        let next = bouncer.again.into_iter().chain(bouncer.hold.as_ref().map(|h| h.until)).min();
+        tokio::select! {
+            changed = steered.scene.changed() => if changed.is_err() { break },
+            () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+            () = drained(bouncer.hold.as_mut()) => steered.say_drained(scene.leaving.then_some(scene.term)),
+        }
+    }
+    bouncer.hold = None;
+    if let Err(why) = bouncer.resume().await {
+        tracing::error!("TAN0812: PgBouncer may be left paused: {why}. Say RESUME on its console");
+    }
+}
+
+struct Bouncer {
+    pgbouncer: PgBouncer,
+    /// Where its clients are sent, as far as we have said it.
+    at: Option<Address>,
+    hold: Option<Hold>,
+    /// Somebody may have paused it, and nobody has said RESUME since.
+    paused: bool,
+    /// When what failed is tried again.
+    again: Option<Instant>,
+}
+
+/// Clients wait.
+struct Hold {
+    /// One for each PAUSE; it ends when nothing runs there any more.
+    pauses: JoinSet<Result<(), String>>,
+    until: Instant,
+}
+
+impl Bouncer {
+    async fn follow(&mut self, scene: &Scene, steered: &Steered) {
+        self.again = None;
+        let leader = scene.leader.as_ref().map(|(_, address)| address).filter(|_| !scene.leaving);
+        let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);
+        let done = match leader {
+            Some(leader) if self.hold.is_some() || self.at.as_ref() != Some(leader) => {
+                let moved = self.lead_to(&scene.cluster, leader).await;
+                match &moved {
+                    Ok(()) => steered.say_drained(None),
+                    // Also one that can't be moved: its clients are to be told something.
+                    Err(_) if over => self.give_up().await,
+                    Err(_) => {}
+                }
+                moved
+            }
+            None if over => {
+                self.give_up().await;
+                Ok(())
+            }
+            // Whoever hears nobody does not know that nobody leads.
+            None if self.hold.is_none() && (scene.leaving || scene.is_heard) && self.at.is_some() => {
+                self.hold = Some(self.pause());
+                Ok(())
+            }
+            _ if self.paused && self.hold.is_none() => self.resume().await,
+            _ => Ok(()),
+        };
+        if let Err(why) = done {
+            tracing::warn!("TAN0812: PgBouncer does not do what it is told: {why}. It is told again");
+            self.again = Some(Instant::now() + AGAIN);
+        }
+    }
+
+    /// The next leader begins a new hold or none: `at` says that there was none since.
+    async fn give_up(&mut self) {
+        tracing::warn!("TAN0813: PgBouncer's clients have waited for too long, and go on without a leader");
+        (self.hold, self.at) = (None, None);
+        if let Err(why) = self.resume().await {
+            tracing::warn!(%why, "it is told again");
+        }
+    }
+
+    fn pause(&mut self) -> Hold {
+        let mut pauses = JoinSet::new();
+        for what in targets(&self.pgbouncer) {
+            let console = self.pgbouncer.console.clone();
+            // It waits for transactions, so it has no limit but the end of the hold. The connection
+            // must live until then: PgBouncer resumes when whoever paused is gone before it is done.
+            pauses.spawn(async move { commands(&console, &[format!("PAUSE{what}")]).await });
+        }
+        self.paused = true;
+        Hold { pauses, until: Instant::now() + Duration::from_secs(self.pgbouncer.hold_s) }
+    }
+
+    async fn lead_to(&mut self, cluster: &str, leader: &Address) -> Result<(), String> {
+        let text = ini(cluster, leader, Some(&self.pgbouncer.databases));
+        let file = &self.pgbouncer.file;
+        replace(file, &text).map_err(|e| format!("'{}' can't be written: {e}", file.display()))?;
+        within(commands(&self.pgbouncer.console, &["RELOAD".to_string()])).await?;
+        self.resume().await?;
+        tracing::info!(%leader, "PgBouncer was moved to the leader");
+        (self.at, self.hold) = (Some(leader.clone()), None);
+        Ok(())
+    }
+
+    async fn resume(&mut self) -> Result<(), String> {
+        let all: Vec<String> = targets(&self.pgbouncer).iter().map(|what| format!("RESUME{what}")).collect();
+        within(commands(&self.pgbouncer.console, &all)).await?;
+        self.paused = false;
+        Ok(())
+    }
+}
+
+/// Returns once every PAUSE is through; never, if there is none or one failed.
+async fn drained(hold: Option<&mut Hold>) {
+    let Some(hold) = hold.filter(|h| !h.pauses.is_empty()) else { return std::future::pending().await };
+    while let Some(done) = hold.pauses.join_next().await {
+        if let Err(why) = done.unwrap_or_else(|e| Err(e.to_string())) {
+            tracing::warn!("TAN0812: PgBouncer could not be paused: {why}");
+            hold.pauses.abort_all();
+            return std::future::pending().await;
+        }
+    }
+}
+
+/// Databases by name, so that others in the same PgBouncer go on; all, where any name is ours.
+fn targets(pgbouncer: &PgBouncer) -> Vec<String> {
+    if pgbouncer.databases.contains_key("*") {
+        return vec![String::new()];
+    }
+    pgbouncer.databases.keys().map(|name| format!(" \"{}\"", name.replace('"', "\"\""))).collect()
+}
+
+async fn within(done: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    timeout(COMMAND_LIMIT, done).await.map_err(|_| "its console does not answer".to_string())?
+}
+
+/// Says them one after the other. RESUME of what is not paused is as good as done.
+async fn commands(console: &str, all: &[String]) -> Result<(), String> {
+    let mut config: tokio_postgres::Config =
+        console.parse().map_err(|e| format!("its console's address: {e}"))?;
+    config.dbname("pgbouncer").connect_timeout(COMMAND_LIMIT);
+    let words =
+        |e: tokio_postgres::Error| e.as_db_error().map_or_else(|| e.to_string(), |e| e.message().to_string());
+    let (client, connection) = config.connect(NoTls).await.map_err(words)?;
+    let talk = tokio::spawn(connection);
+    let mut said = Ok(());
+    for text in all {
+        said = match client.simple_query(text).await.map_err(words) {
+            Err(why) if text.starts_with("RESUME") && why.contains("not paused") => Ok(()),
+            other => other.map(drop),
+        };
+        if said.is_err() {
+            break;
+        }
+    }
+    talk.abort();
+    said
+}
+
+/// Whole at any moment, and as readable as before.
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let new = path.with_extension("ini.new");
+    let mut file = File::create(&new)?;
+    match fs::metadata(path) {
+        Ok(old) => {
+            fs::set_permissions(&new, Permissions::from_mode(old.mode() & 0o777))?;
+            chown(&new, Some(old.uid()), Some(old.gid()))?;
+        }
+        Err(_) => fs::set_permissions(&new, Permissions::from_mode(0o640))?,
+    }
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&new, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn the_file_is_replaced_whole_and_stays_as_readable_as_it_was() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tanist.ini");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        let databases = BTreeMap::from([("shop".to_string(), "pool_size=5".to_string())]);
+        let leader = Address { host: "db2".to_string(), port: 5433 };
+        replace(&path, &ini("demo", &leader, Some(&databases))).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        assert!(text.ends_with("[databases]\nshop = host=db2 port=5433 pool_size=5\n"), "{text}");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+}

@@ -1,0 +1,97 @@
+//! What a neighbour has to know, and what it answers.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+
+use crate::Address;
+
+/// Who leads, as far as that is known now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Scene {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// The term.
+    pub term: u64,
+    /// Its leader, and where that takes writes; nobody while that is not known.
+    pub leader: Option<(String, Address)>,
+    /// That leader is about to shut down in order, as soon as nothing runs on it any more.
+    pub leaving: bool,
+    /// Whether any agent was heard of late: who hears none can't know that nobody leads.
+    pub is_heard: bool,
+    /// Everybody with a database; empty before anybody was heard.
+    pub servers: Vec<Standing>,
+}
+
+/// A member with a database, as its clients see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Standing {
+    /// Its name in the cluster.
+    pub name: String,
+    /// Where its PostgreSQL listens.
+    pub postgres: Address,
+    /// A standby that follows the leader, and may be sent readers.
+    pub readable: bool,
+}
+
+impl Scene {
+    /// Who leads, among the servers.
+    #[must_use]
+    pub fn leading(&self) -> Option<&Standing> {
+        let (leader, _) = self.leader.as_ref()?;
+        self.servers.iter().find(|s| s.name == *leader)
+    }
+}
+
+/// For each neighbour the term in which it lets no transaction run any more.
+pub type Drained = BTreeMap<&'static str, Option<u64>>;
+
+/// The term in which no neighbour lets a transaction run any more.
+#[must_use]
+pub fn all_drained(drained: &Drained) -> Option<u64> {
+    let first = drained.values().next().copied().flatten();
+    first.filter(|_| drained.values().all(|term| *term == first))
+}
+
+/// The scene as it changes, and a board for answers.
+#[derive(Clone, Debug)]
+pub struct Steered {
+    name: &'static str,
+    drained: watch::Sender<Drained>,
+    pub(crate) scene: watch::Receiver<Scene>,
+}
+
+impl Steered {
+    /// Where all neighbours answer.
+    #[must_use]
+    pub fn board() -> watch::Sender<Drained> {
+        watch::Sender::new(Drained::new())
+    }
+
+    /// For the neighbour `name`, which has answered nothing yet.
+    #[must_use]
+    pub fn new(name: &'static str, scene: watch::Receiver<Scene>, board: &watch::Sender<Drained>) -> Steered {
+        let steered = Steered { name, drained: board.clone(), scene };
+        steered.say_drained(None);
+        steered
+    }
+
+    /// No transaction runs through it in this term any more; `None`: they do again.
+    pub(crate) fn say_drained(&self, term: Option<u64>) {
+        self.drained.send_if_modified(|all| all.insert(self.name, term) != Some(term));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_goes_when_every_neighbour_has_drained() {
+        let both = |a, b| all_drained(&Drained::from([("haproxy", a), ("pgbouncer", b)]));
+        assert_eq!(both(Some(3), None), None);
+        assert_eq!(both(Some(3), Some(2)), None);
+        assert_eq!(both(Some(3), Some(3)), Some(3));
+        assert_eq!(all_drained(&Drained::new()), None);
+    }
+}
