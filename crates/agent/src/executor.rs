@@ -6,19 +6,24 @@
 //!
 //! Decides nothing: a deed whose ground is gone fails and is judged again.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::local::{Promoting, Rebuild};
 use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
-use cluster::{Action, MemberId, Position, Term};
+use cluster::{Action, Lsn, MemberId, Position, Rule, Term};
 use failover::{Event, Outcome, Setback};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
 
+use crate::address::Addresses;
 use crate::clock;
+use crate::disk_watch::DiskWatch;
+use crate::hooks::Hooks;
 use crate::keeper::Keeper;
 use crate::routing::{Routing, is_handed_over};
 use crate::shared::Shared;
@@ -32,8 +37,13 @@ use store::Store;
 
 /// Longest that a barrier waits before it is judged again.
 pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
+/// A barrier that took so long has our roles put right; mostly it takes milliseconds.
+pub const ROLES_AFTER: Duration = Duration::from_secs(1);
 /// Longest that a switchover's shutdown may take before the tree is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+
+/// Between two questions to a hook that refuses, on the only host that could lead.
+const HOOK_AGAIN: Duration = Duration::from_secs(5);
 
 /// What a deed may use.
 #[derive(Clone)]
@@ -50,6 +60,12 @@ pub struct Tools {
     pub routing: Arc<Routing>,
     /// The promises.
     pub keeper: Arc<Keeper>,
+    /// Whether the disk hangs.
+    pub disk: Arc<DiskWatch>,
+    /// Commands of the operator's.
+    pub hooks: Hooks,
+    /// Addresses that this host has while it leads.
+    pub addresses: Addresses,
     /// The store, to validate a promotion.
     pub store: Store,
     /// Where other members are.
@@ -97,7 +113,7 @@ impl Tools {
         match &self.wal {
             Some(wal) => self.tell(Event::Probed(Box::new(wal.look().await.server), None)),
             None => {
-                let probe = self.hands.probe().await;
+                let probe = self.source.name_upstream(self.hands.probe().await);
                 self.tell(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new)));
             }
         }
@@ -119,7 +135,10 @@ impl Tools {
         }
         match action {
             Action::Initdb => self.hands.initdb().await?,
-            Action::StartCut => self.hands.start_cut().await?,
+            Action::StartCut => {
+                self.lower_limits().await;
+                self.hands.start_cut().await?;
+            }
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(Outcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
@@ -130,9 +149,7 @@ impl Tools {
                 return self.fast_forward(*term, &stretch).await.map(Outcome::Recruited);
             }
             Action::Promote { term, .. } => self.promote(*term, action).await?,
-            Action::Barrier { rule, .. } => {
-                return self.hands.barrier(rule, BARRIER_LIMIT).await.map(Outcome::Proven);
-            }
+            Action::Barrier { rule, .. } => return self.barrier(rule).await.map(Outcome::Proven),
             Action::ChangeRule { term, from, to, sub } => {
                 self.vow(|v| v.last_rule_seen = Some((*term, *sub, to.clone())))?;
                 return self.hands.change_rule(from, to).await.map(Outcome::Proven);
@@ -142,6 +159,10 @@ impl Tools {
                     tracing::warn!("the server gets no WAL of {leader} and is restarted");
                     self.hands.stop_and_cut_off().await?;
                 }
+                self.follow(*term, leader).await?;
+            }
+            Action::Restart { pid, term, leader } => {
+                self.hands.stop_that(*pid).await?;
                 self.follow(*term, leader).await?;
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,
@@ -157,10 +178,43 @@ impl Tools {
         Ok(Outcome::Done)
     }
 
+    /// Only who was elected may add to the log: nobody succeeds it then.
+    async fn lower_limits(&self) {
+        let state = self.source.state();
+        let elected = state.ctl.phase == Phase::Elected && state.is_led_by(&self.source.me());
+        if !elected {
+            return;
+        }
+        if let Err(why) = self.hands.lower_limits().await {
+            tracing::warn!(%why, "limits stay as high as they were");
+        }
+    }
+
+    /// Where nobody acknowledges it for long, somebody may have changed our roles' passwords: no standby could log in
+    /// then, and no term would ever open.
+    async fn barrier(&self, rule: &Rule) -> Result<Lsn, HandsError> {
+        let mut proving = pin!(self.hands.barrier(rule, BARRIER_LIMIT));
+        if let Ok(proven) = timeout(ROLES_AFTER, &mut proving).await {
+            return proven;
+        }
+        // Beside the proof, which may come any moment and is not kept waiting by a slow disk.
+        let mending = async {
+            if let Err(why) = self.hands.ensure_roles().await {
+                tracing::warn!(%why, "our roles could not be put right");
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            proven = proving => proven,
+            never = mending => never,
+        }
+    }
+
     /// C-4: the tree is dead and that is on disk before anybody hears of it.
     /// Where the log ends is read when the next term recruits us.
     async fn fence(&self, term: Term) -> Result<(), HandsError> {
         self.hands.kill_tree().await?;
+        self.addresses.wait_until_gone().await;
         self.vow(|v| {
             v.resigned = v.resigned.max(term);
             v.resigned_at = None;
@@ -220,6 +274,7 @@ impl Tools {
             () = self.routing.drain(term) => {}
         }
         let end = self.hands.shut_down_for_handover(HAND_OVER_LIMIT).await?;
+        self.addresses.wait_until_gone().await;
         self.vow(|v| {
             v.resigned = v.resigned.max(term);
             v.resigned_at = end.as_ref().map(|e| Position::new(term, e.end));
@@ -237,6 +292,9 @@ impl Tools {
         if self.keeper.vows().promoting.is_some_and(|p| p.term >= term) {
             return Err(called_off("it was asked to promote in this term before"));
         }
+        if self.hooks.are_asked() {
+            self.may_be_promoted(term).await?;
+        }
         self.vow(|v| {
             v.promise = v.promise.max(term);
             v.last_rule_seen = Some((term, *sub, rule.clone()));
@@ -250,7 +308,7 @@ impl Tools {
                 .map_err(|e| called_off(&e.to_string()))?;
             let began = clock::now();
             let state = store.read().await.map_err(|e| called_off(&e.to_string()))?;
-            let mine = state.ctl.leader.as_ref().is_some_and(|l| l.node == me);
+            let mine = state.is_led_by(&me);
             if state.ctl.term != term || state.ctl.phase != Phase::Elected || !mine {
                 return Err(called_off("another term has begun"));
             }
@@ -259,6 +317,27 @@ impl Tools {
             hands.site().guard.arm(Some(clock::boot_ms(until))).await
         };
         self.hands.promote(order, validate).await
+    }
+
+    /// Asks the operator's hook. One that refuses has us resign, which lets others be elected. Where
+    /// that led to nobody but us, it is asked again instead: each new term would be kept for ever.
+    async fn may_be_promoted(&self, term: Term) -> Result<(), HandsError> {
+        let (state, me) = (self.source.state(), self.source.me());
+        let before = state.elections.iter().rev().nth(1);
+        let alone = before.is_some_and(|e| e.opened.is_none() && e.leader.node == me);
+        let detail = "the hook pre_promote is asked".to_string();
+        // Others wait longer for who is at work.
+        self.tell(Event::Progress(Some(Progress { what: "pre-promote".to_string(), percent: None, detail })));
+        while let Err(why) = self.hooks.before_promotion(term, &self.source.state()).await {
+            tracing::error!("TAN0663: the hook pre_promote {why}");
+            if !alone {
+                self.fence(term).await?;
+                return Err(called_off("the hook pre_promote refused it"));
+            }
+            sleep(HOOK_AGAIN).await;
+        }
+        self.tell(Event::Progress(None));
+        Ok(())
     }
 
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
@@ -294,7 +373,10 @@ impl Tools {
         };
         let sysid = match how {
             Rebuild::Rewind => self.hands.rewind(&address, self.source.switch_lsn(), progress).await?,
-            Rebuild::Clone => self.hands.copy_from(&address, self.source.sysid(), progress).await?,
+            Rebuild::Clone => {
+                let rate_mb = self.source.state().settings.clone_rate_mb;
+                self.hands.copy_from(&address, self.source.sysid(), rate_mb, progress).await?
+            }
         };
         self.vow(|v| {
             v.rebuilding = None;

@@ -14,12 +14,14 @@ use std::time::Duration;
 
 use api::HostConfig;
 use cluster::command::MemberState;
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
 use postgres::durable;
 use store::Store;
 
-use crate::seat::{self, JoinAnswer};
+use crate::build;
+use crate::other_store::Kept;
+use crate::seat::{self, JoinAnswer, JoinRequest};
 
 /// Between two looks at the own seat.
 pub const LOOK: Duration = Duration::from_secs(3);
@@ -35,9 +37,7 @@ pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
 /// Looks after the own seat; once it is gone, sets the store aside and ends the
 /// agent, which the guard starts anew.
 pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store) {
-    if config.join.is_empty() {
-        return; // Nobody to ask: the operator who took it out stops it too.
-    }
+    let in_etcd = config.etcd().is_some();
     let mut before = false;
     loop {
         tokio::time::sleep(LOOK).await;
@@ -46,22 +46,35 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store) {
         let lonely = health.leader == 0;
         // The group may need our vote to let us go, so we go when it has, or hears us no more.
         let let_go = lonely || !health.voters.contains(&health.id);
-        let gone = (known && let_go) || (lonely && is_told_so(&config, &peers, health.id).await);
+        let ours = store.watch().borrow().store;
+        let gone = (known && let_go) || (lonely && is_told_so(&config, &peers, health.id, ours).await);
         // Two looks in a row, against an election at that moment.
         if !std::mem::replace(&mut before, gone) || !gone {
             continue;
         }
+        if config.agents_to_ask().is_empty() && !in_etcd {
+            continue; // Nobody to ask for another: the operator who took it out stops it too.
+        }
         tracing::warn!("this node was taken out of the cluster; it asks for a seat anew");
-        match set_aside(&seat::store_dir(&config)) {
+        // Where an etcd tells of it, whoever made the cluster hears of it too, and knows the others from there.
+        let aside = if in_etcd {
+            Kept::begin_anew(&config, &store.state())
+        } else {
+            set_aside(&seat::store_dir(&config)).map_err(|e| e.to_string())
+        };
+        match aside {
             Ok(()) => std::process::exit(0),
             Err(why) => tracing::error!(%why, "the store of a seat that is gone can't be set aside"),
         }
     }
 }
 
-async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64) -> bool {
-    for address in &config.join {
-        if let Ok(JoinAnswer::Gone) = seat::ask(config, peers, address, 0, had).await {
+async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64, store: StoreId) -> bool {
+    let (cluster, addresses) = (config.cluster.clone(), config.addresses());
+    let level = build::level();
+    let request = JoinRequest { cluster, addresses, nonce: 0, had, level, store, life: 0 };
+    for address in &config.agents_to_ask() {
+        if let Ok(JoinAnswer::Gone) = seat::ask(peers, address, &request).await {
             return true;
         }
     }
@@ -69,7 +82,7 @@ async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64) -> bool {
 }
 
 /// Keeps the last one only: it is of no use but to whoever looks for what happened.
-fn set_aside(dir: &Path) -> Result<(), postgres::Error> {
+pub(crate) fn set_aside(dir: &Path) -> Result<(), postgres::Error> {
     let aside = dir.with_extension("gone");
     if aside.exists() {
         std::fs::remove_dir_all(&aside).map_err(postgres::Error::file("remove", &aside))?;
@@ -91,24 +104,13 @@ pub fn was_out(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::command::{Addresses, Kind, Member, Tags};
+    use cluster::command::Member;
 
     fn state(next: u64, seat: Option<(u64, MemberState)>) -> ClusterState {
         let mut s = ClusterState { raft_id_next: next, ..ClusterState::default() };
         s.ctl.term = cluster::Term(1);
         if let Some((raft_id, state)) = seat {
-            let (addresses, tags) = (Addresses::default(), Tags::default());
-            let seat = Member {
-                incarnation: 1,
-                raft_id,
-                nonce: 0,
-                kind: Kind::Data,
-                addresses,
-                tags,
-                state,
-                leaving: false,
-                reinit: false,
-            };
+            let seat = Member { incarnation: 1, raft_id, state, ..Member::default() };
             s.members.insert(me(), seat);
         }
         s

@@ -3,27 +3,47 @@
 //!
 //! Reading is free; changing takes the token.
 
+mod certificates;
+mod checkup;
 mod drill;
-mod health;
+mod events;
+mod figures;
+mod founding;
+mod hosts;
+mod marks;
+mod origin;
+mod patroni;
+mod secrets;
+mod session;
+mod settings;
+mod tags;
+mod ui;
+mod upkeep;
 mod verbs;
 
 use std::sync::Arc;
 
-use api::HostConfig;
+use api::history::Entry;
 use api::verbs::Problem;
+use api::{HostConfig, host_config};
 use axum::Json;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
+use peers::Peers;
 use postgres::guard::client::Client as Guard;
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+use serde::Deserialize;
 use store::Store;
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
+use crate::calls::Callee;
 use crate::shared::Shared;
+use crate::vitals::Meter;
 
 /// Longest body of a request.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -59,53 +79,92 @@ pub(crate) struct Desk {
     pub shared: Arc<Shared>,
     pub store: Store,
     pub config: Arc<HostConfig>,
-    pub token: [u8; 32],
     pub guard: Guard,
+    pub peers: Peers,
+    pub board: Arc<drill::Board>,
+    pub crowd: Arc<events::Crowd>,
+    pub meter: Arc<Meter>,
+    pub callee: Callee,
 }
 
 /// Starts serving; returns once it listens.
 ///
 /// # Errors
-/// `Listen`, `Token`.
-pub async fn serve(
+/// `Listen`.
+pub(crate) async fn serve(
     config: &HostConfig,
     shared: Arc<Shared>,
     store: Store,
-    guard: Guard,
+    callee: Callee,
+    peers: Peers,
 ) -> Result<(), HttpError> {
-    let path = config.token_file.display().to_string();
-    let text = std::fs::read_to_string(&config.token_file)
-        .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;
-    let token = text.trim();
-    if token.len() < 16 {
-        return Err(HttpError::Token { path, why: "it is shorter than 16 characters".to_string() });
-    }
-    let token = Sha256::digest(token.as_bytes()).into();
-    let desk = Desk { shared, store, config: Arc::new(config.clone()), token, guard };
+    let hands = callee.hands.clone();
+    let guard = hands.site().guard.clone();
+    let meter = Arc::new(Meter::new(config, hands, shared.clone(), store.clone()));
+    let (board, crowd) = (Arc::default(), Arc::default());
+    let config_of_desk = Arc::new(config.clone());
+    let desk = Desk { shared, store, config: config_of_desk, guard, board, crowd, meter, callee, peers };
+    let (bound, listens) = oneshot::channel();
     let address = config.listen.api.clone();
-    let listener = TcpListener::bind(&address).await;
-    let listener = listener.map_err(|e| HttpError::Listen { address, why: e.to_string() })?;
-    tokio::spawn(async move {
-        if let Err(why) = axum::serve(listener, router(desk)).await {
-            tracing::error!(%why, "the API ended");
-        }
-    });
-    Ok(())
+    let unheard = |why: String| HttpError::Listen { address: address.clone(), why };
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
+    let answering = answer(address.clone(), router(desk), bound);
+    let thread = std::thread::Builder::new().name("api".into()).spawn(move || runtime.block_on(answering));
+    thread.map_err(|e| unheard(e.to_string()))?;
+    let listens = listens.await.map_err(|e| unheard(e.to_string()))?;
+    listens.map_err(|e| unheard(e.to_string()))
+}
+
+/// On a thread of its own: however many ask, and for however much, no heartbeat waits for them.
+async fn answer(address: String, router: Router, bound: oneshot::Sender<std::io::Result<()>>) {
+    let mut doors = JoinSet::new();
+    for one in host_config::each(&address) {
+        let listener = match TcpListener::bind(one).await {
+            Ok(listener) => listener,
+            Err(why) => return drop(bound.send(Err(why))),
+        };
+        let router = router.clone();
+        doors.spawn(async move { axum::serve(listener, router).await });
+    }
+    let _ = bound.send(Ok(()));
+    while let Some(ended) = doors.join_next().await {
+        tracing::error!(?ended, "the API ended");
+    }
 }
 
 fn router(desk: Desk) -> Router {
     let router = Router::new()
         .route("/v1/status", get(status))
         .route("/v1/history", get(history))
+        .route("/v1/events", get(events::events))
+        .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
+        .route("/ui/{file}", get(ui::file))
+        .route("/v1/vitals", get(figures::vitals))
+        .route("/metrics", get(figures::metrics))
+        .route("/v1/checkup", get(checkup::checkup))
+        .route("/v1/certificates", get(certificates::show))
+        .route("/v1/certificates/rotate", post(certificates::rotate))
+        .route("/v1/certificates/proxy/{name}", post(certificates::proxy))
+        .route("/v1/secrets/rotate", post(secrets::rotate))
         .route("/v1/switchover", post(verbs::switchover).delete(verbs::cancel))
         .route("/v1/failover", post(verbs::failover))
-        .route("/v1/pause", post(verbs::pause))
-        .route("/v1/resume", post(verbs::resume))
+        .route("/v1/store/new", post(founding::found))
+        .route("/v1/pause", post(upkeep::pause))
+        .route("/v1/resume", post(upkeep::resume))
+        .route("/v1/reload", post(upkeep::reload))
+        .route("/v1/restart", post(upkeep::restart).delete(upkeep::cancel_restart))
+        .route("/v1/plans/{id}", delete(upkeep::unplan))
+        .route("/v1/settings", get(settings::show).put(settings::put))
         .route("/v1/reinit/{node}", post(verbs::reinit))
+        .route("/v1/drill", get(drill::notice).put(drill::pin))
         .route("/v1/drill/fault", post(drill::fault))
+        .route("/v1/drill/faults", get(drill::abilities))
         .route("/v1/members", post(verbs::add_member))
-        .route("/v1/members/{node}", delete(verbs::remove_member));
-    health::routes(router)
+        .route("/v1/members/{node}", delete(verbs::remove_member))
+        .route("/v1/members/{node}/tags", post(tags::set))
+        .route("/v1/members/{node}/maintenance", post(upkeep::maintenance))
+        .route("/v1/members/{node}/token", post(hosts::invite));
+    patroni::routes(router)
         .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
         .fallback(|| async {
             problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")
@@ -114,8 +173,8 @@ fn router(desk: Desk) -> Router {
 }
 
 async fn status(State(desk): State<Desk>) -> Response {
-    let picture = desk.shared.picture();
-    Json(api::status(&picture.state, &picture.reports, picture.waiting.clone())).into_response()
+    let picture = desk.shared.aged();
+    Json(desk.shared.status(&picture)).into_response()
 }
 
 #[derive(Deserialize)]
@@ -123,30 +182,11 @@ struct Since {
     since: Option<u64>,
 }
 
-/// One line of `/v1/history`.
-#[derive(Serialize)]
-struct Entry {
-    at_ms: u64,
-    term: u64,
-    revision: u64,
-    by: String,
-    what: String,
-}
-
 async fn history(State(desk): State<Desk>, Query(q): Query<Since>) -> Response {
     let picture = desk.shared.picture();
     let since = q.since.unwrap_or(0);
     let entries = picture.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
-    let entries: Vec<Entry> = entries
-        .map(|e| Entry {
-            at_ms: e.at_ms,
-            term: e.term.0,
-            revision: e.revision,
-            by: e.by.to_string(),
-            what: e.reason.to_string(),
-        })
-        .collect();
-    Json(entries).into_response()
+    Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
 }
 
 /// A refusal as people and scripts read it.

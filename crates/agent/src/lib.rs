@@ -4,22 +4,39 @@
 //! Here they are wired together and nothing is decided.
 #![forbid(unsafe_code)]
 
+pub mod address;
+pub mod build;
+pub mod calls;
+mod certificates;
 pub mod clock;
 pub mod disk_watch;
 pub mod executor;
+pub mod founding;
 pub mod gone;
+pub mod hooks;
+pub mod host;
 pub mod http;
 pub mod keeper;
+mod kept_in;
+mod listen;
+pub mod metrics;
+pub mod other_store;
 pub mod overrides;
 pub mod routing;
 pub mod run;
 pub mod seat;
+mod secrets;
+pub mod settings;
 pub mod shared;
 pub mod source;
 pub mod start;
+pub mod token;
+pub mod traces;
 pub mod verifier;
+pub mod vitals;
 pub mod vows;
 pub mod wal_house;
 pub mod wal_over_peers;
 pub mod wal_witness;
 pub mod watchers;
+pub mod welcome;

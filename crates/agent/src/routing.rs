@@ -150,8 +150,7 @@ mod tests {
             addresses: Default::default(),
             tags: Default::default(),
             state: MemberState::Voter,
-            leaving: false,
-            reinit: false,
+            ..Member::default()
         };
         let ctl = Control {
             term: Term(4),

@@ -9,13 +9,16 @@
 //! When it turns and when it speaks is `pace`'s to say.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use api::status::EtcdStatus;
 use cluster::command::{Change, Command};
 use cluster::report::Report;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
 use failover::{Controller, Effects, Event};
 use peers::subscribers::LeaseAsk;
+use postgres::guard::protocol::Hold;
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
@@ -79,6 +82,8 @@ pub struct Agent {
     tools: Tools,
     spoke: Time,
     led: Time,
+    /// As `led`, but for a leader whose agent has only just begun.
+    assured: Time,
     said: Option<Report>,
     pictured: Time,
     looked: Time,
@@ -99,6 +104,7 @@ impl Agent {
             tools,
             spoke: Time::default(),
             led: Time::default(),
+            assured: Time::default(),
             said: None,
             pictured: Time::default(),
             looked: Time::default(),
@@ -125,6 +131,7 @@ impl Agent {
             let gap = turned.elapsed();
             turned = Instant::now();
             if gap > tick + LATE {
+                self.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's loop ran late");
                 self.step(Event::Late(gap - tick), &wires);
             }
@@ -152,7 +159,11 @@ impl Agent {
     }
 
     fn leads(&self) -> bool {
-        self.tools.source.state().ctl.leader.as_ref().is_some_and(|l| l.node == self.me)
+        self.tools.source.leads()
+    }
+
+    fn suspicion_ms(&self) -> u64 {
+        self.tools.source.state().settings.timing.suspicion_ms
     }
 
     fn beat(&self) -> Duration {
@@ -185,6 +196,11 @@ impl Agent {
             let leader = &self.tools.source.state().ctl.leader;
             if leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();
+                // One that hears nobody yet is not counted as heard (`Watch::on_leader_report`): should it fall silent
+                // again, what its server said meanwhile is all that speaks for it.
+                if report.hears.contains_key(&self.me) || report.up_ms >= self.suspicion_ms() {
+                    self.assured = self.led;
+                }
             }
         }
         let effects = self.controller.step(clock::now(), clock::unix_ms(), event);
@@ -234,13 +250,16 @@ impl Agent {
     /// Heartbeat, guard, and what people see.
     fn breathe(&mut self, wires: &Wires) {
         let now = clock::now();
+        if let Some(stalled) = self.tools.disk.news(now) {
+            self.step(Event::Stalled(stalled), wires);
+        }
         if self.pace(now).must_speak() {
             self.speak(wires);
         }
-        if !self.leads() && now.since(self.led) > LOOK_AFTER {
+        if !self.leads() && now.since(self.assured) > LOOK_AFTER {
             wires.look.notify_one();
             // Each probe turns the loop: without a pause this would be all that it does.
-            if now.since(self.led) < CLOSELY && now.since(self.probed) >= PROBE_CLOSELY {
+            if now.since(self.assured) < CLOSELY && now.since(self.probed) >= PROBE_CLOSELY {
                 self.probed = now;
                 wires.again.notify_one();
             }
@@ -250,15 +269,33 @@ impl Agent {
             self.looked = now;
             wires.look.notify_one();
         }
-        if self.needs_read() {
+        // The virtual addresses are ours by what the store shows alone.
+        let floats = self.tools.addresses.exist();
+        if self.needs_read() || (floats && self.leads()) {
             wires.read.notify_one();
+        }
+        if floats {
+            self.tools.addresses.hold(self.hold(now));
         }
         let _ = wires.guard.send(self.controller.guard_deadline(now));
         if now.since(self.pictured) >= PICTURE {
             self.pictured = now;
-            self.shared.update(&self.controller, self.tools.source.state(), self.said.clone());
+            let (state, etcd) = (self.tools.source.state(), self.etcd());
+            self.shared.update(&self.controller, state, self.said.clone(), etcd);
             self.tools.routing.publish();
         }
+    }
+
+    fn hold(&self, now: Time) -> Option<Hold> {
+        let claim = self.controller.address(now)?;
+        let server = self.said.as_ref()?.server.as_ref()?;
+        let postmaster = i32::try_from(server.postmaster_pid).ok()?;
+        Some(Hold { postmaster, until_ms: clock::boot_ms(claim.until), are_free: claim.are_free })
+    }
+
+    /// How the etcd fares that keeps what is agreed, if one does.
+    fn etcd(&self) -> Option<EtcdStatus> {
+        self.store.is_elsewhere().then(|| EtcdStatus { trouble: self.store.health().trouble })
     }
 
     /// Whether nothing but the store can say that we still lead.

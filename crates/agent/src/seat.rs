@@ -5,16 +5,22 @@ use std::time::Duration;
 
 use api::HostConfig;
 use bytes::Bytes;
-use cluster::command::{Addresses, Change, Command, Member};
-use cluster::{ClusterState, NodeId};
+use cluster::command::{Addresses, Change, Command, Member, MemberState};
+use cluster::refounded::Store as Standing;
+use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
+use postgres::control_file::ControlFile;
 use serde::{Deserialize, Serialize};
 use store::embedded::Start;
+use store::record::Unfit;
 use store::{Store, SubmitError};
 
+use crate::build;
 use crate::clock;
 use crate::gone::{is_gone, was_out};
+use crate::other_store::Kept;
 use crate::shared::Picture;
+use crate::start::random_number;
 
 /// Between two rounds of asking for a seat, at first and at most.
 pub const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
@@ -33,6 +39,12 @@ pub struct JoinRequest {
     pub nonce: u64,
     /// The number of the seat that the node has, and only wants to know of; 0 asks for one.
     pub had: u64,
+    /// What its build understands.
+    pub level: u32,
+    /// The store that the node knows, or gave up for a newer one.
+    pub store: StoreId,
+    /// The life that the node means to go on with, its promises and its data; 0: it has none.
+    pub life: u32,
 }
 
 /// The seat, or why there is none.
@@ -48,12 +60,27 @@ pub enum JoinAnswer {
     Kept,
 }
 
-/// Asks until there is a seat.
-pub async fn ask_for_seat(config: &HostConfig, peers: &Peers, nonce: u64) -> (Member, ClusterState) {
+/// Asks until there is a seat, for the life that was kept, if any.
+pub async fn ask_for_seat(
+    config: &HostConfig,
+    peers: &Peers,
+    nonce: u64,
+    kept: &Kept,
+) -> (Member, ClusterState) {
     let (mut told, mut pause) = (String::new(), ASK_AGAIN.0);
+    let request = JoinRequest {
+        cluster: config.cluster.clone(),
+        addresses: config.addresses(),
+        nonce,
+        had: 0,
+        level: build::level(),
+        store: kept.store,
+        life: kept.life,
+    };
+    let agents = config.agents_to_ask();
     loop {
-        for address in &config.join {
-            match ask_one(config, peers, address, nonce).await {
+        for address in agents.iter().chain(&kept.others) {
+            match ask_one(config, peers, address, &request).await {
                 Ok(seat) => return seat,
                 // The same answer again is no news.
                 Err(why) if why == told => {}
@@ -68,28 +95,20 @@ pub async fn ask_for_seat(config: &HostConfig, peers: &Peers, nonce: u64) -> (Me
     }
 }
 
-/// Asks one agent about the seat `had`, or for one.
-pub(crate) async fn ask(
-    config: &HostConfig,
-    peers: &Peers,
-    address: &str,
-    nonce: u64,
-    had: u64,
-) -> Result<JoinAnswer, String> {
-    let (cluster, addresses) = (config.cluster.clone(), config.addresses());
-    let request = JoinRequest { cluster, addresses, nonce, had };
-    let body = postcard::to_allocvec(&request).map_err(|e| e.to_string())?;
+/// Asks one agent about a seat, or for one.
+pub(crate) async fn ask(peers: &Peers, address: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+    let body = serde_json::to_vec(request).map_err(|e| e.to_string())?;
     let (_, answer) = peers.ask(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
-    postcard::from_bytes(&answer).map_err(|e| e.to_string())
+    serde_json::from_slice(&answer).map_err(|e| format!("its answer can't be read by this build: {e}"))
 }
 
 async fn ask_one(
     config: &HostConfig,
     peers: &Peers,
     address: &str,
-    nonce: u64,
+    request: &JoinRequest,
 ) -> Result<(Member, ClusterState), String> {
-    match ask(config, peers, address, nonce, 0).await? {
+    match ask(peers, address, request).await? {
         JoinAnswer::Welcome(state) => {
             let seat = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
             seat.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
@@ -101,27 +120,45 @@ async fn ask_one(
 
 /// Answers a node that asks; its name is what its certificate says.
 pub async fn give_seat(store: &Store, cluster: &str, picture: &Picture, from: NodeId, body: &[u8]) -> Bytes {
-    let answer = match postcard::from_bytes::<JoinRequest>(body) {
+    let answer = match serde_json::from_slice::<JoinRequest>(body) {
         Ok(request) if request.cluster == cluster && request.had != 0 => {
             let votes = store.health().voters.contains(&request.had);
-            let gone = !votes && is_gone(&picture.state, &from, request.had);
+            // Who is in another store hears of ours by reports, and gives way by itself.
+            let same = picture.state.store.judge(request.store) == Standing::Same;
+            let gone = same && !votes && is_gone(&picture.state, &from, request.had);
             if gone { JoinAnswer::Gone } else { JoinAnswer::Kept }
         }
         Ok(request) if request.cluster == cluster && is_heard(picture, &from) => JoinAnswer::No(format!(
             "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
         )),
+        Ok(request) if request.cluster == cluster && request.level < picture.state.level => {
+            let (agreed, own) = (picture.state.level, request.level);
+            JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
+        }
+        Ok(request) if request.cluster == cluster && is_invited(&picture.state, &from) => {
+            JoinAnswer::No(format!(
+                "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
+            ))
+        }
         Ok(request) if request.cluster == cluster => seat(store, &picture.state, from, request).await,
         Ok(request) => {
             JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
         }
         Err(why) => JoinAnswer::No(why.to_string()),
     };
-    postcard::to_allocvec(&answer).unwrap_or_default().into()
+    serde_json::to_vec(&answer).unwrap_or_default().into()
+}
+
+/// Whether the seat of `node` waits for a host with a token: another one that still has a
+/// certificate in that name would take it from under its feet.
+fn is_invited(state: &ClusterState, node: &NodeId) -> bool {
+    let ticket = state.members.get(node).and_then(|m| m.ticket.as_ref());
+    ticket.is_some_and(|t| clock::unix_ms() < t.until_ms)
 }
 
 /// Whether anybody has heard `node` lately. A node that lives needs no seat: who
 /// asks for one in its name is somebody else, and would push it out.
-fn is_heard(picture: &Picture, node: &NodeId) -> bool {
+pub(crate) fn is_heard(picture: &Picture, node: &NodeId) -> bool {
     let young = |age: u64| age < HEARD_LATELY_MS;
     picture.reports.iter().any(|(speaker, (report, age))| {
         let by_others = report.hears.get(node).map(|heard| heard.saturating_add(*age));
@@ -129,7 +166,25 @@ fn is_heard(picture: &Picture, node: &NodeId) -> bool {
     })
 }
 
+/// Whether `request` is of a survivor of the store before ours, whose life goes on: it has its
+/// seat already, and has never voted on it.
+fn goes_on(state: &ClusterState, voters: &[u64], node: &NodeId, request: &JoinRequest) -> bool {
+    let seat = state.members.get(node).filter(|m| m.has_seat() && m.state != MemberState::WrittenOff);
+    request.life > 0
+        && state.store.judge(request.store) == Standing::Older
+        && seat.is_some_and(|m| m.incarnation == request.life && !voters.contains(&m.raft_id))
+}
+
 async fn seat(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinAnswer {
+    if goes_on(known, &store.health().voters, &node, &request) {
+        return match store.read().await {
+            Ok(state) if goes_on(&state, &store.health().voters, &node, &request) => {
+                JoinAnswer::Welcome(Box::new((*state).clone()))
+            }
+            Ok(_) => JoinAnswer::No("its seat has changed meanwhile".to_string()),
+            Err(why) => JoinAnswer::No(why.to_string()),
+        };
+    }
     let JoinRequest { addresses, nonce, .. } = request;
     let change = Change::Join { node: node.clone(), addresses, nonce };
     let command = Command { at_ms: clock::unix_ms(), by: node.clone(), change };
@@ -150,12 +205,14 @@ async fn seat(store: &Store, known: &ClusterState, node: NodeId, request: JoinRe
 
 /// How this node's store starts: a disk that remembers goes on, a bootstrap
 /// file makes the group once, anybody else asks.
-#[must_use]
-pub fn known_start(config: &HostConfig) -> Option<Start> {
-    if store::embedded::exists(&store_dir(config)) {
-        return Some(Start::Again);
+///
+/// # Errors
+/// Its store is elsewhere than is configured, in words.
+pub fn known_start(config: &HostConfig) -> Result<Option<Start>, String> {
+    if crate::kept_in::was_member(config)? {
+        return Ok(Some(Start::Again));
     }
-    makes_cluster(config).then_some(Start::Bootstrap)
+    Ok(makes_cluster(config).then_some(Start::Bootstrap))
 }
 
 /// Whether the bootstrap file is there, for a node that was in no cluster before.
@@ -170,16 +227,44 @@ pub fn store_dir(config: &HostConfig) -> std::path::PathBuf {
     config.data_dir.join("store")
 }
 
+/// Between two looks whether an adopted database is in its place.
+const MOVED_AGAIN: Duration = Duration::from_secs(5);
+
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
-    let settings = cluster::Settings { durability: config.durability, ..cluster::Settings::default() };
+    // What an adopted server ran with is in the file; for a new one it is empty.
+    let first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
+    let pgdata = crate::start::pgdata(config);
+    // Where there is to be a database already, none is made in its place.
+    while !first.is_empty() && ControlFile::read(&pgdata).is_err() {
+        tracing::error!(
+            "TAN0052: the database that was taken over is not in '{}' yet: move it there",
+            pgdata.display()
+        );
+        tokio::time::sleep(MOVED_AGAIN).await;
+    }
+    let first: cluster::Settings = serde_json::from_slice(&first).unwrap_or_default();
+    let settings = cluster::Settings { durability: config.durability, ..first };
     let (cluster, members) = (config.cluster.clone(), config.registrations());
-    let change = Change::Claim { cluster, settings, members };
+    let there = ControlFile::read(&pgdata);
+    let change = Change::Claim {
+        cluster,
+        settings: Box::new(settings),
+        members,
+        store: random_number(),
+        adopts: there.ok().map(|found| found.timeline),
+    };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
+    let mut told = None;
     loop {
         match store.submit(command.clone()).await {
             Ok(_) | Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
-            Err(why) => tracing::warn!(%why, "the cluster can't be claimed yet"),
+            // The same again is no news.
+            Err(why) if told.as_ref() == Some(&why) => {}
+            Err(why) => {
+                tracing::warn!(%why, "the cluster can't be claimed yet");
+                told = Some(why);
+            }
         }
         tokio::time::sleep(ASK_AGAIN.0).await;
     }

@@ -1,13 +1,25 @@
 //! What the agent's loop lets others read: the HTTP API above all.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
 
+use api::Status;
+use api::proxies::ProxyStatus;
+use api::status::EtcdStatus;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
+use peers::subscribers::Subscriber;
+use peers::{Bearer, Subscribers};
 
 use crate::clock;
+
+/// An agent whose loop has not turned for longer stands still.
+pub const STILL_MS: u64 = 3_000;
+/// What a proxy said is over after so long: it tells every second.
+pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// A picture of the agent's knowledge, replaced whole on every turn.
 #[derive(Clone, Debug, Default)]
@@ -25,12 +37,17 @@ pub struct Picture {
     pub deadline_ms: u64,
     /// When the loop last turned, by CLOCK_BOOTTIME.
     pub turned_ms: u64,
+    /// The etcd that keeps what is agreed, if one does.
+    pub etcd: Option<EtcdStatus>,
 }
 
 /// The newest picture.
 #[derive(Debug, Default)]
 pub struct Shared {
     picture: RwLock<Arc<Picture>>,
+    /// How often the loop ran late.
+    pub late_turns: AtomicU64,
+    subscribers: OnceLock<Subscribers>,
 }
 
 impl Shared {
@@ -40,8 +57,81 @@ impl Shared {
         self.picture.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// The newest picture as it is worth now: where the loop stands still, everything that was
+    /// heard grows old, our own report too, and nobody is told what was once so.
+    #[must_use]
+    pub fn aged(&self) -> Arc<Picture> {
+        let picture = self.picture();
+        let still_ms = clock::boot_ms(clock::now()).saturating_sub(picture.turned_ms);
+        if still_ms < STILL_MS {
+            return picture;
+        }
+        let mut old = Picture::clone(&picture);
+        old.reports.values_mut().for_each(|(_, age)| *age = age.saturating_add(still_ms));
+        Arc::new(old)
+    }
+
+    /// Lets it be known who follows this agent.
+    pub fn set_subscribers(&self, subscribers: Subscribers) {
+        let _ = self.subscribers.set(subscribers);
+    }
+
+    /// Names of the proxies that follow this agent now.
+    #[must_use]
+    pub fn proxies(&self) -> Vec<String> {
+        let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
+        let proxy = |who: &Bearer| match who {
+            Bearer::Proxy(name) | Bearer::Node(name) => name.to_string(),
+        };
+        present.values().map(|s| proxy(&s.who)).collect()
+    }
+
+    /// Names of those of them that stand on hosts of their own, with certificates of their own.
+    #[must_use]
+    pub fn proxies_alone(&self) -> Vec<String> {
+        let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
+        let alone = |who: &Bearer| match who {
+            Bearer::Proxy(name) => Some(name.to_string()),
+            Bearer::Node(_) => None,
+        };
+        let mut all: Vec<String> = present.values().filter_map(|s| alone(&s.who)).collect();
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// `/v1/status` as of `picture`, with the proxies that follow this agent now.
+    #[must_use]
+    pub fn status(&self, picture: &Picture) -> Status {
+        let status =
+            api::status(&picture.state, &picture.reports, picture.waiting.clone(), picture.etcd.as_ref());
+        Status { proxies: self.presences(), ..status }
+    }
+
+    /// How the clients of those proxies fare that follow this agent and told of late, by name.
+    #[must_use]
+    pub fn presences(&self) -> Vec<ProxyStatus> {
+        let Some(subscribers) = self.subscribers.get() else { return Vec::new() };
+        let present = subscribers.present();
+        let said = |s: &Subscriber| match (&s.who, &s.presence) {
+            (Bearer::Proxy(name), Some((body, at))) if at.elapsed() < PRESENCE_AGE_MAX => {
+                ProxyStatus::from_bytes(name.as_str(), body)
+            }
+            _ => None,
+        };
+        let mut all: Vec<ProxyStatus> = present.borrow().values().filter_map(said).collect();
+        all.sort_by(|a, b| (&a.name, &a.listens).cmp(&(&b.name, &b.listens)));
+        all
+    }
+
     /// Replaces the picture by what the controller knows.
-    pub fn update(&self, controller: &Controller, state: Arc<ClusterState>, own: Option<Report>) {
+    pub fn update(
+        &self,
+        controller: &Controller,
+        state: Arc<ClusterState>,
+        own: Option<Report>,
+        etcd: Option<EtcdStatus>,
+    ) {
         let now = clock::now();
         let view = controller.view(now, 0);
         let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
@@ -59,7 +149,29 @@ impl Shared {
             turned_ms: clock::boot_ms(now),
             state,
             reports,
+            etcd,
         };
         *self.picture.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(picture);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::MemberId;
+
+    #[test]
+    fn what_was_heard_grows_old_while_the_loop_stands_still() {
+        let node = NodeId::new("n1").unwrap();
+        let report = Report::first(MemberId::new(node.clone(), 1));
+        let age = |turned_ms| {
+            let reports = BTreeMap::from([(node.clone(), (report.clone(), 0))]);
+            let picture = Picture { turned_ms, reports, ..Picture::default() };
+            let shared = Shared { picture: RwLock::new(Arc::new(picture)), ..Shared::default() };
+            shared.aged().reports[&node].1
+        };
+        let now_ms = clock::boot_ms(clock::now());
+        assert_eq!(age(now_ms), 0);
+        assert!(age(now_ms.saturating_sub(STILL_MS + 1)) > STILL_MS);
     }
 }

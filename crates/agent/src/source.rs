@@ -3,11 +3,12 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
+use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position};
 
 use postgres::Error as HandsError;
-use postgres::perform::{SlotNeed, WalEnd};
+use postgres::perform::{Probe, SlotNeed, WalEnd, split_address};
 
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]
@@ -40,6 +41,12 @@ impl Source {
         self.state.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Whether the current term is ours.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        self.state().is_led_by(&self.me)
+    }
+
     /// The cluster's system identifier; 0 before there is one.
     #[must_use]
     pub fn sysid(&self) -> u64 {
@@ -69,6 +76,17 @@ impl Source {
         let others =
             state.members.iter().filter(|(n, m)| m.kind.keeps_wal() && m.has_seat() && **n != self.me);
         others.map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), Lsn::ZERO)).collect()
+    }
+
+    /// What a probe found, with the member named whose server WAL comes from.
+    #[must_use]
+    pub fn name_upstream(&self, mut probe: Probe) -> Probe {
+        let Some(from) = &probe.upstream else { return probe };
+        let state = self.state();
+        let listens =
+            |m: &Member| m.has_seat() && split_address(&m.addresses.postgres).is_ok_and(|a| a == *from);
+        probe.server.upstream = state.members.iter().find(|(_, m)| listens(m)).map(|(n, _)| n.clone());
+        probe
     }
 
     /// Where a member's PostgreSQL listens.

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api::HostConfig;
+use api::address_book::{self, AddressBook};
 use bytes::Bytes;
-use cluster::command::Kind;
+use cluster::command::{Kind, Member, MemberState};
 use cluster::report::Report;
-use cluster::{ClusterState, NodeId};
+use cluster::{ClusterState, NodeId, Time};
 use failover::facts::Facts;
 use failover::{Controller, Event};
 use peers::{Bearer, Identity, Kind as Word, Peers, Subscribers};
@@ -17,25 +18,37 @@ use postgres::guard::client::Client as Guard;
 use postgres::guard::second_hand;
 use postgres::perform::{Hands, Site};
 use postgres::salvage::Shelf;
-use postgres::{NodeDir, Programs, RunAs, Secrets, durable};
+use postgres::{Keyring, NodeDir, Programs, RunAs, durable};
 use store::Store;
-use store::embedded::{self, Outgoing, Start, Wire};
+use store::embedded::{DiskError, Start, Wire};
+use store::record::Unfit;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::disk_watch;
+use crate::address::Addresses;
+use crate::build;
+use crate::calls::Callee;
+use crate::certificates::Certificates;
+use crate::disk_watch::DiskWatch;
 use crate::executor::Tools;
+use crate::founding;
 use crate::gone;
+use crate::hooks::Hooks;
 use crate::http;
 use crate::keeper::Keeper;
+use crate::kept_in;
+use crate::other_store::Kept;
 use crate::overrides;
 use crate::routing::Routing;
 use crate::run::{Agent, Wires};
 use crate::seat;
+use crate::secrets::{Custody, Vault};
+use crate::settings;
 use crate::shared::Shared;
 use crate::source::Source;
+use crate::traces;
 use crate::wal_witness::WalHands;
-use crate::{wal_house, wal_over_peers, watchers};
+use crate::{listen, wal_house, watchers, welcome};
 
 /// Reports that may wait to be sent; an older one is dropped for a newer.
 const OUTBOX: usize = 4;
@@ -95,8 +108,9 @@ pub fn pgdata(config: &HostConfig) -> PathBuf {
     config.data_dir.join("pgdata")
 }
 
-/// A thread of its own, which no runtime that stands still holds up.
-fn keep_deadline(hands: Arc<Hands>) -> Result<(), StartError> {
+/// The guard is told the deadline, and a thread of its own keeps it too, which no runtime that stands still holds up.
+fn keep_deadline(hands: Arc<Hands>, deadline: watch::Receiver<Option<Time>>) -> Result<(), StartError> {
+    tokio::spawn(watchers::arm(hands.clone(), deadline));
     let keep = move || second_hand::keep(&hands.site().guard, &hands.site().dir.pgdata());
     let thread = std::thread::Builder::new().name("deadline".into()).spawn(keep);
     let failed = |e: std::io::Error| postgres::Error::Guard {
@@ -106,59 +120,64 @@ fn keep_deadline(hands: Arc<Hands>) -> Result<(), StartError> {
     thread.map(drop).map_err(|e| failed(e).into())
 }
 
+fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
+    let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
+    if *identity.bearer() == Bearer::Node(config.name.clone()) {
+        return Ok(identity);
+    }
+    let path = config.tls.cert.display().to_string();
+    Err(StartError::OtherNode { path, found: identity.bearer().clone(), name: config.name.clone() })
+}
+
 /// Runs the agent of this host until it is killed. `deeds` runs what may wait
 /// for a disk or for a server, so that it delays no heartbeat.
 ///
 /// # Errors
 /// Why it could not start.
 pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
-    let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
-    if *identity.bearer() != Bearer::Node(config.name.clone()) {
-        let path = config.tls.cert.display().to_string();
-        let (found, name) = (identity.bearer().clone(), config.name.clone());
-        return Err(StartError::OtherNode { path, found, name });
-    }
-    let wal = wal_hands(&config, &identity)?;
+    let identity = own_identity(&config)?;
+    let vault = Arc::new(Vault::open(&config)?);
+    let wal = wal_hands(&config, &identity, &vault.keyring)?;
     let (guard, news) = Guard::connect(&guard_socket(&config)).await?;
-    let hands = Arc::new(hands(&config, guard)?);
+    let hands = Arc::new(hands(&config, guard, &vault.keyring)?);
     let (guard_tx, guard_rx) = watch::channel(None);
-    tokio::spawn(watchers::arm(hands.clone(), guard_rx));
-    keep_deadline(hands.clone())?;
+    keep_deadline(hands.clone(), guard_rx)?;
     let listen = config.listen.peers.clone();
     let (subscribers, asks) = Subscribers::open();
-    let wiring = peers::Config { identity, listen, subscribers: subscribers.clone() };
+    let wiring = peers::Config { identity: identity.clone(), listen, subscribers: subscribers.clone() };
     let (peers, incoming) = Peers::start(wiring).await?;
-    let store_dir = seat::store_dir(&config);
-    std::fs::create_dir_all(&store_dir).map_err(|e| StartError::Store(e.to_string()))?;
+    std::fs::create_dir_all(seat::store_dir(&config)).map_err(|e| StartError::Store(e.to_string()))?;
     let (events_tx, events) = mpsc::unbounded_channel();
     let shared = Arc::new(Shared::default());
+    shared.set_subscribers(subscribers.clone());
     let (store, wire, keeper, incoming) = take_seat(&config, &peers, &hands.site().guard, incoming).await?;
     let source = Source::new(config.name.clone());
-    let seats = Seats { store: store.clone(), cluster: config.cluster.clone(), shared: shared.clone() };
-    tokio::spawn(listen_to_peers(incoming, wire, seats, config.clone(), events_tx.clone()));
-    tokio::spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone()));
-    tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
+    let callee = callee(&config, (identity, vault), &hands, &peers, &shared);
+    deeds.spawn(callee.certificates.clone().keep());
+    deeds.spawn(callee.secrets.clone().keep());
+    let (known, asked) = ((store.clone(), shared.clone()), callee.clone());
+    tokio::spawn(listen::to_peers(incoming, wire, known, config.clone(), asked, events_tx.clone()));
+    if let Some(guests) = peers.guests() {
+        tokio::spawn(welcome::serve(guests, config.clone(), store.clone(), shared.clone()));
+    }
+    mind_members(&config, &peers, &store, &hands, &deeds);
     let (outbox, outbox_rx) = mpsc::channel(OUTBOX);
     tokio::spawn(speak(outbox_rx, peers.clone()));
-    let again = Arc::new(Notify::new());
+    let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
     tokio::spawn(watchers::hear_guard(news, again.clone()));
-    let read = Arc::new(Notify::new());
     tokio::spawn(watchers::read_store(store.clone(), read.clone(), events_tx.clone()));
-    let look = Arc::new(Notify::new());
     tokio::spawn(watchers::look_at_leader(source.clone(), look.clone(), events_tx.clone()));
-    if config.kind == Kind::Data {
-        deeds.spawn(watchers::probe(hands.clone(), shared.clone(), events_tx.clone(), again.clone()));
-        overrides::watch(hands.clone(), deeds.clone());
-        tokio::spawn(disk_watch::watch(config.data_dir.clone(), source.clone(), events_tx.clone()));
-        deeds.spawn(watchers::keep_house(hands.clone(), source.clone(), shared.clone()));
-    }
+    let disk = match config.kind {
+        Kind::Data => watch_server(&config, &hands, (&source, &shared), (&events_tx, &again), &deeds),
+        Kind::Witness | Kind::WalWitness => Arc::default(),
+    };
     if let Some(wal) = &wal {
         let (wal, source, shared) = (wal.clone(), source.clone(), shared.clone());
         deeds.spawn(wal_house::probe(wal, source, shared, events_tx.clone(), again.clone()));
     }
-    http::serve(&config, shared.clone(), store.clone(), hands.site().guard.clone()).await?;
-    let facts = Facts::new(config.name.clone(), boot_number(), config.kind, keeper.vows());
-    let (store_of_tools, events_of_tools) = (store.clone(), events_tx.clone());
+    http::serve(&config, shared.clone(), store.clone(), callee, peers.clone()).await?;
+    let facts = facts(&config, &keeper);
+    let (guard, own, of_store) = (hands.site().guard.clone(), store.clone(), config.clone());
     let tools = Tools {
         hands,
         wal,
@@ -166,15 +185,85 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
         shared: shared.clone(),
         routing: Arc::new(Routing::new(source.clone(), shared.clone(), subscribers)),
         keeper,
-        store: store_of_tools,
+        hooks: Hooks::begin(&config, &store),
+        disk,
+        addresses: Addresses::begin(&of_store, &guard),
+        store: store.clone(),
         source,
-        events: events_of_tools,
+        events: events_tx.clone(),
         runtime: deeds,
     };
     let agent = Agent::new(Controller::new(facts), tools, shared);
-    let (state, guard) = (store.watch(), guard_tx);
-    agent.run(Wires { events, events_tx, state, outbox, look, again, read, asks, guard }).await;
-    Ok(())
+    let mut state = store.watch();
+    // What is agreed at the start is news as well: nothing may follow it, as where a store was
+    // founded anew or its log is folded.
+    state.mark_changed();
+    agent.run(Wires { events, events_tx, state, outbox, look, again, read, asks, guard: guard_tx }).await;
+    match own.health().unfit {
+        Some(why) => Err(no_part(&of_store, &guard, &own, why).await),
+        None => Ok(()),
+    }
+}
+
+/// What we know of ourselves at the start.
+fn facts(config: &HostConfig, keeper: &Keeper) -> Facts {
+    let facts = Facts::new(config.name.clone(), random_number(), config.kind, keeper.vows());
+    Facts { level: build::level(), build: build::version(), ..facts }
+}
+
+/// What other agents may ask of this host.
+fn callee(
+    config: &HostConfig,
+    (identity, vault): (Identity, Arc<Vault>),
+    hands: &Arc<Hands>,
+    peers: &Peers,
+    shared: &Arc<Shared>,
+) -> Callee {
+    let (config, hands, peers, shared) = (config.clone(), hands.clone(), peers.clone(), shared.clone());
+    let secrets = Custody {
+        vault,
+        hands: hands.clone(),
+        peers: peers.clone(),
+        shared: shared.clone(),
+        turn: tokio::sync::Mutex::default(),
+    };
+    let turn = tokio::sync::Mutex::default();
+    let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn };
+    Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets) }
+}
+
+/// The store has ended, and with it our part in the cluster, for now or for this life.
+async fn no_part(config: &HostConfig, guard: &Guard, store: &Store, why: Unfit) -> StartError {
+    let restored = why == Unfit::Restored;
+    let why = out_of_service(guard, why.into()).await;
+    let anew = if restored { Kept::begin_anew(config, &store.state()) } else { Ok(()) };
+    anew.map_or_else(StartError::Store, |()| why)
+}
+
+/// Our seat, the others' addresses, and what is agreed, for whoever collects it.
+fn mind_members(config: &HostConfig, peers: &Peers, store: &Store, hands: &Arc<Hands>, deeds: &Handle) {
+    // It reads whom to ask from a disk that may hang.
+    deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone()));
+    tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
+    if let Some(collector) = config.traces.clone() {
+        tokio::spawn(traces::send(collector, config.name.clone(), store.clone()));
+    }
+}
+
+/// All that looks at our own server, and at its disk.
+fn watch_server(
+    config: &HostConfig,
+    hands: &Arc<Hands>,
+    (source, shared): (&Source, &Arc<Shared>),
+    (events, again): (&mpsc::UnboundedSender<Event>, &Arc<Notify>),
+    deeds: &Handle,
+) -> Arc<DiskWatch> {
+    let known = (source.clone(), shared.clone());
+    deeds.spawn(watchers::probe(hands.clone(), known, events.clone(), again.clone()));
+    overrides::watch(hands.clone(), deeds.clone());
+    deeds.spawn(settings::keep(hands.clone(), shared.clone(), config.name.clone()));
+    deeds.spawn(watchers::keep_house(hands.clone(), source.clone(), shared.clone()));
+    DiskWatch::begin(config.data_dir.clone(), source.clone())
 }
 
 /// Where a witness keeps WAL.
@@ -183,19 +272,21 @@ pub fn wal_dir(config: &HostConfig) -> PathBuf {
     config.data_dir.join("wal")
 }
 
-fn wal_hands(config: &HostConfig, identity: &Identity) -> Result<Option<Arc<WalHands>>, StartError> {
+fn wal_hands(
+    config: &HostConfig,
+    identity: &Identity,
+    secrets: &Keyring,
+) -> Result<Option<Arc<WalHands>>, StartError> {
     if config.kind != Kind::WalWitness {
         return Ok(None);
     }
-    let secrets = NodeDir::new(&config.data_dir)?.secrets();
-    let secrets = Secrets::load(&secrets)?.ok_or(StartError::NoSecrets(secrets))?;
     let bytes_max = config.wal_max_mb.saturating_mul(1 << 20);
-    let hands = WalHands::new(wal_dir(config), identity.clone(), secrets.replication, bytes_max);
+    let hands = WalHands::new(wal_dir(config), identity.clone(), secrets.clone(), bytes_max);
     Ok(Some(Arc::new(hands)))
 }
 
 /// Where the WAL is that we may be asked for.
-fn shelf(config: &HostConfig) -> postgres::Result<Shelf> {
+pub(crate) fn shelf(config: &HostConfig) -> postgres::Result<Shelf> {
     if config.kind == Kind::Data {
         Shelf::of_server(&pgdata(config))
     } else {
@@ -211,14 +302,15 @@ pub(crate) fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error
     }
 }
 
-fn boot_number() -> u64 {
+/// As tells boots, requests and stores apart.
+pub(crate) fn random_number() -> u64 {
     let mut bytes = [0u8; 8];
-    // Without randomness the time will tell two boots apart.
+    // Without randomness the time will do.
     let random = getrandom::fill(&mut bytes).map(|()| u64::from_le_bytes(bytes));
     random.unwrap_or_else(|_| crate::clock::unix_ms())
 }
 
-fn hands(config: &HostConfig, guard: Guard) -> Result<Hands, StartError> {
+fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, StartError> {
     let (bin_dir, port, listen) = match &config.postgres {
         Some(p) => (p.bin_dir.clone(), p.port, p.listen.clone()),
         None => (PathBuf::new(), 0, Vec::new()),
@@ -226,28 +318,30 @@ fn hands(config: &HostConfig, guard: Guard) -> Result<Hands, StartError> {
     let dir = server_dir(config)?;
     let run_as = RunAs::for_server()?;
     let programs = if config.kind == Kind::Data { Programs::find(&bin_dir)? } else { Programs::none() };
-    let secrets = Secrets::load(&dir.secrets())?.ok_or_else(|| StartError::NoSecrets(dir.secrets()))?;
     dir.create(run_as)?;
     let server = ServerConfig {
         node: config.name.to_string(),
         listen,
         port,
         tls: None,
+        delay_s: 0,
         members: 3,
         parameters: BTreeMap::new(),
+        hba: Vec::new(),
+        ident: Vec::new(),
         floor: Floor::default(),
     };
     let tls = if server.listens_beyond_loopback() { Some(server_tls(config, &dir, run_as)?) } else { None };
     let transport = tls.as_ref().map_or(Transport::Plain, |t| Transport::Tls { ca: t.ca.clone() });
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
-    Ok(Hands::new(Site { dir, programs, run_as, secrets, transport, guard, log }, server))
+    Ok(Hands::new(Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log }, server))
 }
 
 /// Certificate, key and CA where the server's user can read them, and nobody
 /// else: the host's own may belong to root, and PostgreSQL takes no key that is
 /// not its user's.
-fn server_tls(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
+pub(crate) fn server_tls(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
     let copy = |from: &Path, name: &str| {
         let text = std::fs::read(from).map_err(postgres::Error::file("read", from))?;
         let to = dir.secrets().join(name);
@@ -261,7 +355,7 @@ fn server_tls(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, 
     })
 }
 
-type Seat = (Store, Wire, Arc<Keeper>, mpsc::Receiver<peers::Incoming>);
+type Seat = (Store, Option<Wire>, Arc<Keeper>, mpsc::Receiver<peers::Incoming>);
 
 /// Opens the store, or makes it, or asks for a seat first.
 async fn take_seat(
@@ -271,17 +365,25 @@ async fn take_seat(
     incoming: mpsc::Receiver<peers::Incoming>,
 ) -> Result<Seat, StartError> {
     let dir = seat::store_dir(config);
-    let vows = dir.join("vows");
-    let start = match seat::known_start(config) {
+    founding::settle(&dir).map_err(StartError::Store)?;
+    let (vows, kept) = (dir.join("vows"), Kept::of(&dir));
+    let mut told = None;
+    let start = match seat::known_start(config).map_err(StartError::Store)? {
         Some(start) => start,
-        None if config.join.is_empty() => return Err(StartError::NobodyToAsk),
+        None if config.agents_to_ask().is_empty() && kept.others.is_empty() => {
+            return Err(StartError::NobodyToAsk);
+        }
         None => {
             // Promises of a life that is over must not be mistaken for ours, and
             // what has no seat has no server.
             let _ = std::fs::remove_file(&vows);
             guard.kill_tree().await?;
-            let (seat, state) = seat::ask_for_seat(config, peers, boot_number()).await;
+            let (seat, state) = seat::ask_for_seat(config, peers, random_number(), &kept).await;
+            if kept.life > 0 && seat.incarnation == kept.life {
+                kept.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
+            }
             peers.set_peers(&others(&state, &config.name, &[]));
+            told = Some(state);
             Start::Join(seat.raft_id)
         }
     };
@@ -289,10 +391,11 @@ async fn take_seat(
         return Err(crate::vows::VowsError::Damaged(vows).into());
     }
     let keeper = Arc::new(Keeper::open(&vows)?);
-    let (out, out_rx) = mpsc::unbounded_channel();
-    let opened = embedded::open(&dir, &config.cluster, &start, out);
-    let (store, wire) = opened.map_err(|e| StartError::Store(e.to_string()))?;
-    tokio::spawn(carry(out_rx, peers.clone()));
+    let (store, wire) = match kept_in::open(config, &dir, &start, told, peers) {
+        Ok(opened) => opened,
+        Err(why) => return Err(out_of_service(guard, why).await),
+    };
+    Kept::forget(&dir);
     if seat::makes_cluster(config) {
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { seat::claim(&config, &store).await });
@@ -300,92 +403,48 @@ async fn take_seat(
     Ok((store, wire, keeper, incoming))
 }
 
-async fn carry(mut out: mpsc::UnboundedReceiver<Outgoing>, peers: Peers) {
-    while let Some(m) = out.recv().await {
-        peers.send(&m.to, Word::Raft, m.body);
+/// A node whose build may not take part has no server either: it would acknowledge
+/// commits that nobody can ask it for.
+async fn out_of_service(guard: &Guard, why: DiskError) -> StartError {
+    if matches!(why, DiskError::Unfit(_))
+        && let Err(why) = guard.kill_tree().await
+    {
+        tracing::error!(%why, "the server of this node, which must not serve, can't be stopped");
     }
+    StartError::Store(why.to_string())
 }
 
 async fn speak(mut outbox: mpsc::Receiver<Report>, peers: Peers) {
     while let Some(report) = outbox.recv().await {
-        if let Ok(bytes) = postcard::to_allocvec(&report) {
-            peers.broadcast(Word::Report, &Bytes::from(bytes));
-        }
+        peers.broadcast(Word::Report, &Bytes::from(build::write(&report)));
     }
 }
 
-/// What it takes to give somebody a seat.
-#[derive(Clone)]
-struct Seats {
-    store: Store,
-    cluster: String,
-    shared: Arc<Shared>,
-}
-
-async fn listen_to_peers(
-    mut incoming: mpsc::Receiver<peers::Incoming>,
-    wire: Wire,
-    seats: Seats,
-    config: HostConfig,
-    events: mpsc::UnboundedSender<Event>,
-) {
-    while let Some(message) = incoming.recv().await {
-        match message.kind {
-            Word::Raft => wire.deliver(message.from, message.body),
-            Word::Report => match postcard::from_bytes::<Report>(&message.body) {
-                Ok(report) if report.member.node == message.from => {
-                    let _ = events.send(Event::Heard(Box::new(report)));
-                }
-                Ok(_) | Err(_) => tracing::warn!(from = %message.from, "a report that can't be believed"),
-            },
-            Word::Request => {
-                let Seats { store, cluster, shared } = seats.clone();
-                tokio::spawn(async move {
-                    let picture = shared.picture();
-                    let answer = seat::give_seat(&store, &cluster, &picture, message.from, &message.body);
-                    let answer = answer.await;
-                    if let Some(reply) = message.answer {
-                        let _ = reply.send(answer);
-                    }
-                });
-            }
-            Word::Wal => {
-                let (shared, config) = (seats.shared.clone(), config.clone());
-                tokio::spawn(async move {
-                    let state = shared.picture().state.clone();
-                    let give = move || shelf(&config);
-                    let answer = wal_over_peers::answer(&state, &message.from, &message.body, give).await;
-                    if let Some(reply) = message.answer {
-                        let _ = reply.send(answer);
-                    }
-                });
-            }
-            Word::Verifier => {
-                let config = config.clone();
-                tokio::spawn(async move {
-                    let answer = crate::verifier::answer(&config, &message.body).await;
-                    if let Some(reply) = message.answer {
-                        let _ = reply.send(answer);
-                    }
-                });
-            }
-            // Answers come where the question was asked; subscribers are served below us.
-            Word::Answer | Word::Watch | Word::Routes | Word::Drained | Word::LeaseAsk | Word::Lease => {}
-        }
-    }
-}
-
-/// Everybody with a seat, and whoever was taken out and still votes in the store:
-/// it may be needed to agree that it goes.
+/// Everybody with a seat; whoever was taken out and still votes in the store, for it may be
+/// needed to agree that it goes; and whoever was declared dead, to hear of it if it lives.
 fn others(state: &ClusterState, me: &NodeId, voters: &[u64]) -> BTreeMap<NodeId, String> {
-    let present =
-        state.members.iter().filter(|(n, m)| *n != me && (m.has_seat() || voters.contains(&m.raft_id)));
+    let told = |m: &Member| m.has_seat() || voters.contains(&m.raft_id) || m.state == MemberState::WrittenOff;
+    let present = state.members.iter().filter(|(n, m)| *n != me && told(m));
     present.map(|(n, m)| (n.clone(), m.addresses.peers.clone())).collect()
+}
+
+/// For a start on which our store is gone, or knows nobody any more who is there.
+async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook) {
+    if *book == now {
+        return;
+    }
+    let (file, text) = (config.address_book_file(), serde_json::to_vec_pretty(&now).unwrap_or_default());
+    // Tried again with the next change, or at the next start.
+    *book = now;
+    if let Err(why) = durable::off_loop(move || durable::replace(&file, &text, RunAs::current())).await {
+        tracing::warn!(%why, "where the other members are can't be remembered");
+    }
 }
 
 /// Connections and configuration follow what is agreed.
 async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: HostConfig) {
     let (mut state, mut health) = (store.watch(), store.watch_health());
+    let mut book = config.address_book();
     loop {
         let now = state.borrow_and_update().clone();
         let voters = health.borrow_and_update().voters.clone();
@@ -395,7 +454,13 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             let mut server = hands.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
+            (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
+            // Whoever is elected replays at once all that it has, whatever it is tagged with.
+            let leads = now.is_led_by(&config.name);
+            let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);
+            server.delay_s = if leads { 0 } else { tagged };
             hands.set_config(server);
+            remember(&config, &mut book, address_book::of(&now, &config.name)).await;
         }
         let changed = tokio::select! {
             changed = state.changed() => changed,

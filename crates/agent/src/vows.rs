@@ -45,6 +45,16 @@ pub enum VowsError {
         "TAN0602: the promises in '{0}' are damaged. This node can't know what it has promised: remove its store directory so that it joins anew"
     )]
     Damaged(PathBuf),
+    /// They are whole, and this build does not understand them.
+    #[error(
+        "TAN0645: the promises in '{path}' can't be read by this build: {why}. Nothing was promised; start the version of Tanist that ran here last"
+    )]
+    Foreign {
+        /// Which file.
+        path: PathBuf,
+        /// Why.
+        why: String,
+    },
     /// More than a slot holds.
     #[error(
         "TAN0603: the promises grew to {0} bytes and a slot holds 16 kB. This is a mistake in Tanist: please report it"
@@ -56,7 +66,7 @@ impl VowsFile {
     /// Opens the file, or makes it with nothing promised.
     ///
     /// # Errors
-    /// `Io`, or `Damaged` when neither slot can be trusted.
+    /// `Io`, `Damaged` when neither slot can be trusted, or `Foreign`.
     pub fn open(path: &Path) -> Result<VowsFile, VowsError> {
         let io = |source| VowsError::Io { path: path.to_owned(), source };
         let fresh = !path.exists();
@@ -71,7 +81,10 @@ impl VowsFile {
             return Ok(made);
         }
         let newest = [0, 1].into_iter().filter_map(|slot| read_slot(&file, slot)).max_by_key(|(seq, _)| *seq);
-        let (seq, vows) = newest.ok_or_else(|| VowsError::Damaged(path.to_owned()))?;
+        let (seq, body) = newest.ok_or_else(|| VowsError::Damaged(path.to_owned()))?;
+        // Never the older ones instead: these were spoken.
+        let foreign = |e: serde_json::Error| VowsError::Foreign { path: path.to_owned(), why: e.to_string() };
+        let vows = serde_json::from_slice(&body).map_err(foreign)?;
         Ok(VowsFile { file, seq, vows })
     }
 
@@ -109,7 +122,7 @@ fn checksum(seq: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&seq.to_le_bytes()), body)
 }
 
-fn read_slot(file: &File, slot: u64) -> Option<(u64, Vows)> {
+fn read_slot(file: &File, slot: u64) -> Option<(u64, Vec<u8>)> {
     let mut bytes = vec![0; SLOT_BYTES];
     file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64).ok()?;
     let word = |at: usize| bytes.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes);
@@ -117,7 +130,7 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Vows)> {
     let length = usize::try_from(word(12)?).ok()?;
     let body = bytes.get(HEADER_BYTES..HEADER_BYTES.checked_add(length)?)?;
     let whole = word(0)? == MAGIC && word(16)? == checksum(seq, body);
-    whole.then(|| serde_json::from_slice(body).ok()).flatten().map(|vows| (seq, vows))
+    whole.then(|| (seq, body.to_vec()))
 }
 
 fn sync_folder(path: &Path) -> io::Result<()> {
@@ -146,5 +159,23 @@ mod tests {
         assert_eq!(VowsFile::open(&path).unwrap().vows(), &promised(4));
         file.file.write_all_at(&[0; 2 * SLOT_BYTES], 0).unwrap();
         assert!(matches!(VowsFile::open(&path), Err(VowsError::Damaged(_))));
+    }
+
+    #[test]
+    fn a_promise_that_a_newer_build_wrote_is_not_taken_for_the_one_before() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("vows");
+        let mut file = VowsFile::open(&path).unwrap();
+        file.write(&path, promised(4)).unwrap();
+        let seq = file.seq + 1;
+        let body = br#"{"promise":"five"}"#;
+        let mut slot = Vec::new();
+        slot.extend(MAGIC.to_le_bytes());
+        slot.extend(seq.to_le_bytes());
+        slot.extend(u32::try_from(body.len()).unwrap().to_le_bytes());
+        slot.extend(checksum(seq, body).to_le_bytes());
+        slot.extend(body);
+        file.file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64).unwrap();
+        assert!(matches!(VowsFile::open(&path), Err(VowsError::Foreign { .. })));
     }
 }

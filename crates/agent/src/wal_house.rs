@@ -75,7 +75,7 @@ fn needed_from(picture: &Picture, begin: Lsn) -> Option<Lsn> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::command::{Addresses, Member, Tags};
+    use cluster::command::Member;
     use cluster::report::{Report, ServerReport};
     use cluster::{ClusterState, MemberId, NodeId};
 
@@ -87,13 +87,9 @@ mod tests {
             let member = Member {
                 incarnation: 1,
                 raft_id: 1,
-                nonce: 0,
                 kind: *kind,
-                addresses: Addresses::default(),
-                tags: Tags::default(),
                 state: standing.clone(),
-                leaving: false,
-                reinit: false,
+                ..Member::default()
             };
             state.members.insert(node.clone(), member);
             let Some(end) = end else { continue };

@@ -15,6 +15,9 @@ use postgres::salvage::{PIECE_BYTES_MAX, Piece, Shelf, Stage};
 use postgres::{Error, durable, history};
 use serde::{Deserialize, Serialize};
 
+/// Ends the words of an answer; bytes may follow. No JSON on one line holds it.
+const END: u8 = b'\n';
+
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Question {
@@ -54,7 +57,7 @@ where
     F: FnOnce() -> postgres::Result<Shelf> + Send + 'static,
 {
     let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
-    let question = postcard::from_bytes::<Question>(body);
+    let question = serde_json::from_slice::<Question>(body);
     let no = |why: String| (Answer::No(why), Vec::new());
     let (answer, bytes) = match question {
         _ if !may => no(format!("{from} has no seat with a database here")),
@@ -64,7 +67,8 @@ where
             read.await.unwrap_or_else(|why| no(why.to_string()))
         }
     };
-    let mut body = postcard::to_allocvec(&answer).unwrap_or_default();
+    let mut body = serde_json::to_vec(&answer).unwrap_or_default();
+    body.push(END);
     body.extend(bytes);
     body.into()
 }
@@ -128,15 +132,16 @@ async fn ask(
     of: &Stretch,
     question: Question,
 ) -> postgres::Result<(Answer, Bytes)> {
-    let body = postcard::to_allocvec(&question).unwrap_or_default();
+    let body = serde_json::to_vec(&question).unwrap_or_default();
     let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
     let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
     if who != of.holder.node {
         return Err(Error::BadAnswer(format!("{who} answers where {} was asked", of.holder.node)));
     }
-    match postcard::take_from_bytes(&answer) {
-        Ok((Answer::No(why), _)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
-        Ok((said, rest)) => Ok((said, answer.slice_ref(rest))),
+    let end = answer.iter().position(|b| *b == END).unwrap_or(answer.len());
+    match serde_json::from_slice(&answer[..end]) {
+        Ok(Answer::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
+        Ok(said) => Ok((said, answer.slice((end + 1).min(answer.len())..))),
         Err(why) => Err(Error::BadAnswer(why.to_string())),
     }
 }

@@ -12,10 +12,10 @@ use cluster::report::{Recruited, ServerReport, ServerState};
 use cluster::{Action, Lsn, MemberId, Term};
 use failover::Outcome;
 use peers::Identity;
+use postgres::config::is_loopback;
 use postgres::perform::{WalEnd, split_address};
-use postgres::secrets::Password;
 use postgres::witness::{Receiver, Store, Upstream, begin_anew};
-use postgres::{Error as HandsError, RunAs};
+use postgres::{Error as HandsError, Keyring, RunAs};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -31,7 +31,7 @@ const SSL_YES: u8 = b'S';
 pub struct WalHands {
     dir: PathBuf,
     identity: Identity,
-    password: Password,
+    secrets: Keyring,
     /// More than so many bytes is trouble: then it wants out of the rule, and drops what it may.
     bytes_max: u64,
     keeps: Mutex<Keeps>,
@@ -59,8 +59,8 @@ pub struct Look {
 impl WalHands {
     /// Hands on the WAL in `dir`.
     #[must_use]
-    pub fn new(dir: PathBuf, identity: Identity, password: Password, bytes_max: u64) -> WalHands {
-        WalHands { dir, identity, password, bytes_max, keeps: Mutex::new(Keeps::Unread) }
+    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> WalHands {
+        WalHands { dir, identity, secrets, bytes_max, keeps: Mutex::new(Keeps::Unread) }
     }
 
     /// Looks at it; never fails, for not to be readable is a finding too.
@@ -224,15 +224,19 @@ impl WalHands {
 /// A connection, encrypted or not.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-type Line = Box<dyn Duplex>;
+pub(crate) type Line = Box<dyn Duplex>;
 
 /// As a standby's `primary_conninfo` says it: in the clear only on one host.
-async fn connect(identity: Identity, leader: MemberId, address: String) -> Result<Line, HandsError> {
+pub(crate) async fn connect(
+    identity: Identity,
+    leader: MemberId,
+    address: String,
+) -> Result<Line, HandsError> {
     let gone = |e: std::io::Error| HandsError::Unreachable(format!("{address}: {e}"));
     let (host, _) = split_address(&address)?;
     let mut socket = TcpStream::connect(&address).await.map_err(gone)?;
     let _ = socket.set_nodelay(true);
-    if host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+    if is_loopback(&host) {
         return Ok(Box::new(socket));
     }
     socket.write_all(&SSL_REQUEST).await.map_err(gone)?;
@@ -285,6 +289,7 @@ impl Tools {
             | Action::Promote { .. }
             | Action::Barrier { .. }
             | Action::ChangeRule { .. }
+            | Action::Restart { .. }
             | Action::Rewind { .. }
             | Action::Checkpoint { .. } => {
                 return Err(HandsError::CalledOff("a witness has no database".to_string()));
@@ -317,7 +322,7 @@ impl Tools {
     fn upstream(&self, hands: &WalHands, term: Term) -> Result<Upstream, HandsError> {
         let me = self.source.state().member_id(&self.source.me());
         let me = me.ok_or_else(|| HandsError::CalledOff("this node has no seat yet".to_string()))?;
-        Ok(Upstream { term, me, password: hands.password.clone() })
+        Ok(Upstream { term, me, secrets: hands.secrets.clone() })
     }
 
     /// The least place that a data node is known to have reached.

@@ -44,9 +44,14 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 type Events = mpsc::UnboundedSender<Event>;
 
 /// Probes the own server, now and then or when asked.
-pub async fn probe(hands: Arc<Hands>, shared: Arc<Shared>, events: Events, again: Arc<Notify>) {
+pub async fn probe(
+    hands: Arc<Hands>,
+    (source, shared): (Source, Arc<Shared>),
+    events: Events,
+    again: Arc<Notify>,
+) {
     loop {
-        let probe = hands.probe().await;
+        let probe = source.name_upstream(hands.probe().await);
         let moving = {
             let picture = shared.picture();
             let term = picture.state.ctl.term;

@@ -1,30 +1,72 @@
 //! Faults on request: the token, the configuration's leave, and then the
-//! guard's, which makes them.
+//! guard's, which makes them. And what a running drill says of itself.
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::verbs::{Done, Fault, FaultBody};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use api::HostConfig;
+use api::verbs::{Ability, Done, Fault, FaultBody, Notice};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::IntoResponse;
-use postgres::guard::protocol::Fault as GuardFault;
+use axum::response::{IntoResponse, Response};
+use postgres::guard::fault::{disk, network};
+use postgres::guard::protocol::{Fault as GuardFault, Order};
+use tokio::time::Instant;
 
 use super::verbs::{Answer, authorise};
 use super::{Desk, problem};
 
+/// A drill that has said nothing for so long is not shown any more.
+pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Where a running drill says what it does.
+#[derive(Debug, Default)]
+pub(crate) struct Board(Mutex<Option<(Notice, Instant)>>);
+
+impl Board {
+    /// The running drill, if there is one.
+    pub(crate) fn read(&self) -> Option<Notice> {
+        let pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.as_ref().filter(|(_, at)| at.elapsed() < NOTICE_AGE_MAX).map(|(notice, _)| notice.clone())
+    }
+}
+
+pub(super) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
+    Json(desk.board.read())
+}
+
+pub(super) async fn pin(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let notice: Notice = serde_json::from_slice(&bytes).map_err(|e| {
+        let what = format!("the request can't be read: {e}");
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
+    })?;
+    // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
+    if desk.config.allow_drills {
+        let _ = desk.guard.drill(notice.verdict.is_none()).await;
+    }
+    *desk.board.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((notice, Instant::now()));
+    Ok(Json(Done::default()).into_response())
+}
+
 pub(super) async fn fault(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
-    if !desk.config.allow_drills {
-        let what = format!("{} does not allow drills: nothing was touched", desk.config.name);
-        let advice = "Set allow_drills = true in its configuration and restart 'tanist run'";
-        return Err(problem(StatusCode::FORBIDDEN, "TAN0503", &what, advice));
-    }
+    allowed(&desk)?;
     let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
         let what = format!("the request can't be read: {e}");
         let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, advice)
     })?;
-    let done = desk.guard.fault(by_the_guard(asked.fault), asked.ms).await;
+    if let Some(why) = found_out(&desk, asked.fault).await {
+        let what = format!("{} can't be made on {}: {why}", name(asked.fault), desk.config.name);
+        let advice = "Nothing was touched; GET /v1/drill/faults tells what can be made";
+        return Err(problem(StatusCode::CONFLICT, "TAN0510", &what, advice));
+    }
+    let (fault, spared) = (by_the_guard(asked.fault), api_port(&desk.config));
+    let done = desk.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
     done.map_err(|why| {
         problem(
             StatusCode::CONFLICT,
@@ -38,6 +80,52 @@ pub(super) async fn fault(State(desk): State<Desk>, headers: HeaderMap, bytes: B
     Ok(Json(Done { said, term, dry_run: false }).into_response())
 }
 
+/// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
+pub(super) async fn abilities(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    authorise(&desk, &headers)?;
+    allowed(&desk)?;
+    let mut all = Vec::new();
+    for fault in Fault::ALL {
+        all.push(Ability { fault, why_not: found_out(&desk, fault).await });
+    }
+    Ok(Json(all).into_response())
+}
+
+fn allowed(desk: &Desk) -> Result<(), Response> {
+    if desk.config.allow_drills {
+        return Ok(());
+    }
+    let what = format!("{} does not allow drills: nothing was touched", desk.config.name);
+    let advice = "Set allow_drills = true in its configuration and restart 'tanist run'";
+    Err(problem(StatusCode::FORBIDDEN, "TAN0503", &what, advice))
+}
+
+/// Looks into files and asks programs, so it is done aside.
+async fn found_out(desk: &Desk, fault: Fault) -> Option<String> {
+    let config = desk.config.clone();
+    let looked = tokio::task::spawn_blocking(move || why_not(&config, fault)).await;
+    looked.unwrap_or_else(|e| Some(e.to_string()))
+}
+
+fn why_not(config: &HostConfig, fault: Fault) -> Option<String> {
+    let serverless = || config.postgres.is_none().then(|| "it has no PostgreSQL".to_string());
+    match fault {
+        Fault::FreezeAgent | Fault::KillAgent | Fault::KillNode => None,
+        Fault::FreezePostmaster | Fault::KillPostmaster => serverless(),
+        Fault::CutNetwork => network::why_not(&config.address, api_port(config)),
+        Fault::SlowDisk => serverless().or_else(|| disk::why_not(&crate::start::pgdata(config))),
+    }
+}
+
+fn api_port(config: &HostConfig) -> Option<u16> {
+    config.listen.api.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
+}
+
+/// As in the request.
+fn name(fault: Fault) -> String {
+    serde_json::to_string(&fault).unwrap_or_default().trim_matches('"').to_string()
+}
+
 fn by_the_guard(fault: Fault) -> GuardFault {
     match fault {
         Fault::FreezeAgent => GuardFault::FreezeAgent,
@@ -45,6 +133,8 @@ fn by_the_guard(fault: Fault) -> GuardFault {
         Fault::FreezePostmaster => GuardFault::FreezePostmaster,
         Fault::KillPostmaster => GuardFault::KillPostmaster,
         Fault::KillNode => GuardFault::KillNode,
+        Fault::CutNetwork => GuardFault::CutNetwork,
+        Fault::SlowDisk => GuardFault::SlowDisk,
     }
 }
 
@@ -61,14 +151,16 @@ mod tests {
             GuardFault::FreezePostmaster => Fault::FreezePostmaster,
             GuardFault::KillPostmaster => Fault::KillPostmaster,
             GuardFault::KillNode => Fault::KillNode,
+            GuardFault::CutNetwork => Fault::CutNetwork,
+            GuardFault::SlowDisk => Fault::SlowDisk,
         }
     }
 
     #[test]
     fn api_and_guard_know_the_same_faults_by_the_same_names() {
-        for name in ["freeze-agent", "kill-agent", "freeze-postmaster", "kill-postmaster", "kill-node"] {
+        for asked in Fault::ALL {
+            let name = name(asked);
             let quoted = format!("\"{name}\"");
-            let asked: Fault = serde_json::from_str(&quoted).expect("the API knows it");
             let made: GuardFault = serde_json::from_str(&quoted).expect("the guard knows it");
             assert_eq!((by_the_guard(asked), by_the_api(made)), (made, asked), "{name}");
         }

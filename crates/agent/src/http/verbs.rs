@@ -3,41 +3,69 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
+use std::borrow::Cow;
+use std::time::{Duration, Instant};
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use cluster::command::{Addresses, Change, Command, MemberState};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use cluster::command::{Addresses, Change, Command, Kind, MemberState};
 use cluster::{ClusterState, NodeId, Term};
 use failover::forecast::{self, Asked, Scene, Unwise};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use store::SubmitError;
+use tokio::time::sleep;
 
 use api::host_config::check_address;
 use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
 
-use super::{Desk, problem};
+use super::{Desk, origin, problem, session};
 use crate::clock;
 use crate::shared::Picture;
 
+/// After so long an agent has heard whoever is there.
+const YOUNG: Duration = Duration::from_secs(1);
+
 pub(super) type Answer = Result<Response, Response>;
 
-/// Compares digests in full, so that the time taken tells nothing.
+/// The token itself, or the cookie of a dashboard to which it was given.
 pub(super) fn authorise(desk: &Desk, headers: &HeaderMap) -> Result<(), Response> {
-    let given =
-        headers.get("authorization").and_then(|v| v.to_str().ok()).and_then(|v| v.strip_prefix("Bearer "));
-    let given: [u8; 32] = Sha256::digest(given.unwrap_or_default().trim().as_bytes()).into();
-    let differs = given.iter().zip(desk.token.iter()).fold(0u8, |all, (a, b)| all | (a ^ b));
-    if differs == 0 {
+    let given = headers.get("authorization").and_then(|v| v.to_str().ok()).and_then(token);
+    if is_token(desk, given.as_deref().unwrap_or_default()) {
         return Ok(());
+    }
+    if session::until(desk, headers).is_some() {
+        return origin::must_be_ours(headers);
     }
     let advice = "Give the cluster's token with --token-file FILE or $TANIST_TOKEN_FILE";
     Err(problem(StatusCode::UNAUTHORIZED, "TAN0615", "this changes the cluster and needs its token", advice))
 }
 
-fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
+/// The token as such, or as the password of any user: tools made for Patroni send that.
+fn token(header: &str) -> Option<Cow<'_, str>> {
+    if let Some(token) = header.strip_prefix("Bearer ") {
+        return Some(token.into());
+    }
+    let pair = BASE64_STANDARD.decode(header.strip_prefix("Basic ")?.trim()).ok()?;
+    String::from_utf8(pair).ok()?.split_once(':').map(|(_, password)| password.to_string().into())
+}
+
+pub(super) fn is_token(desk: &Desk, given: &str) -> bool {
+    let given: [u8; 32] = Sha256::digest(given.trim().as_bytes()).into();
+    desk.callee.secrets.vault.tokens().iter().any(|token| is_same(&given, token))
+}
+
+/// Compares in full, so that the time taken tells nothing.
+pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len() && one.iter().zip(other).fold(0u8, |all, (a, b)| all | (a ^ b)) == 0
+}
+
+pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
     if bytes.is_empty() || bytes.as_ref() == b"null" {
         return Ok(T::default());
     }
@@ -63,7 +91,25 @@ fn has_seat(desk: &Desk) -> Result<(), Response> {
     Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Ask an agent that is, with --api URL"))
 }
 
-async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
+/// An agent that has just begun has not looked at its server nor heard everybody, and would refuse what is well: for its
+/// first second it waits for them before it judges.
+async fn wait_until_grown(desk: &Desk) {
+    let began = Instant::now();
+    while began.elapsed() < YOUNG {
+        let picture = desk.shared.picture();
+        let own = picture.reports.get(&desk.config.name).map_or(0, |(report, _)| report.up_ms);
+        let told = |node| picture.reports.get(node).is_some_and(|(report, _)| report.server.is_some());
+        let mut seated = picture.state.members.iter().filter(|(_, m)| m.has_seat());
+        if Duration::from_millis(own) >= YOUNG
+            || seated.all(|(node, m)| m.kind == Kind::Witness || told(node))
+        {
+            return;
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+pub(super) async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
     has_seat(desk)?;
     let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change };
     desk.store.submit(command).await.map_err(|e| match e {
@@ -88,14 +134,18 @@ async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterSta
             "this node's store is not running",
             "Ask another node",
         ),
+        SubmitError::Distrusted(why) => {
+            let (code, what) = why.split_once(": ").unwrap_or(("TAN0215", &why));
+            problem(StatusCode::SERVICE_UNAVAILABLE, code, what, "Nothing was changed")
+        }
     })
 }
 
-fn done(state: &ClusterState, said: String, dry_run: bool) -> Response {
+pub(super) fn done(state: &ClusterState, said: String, dry_run: bool) -> Response {
     Json(Done { said, term: state.ctl.term.0, dry_run }).into_response()
 }
 
-fn parse_node(name: &str) -> Result<NodeId, Response> {
+pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
     let bad = |e: cluster::node::BadName| {
         problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
     };
@@ -105,6 +155,7 @@ fn parse_node(name: &str) -> Result<NodeId, Response> {
 pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
+    wait_until_grown(&desk).await;
     let asked: SwitchoverBody = body(&bytes)?;
     let whom = foresee_switchover(&desk, &asked)?;
     if asked.dry_run {
@@ -134,11 +185,11 @@ fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<String, Res
     judged.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))
 }
 
-fn unwise(e: Unwise) -> Response {
+pub(super) fn unwise(e: Unwise) -> Response {
     problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
 }
 
-fn scene(picture: &Picture) -> Scene<'_> {
+pub(super) fn scene(picture: &Picture) -> Scene<'_> {
     Scene { state: &picture.state, reports: &picture.reports }
 }
 
@@ -153,6 +204,7 @@ pub(super) async fn cancel(State(desk): State<Desk>, headers: HeaderMap) -> Answ
 pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
+    wait_until_grown(&desk).await;
     let asked: FailoverBody = body(&bytes)?;
     let picture = desk.shared.picture();
     let asked_for = Asked {
@@ -169,22 +221,11 @@ pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes
     Ok(done(&state, format!("a leader is being elected; most likely {forecast}"), false))
 }
 
-pub(super) async fn pause(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
-    let state = submit(&desk, Change::Pause).await?;
-    Ok(done(&state, "automatic failover is paused".to_string(), false))
-}
-
-pub(super) async fn resume(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
-    let state = submit(&desk, Change::Resume).await?;
-    Ok(done(&state, "automatic failover is on".to_string(), false))
-}
-
 pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(node): Path<String>) -> Answer {
     authorise(&desk, &headers)?;
     let node = parse_node(&node)?;
     has_seat(&desk)?;
+    wait_until_grown(&desk).await;
     let foreseen =
         forecast::reinit(scene(&desk.shared.picture()), &desk.config.name, &node).map_err(unwise)?;
     let state = submit(&desk, Change::Reinit { node: node.clone() }).await?;
@@ -226,6 +267,28 @@ fn check_addresses(given: &Addresses) -> Result<(), Response> {
     Ok(())
 }
 
+/// Refuses to take the vote of one without whom most of the others are not there: nothing could be
+/// agreed any more, and in async nobody led.
+pub(super) fn must_leave_a_majority(desk: &Desk, node: &NodeId) -> Result<(), Response> {
+    has_seat(desk)?;
+    let picture = desk.shared.aged();
+    let votes = picture.state.members.iter().filter(|(n, m)| *n != node && m.votes());
+    let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) = votes
+        .map(|(n, _)| n)
+        .partition(|n| picture.reports.get(*n).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
+    if silent.is_empty() || there.len() > silent.len() {
+        return Ok(());
+    }
+    let silent: Vec<&str> = silent.into_iter().map(NodeId::as_str).collect();
+    let what = format!(
+        "without {node} only {} of {} votes would be there, and nothing could be agreed any more",
+        there.len(),
+        there.len() + silent.len()
+    );
+    let advice = format!("Bring {} back first, or take out those that never come back", silent.join(", "));
+    Err(problem(StatusCode::CONFLICT, "TAN0661", &what, &advice))
+}
+
 pub(super) async fn remove_member(
     State(desk): State<Desk>,
     headers: HeaderMap,
@@ -233,6 +296,20 @@ pub(super) async fn remove_member(
 ) -> Answer {
     authorise(&desk, &headers)?;
     let node = parse_node(&node)?;
+    must_leave_a_majority(&desk, &node)?;
     let state = submit(&desk, Change::RemoveMember { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} is being taken out"), false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_comes_by_itself_or_as_a_password() {
+        assert_eq!(token("Bearer secret").as_deref(), Some("secret"));
+        // "admin:se:cret"
+        assert_eq!(token("Basic YWRtaW46c2U6Y3JldA==").as_deref(), Some("se:cret"));
+        assert_eq!((token("Basic YWRtaW4="), token("Basic !"), token("secret")), (None, None, None));
+    }
 }

@@ -1,0 +1,83 @@
+//! The virtual addresses: the guard is told until when they are ours, and nobody is told that we
+//! resigned before they are gone.
+//!
+//! Puts none on an interface and takes none off: the guard does, which outlives us.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::HostConfig;
+use postgres::guard::address::is_here;
+use postgres::guard::client::Client as Guard;
+use postgres::guard::protocol::Hold;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Between two words to the guard.
+const TELL: Duration = Duration::from_millis(250);
+/// Between two looks at whether an address is gone.
+const LOOK: Duration = Duration::from_millis(2);
+/// Longest that an address may outlive its server: the kernel has taken it off by then, where it was
+/// the guard that put it there.
+const GONE_LIMIT: Duration = Duration::from_secs(5);
+
+/// Those that this host has while it leads.
+#[derive(Clone, Debug)]
+pub struct Addresses {
+    all: Arc<[IpAddr]>,
+    hold: watch::Sender<Option<Hold>>,
+}
+
+impl Addresses {
+    /// As the host's configuration has them; most have none.
+    #[must_use]
+    pub fn begin(config: &HostConfig, guard: &Guard) -> Addresses {
+        let all: Arc<[IpAddr]> =
+            config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.ip)).collect();
+        let hold = watch::Sender::new(None);
+        if !all.is_empty() {
+            tokio::spawn(tell(guard.clone(), hold.subscribe()));
+        }
+        Addresses { all, hold }
+    }
+
+    /// Whether there are any.
+    #[must_use]
+    pub fn exist(&self) -> bool {
+        !self.all.is_empty()
+    }
+
+    /// They are ours for so long; `None`: no longer than was said before.
+    pub fn hold(&self, hold: Option<Hold>) {
+        self.hold.send_replace(hold);
+    }
+
+    /// Whoever says that it resigned has none of them any more: the next leader counts on that.
+    pub async fn wait_until_gone(&self) {
+        let began = Instant::now();
+        while let Some(ip) = self.all.iter().find(|ip| is_here(**ip)) {
+            if began.elapsed() > GONE_LIMIT {
+                tracing::error!(%ip, "TAN0670: the virtual address is still on this host, where something else must have put it");
+                return;
+            }
+            sleep(LOOK).await;
+        }
+    }
+}
+
+/// Tells the guard, until nobody is left who could say more.
+async fn tell(guard: Guard, mut ours: watch::Receiver<Option<Hold>>) {
+    let free = |hold: &Option<Hold>| hold.is_some_and(|h| h.are_free);
+    let mut refused = None;
+    while let Some(hold) = ours.wait_for(Option::is_some).await.ok().and_then(|hold| *hold) {
+        let said = guard.hold(hold).await.map_err(|why| why.to_string()).err();
+        if let Some(why) = said.as_ref().filter(|_| said != refused) {
+            tracing::warn!(%why, "the guard does not hold the virtual address");
+        }
+        refused = said;
+        // Clients wait for the moment in which they become free.
+        let news = ours.wait_for(|now| free(now) && !hold.are_free);
+        let _ = timeout(TELL, news).await.map(drop);
+    }
+}

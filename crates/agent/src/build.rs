@@ -1,0 +1,46 @@
+//! Which build this is: its version, and what it understands (docs/versions.md).
+//!
+//! Two builds are tried side by side without compiling twice: in builds with debug
+//! assertions a program whose file is named `tanist-next` plays the next version.
+//! It understands one level more, and says more than this one knows.
+
+use std::sync::LazyLock;
+
+use cluster::state::LEVEL;
+use serde::Serialize;
+
+/// The name of a program that plays the next version.
+pub const NEXT: &str = "tanist-next";
+
+static IS_NEXT: LazyLock<bool> = LazyLock::new(|| {
+    let own = cfg!(debug_assertions).then(std::env::current_exe);
+    own.is_some_and(|path| path.is_ok_and(|p| p.file_name().is_some_and(|name| name == NEXT)))
+});
+
+/// What this build understands.
+#[must_use]
+pub fn level() -> u32 {
+    LEVEL + u32::from(*IS_NEXT)
+}
+
+/// Its version, for people.
+#[must_use]
+pub fn version() -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    if *IS_NEXT { format!("{version}-next") } else { version.to_string() }
+}
+
+/// A message to other agents.
+#[must_use]
+pub fn write(message: &impl Serialize) -> Vec<u8> {
+    let written = if *IS_NEXT {
+        let with_more = serde_json::to_value(message).map(|mut all| {
+            all["since_the_next_level"] = serde_json::json!({ "of": [level()] });
+            all
+        });
+        with_more.and_then(|all| serde_json::to_vec(&all))
+    } else {
+        serde_json::to_vec(message)
+    };
+    written.expect("words with names for keys can be written into memory")
+}

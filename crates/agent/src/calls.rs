@@ -1,0 +1,150 @@
+//! What one agent asks of another about that one's own host, and the answers.
+//!
+//! Both are JSON, so that agents of two builds understand each other: what the other does
+//! not know it says so, and does nothing.
+
+use std::sync::Arc;
+
+use api::certificates::HostCertificate;
+use bytes::Bytes;
+use cluster::{ClusterState, NodeId, Settings};
+use peers::Peers;
+use postgres::perform::Hands;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::certificates::{Certificates, Print};
+use crate::founding;
+use crate::secrets::{self, Custody};
+
+/// A question.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Call {
+    /// What its server says of these settings: a `postgres::perform::Judgement`.
+    Settings(Box<Settings>),
+    /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
+    Follow {
+        /// Who does.
+        founder: NodeId,
+    },
+    /// Whether it is there: `true`.
+    Here,
+    /// What it shows and believes: an `api::certificates::HostCertificate`.
+    Certificate,
+    /// A certificate for whoever asks, PEM, if it has the key.
+    Sign {
+        /// The print of the authority.
+        by: Print,
+        /// The hosts that it is good for.
+        hosts: Vec<String>,
+        /// The request, PEM.
+        request: String,
+    },
+    /// Have a new certificate: `true`.
+    Renew {
+        /// Of this authority; without it that of the old one.
+        by: Option<Print>,
+    },
+    /// Believe this authority as well: `true`.
+    Believe {
+        /// Its certificate, PEM.
+        certificates: String,
+        /// Its key, PEM.
+        keys: String,
+    },
+    /// Believe one authority alone: `true`.
+    ForgetOthers {
+        /// Its print.
+        but: Print,
+    },
+    /// About its passwords and its token.
+    Secrets(secrets::Ask),
+}
+
+/// What a called agent uses.
+#[derive(Clone)]
+pub(crate) struct Callee {
+    pub hands: Arc<Hands>,
+    pub certificates: Arc<Certificates>,
+    pub secrets: Arc<Custody>,
+}
+
+type Answer = Result<Value, String>;
+
+/// Asks the agent at `address`.
+///
+/// # Errors
+/// Why there is no answer, in words.
+pub async fn ask<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
+    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
+    let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
+    let answer: Answer = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
+    serde_json::from_value(answer?).map_err(|e| e.to_string())
+}
+
+impl Callee {
+    /// The answer to a call of another agent.
+    pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
+        let answer = match serde_json::from_slice(body) {
+            Ok(call) => self.answer_to(from, &call).await,
+            Err(why) => Err(format!("this agent does not know that question: {why}")),
+        };
+        serde_json::to_vec(&answer).unwrap_or_default().into()
+    }
+
+    /// The answer of a member, which may be this one.
+    ///
+    /// # Errors
+    /// Why there is none, in words.
+    pub async fn ask_member<T: DeserializeOwned>(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+        call: &Call,
+    ) -> Result<T, String> {
+        if *node == self.certificates.config.name {
+            return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
+        }
+        let member = state.members.get(node).ok_or("it is no member any more")?;
+        ask(&self.certificates.peers, &member.addresses.peers, call).await
+    }
+
+    /// The same for ourselves.
+    pub async fn answer_to(&self, from: &NodeId, call: &Call) -> Answer {
+        let certificates = &self.certificates;
+        let yes = |()| Value::from(true);
+        match call {
+            Call::Here => Ok(yes(())),
+            Call::Certificate => {
+                let replaces_secrets = self.secrets.vault.known().other.is_some();
+                let told = HostCertificate { replaces_secrets, ..certificates.tell()? };
+                serde_json::to_value(told).map_err(|e| e.to_string())
+            }
+            Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
+            Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
+            Call::Believe { certificates: these, keys } => {
+                certificates.must_sign(from)?;
+                certificates.believe(these, keys).await.map(yes)
+            }
+            Call::ForgetOthers { but } => {
+                certificates.must_sign(from)?;
+                certificates.forget_others(but).await.map(yes)
+            }
+            Call::Secrets(asked) => self.secrets.answer(from, asked).await,
+            Call::Settings(settings) => self.judge(settings).await,
+            Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),
+        }
+    }
+
+    async fn judge(&self, settings: &Settings) -> Answer {
+        let (hands, mut asked) = (self.hands.clone(), self.hands.config());
+        asked.parameters = settings.parameters.clone();
+        (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
+        // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
+        let judged = tokio::spawn(async move { hands.judge(asked).await }).await;
+        let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        serde_json::to_value(judged).map_err(|e| e.to_string())
+    }
+}

@@ -1,0 +1,212 @@
+//! This host's certificate, and whom it believes: taken from their files while the agent runs,
+//! renewed before the certificate ends, and replaced when an operator asks. Connections that
+//! stand are not touched, so nobody fails over.
+//!
+//! ```text
+//!   a third of its life is left ─▶ new key, request ─▶ signed here, or by a member with the key ─▶ files
+//!   the files differ ─▶ agents, PostgreSQL and the proxy take them
+//! ```
+//! Certificates of an authority whose key no member has are their operator's to renew.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::HostConfig;
+use api::certificates::{Believed, HostCertificate};
+use cluster::NodeId;
+use cluster::command::Kind;
+use peers::{Authorities, Identity, Peers, certs, identity};
+use postgres::perform::Hands;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::calls::{Call, ask};
+use crate::clock;
+use crate::shared::Shared;
+use crate::start::{server_dir, server_tls};
+use crate::welcome::host_of;
+
+/// Between two looks at the files.
+const LOOK: Duration = Duration::from_secs(5);
+/// After a renewal that failed.
+const AGAIN: Duration = Duration::from_secs(600);
+
+/// What it takes.
+pub(crate) struct Certificates {
+    pub config: HostConfig,
+    pub identity: Identity,
+    pub peers: Peers,
+    pub hands: Arc<Hands>,
+    pub shared: Arc<Shared>,
+    /// One change of the files at a time.
+    pub turn: Mutex<()>,
+}
+
+/// Whose key an authority's certificates are signed with: its print.
+pub type Print = String;
+
+impl Certificates {
+    /// Looks until the agent ends.
+    pub async fn keep(self: Arc<Self>) {
+        let (mut next, mut told) = (Instant::now(), String::new());
+        loop {
+            if Instant::now() >= next && self.is_due() {
+                match self.renew(None).await {
+                    Ok(()) => told.clear(),
+                    Err(why) => {
+                        next = Instant::now() + AGAIN;
+                        if why != told {
+                            tracing::warn!(%why, "TAN0776: the certificate of this host can't be renewed");
+                        }
+                        told = why;
+                    }
+                }
+            }
+            self.take().await;
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Less than a third of its life is left, and somebody of this cluster signed it.
+    fn is_due(&self) -> bool {
+        let Ok((from, until)) = identity::validity_ms(&self.config.tls.cert) else { return false };
+        clock::unix_ms().saturating_add(until.saturating_sub(from) / 3) > until && self.authority().is_ok()
+    }
+
+    /// The print of the authority that signed our certificate.
+    fn authority(&self) -> Result<Print, String> {
+        let own = identity::chain(&self.config.tls.cert).map_err(|e| e.to_string())?;
+        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let unsigned = || "the certificate is not of an authority that this host believes".to_string();
+        own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)
+    }
+
+    /// What differs in the files is in force afterwards, everywhere on this host.
+    async fn take(&self) {
+        match self.identity.refresh() {
+            Ok(false) => return,
+            Ok(true) => tracing::info!("new certificates are in force"),
+            // A file that is being written is whole a moment later.
+            Err(why) => return tracing::debug!(%why, "certificates stay as they were"),
+        }
+        if self.hands.config().tls.is_none() {
+            return;
+        }
+        let given = async {
+            let dir = server_dir(&self.config)?;
+            server_tls(&self.config, &dir, self.hands.site().run_as)?;
+            self.hands.keep_configured(true).await
+        };
+        if let Err(why) = given.await {
+            tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");
+        }
+    }
+
+    /// A new certificate for this host, by the authority `by` or that of the old one.
+    ///
+    /// # Errors
+    /// Why it has none, in words; the old one stays.
+    pub async fn renew(&self, by: Option<&Print>) -> Result<(), String> {
+        let _turn = self.turn.lock().await;
+        let text = |e: peers::PeersError| e.to_string();
+        let by = by.map_or_else(|| self.authority(), |by| Ok(by.clone()))?;
+        let (key, request) = certs::request(&self.config.name).map_err(text)?;
+        let own = self.config.addresses();
+        let mut hosts: Vec<String> = [own.peers, own.postgres].iter().map(|a| host_of(a)).collect();
+        hosts.retain(|h| !h.is_empty());
+        hosts.dedup();
+        let certificate = match self.sign(&self.config.name, &by, &hosts, &request) {
+            Ok(certificate) => certificate,
+            Err(why) => self.ask_others(Call::Sign { by, hosts, request }, why).await?,
+        };
+        certs::save_pair(&self.config.tls.cert, &self.config.tls.key, &certificate, &key).map_err(text)?;
+        self.take().await;
+        Ok(())
+    }
+
+    async fn ask_others(&self, call: Call, mut why: String) -> Result<String, String> {
+        let state = self.shared.picture().state.clone();
+        let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_seat());
+        for (node, member) in others.filter(|(_, m)| m.kind == Kind::Data) {
+            match ask(&self.peers, &member.addresses.peers, &call).await {
+                Ok(certificate) => return Ok(certificate),
+                Err(said) => why = format!("{node}: {said}"),
+            }
+        }
+        Err(why)
+    }
+
+    /// A certificate for `node`, if we have the key of the authority `by`.
+    ///
+    /// # Errors
+    /// Why not, in words.
+    pub fn sign(&self, node: &NodeId, by: &Print, hosts: &[String], request: &str) -> Result<String, String> {
+        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let signer = all.signer(by).ok_or_else(|| crate::welcome::no_key(&self.config.name))?;
+        signer.answer(node, hosts, request).map_err(|e| e.to_string())
+    }
+
+    /// Refuses a member that never has an authority's key: with a word of it about authorities
+    /// it could make itself anybody.
+    ///
+    /// # Errors
+    /// In words.
+    pub fn must_sign(&self, who: &NodeId) -> Result<(), String> {
+        let state = &self.shared.picture().state;
+        let signs = state.members.get(who).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
+        if signs { Ok(()) } else { Err(format!("{who} has no say about authorities")) }
+    }
+
+    /// Believes these authorities as well. Keys are kept only by members with a database.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn believe(&self, certificates: &str, keys: &str) -> Result<(), String> {
+        let keys = if self.config.kind == Kind::Data { keys } else { "" };
+        let more = Authorities::parse(certificates, keys).map_err(|e| e.to_string())?;
+        self.change(|all| all.with(more)).await
+    }
+
+    /// Believes the authority `print` alone, if our own certificate is of it.
+    ///
+    /// # Errors
+    /// In words.
+    pub async fn forget_others(&self, print: &Print) -> Result<(), String> {
+        if self.authority()? != *print {
+            return Err("its certificate is of the old authority still".to_string());
+        }
+        self.change(|all| all.only(print)).await
+    }
+
+    async fn change(&self, how: impl FnOnce(Authorities) -> Authorities) -> Result<(), String> {
+        let turn = self.turn.lock().await;
+        let ca: &Path = &self.config.tls.ca;
+        let all = Authorities::load(ca).map_err(|e| e.to_string())?;
+        how(all).save(ca).map_err(|e| e.to_string())?;
+        drop(turn);
+        self.take().await;
+        Ok(())
+    }
+
+    /// What this host shows and believes.
+    ///
+    /// # Errors
+    /// In words.
+    pub fn tell(&self) -> Result<HostCertificate, String> {
+        let (_, until_ms) = identity::validity_ms(&self.config.tls.cert).map_err(|e| e.to_string())?;
+        let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
+        let believed = all.all().map(|(print, known)| Believed {
+            print: print.clone(),
+            name: known.name().to_string(),
+            until_ms: known.until_ms,
+            signs: all.signer(print).is_some(),
+        });
+        Ok(HostCertificate {
+            until_ms,
+            by: self.authority().unwrap_or_default(),
+            believed: believed.collect(),
+            replaces_secrets: false,
+        })
+    }
+}

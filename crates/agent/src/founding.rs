@@ -1,0 +1,166 @@
+//! The store, founded anew on this host after the loss of its majority.
+//!
+//! ```text
+//!   foretold, confirmed ─▶ survivors agree ─▶ written beside the old store ─▶ agent ends
+//!   agent starts ─▶ has the old group agreed on nothing since? ─▶ takes the old store's place
+//! ```
+//! The old store is kept aside. Until the new one is in its place nothing has happened.
+
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use api::HostConfig;
+use cluster::{ClusterState, NodeId};
+use failover::forecast::Founding;
+use peers::Peers;
+use postgres::durable;
+use store::{Store, embedded};
+
+use crate::build;
+use crate::calls::{self, Call};
+use crate::gone::set_aside;
+use crate::other_store::copy;
+use crate::seat;
+
+/// A survivor follows one founder for so long, and no other.
+const TURN: Duration = Duration::from_secs(10);
+/// The answer to whoever asked goes out before the agent ends.
+const LAST_WORDS: Duration = Duration::from_millis(200);
+
+/// Why no store was founded; nothing was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum NotFounded {
+    /// The store is well.
+    #[error("the store has just answered: it has its majority")]
+    Majority,
+    /// A survivor does not know of it, or follows another founder.
+    #[error("{node} does not agree: {why}")]
+    Disagrees {
+        /// Who.
+        node: NodeId,
+        /// Why.
+        why: String,
+    },
+    /// The disk.
+    #[error("the new store can't be written: {0}")]
+    Disk(String),
+}
+
+impl NotFounded {
+    /// The code under which `errors/` explains it.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            NotFounded::Majority => "TAN0654",
+            NotFounded::Disagrees { .. } => "TAN0657",
+            NotFounded::Disk(_) => "TAN0658",
+        }
+    }
+}
+
+/// Whom this agent follows, and since when: two founders at once would each have their store.
+static FOLLOWED: Mutex<Option<(NodeId, Instant)>> = Mutex::new(None);
+
+/// Agrees that `founder` founds the store anew.
+///
+/// # Errors
+/// Another one does, in words.
+pub fn agree(founder: &NodeId) -> Result<(), String> {
+    let mut followed = FOLLOWED.lock().unwrap_or_else(PoisonError::into_inner);
+    match &*followed {
+        Some((other, at)) if other != founder && at.elapsed() < TURN => {
+            Err(format!("{other} was about to found it {} s ago; try again soon", at.elapsed().as_secs()))
+        }
+        Some(_) | None => {
+            *followed = Some((founder.clone(), Instant::now()));
+            Ok(())
+        }
+    }
+}
+
+/// Founds the store as foretold. The agent ends soon after, and begins anew with it.
+///
+/// # Errors
+/// Why not; nothing was changed then.
+pub async fn found(
+    config: &HostConfig,
+    peers: &Peers,
+    store: &Store,
+    founding: &Founding,
+) -> Result<(), NotFounded> {
+    let me = &config.name;
+    let disagrees = |node: &NodeId| {
+        let node = node.clone();
+        move |why| NotFounded::Disagrees { node, why }
+    };
+    agree(me).map_err(disagrees(me))?;
+    for node in founding.survivors.iter().filter(|n| *n != me) {
+        let address = founding.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
+        let call = Call::Follow { founder: me.clone() };
+        calls::ask::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
+    }
+    let contested = store.state().contested.is_some();
+    if !contested && store.read().await.is_ok() {
+        return Err(NotFounded::Majority);
+    }
+    if config.etcd().is_some() {
+        // All hear of it there, and go on with their lives.
+        return store.found(founding.state.clone()).await.map_err(NotFounded::Disk);
+    }
+    let dir = seat::store_dir(config);
+    prepare(&dir, config, &founding.state, store.health().applied).map_err(NotFounded::Disk)?;
+    let generation = founding.state.store.generation;
+    tracing::warn!(generation, "the store is founded anew, as an operator asked; this agent begins anew");
+    tokio::spawn(async {
+        tokio::time::sleep(LAST_WORDS).await;
+        std::process::exit(0);
+    });
+    Ok(())
+}
+
+/// Whole, or not there.
+fn prepare(dir: &Path, config: &HostConfig, state: &ClusterState, after: u64) -> Result<(), String> {
+    let text = |e: std::io::Error| e.to_string();
+    let (unfinished, founded) = (dir.with_extension("founding"), dir.with_extension("founded"));
+    for old in [&unfinished, &founded] {
+        if old.exists() {
+            std::fs::remove_dir_all(old).map_err(text)?;
+        }
+    }
+    let raft_id = state.members.get(&config.name).map_or(0, |m| m.raft_id);
+    embedded::found(&unfinished, &config.cluster, raft_id, state, build::level())
+        .map_err(|e| e.to_string())?;
+    std::fs::write(unfinished.join(AFTER), after.to_string()).map_err(text)?;
+    std::fs::File::open(unfinished.join(AFTER)).and_then(|f| f.sync_all()).map_err(text)?;
+    durable::sync_dir(&unfinished).map_err(|e| e.to_string())?;
+    std::fs::rename(&unfinished, &founded).map_err(text)?;
+    durable::sync_dir(dir.parent().unwrap_or(dir)).map_err(|e| e.to_string())
+}
+
+/// Up to which entry the old group had agreed when the new store was written.
+const AFTER: &str = "after";
+
+/// Puts a store that was founded in the place of the old one, before anybody has that open.
+///
+/// # Errors
+/// What the disk said, in words.
+pub fn settle(dir: &Path) -> Result<(), String> {
+    let founded = dir.with_extension("founded");
+    if !founded.exists() {
+        return Ok(());
+    }
+    let text = |e: std::io::Error| e.to_string();
+    if dir.exists() {
+        let after = std::fs::read_to_string(founded.join(AFTER)).map_err(text)?;
+        let agreed = embedded::agreed_up_to(dir).map_err(|e| e.to_string())?;
+        if agreed > after.parse().unwrap_or(0) {
+            tracing::warn!("the old store has agreed on more meanwhile: it has its majority, and stays");
+            return std::fs::remove_dir_all(&founded).map_err(text);
+        }
+        copy(&dir.join("vows"), &founded.join("vows")).map_err(text)?;
+        set_aside(dir).map_err(|e| e.to_string())?;
+    }
+    std::fs::rename(&founded, dir).map_err(text)?;
+    durable::sync_dir(dir.parent().unwrap_or(dir)).map_err(|e| e.to_string())
+}

@@ -1,0 +1,153 @@
+//! Commands of the operator's that run when this host's role changes, and before it is promoted.
+//!
+//! Roles are told one at a time, each within a time limit, so that none is killed halfway by the
+//! next; one that was over before its turn came is not told. Hooks are told as Patroni tells its callbacks, and
+//! scripts that were written for those go on working.
+
+use std::ffi::OsString;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::HostConfig;
+use api::host_config::Hooks as Config;
+use api::status;
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId, Term};
+use rustix::process::{Pid, Signal, kill_process_group};
+use store::Store;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use crate::start::pgdata;
+
+/// Longest that a promotion waits for its hook: after 60 s others elect somebody else.
+pub const PRE_PROMOTE_MAX: Duration = Duration::from_secs(45);
+
+/// What runs, and what it is told of this host.
+#[derive(Clone, Debug)]
+pub struct Hooks {
+    config: Config,
+    me: NodeId,
+    fixed: Arc<[(&'static str, OsString)]>,
+}
+
+/// As Patroni 4 names them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Primary,
+    Replica,
+}
+
+impl Role {
+    fn of(state: &ClusterState, me: &NodeId) -> Role {
+        let leads = state.ctl.phase == Phase::Open && state.is_led_by(me);
+        if leads { Role::Primary } else { Role::Replica }
+    }
+
+    fn word(self) -> &'static str {
+        match self {
+            Role::Primary => "primary",
+            Role::Replica => "replica",
+        }
+    }
+}
+
+impl Hooks {
+    /// Those of this host, which are told of each role from now on.
+    #[must_use]
+    pub fn begin(config: &HostConfig, store: &Store) -> Hooks {
+        let port = config.postgres.as_ref().map_or(0, |p| p.port);
+        let fixed = Arc::new([
+            ("TANIST_CLUSTER", config.cluster.clone().into()),
+            ("TANIST_NAME", config.name.to_string().into()),
+            ("PGDATA", pgdata(config).into()),
+            ("PGPORT", port.to_string().into()),
+        ]);
+        let hooks = Hooks { config: config.hooks.clone(), me: config.name.clone(), fixed };
+        tokio::spawn(hooks.clone().follow(store.clone()));
+        hooks
+    }
+
+    /// Tells each role that this host comes to have, and first the one that it has, as an agent
+    /// that was restarted does not know what was told before.
+    async fn follow(self, store: Store) {
+        let (mut news, mut told) = (store.watch(), None);
+        while !self.config.on_role_change.is_empty() {
+            let state = news.borrow_and_update().clone();
+            let role = Role::of(&state, &self.me);
+            if state.exists() && told != Some(role) {
+                told = Some(role);
+                match self
+                    .run(&self.config.on_role_change, self.limit(), ("on_role_change", role), &state)
+                    .await
+                {
+                    Ok(()) => tracing::info!(role = role.word(), "the hook on_role_change is done"),
+                    Err(why) => tracing::error!("TAN0662: the hook on_role_change {why}"),
+                }
+                continue;
+            }
+            if news.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn limit(&self) -> Duration {
+        Duration::from_secs(self.config.limit_s)
+    }
+
+    /// Whether anybody wants to be asked before a promotion.
+    #[must_use]
+    pub fn are_asked(&self) -> bool {
+        !self.config.pre_promote.is_empty()
+    }
+
+    /// Asks whether this host may be promoted in `term`.
+    ///
+    /// # Errors
+    /// Why not, in words that follow "the hook pre_promote".
+    pub async fn before_promotion(&self, term: Term, state: &ClusterState) -> Result<(), String> {
+        tracing::info!(%term, "runs the hook pre_promote");
+        let limit = self.limit().min(PRE_PROMOTE_MAX);
+        self.run(&self.config.pre_promote, limit, ("pre_promote", Role::Primary), state).await
+    }
+
+    async fn run(
+        &self,
+        command: &[String],
+        limit: Duration,
+        (event, role): (&str, Role),
+        state: &ClusterState,
+    ) -> Result<(), String> {
+        let Some((program, arguments)) = command.split_first() else { return Ok(()) };
+        let leader = state.ctl.leader.as_ref().map(|l| l.node.to_string()).unwrap_or_default();
+        let mut hook = Command::new(program);
+        hook.args(arguments).args([event, role.word(), &state.cluster]).envs(self.fixed.iter().cloned());
+        hook.env("TANIST_EVENT", event).env("TANIST_ROLE", role.word()).env("TANIST_LEADER", leader);
+        hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", status::why(state));
+        // What it says goes where our own log goes.
+        let child = hook.stdin(Stdio::null()).process_group(0).spawn();
+        let mut group = Group(child.map_err(|e| format!("can't be run: '{program}': {e}"))?);
+        match timeout(limit, group.0.wait()).await {
+            Ok(Ok(status)) if status.success() => Ok(()),
+            Ok(Ok(status)) => Err(format!("failed: {status}")),
+            Ok(Err(why)) => Err(format!("can't be waited for: {why}")),
+            Err(_) => Err(format!("was killed after {} s (hooks.limit_s)", limit.as_secs())),
+        }
+    }
+}
+
+/// A hook and all that it started, which ends with it when time is up.
+struct Group(Child);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // Without an id it has ended by itself, and what it left running may go on.
+        let pid = self.0.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+        if let Some(pid) = pid {
+            // One that has just ended is not there to be killed.
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}

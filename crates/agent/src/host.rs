@@ -1,0 +1,254 @@
+//! Makes this host a member: of a cluster that begins here, or of one that has invited it.
+//!
+//! ```text
+//!   init  ─▶ authority, passwords, API token ─┐
+//!                                             ├─▶ certificate, files, configuration (last: it says that all is there)
+//!   join  ─▶ a token buys the same from a member ┘
+//! ```
+//! Everything that can be refused is refused before the first file is written, and no file
+//! of an earlier life is ever written over.
+
+pub mod adopt;
+pub(crate) mod etcd;
+mod join;
+mod place;
+pub mod unit;
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use api::{HostConfig, host_file};
+use cluster::NodeId;
+use cluster::command::Kind;
+use peers::Authorities;
+use peers::certs::{self, Authority};
+use postgres::secrets::Password;
+use postgres::{NodeDir, RunAs, Secrets, durable};
+
+use crate::secrets;
+use etcd::Access;
+pub use join::{join, renew};
+pub use place::{Place, Ports};
+
+/// Name of the configuration in its folder.
+pub const CONFIG: &str = "tanist.toml";
+
+/// Why a host does not become a member.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// The token.
+    #[error(transparent)]
+    Token(#[from] crate::token::NoToken),
+    /// Something is there.
+    #[error(
+        "TAN0036: there is '{}' already, so this host belongs to a cluster. Nothing was changed: 'tanist run' starts it. To begin anew, stop it and move {} and {} away: its database is there", .found.display(), .dir.display(), .data_dir.display()
+    )]
+    Taken {
+        /// What was found.
+        found: PathBuf,
+        /// Where configurations are.
+        dir: PathBuf,
+        /// Where data is.
+        data_dir: PathBuf,
+    },
+    /// It can't listen there.
+    #[error(
+        "TAN0037: this host can't listen on {address}: {why}. Is it this host's address, and is the port free? Nothing was changed; --address says how others reach it, --listen where it listens"
+    )]
+    Address {
+        /// Where.
+        address: String,
+        /// Why.
+        why: String,
+    },
+    /// Nobody who could let it in answers.
+    #[error("TAN0038: no member answers that could let this host in. Nothing was changed. {0}")]
+    Nobody(String),
+    /// A member said no.
+    #[error("{0}. Nothing was changed here")]
+    Refused(String),
+    /// No programs.
+    #[error(
+        "TAN0039: no PostgreSQL is installed in the usual places. Install one, or name the folder of its programs with --pg-bin"
+    )]
+    NoPostgres,
+    /// A token of another host or cluster.
+    #[error("TAN0045: {0}. Nothing was changed")]
+    OtherHost(String),
+    /// An existing server can't become a member's.
+    #[error("TAN0051: the PostgreSQL in '{}' can't be taken over: {why}. It runs on as before, and nothing was changed", .pgdata.display())]
+    NotToTake {
+        /// Its data directory.
+        pgdata: PathBuf,
+        /// Why not.
+        why: String,
+    },
+    /// It was on its way.
+    #[error(
+        "TAN0052: {why}. This host is a member, but its database is still in '{}': stop the server there, move that folder to '{}', and start Tanist", .pgdata.display(), .to.display()
+    )]
+    HalfTaken {
+        /// Its data directory.
+        pgdata: PathBuf,
+        /// Where it belongs.
+        to: PathBuf,
+        /// What went wrong.
+        why: String,
+    },
+    /// Certificates.
+    #[error(transparent)]
+    Peers(#[from] peers::PeersError),
+    /// Passwords, folders.
+    #[error(transparent)]
+    Postgres(#[from] postgres::Error),
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] api::host_config::ConfigError),
+}
+
+/// What every member has besides its own certificate.
+pub(crate) struct Common {
+    authorities: Authorities,
+    secrets: Secrets,
+    api_token: String,
+    etcd: Option<Access>,
+}
+
+/// A new cluster of one; where its configuration is.
+///
+/// # Errors
+/// In one sentence; nothing is written then, unless a disk failed midway.
+pub fn init(place: &Place, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
+    found(place, cluster, name, b"", None)
+}
+
+/// The same, with `first` as the cluster's first settings, while somebody else still listens on the port `taken`.
+fn found(
+    place: &Place,
+    cluster: &str,
+    name: &NodeId,
+    first: &[u8],
+    taken: Option<u16>,
+) -> Result<PathBuf, HostError> {
+    place.must_be_free()?;
+    let mut config = place.config(cluster, name, Kind::Data)?;
+    config.bootstrap = Some(place.data_dir.join("bootstrap"));
+    let etcd = Access::read(place.store.as_ref())?;
+    config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
+    drop(doors(&config, taken)?);
+    etcd::must_have_room(place.store.as_ref(), cluster)?;
+    let authority = Authority::create(cluster)?;
+    let (key, request) = certs::request(name)?;
+    let certificate = authority.answer(name, std::slice::from_ref(&place.address), &request)?;
+    let common = Common {
+        authorities: Authorities::parse(authority.certificate(), authority.key())?,
+        secrets: Secrets::generate()?,
+        api_token: Password::generate()?.reveal().to_string(),
+        etcd,
+    };
+    settle(&config, &place.dir, &common, (&certificate, &key), first)
+}
+
+/// Writes it all down. The configuration comes last: where it is, everything is.
+fn settle(
+    config: &HostConfig,
+    dir: &Path,
+    common: &Common,
+    (certificate, key): (&str, &str),
+    first: &[u8],
+) -> Result<PathBuf, HostError> {
+    let (server, own) = (RunAs::for_server()?, RunAs::current());
+    durable::make_dir(dir, 0o755, own)?;
+    let home = NodeDir::new(&config.data_dir)?;
+    home.create(server)?;
+    // Of a life that ended while secrets were being replaced: it would come before the new ones.
+    durable::remove(&secrets::between(config))?;
+    common.secrets.store(&home.secrets(), server)?;
+    common.authorities.save(&config.tls.ca)?;
+    certs::save_pair(&config.tls.cert, &config.tls.key, certificate, key)?;
+    if let Some(etcd) = &common.etcd {
+        etcd.write(dir)?;
+    }
+    durable::replace(&config.token_file, format!("{}\n", common.api_token).as_bytes(), own)?;
+    if let Some(bootstrap) = &config.bootstrap {
+        durable::replace(bootstrap, first, own)?;
+    }
+    let path = dir.join(CONFIG);
+    durable::replace(&path, host_file::text(config).as_bytes(), own)?;
+    Ok(path)
+}
+
+/// Listens wherever the host will: so that it is known beforehand that it can, and that
+/// others can be asked to try whether they reach it.
+fn doors(config: &HostConfig, taken: Option<u16>) -> Result<Vec<TcpListener>, HostError> {
+    let free = |address: &String| taken.is_none_or(|port| !address.ends_with(&format!(":{port}")));
+    place::listened_on(config).into_iter().filter(free).map(|address| open(&address)).collect()
+}
+
+fn open(address: &str) -> Result<TcpListener, HostError> {
+    let failed = |e: std::io::Error| HostError::Address { address: address.to_string(), why: e.to_string() };
+    TcpListener::bind(address).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::secrets::known::{Known, Set};
+    use std::os::unix::fs::PermissionsExt;
+
+    pub(crate) fn place(at: &Path) -> Place {
+        let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let ports = Ports { api: free(), peers: free(), postgres: free(), write: free(), read: free() };
+        Place {
+            address: "127.0.0.1".into(),
+            dir: at.join("etc"),
+            data_dir: at.join("var"),
+            pg_bin: Some("/usr/bin".into()),
+            listen: Vec::new(),
+            ports,
+            proxy: true,
+            zone: String::new(),
+            store: None,
+        }
+    }
+
+    #[test]
+    fn a_host_is_furnished_once_and_its_secrets_are_its_own() {
+        let at = tempfile::tempdir_in("/var/tmp").unwrap();
+        let (place, name) = (place(at.path()), NodeId::new("db1").unwrap());
+        let path = init(&place, "shop", &name).unwrap();
+        let config = HostConfig::load(&path).unwrap();
+        assert_eq!((config.cluster.as_str(), &config.name), ("shop", &name));
+        peers::Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key).unwrap();
+        for secret in ["ca.key", "node.key", "token"] {
+            let mode = std::fs::metadata(place.dir.join(secret)).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{secret}");
+        }
+        let again = init(&place, "other", &name).unwrap_err().to_string();
+        assert!(again.starts_with("TAN0036"), "{again}");
+    }
+
+    #[test]
+    fn secrets_of_an_earlier_life_do_not_come_before_the_new_ones() {
+        let at = tempfile::tempdir_in("/var/tmp").unwrap();
+        let place = place(at.path());
+        let earlier = Known { used: Set::generate(None).unwrap(), other: None };
+        std::fs::create_dir(&place.dir).unwrap();
+        std::fs::write(place.dir.join("secrets.between"), serde_json::to_vec(&earlier).unwrap()).unwrap();
+        let path = init(&place, "shop", &NodeId::new("db1").unwrap()).unwrap();
+        let vault = secrets::Vault::open(&HostConfig::load(&path).unwrap()).unwrap();
+        assert_ne!(*vault.known(), earlier);
+    }
+
+    #[test]
+    fn an_address_that_is_not_ours_is_refused_and_nothing_is_written() {
+        let at = tempfile::tempdir_in("/var/tmp").unwrap();
+        let name = NodeId::new("db1").unwrap();
+        for address in ["192.0.2.1", "2001:db8::1", "no.such.host.invalid", "a b"] {
+            let place = Place { address: address.into(), ..place(at.path()) };
+            let why = init(&place, "shop", &name).unwrap_err().to_string();
+            assert!(why.starts_with("TAN0037"), "{why}");
+        }
+        assert_eq!(std::fs::read_dir(at.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,221 @@
+//! A PostgreSQL that runs already becomes a member's: it is stopped, its directory is moved, and
+//! nothing is copied.
+//!
+//! ```text
+//!   look ─▶ refuse, or say what would happen ─▶ the host becomes a member ─▶ stop, move ─▶ Tanist starts it
+//! ```
+//! Its settings and rules become the cluster's, so that every member has them. What it had for itself is
+//! kept beside the database, in `before`.
+
+mod running;
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use api::HostConfig;
+use cluster::{NodeId, Settings};
+use postgres::control_file::ControlFile;
+use postgres::{NodeDir, Programs, RunAs, durable};
+
+use super::join::join_beside;
+use super::{HostError, Place, found};
+use crate::token::Token;
+
+pub use running::{Running, find};
+
+/// Longest that the server may take to stop, in seconds: it writes a checkpoint, and its standbys get the rest.
+const STOP_SECONDS: u32 = 300;
+/// The oldest major version that a server may be of.
+const MAJOR_MIN: u32 = 13;
+/// Programs that would start or promote servers behind our back.
+const MANAGERS: [&str; 4] = ["patroni", "repmgrd", "pg_autoctl", "pacemakerd"];
+
+fn no(pgdata: &Path, why: impl Into<String>) -> HostError {
+    HostError::NotToTake { pgdata: pgdata.to_owned(), why: why.into() }
+}
+
+/// Runs a program to its end as the server's user; what it printed, or complained of.
+fn run(program: &Path, args: &[&str]) -> Result<String, String> {
+    let args: Vec<String> = args.iter().map(|a| (*a).to_string()).collect();
+    let server = RunAs::for_server().map_err(|e| e.to_string())?;
+    let mut command = postgres::command::command(program, &args, server, Path::new("/"));
+    let output = command.output().map_err(|e| e.to_string())?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(postgres::command::last_words(&output))
+}
+
+/// Another program that keeps servers up on this host.
+fn manager() -> Option<&'static str> {
+    let pids = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let lines = pids.filter_map(|pid| fs::read(pid.path().join("cmdline")).ok());
+    let words = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
+    let base = |word: &str| word.rsplit('/').next().unwrap_or_default().to_string();
+    let named = |line: String| {
+        let mut words = line.split('\0');
+        let first = base(words.next().unwrap_or_default());
+        // Of a script the interpreter comes first.
+        let mut script = || base(words.find(|word| !word.starts_with('-')).unwrap_or_default());
+        let program = if first.starts_with("python") { script() } else { first };
+        MANAGERS.iter().find(|name| **name == program).copied()
+    };
+    words.filter_map(named).next()
+}
+
+impl Running {
+    /// Refuses what could only be found out once the server has been stopped.
+    ///
+    /// # Errors
+    /// `NotToTake`.
+    pub fn check(&self, place: &Place) -> Result<(), HostError> {
+        let no = |why: String| no(&self.pgdata, why);
+        let programs = Programs::find(&self.bin).map_err(|e| no(e.to_string()))?;
+        if programs.differences.major < MAJOR_MIN {
+            return Err(no(format!(
+                "it is of version {}, and whole clusters run on {MAJOR_MIN} and newer",
+                programs.differences.major
+            )));
+        }
+        if self.wal_level == "minimal" {
+            return Err(no("its wal_level is minimal, and no standby can start from that WAL: set replica and restart it".into()));
+        }
+        if self.standby && !matches!(self.delay.as_str(), "0" | "0ms") {
+            return Err(no(
+                "it is a delayed standby and would replay all that it holds back: join another one first"
+                    .into(),
+            ));
+        }
+        if let Some(name) = manager() {
+            return Err(no(format!(
+                "{name} runs here and would start or replace it: pause it and end it first"
+            )));
+        }
+        self.can_move(place).map_err(|why| {
+            let beside = self.pgdata.with_file_name("tanist");
+            no(format!(
+                "its data can't be moved to '{}' ({why}), and nothing is copied; give a folder beside it, such as --data-dir {}",
+                place.data_dir.display(),
+                beside.display()
+            ))
+        })
+    }
+
+    /// Moves an empty folder the same way.
+    fn can_move(&self, place: &Place) -> Result<(), String> {
+        let text = |e: std::io::Error| e.to_string();
+        let parent = self.pgdata.parent().ok_or("it has no parent")?;
+        if fs::metadata(&self.pgdata).map_err(text)?.dev() != fs::metadata(parent).map_err(text)?.dev() {
+            return Err("it is a disk of its own: mount that one level higher".to_string());
+        }
+        if place.data_dir.starts_with(&self.pgdata) {
+            return Err("that is inside of it".to_string());
+        }
+        let to = place.data_dir.ancestors().find(|p| p.is_dir()).ok_or("there is no such folder")?;
+        let (from, to) = (parent.join(".tanist-moves"), to.join(".tanist-moved"));
+        fs::create_dir(&from).map_err(text)?;
+        let moved = fs::rename(&from, &to).map_err(text);
+        let _ = fs::remove_dir(if moved.is_ok() { &to } else { &from });
+        moved
+    }
+
+    fn place(&self, place: &Place) -> Place {
+        let mut place = place.clone();
+        (place.pg_bin, place.ports.postgres) = (Some(self.bin.clone()), self.port);
+        place
+    }
+
+    /// Stops it, and puts its directory where this host's server has its own.
+    fn take(&self, data_dir: &Path) -> Result<(), HostError> {
+        let home = NodeDir::new(data_dir)?;
+        let half = |why: String| HostError::HalfTaken { pgdata: self.pgdata.clone(), to: home.pgdata(), why };
+        let server = RunAs::for_server()?;
+        self.keep(&data_dir.join("before"), server)?;
+        // The stop is shorter by what is written before it.
+        let _ = self.ask("CHECKPOINT");
+        let (limit, pgdata) = (STOP_SECONDS.to_string(), self.pgdata.display().to_string());
+        let stop = ["stop", "-s", "-w", "-m", "fast", "-t", &limit, "-D", &pgdata];
+        let stopped = run(&self.bin.join("pg_ctl"), &stop).or_else(|_| {
+            // A subscriber that hangs may hold it up for ever. What was acknowledged is in the WAL.
+            let at_once = ["stop", "-s", "-w", "-m", "immediate", "-t", "60", "-D", &pgdata];
+            run(&self.bin.join("pg_ctl"), &at_once)
+        });
+        stopped.map_err(|why| half(format!("the server does not stop: {why}")))?;
+        fs::rename(&self.pgdata, home.pgdata())
+            .map_err(|e| half(format!("the folder can't be moved: {e}")))?;
+        durable::sync_dir(data_dir)?;
+        // All that these say is among the cluster's settings now; they may name files at the old place, and
+        // what ALTER SYSTEM set would win over the cluster.
+        let said =
+            "# What was here is in the cluster's settings ('tanist settings show') and in ../before.\n";
+        for file in ["postgresql.conf", "postgresql.auto.conf"] {
+            durable::replace(&home.conf(file), said.as_bytes(), server)?;
+        }
+        // Debian's own would not find it at the next boot, and say so every time.
+        let start = self.config_file.with_file_name("start.conf");
+        if start.exists()
+            && let Err(why) = fs::write(&start, "# Tanist runs this cluster now.\ndisabled\n")
+        {
+            eprintln!("'{}' can't be written ({why}): write 'disabled' into it", start.display());
+        }
+        Ok(())
+    }
+
+    /// What it has for itself, for whoever wants it back.
+    fn keep(&self, before: &Path, server: RunAs) -> Result<(), HostError> {
+        durable::make_dir(before, 0o700, server)?;
+        let start = self.config_file.with_file_name("start.conf");
+        let auto = self.pgdata.join("postgresql.auto.conf");
+        for file in [&self.config_file, &self.hba_file, &self.ident_file, &auto, &start] {
+            let (Some(name), Ok(text)) = (file.file_name(), fs::read(file)) else { continue };
+            durable::replace(&before.join(name), &text, server)?;
+        }
+        let place = self.pgdata.as_os_str().as_encoded_bytes();
+        Ok(durable::replace(&before.join("pgdata"), place, server)?)
+    }
+}
+
+/// A new cluster begins with this primary; where its configuration is. `first`: as `first_settings` gave them.
+///
+/// # Errors
+/// In one sentence; `HalfTaken` where it was begun.
+pub fn adopt(
+    running: &Running,
+    place: &Place,
+    cluster: &str,
+    name: &NodeId,
+    first: &Settings,
+) -> Result<PathBuf, HostError> {
+    if running.standby {
+        let why = "it is a standby: adopt its primary first, and then join this one with --pgdata";
+        return Err(no(&running.pgdata, why));
+    }
+    running.check(place)?;
+    let first = serde_json::to_vec(first).unwrap_or_default();
+    let path = found(&running.place(place), cluster, name, &first, Some(running.port))?;
+    running.take(&place.data_dir)?;
+    Ok(path)
+}
+
+/// This standby of an adopted primary joins with the data that it has.
+///
+/// # Errors
+/// In one sentence; `HalfTaken` where it was begun.
+pub async fn join(
+    running: &Running,
+    place: &Place,
+    token: &Token,
+) -> Result<(HostConfig, PathBuf), HostError> {
+    if !running.standby {
+        return Err(no(
+            &running.pgdata,
+            "it takes writes: only a standby of the cluster's database can join it",
+        ));
+    }
+    running.check(place)?;
+    let sysid = ControlFile::read(&running.pgdata).map_err(|e| no(&running.pgdata, e.to_string()))?.sysid;
+    let joined = join_beside(&running.place(place), token, Some((running.port, sysid))).await?;
+    running.take(&place.data_dir)?;
+    Ok(joined)
+}

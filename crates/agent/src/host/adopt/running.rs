@@ -1,0 +1,266 @@
+//! A server that runs already, and what it says of itself.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use cluster::Settings;
+use postgres::RunAs;
+use postgres::config::{hba, parameters};
+use serde::Deserialize;
+
+use super::{no, run};
+use crate::host::HostError;
+
+/// Where the distribution's clusters are.
+const DEBIAN: &str = "/var/lib/postgresql";
+/// Values as its files have them, the last of each name, and what it runs with where that needs a restart:
+/// a value that waits for one was never tried.
+const QUESTION: &str = "SELECT json_build_object(
+    'standby', pg_is_in_recovery(),
+    'standbys', (SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'),
+    'slots', (SELECT count(*) FROM pg_replication_slots WHERE NOT temporary),
+    'subscribers', (SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary),
+    'delay', coalesce(current_setting('recovery_min_apply_delay', true), '0'),
+    'wal_level', current_setting('wal_level'),
+    'archives', current_setting('archive_mode') <> 'off',
+    'sockets', current_setting('unix_socket_directories'),
+    'config_file', current_setting('config_file'),
+    'hba_file', current_setting('hba_file'),
+    'ident_file', current_setting('ident_file'),
+    'broken_rules', (SELECT count(*) FROM pg_hba_file_rules WHERE error IS NOT NULL),
+    'settings', (SELECT coalesce(json_object_agg(name, value), '{}') FROM (
+        SELECT DISTINCT ON (lower(name)) lower(name) AS name, value FROM (
+            SELECT name, setting AS value, seqno FROM pg_file_settings WHERE applied
+            UNION ALL SELECT name, current_setting(name), 1000000 FROM pg_settings WHERE context <> 'internal'
+                AND (source = 'command line' OR source = 'configuration file' AND context = 'postmaster')) every
+        ORDER BY lower(name), seqno DESC) last))";
+/// Places of its own, which are gone with it.
+const ITS_OWN: [&str; 2] = ["stats_temp_directory", "log_directory"];
+/// Of the settings that are Tanist's, those whose change nobody feels.
+const UNFELT: [&str; 12] = [
+    "cluster_name",
+    "config_file",
+    "data_directory",
+    "external_pid_file",
+    "hba_file",
+    "hot_standby",
+    "ident_file",
+    "port",
+    "primary_conninfo",
+    "primary_slot_name",
+    "recovery_target_timeline",
+    "wal_log_hints",
+];
+
+/// A server that runs, and what it said.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Running {
+    /// Where its data is.
+    #[serde(skip)]
+    pub pgdata: PathBuf,
+    /// Where its programs are.
+    #[serde(skip)]
+    pub bin: PathBuf,
+    /// Where it listens.
+    #[serde(skip)]
+    pub port: u16,
+    /// Where its socket is.
+    #[serde(skip)]
+    pub socket: String,
+    /// It follows another.
+    pub standby: bool,
+    /// How many follow it.
+    pub standbys: u32,
+    slots: u32,
+    subscribers: u32,
+    pub(super) delay: String,
+    pub(super) wal_level: String,
+    pub(super) archives: bool,
+    sockets: String,
+    pub(super) config_file: PathBuf,
+    pub(super) hba_file: PathBuf,
+    pub(super) ident_file: PathBuf,
+    broken_rules: u32,
+    settings: BTreeMap<String, String>,
+}
+
+/// The only server of the distribution's that runs here.
+///
+/// # Errors
+/// `NotToTake`, where there is none or several.
+pub fn find() -> Result<PathBuf, HostError> {
+    let below = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
+    let all = below(Path::new(DEBIAN)).flat_map(|version| below(&version).collect::<Vec<_>>());
+    let running: Vec<PathBuf> = all.filter(|dir| dir.join("postmaster.pid").exists()).collect();
+    match running.as_slice() {
+        [one] => Ok(one.clone()),
+        [] => Err(no(Path::new(DEBIAN), "none runs there; name its data directory with --pgdata")),
+        _ => Err(no(Path::new(DEBIAN), "several run there; name the data directory of one with --pgdata")),
+    }
+}
+
+impl Running {
+    /// Asks the server of this data directory, through its socket.
+    ///
+    /// # Errors
+    /// `NotToTake`.
+    pub fn look(pgdata: &Path) -> Result<Running, HostError> {
+        // Behind a link may be another disk.
+        let pgdata = fs::canonicalize(pgdata).map_err(|e| no(pgdata, e.to_string()))?;
+        let no = |why: &str| no(&pgdata, why);
+        let owner = fs::metadata(&pgdata).map_err(|e| no(&e.to_string()))?.uid();
+        if RunAs::for_server()?.uid != owner {
+            return Err(no("it belongs to another user than the one that Tanist runs servers as"));
+        }
+        let file = fs::read_to_string(pgdata.join("postmaster.pid"));
+        let file =
+            file.map_err(|_| no("no server runs on it; start it, so that it can say how it is set up"))?;
+        // PostgreSQL, miscadmin.h: pid, directory, start, port, folder of the socket.
+        let line = |n: usize| file.lines().nth(n).unwrap_or_default().trim().to_string();
+        let program = fs::read_link(format!("/proc/{}/exe", line(0)));
+        let bin = program.ok().and_then(|p| p.parent().map(Path::to_owned));
+        let bin = bin.ok_or_else(|| no("the process that its postmaster.pid names does not run"))?;
+        let port = line(3).parse().map_err(|_| no("its postmaster.pid names no port"))?;
+        let (pgdata, socket) = (pgdata.clone(), line(4));
+        let place = Running { pgdata, bin, port, socket, ..Running::default() };
+        let answer = place.ask(QUESTION).map_err(|why| {
+            no(&format!("it can't be asked as the superuser 'postgres' through its socket ({why})"))
+        })?;
+        let said: Running = serde_json::from_str(answer.trim()).map_err(|e| no(&e.to_string()))?;
+        Ok(Running { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
+    }
+
+    pub(super) fn ask(&self, question: &str) -> Result<String, String> {
+        let port = self.port.to_string();
+        let place = ["-XqAt", "-U", "postgres", "-d", "postgres", "-p", &port, "-h", &self.socket];
+        run(&self.bin.join("psql"), &[place.as_slice(), &["-c", question]].concat())
+    }
+
+    /// The cluster's first settings, and what can't be one, with the reason.
+    ///
+    /// # Errors
+    /// `NotToTake`, where rules of `pg_hba.conf` would let in who is kept out now.
+    pub fn first_settings(&self) -> Result<(Settings, Vec<String>), HostError> {
+        let (mut first, mut left) = (Settings::default(), Vec::new());
+        for (name, value) in &self.settings {
+            if parameters::is_owned(name) || ITS_OWN.contains(&name.as_str()) {
+                continue;
+            }
+            match parameters::check(name, value) {
+                Ok(()) => drop(first.parameters.insert(name.clone(), value.clone())),
+                Err(why) => left.push(format!("{name} = {value}: {why}")),
+            }
+        }
+        if self.subscribers > 0 {
+            // Without a limit, as it was: a subscriber that is far behind must find its WAL.
+            first.parameters.entry("max_slot_wal_keep_size".to_string()).or_insert("-1".to_string());
+        }
+        first.hba = self.rules(hba::File::Hba, &self.hba_file, &mut left)?;
+        first.ident = self.rules(hba::File::Ident, &self.ident_file, &mut left)?;
+        Ok((first, left))
+    }
+
+    fn rules(&self, file: hba::File, path: &Path, left: &mut Vec<String>) -> Result<Vec<String>, HostError> {
+        let no = |why: String| no(&self.pgdata, format!("{}: {why}", path.display()));
+        if self.broken_rules > 0 {
+            return Err(no(
+                "it has lines that PostgreSQL does not understand (select * from pg_hba_file_rules)".into(),
+            ));
+        }
+        let text = fs::read_to_string(path).map_err(|e| no(e.to_string()))?;
+        let mut taken = Vec::new();
+        for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
+            if line.ends_with('\\') {
+                return Err(no(format!("'{line}' goes on in the next line: write it in one")));
+            }
+            match fits(file, line) {
+                Ok(()) => taken.push(line.to_string()),
+                Err(why) if line.split_whitespace().any(|word| word == "reject") => {
+                    return Err(no(format!("'{line}' keeps somebody out, and can't be taken over: {why}")));
+                }
+                Err(why) => left.push(format!("{}: {line}: {why}", file.name())),
+            }
+        }
+        file.check(&taken).map_err(|e| no(e.to_string()))?;
+        Ok(taken)
+    }
+
+    /// What will be different, for whoever uses this server.
+    #[must_use]
+    pub fn changes(&self, data_dir: &Path) -> Vec<String> {
+        let owned = |n: &&String| parameters::is_owned(n) && !UNFELT.contains(&n.as_str());
+        let ours: Vec<&str> = self.settings.keys().filter(owned).map(String::as_str).collect();
+        let mut all = vec![
+            format!("Its socket is in {} then, and not in {} any more.", data_dir.join("run").display(), self.sockets),
+            "Whoever has a password may log in by TLS; 'host all all all reject' as the last rule in the settings keeps others out.".to_string(),
+        ];
+        if !ours.is_empty() {
+            all.push(format!("Tanist itself sets {}.", ours.join(", ")));
+        }
+        if self.archives {
+            all.push(format!(
+                "Tell your archive's program where the data are then: {} (pgBackRest: pg1-path).",
+                data_dir.join("pgdata").display()
+            ));
+        }
+        if self.slots > 0 {
+            all.push(format!(
+                "Its {} replication slots stay. Drop those of standbys once these have joined.",
+                self.slots
+            ));
+        }
+        all
+    }
+}
+
+fn fits(file: hba::File, line: &str) -> Result<(), String> {
+    file.check(&[line.to_string()]).map_err(|e| e.to_string())?;
+    if file == hba::File::Ident {
+        return Ok(());
+    }
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let list = |n: usize| words.get(n).unwrap_or(&"").split(',').map(str::to_string).collect::<Vec<_>>();
+    let kind = words.first().copied().unwrap_or_default();
+    let method = if words.iter().skip(3).any(|w| *w == "trust") { "trust" } else { "" };
+    hba::objection(kind, &list(1), &list(2), method).map_or(Ok(()), |why| Err(why.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn running(dir: &Path, rules: &str) -> Running {
+        let (hba_file, ident_file) = (dir.join("hba"), dir.join("ident"));
+        fs::write(&hba_file, rules).unwrap();
+        fs::write(&ident_file, "").unwrap();
+        let settings =
+            [("port", "5433"), ("work_mem", "8MB"), ("synchronous_commit", "off"), ("ssl_cert_file", "x")];
+        let settings = settings.map(|(n, v)| (n.to_string(), v.to_string())).into();
+        Running { hba_file, ident_file, settings, slots: 1, subscribers: 1, ..Running::default() }
+    }
+
+    #[test]
+    fn settings_become_the_clusters_unless_they_are_ours_or_weaken_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let rules = "# all\nlocal all postgres peer\n\nhost shop app 10.0.0.0/8 md5\nhost all all 0.0.0.0/0 trust\n\
+                     host all,replication all 10.0.0.0/8 scram-sha-256\n";
+        let running = running(dir.path(), rules);
+        let (first, left) = running.first_settings().unwrap();
+        let names: Vec<&str> = first.parameters.keys().map(String::as_str).collect();
+        assert_eq!(names, ["max_slot_wal_keep_size", "work_mem"]);
+        assert_eq!(first.hba.len(), 3, "{:?}", first.hba);
+        assert_eq!(left.len(), 2, "{left:?}");
+        assert!(running.changes(Path::new("/x")).iter().any(|c| c == "Tanist itself sets ssl_cert_file."));
+    }
+
+    #[test]
+    fn whoever_is_kept_out_stays_out() {
+        let dir = tempfile::tempdir().unwrap();
+        for bad in ["host all @bad all reject", "host all all all \\\n md5"] {
+            let why = running(dir.path(), bad).first_settings().unwrap_err().to_string();
+            assert!(why.starts_with("TAN0051"), "{why}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Shows a one-time token to a member, and becomes one.
+
+use std::path::{Path, PathBuf};
+
+use api::HostConfig;
+use cluster::NodeId;
+use cluster::command::{Addresses, Kind};
+use peers::{Authorities, PeersError, certs, welcome};
+use postgres::Secrets;
+
+use super::{CONFIG, Common, HostError, Place, doors, settle};
+use crate::token::Token;
+use crate::welcome::{Answer, Application, Welcome};
+
+/// Joins the cluster that gave `token`; the configuration, and where it was written.
+///
+/// # Errors
+/// In one sentence; nothing is written then, unless a disk failed midway.
+pub async fn join(place: &Place, token: &Token) -> Result<(HostConfig, PathBuf), HostError> {
+    join_beside(place, token, None).await
+}
+
+/// The same with the data of a server that still listens on the port of `brings`: the cluster's own, by
+/// its system identifier.
+pub(super) async fn join_beside(
+    place: &Place,
+    token: &Token,
+    brings: Option<(u16, u64)>,
+) -> Result<(HostConfig, PathBuf), HostError> {
+    place.must_be_free()?;
+    // What it is to be is told with the welcome: until then it listens as a server would, if it can be one.
+    let kind = if place.pg_bin.is_some() { Kind::Data } else { Kind::Witness };
+    let foreseen = place.config(&token.cluster, &token.name, kind)?;
+    let open = doors(&foreseen, brings.map(|(port, _)| port))?;
+    let (key, request) = certs::request(&token.name)?;
+    let mut addresses = foreseen.addresses();
+    if kind != Kind::Data {
+        addresses.postgres = String::new();
+    }
+    let brings = brings.map_or(0, |(_, sysid)| sysid);
+    let zone = place.zone.clone();
+    let asked = Application { brings, zone, ..application(token, request, addresses, false) };
+    let welcome = ask(token, asked).await?;
+    drop(open);
+    let mut config = place.config(&token.cluster, &token.name, welcome.kind)?;
+    config.join = welcome.agents.clone();
+    config.store = welcome.etcd.as_ref().map(|e| e.configured(&place.dir));
+    let secrets = Secrets::revealed(&welcome.passwords)?;
+    let authorities = Authorities::parse(&welcome.authorities, &welcome.keys)?;
+    let common = Common { authorities, secrets, api_token: welcome.api_token, etcd: welcome.etcd };
+    let path = settle(&config, &place.dir, &common, (&welcome.certificate, &key), b"")?;
+    Ok((config, path))
+}
+
+/// A member whose certificate is not believed any more gets a new one; its data stays as it is.
+///
+/// # Errors
+/// In one sentence; nothing has changed then.
+pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
+    let config = HostConfig::load(&dir.join(CONFIG))?;
+    if (&config.cluster, &config.name) != (&token.cluster, &token.name) {
+        return Err(HostError::OtherHost(format!(
+            "the token is for {} of cluster '{}', and this host is {} of '{}'",
+            token.name, token.cluster, config.name, config.cluster
+        )));
+    }
+    let (key, request) = certs::request(&token.name)?;
+    let welcome = ask(token, application(token, request, config.addresses(), true)).await?;
+    Authorities::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
+    certs::save_pair(&config.tls.cert, &config.tls.key, &welcome.certificate, &key)?;
+    Ok(config.name)
+}
+
+fn application(token: &Token, request: String, addresses: Addresses, renews: bool) -> Application {
+    let (cluster, name) = (token.cluster.clone(), token.name.clone());
+    Application {
+        cluster,
+        name,
+        secret: token.secret.to_vec(),
+        request,
+        addresses,
+        renews,
+        brings: 0,
+        zone: String::new(),
+    }
+}
+
+/// Asks those whom the token names, one after the other, until one says yes or no.
+async fn ask(token: &Token, asked: Application) -> Result<Welcome, HostError> {
+    let question = serde_json::to_vec(&asked).unwrap_or_default();
+    let authority = peers::authorities::hex(&token.authority);
+    let mut silent = Vec::new();
+    for address in &token.ask {
+        let answer = match welcome::ask(address, &authority, &question).await {
+            Ok(answer) => answer,
+            Err(why) => {
+                silent.push(told(&why));
+                continue;
+            }
+        };
+        match serde_json::from_slice::<Answer>(&answer) {
+            Ok(Ok(welcome)) => return Ok(welcome),
+            // That one can't sign; another can.
+            Ok(Err(why)) if why.starts_with("TAN0641") => silent.push(why),
+            Ok(Err(why)) => return Err(HostError::Refused(why)),
+            Err(why) => silent.push(format!("{address} answered what can't be read: {why}")),
+        }
+    }
+    Err(HostError::Nobody(silent.join("; ")))
+}
+
+/// Why one was of no use, without a code: the sentence around it has one.
+fn told(why: &PeersError) -> String {
+    let text = why.to_string();
+    text.split_once(": ").map_or(text.clone(), |(_, rest)| rest.to_string())
+}

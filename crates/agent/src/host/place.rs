@@ -1,0 +1,161 @@
+//! Where a new member will be: folders, addresses, ports; and the configuration that follows.
+
+use std::net::{IpAddr, TcpListener, ToSocketAddrs};
+use std::path::PathBuf;
+
+use api::HostConfig;
+use api::host_config::{self, Hooks, Listen, Postgres, ProxyPorts, Tls, host_port};
+use api::store_config::Store;
+use cluster::command::Kind;
+use cluster::{Durability, NodeId};
+
+use super::{CONFIG, HostError};
+
+/// Ports of one host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    /// The HTTP API.
+    pub api: u16,
+    /// Other agents.
+    pub peers: u16,
+    /// PostgreSQL.
+    pub postgres: u16,
+    /// The proxy, for those who write.
+    pub write: u16,
+    /// The proxy, for those who read.
+    pub read: u16,
+}
+
+impl Default for Ports {
+    fn default() -> Ports {
+        Ports { api: 8008, peers: 8009, postgres: 5432, write: 6432, read: 6433 }
+    }
+}
+
+/// What an operator says of a new host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    /// Under which others reach it: a name, or an address.
+    pub address: String,
+    /// For configuration, certificates and the API's token.
+    pub dir: PathBuf,
+    /// For the database and everything else of this node.
+    pub data_dir: PathBuf,
+    /// Where PostgreSQL's programs are; `None` where there are none.
+    pub pg_bin: Option<PathBuf>,
+    /// Addresses to listen on; empty: what follows from `address`.
+    pub listen: Vec<String>,
+    /// Its ports.
+    pub ports: Ports,
+    /// Whether a proxy runs beside the server.
+    pub proxy: bool,
+    /// Where it stands, for rules that name zones.
+    pub zone: String,
+    /// The etcd that is to keep the state of a cluster that begins here; who joins is told.
+    pub store: Option<Store>,
+}
+
+/// On every address of the host.
+fn everywhere() -> String {
+    // One socket of version six takes both; hosts without it are rare.
+    let six = TcpListener::bind("[::]:0").is_ok();
+    if six { "::".to_string() } else { "0.0.0.0".to_string() }
+}
+
+fn is_everywhere(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+}
+
+impl Place {
+    /// Refuses where anything of an earlier life is.
+    pub(super) fn must_be_free(&self) -> Result<(), HostError> {
+        let left = [self.dir.join(CONFIG), self.data_dir.join("store"), self.data_dir.join("pgdata")];
+        let Some(found) = left.into_iter().find(|p| p.exists()) else { return Ok(()) };
+        Err(HostError::Taken { found, dir: self.dir.clone(), data_dir: self.data_dir.clone() })
+    }
+
+    /// Addresses to listen on. A name may mean another address here than elsewhere (Debian
+    /// gives a host's own name to 127.0.1.1), so one that has a name listens everywhere.
+    fn hosts(&self) -> Result<Vec<String>, HostError> {
+        if !self.listen.is_empty() {
+            return Ok(self.listen.clone());
+        }
+        let failed = |why: String| HostError::Address { address: self.address.clone(), why };
+        if self.address.parse::<IpAddr>().is_ok() {
+            return Ok(vec![self.address.clone()]);
+        }
+        let at = host_port(&self.address, self.ports.peers);
+        host_config::check_address(&at).map_err(|why| failed(why.to_string()))?;
+        at.to_socket_addrs().map_err(|e| failed(e.to_string()))?;
+        Ok(vec![everywhere()])
+    }
+
+    /// The configuration of a host at this place.
+    pub(super) fn config(&self, cluster: &str, name: &NodeId, kind: Kind) -> Result<HostConfig, HostError> {
+        let hosts = self.hosts()?;
+        let mut near = hosts.clone();
+        // Whoever sits at the host finds everything at home as well.
+        if !hosts.iter().any(|h| is_everywhere(h) || h == "127.0.0.1") {
+            near.push("127.0.0.1".to_string());
+        }
+        let at = |hosts: &[String], port| -> String {
+            hosts.iter().map(|h| host_port(h, port)).collect::<Vec<_>>().join(", ")
+        };
+        let tls = |file: &str| self.dir.join(file);
+        let data = kind == Kind::Data;
+        let bin_dir = self.pg_bin.clone();
+        let server = |bin_dir| Postgres {
+            bin_dir,
+            port: self.ports.postgres,
+            listen: near.iter().map(|h| if is_everywhere(h) { "*".to_string() } else { h.clone() }).collect(),
+            socket_dir: None,
+        };
+        let proxy = ProxyPorts {
+            enabled: true,
+            write_port: self.ports.write,
+            read_port: self.ports.read,
+            listen: near.clone(),
+            cert: Some(tls("node.crt")),
+            key: Some(tls("node.key")),
+        };
+        Ok(HostConfig {
+            cluster: cluster.to_string(),
+            name: name.clone(),
+            kind,
+            data_dir: self.data_dir.clone(),
+            address: self.address.clone(),
+            join: Vec::new(),
+            bootstrap: None,
+            durability: Durability::default(),
+            token_file: tls("token"),
+            allow_drills: false,
+            traces: None,
+            hooks: Hooks::default(),
+            virtual_ip: None,
+            zone: self.zone.clone(),
+            priority: 0,
+            wal_max_mb: host_config::wal_max_mb(),
+            listen: Listen { api: at(&near, self.ports.api), peers: at(&hosts, self.ports.peers) },
+            tls: Tls { ca: tls("ca.crt"), cert: tls("node.crt"), key: tls("node.key") },
+            store: None,
+            postgres: if data { Some(server(bin_dir.ok_or(HostError::NoPostgres)?)) } else { None },
+            proxy: (data && self.proxy).then_some(proxy),
+            members: Vec::new(),
+        })
+    }
+}
+
+/// Every `host:port` that a host with this configuration listens on.
+pub(super) fn listened_on(config: &HostConfig) -> Vec<String> {
+    let agent = [&config.listen.peers, &config.listen.api];
+    let mut all: Vec<String> =
+        agent.into_iter().flat_map(|l| host_config::each(l)).map(ToString::to_string).collect();
+    let server = config.postgres.iter().flat_map(|p| p.listen.iter().map(|h| (h, p.port)));
+    let proxy =
+        config.proxy.iter().flat_map(|p| p.listen.iter().flat_map(|h| [(h, p.write_port), (h, p.read_port)]));
+    all.extend(server.chain(proxy).map(|(host, port)| {
+        let host = if host == "*" { everywhere() } else { host.clone() };
+        host_port(&host, port)
+    }));
+    all
+}

@@ -1,0 +1,136 @@
+//! Certificates of all members: shown, renewed, and given a new authority, while everything runs.
+//!
+//! ```text
+//!   a new authority:  everybody believes both ─▶ proxies do as well ─▶ everybody has a certificate of the new one
+//!                     ─▶ the old one is forgotten
+//! ```
+//! Each step waits for everybody, and may be repeated: whoever is away would be shut out.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::collections::BTreeMap;
+
+use api::certificates::{Document, ForProxy, HostCertificate, RotateBody};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use cluster::NodeId;
+use peers::certs::Authority;
+use peers::{Authorities, Bearer};
+use serde::de::DeserializeOwned;
+
+use super::verbs::{Answer, authorise, body, done, parse_node};
+use super::{Desk, problem};
+use crate::calls::Call;
+
+/// The answer of every member to the same call.
+async fn ask_all<T: DeserializeOwned>(desk: &Desk, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
+    let state = desk.shared.picture().state.clone();
+    let mut all = BTreeMap::new();
+    for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
+        all.insert(node.clone(), desk.callee.ask_member(&state, node, call).await);
+    }
+    all
+}
+
+/// The same of a step that everybody must do.
+async fn have_all(desk: &Desk, call: &Call) -> Result<(), Response> {
+    let answers = ask_all::<bool>(desk, call).await;
+    let failed: Vec<String> =
+        answers.into_iter().filter_map(|(node, said)| Some(format!("{node}: {}", said.err()?))).collect();
+    if failed.is_empty() {
+        return Ok(());
+    }
+    let what = format!("not every member could be given its certificate ({})", failed.join("; "));
+    let advice = "Nobody is shut out: old and new certificates are believed. Bring them back, then ask again";
+    Err(problem(StatusCode::CONFLICT, "TAN0660", &what, advice))
+}
+
+pub(super) async fn show(State(desk): State<Desk>) -> Response {
+    let all = ask_all::<HostCertificate>(&desk, &Call::Certificate).await;
+    let document: Document = all.into_iter().map(|(node, said)| (node.to_string(), said)).collect();
+    Json(document).into_response()
+}
+
+pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: RotateBody = body(&bytes)?;
+    // Nothing begins while somebody is away who would miss it.
+    have_all(&desk, &Call::Here).await?;
+    let state = &desk.shared.picture().state;
+    if !asked.authority && !asked.finish {
+        have_all(&desk, &Call::Renew { by: None }).await?;
+        return Ok(done(state, "every member has a new certificate".to_string(), false));
+    }
+    let newest = newest(&desk, asked.finish)?;
+    let (print, certificates, keys) = newest;
+    have_all(&desk, &Call::Believe { certificates, keys }).await?;
+    let proxies = desk.shared.proxies_alone();
+    if !asked.finish && !proxies.is_empty() {
+        let said = format!(
+            "every member believes a new authority as well, and uses the old one until these proxies believe it too: {}. \
+             Give them new files ('tanist certs proxy NAME'), then 'tanist certs rotate --finish'",
+            proxies.join(", ")
+        );
+        return Ok(done(state, said, false));
+    }
+    have_all(&desk, &Call::Renew { by: Some(print.clone()) }).await?;
+    have_all(&desk, &Call::ForgetOthers { but: print }).await?;
+    Ok(done(
+        state,
+        "every member has a certificate of a new authority, and believes no other".to_string(),
+        false,
+    ))
+}
+
+/// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
+fn newest(desk: &Desk, finish: bool) -> Result<(String, String, String), Response> {
+    let failed = |why: String| {
+        let advice = "Nothing was changed; ask a member with a database, with --api URL";
+        problem(StatusCode::CONFLICT, "TAN0641", &why, advice)
+    };
+    let all = Authorities::load(&desk.config.tls.ca).map_err(|e| failed(e.to_string()))?;
+    let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
+    let youngest = signs
+        .max_by_key(|(_, known)| (known.until_ms, known.name().to_string()))
+        .map(|(print, _)| print.clone());
+    let Some(youngest) = youngest else { return Err(failed(crate::welcome::no_key(&desk.config.name))) };
+    let begun = all.all().count() > 1;
+    if begun || finish {
+        let one = all.only(&youngest);
+        return Ok((youngest, one.certificates(), one.keys()));
+    }
+    let new = Authority::create(&desk.config.cluster).map_err(|e| failed(e.to_string()))?;
+    let new = Authorities::parse(new.certificate(), new.key()).map_err(|e| failed(e.to_string()))?;
+    let print = new.all().next().map(|(print, _)| print.clone()).unwrap_or_default();
+    Ok((print, new.certificates(), new.keys()))
+}
+
+/// What a proxy on a host of its own needs.
+pub(super) async fn proxy(State(desk): State<Desk>, headers: HeaderMap, Path(name): Path<String>) -> Answer {
+    authorise(&desk, &headers)?;
+    let name = parse_node(&name)?;
+    let (print, _, _) = newest(&desk, true)?;
+    let failed = |e: peers::PeersError| {
+        problem(
+            StatusCode::CONFLICT,
+            "TAN0641",
+            &e.to_string(),
+            "Nothing was changed; look at the agent's log",
+        )
+    };
+    let all = Authorities::load(&desk.config.tls.ca).map_err(failed)?;
+    let signer = all.signer(&print).ok_or_else(|| {
+        let advice = "Nothing was changed; ask a member with a database, with --api URL";
+        problem(StatusCode::CONFLICT, "TAN0641", &crate::welcome::no_key(&desk.config.name), advice)
+    })?;
+    let issued = signer.issue_to_proxy(&name).map_err(failed)?;
+    let state = desk.shared.picture().state.clone();
+    let agents = state.members.values().filter(|m| m.has_seat()).map(|m| m.addresses.peers.clone());
+    let server_tls = desk.callee.hands.config().tls.is_some();
+    tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
+    let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
+    Ok(Json(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls }).into_response())
+}

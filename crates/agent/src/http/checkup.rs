@@ -1,0 +1,227 @@
+//! `GET /v1/checkup`: this member examines its own host and server, and tries whether
+//! it could log in at the others, as it would have to after the next failover.
+//!
+//! Costs nothing until somebody asks; then one at a time, within a limit, and away from
+//! the thread that keeps the heartbeats: a login is thousands of hashes. Needs no token,
+//! as it changes nothing and shows no secret.
+
+use std::time::Duration;
+
+use api::checkup::{Checkup, HbaLine, Login, Unchecked, shell_word};
+use api::{HostConfig, host_config};
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use cluster::command::Kind;
+use cluster::{ClusterState, MemberId};
+use peers::{Identity, identity};
+use postgres::config::is_loopback;
+use postgres::roles::{REPLICATION, REWIND, SUPERUSER};
+use postgres::secrets::Password;
+use postgres::witness::Replication;
+use postgres::{Error, Programs, RunAs, Secrets, checkup as server};
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::{Desk, problem};
+use crate::clock;
+use crate::start::{pgdata, server_dir};
+use crate::wal_witness::connect;
+
+/// Longest that somebody waits for another's checkup to end.
+const TURN_LIMIT: Duration = Duration::from_secs(1);
+/// Longest that each part may take; the answer must come before its client gives up.
+const PART_LIMIT: Duration = Duration::from_millis(3500);
+/// Between two of them: whoever asks all the time costs little more than who asks once.
+const REST: Duration = Duration::from_millis(500);
+/// The name under which logins are tried: no member has one like it.
+const NAME: &str = "tanist doctor";
+/// `invalid_password`.
+const INVALID_PASSWORD: &str = "28P01";
+
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+pub(super) async fn checkup(State(desk): State<Desk>) -> Response {
+    let name = desk.config.name.clone();
+    // A task of its own: one whose client has gone keeps its turn until it is done.
+    let examined = tokio::spawn(examine(desk)).await.ok().flatten();
+    examined.map_or_else(
+        || {
+            let what = format!("{name} is being examined for somebody else");
+            problem(StatusCode::TOO_MANY_REQUESTS, "TAN0782", &what, "Ask again in a moment")
+        },
+        |found| Json(found).into_response(),
+    )
+}
+
+/// `None`: it is somebody else's turn for too long.
+async fn examine(desk: Desk) -> Option<Checkup> {
+    let asked_ms = clock::unix_ms();
+    let turn = timeout(TURN_LIMIT, ONE_AT_A_TIME.lock()).await.ok()?;
+    let mut found = Checkup {
+        node: desk.config.name.to_string(),
+        asked_ms,
+        agent: env!("CARGO_PKG_VERSION").to_string(),
+        proxies: desk.shared.proxies(),
+        ..Checkup::default()
+    };
+    let config = || HostConfig::clone(&desk.config);
+    let mut parts = vec![aside("its host", host(config()))];
+    if let Some(postgres) = desk.config.postgres.clone() {
+        let lines = desk.shared.picture().state.settings.hba.clone();
+        parts.push(aside("its PostgreSQL", own_server(config(), postgres, lines)));
+    }
+    for (member, address) in others(&desk.shared.picture().state, &desk.config) {
+        let what = format!("logins at {}", member.node);
+        parts.push(aside(&what, logins(config(), member, address)));
+    }
+    for part in parts {
+        add(&mut found, part.await.unwrap_or_else(|why| unknown("a part of it", why)));
+    }
+    found.answered_ms = clock::unix_ms();
+    tokio::spawn(async move {
+        sleep(REST).await;
+        drop(turn);
+    });
+    Some(found)
+}
+
+/// Begins a part on a thread of its own; one that takes too long is told as not known.
+fn aside(what: &str, part: impl Future<Output = Checkup> + Send + 'static) -> JoinHandle<Checkup> {
+    let (what, runtime) = (what.to_string(), Handle::current());
+    let run = tokio::task::spawn_blocking(move || runtime.block_on(timeout(PART_LIMIT, part)));
+    tokio::spawn(async move {
+        // A thread that waits for a hung disk does not even see its own limit.
+        match timeout(PART_LIMIT + Duration::from_millis(100), run).await {
+            Ok(Ok(Ok(found))) => found,
+            Ok(_) | Err(_) => unknown(&what, format!("it took longer than {PART_LIMIT:?}")),
+        }
+    })
+}
+
+fn unknown(what: &str, why: impl ToString) -> Checkup {
+    let unchecked = vec![Unchecked { what: what.to_string(), why: why.to_string() }];
+    Checkup { unchecked, ..Checkup::default() }
+}
+
+/// Each part fills fields of its own.
+fn add(all: &mut Checkup, part: Checkup) {
+    all.certificate_ends_ms = all.certificate_ends_ms.or(part.certificate_ends_ms);
+    all.free_bytes = all.free_bytes.or(part.free_bytes);
+    all.programs = all.programs.or(part.programs);
+    all.server = all.server.take().or(part.server);
+    all.psql.push_str(&part.psql);
+    all.secrets.push_str(&part.secrets);
+    all.logins.extend(part.logins);
+    all.foreign_hba.extend(part.foreign_hba);
+    all.unchecked.extend(part.unchecked);
+}
+
+/// Files and disk.
+async fn host(config: HostConfig) -> Checkup {
+    let mut found = Checkup::default();
+    let ends = [&config.tls.cert, &config.tls.ca].map(|path| identity::ends_ms(path));
+    match ends {
+        [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
+        [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
+    }
+    if config.postgres.is_some() {
+        match server::free_bytes(&pgdata(&config)) {
+            Ok(free) => found.free_bytes = Some(free),
+            Err(why) => add(&mut found, unknown("its disk", why)),
+        }
+    }
+    found
+}
+
+/// What our server says of itself.
+async fn own_server(config: HostConfig, postgres: host_config::Postgres, lines: Vec<String>) -> Checkup {
+    let asked = async {
+        let dir = server_dir(&config)?;
+        let programs = Programs::find(&postgres.bin_dir)?;
+        let beyond = postgres.listen.iter().any(|a| !is_loopback(a));
+        let foreign = server::foreign_hba(&dir, beyond, &lines, RunAs::for_server()?)?;
+        let file = server::hba_file(&dir).display().to_string();
+        let hba = foreign.into_iter().map(|(line, rule)| HbaLine { file: file.clone(), line, rule });
+        let psql = format!(
+            "{} -X -v ON_ERROR_STOP=1 -h {} -p {} -U {SUPERUSER}",
+            shell_word(&programs.path("psql").display().to_string()),
+            shell_word(&dir.sockets().display().to_string()),
+            postgres.port
+        );
+        let found = server::ask(&dir, postgres.port, programs.differences).await;
+        Ok::<_, Error>((programs.version.0, dir.secrets(), hba.collect::<Vec<_>>(), psql, found))
+    };
+    let (programs, secrets, foreign_hba, psql, found) = match asked.await {
+        Ok(asked) => asked,
+        Err(why) => return unknown("its PostgreSQL", why),
+    };
+    let secrets = secrets.display().to_string();
+    let known = Checkup { programs: Some(programs), secrets, foreign_hba, psql, ..Checkup::default() };
+    let (facts, failed) = match found {
+        Ok(found) => (found.facts, found.failed),
+        Err(why) => return Checkup { unchecked: unknown("its PostgreSQL", why).unchecked, ..known },
+    };
+    let mut unchecked: Vec<Unchecked> =
+        failed.into_iter().map(|(what, why)| Unchecked { what, why }).collect();
+    let server = serde_json::from_value(Value::Object(facts));
+    let server = server.map_err(|why| unchecked.extend(unknown("its PostgreSQL", why).unchecked)).ok();
+    Checkup { server, unchecked, ..known }
+}
+
+/// The other members with a server, if we would ever have to log in there.
+fn others(state: &ClusterState, config: &HostConfig) -> Vec<(MemberId, String)> {
+    let present = state.members.iter().filter(|(n, m)| {
+        config.kind.keeps_wal() && **n != config.name && m.kind == Kind::Data && m.has_seat()
+    });
+    let at = |(n, m): (&cluster::NodeId, &cluster::command::Member)| {
+        Some((state.member_id(n)?, m.addresses.postgres.clone()))
+    };
+    present.filter_map(at).filter(|(_, address)| !address.is_empty()).collect()
+}
+
+/// Logs in at another member's server as each role that follows a leader needs.
+async fn logins(config: HostConfig, member: MemberId, address: String) -> Checkup {
+    let (identity, secrets) = match credentials(&config) {
+        Ok(own) => own,
+        Err(why) => return unknown(&format!("logins at {}", member.node), why),
+    };
+    let mut roles = vec![(REPLICATION, ("replication", "true"), &secrets.replication)];
+    if config.kind == Kind::Data {
+        roles.push((REWIND, ("database", "postgres"), &secrets.rewind));
+    }
+    let mut tried = Vec::new();
+    for (role, mode, password) in roles {
+        let parameters = [("user", role), mode, ("application_name", NAME), ("client_encoding", "UTF8")];
+        let failed = log_in((&identity, &member, &address), password, parameters).await.err();
+        let wrong_password =
+            matches!(&failed, Some(Error::Sql { sqlstate, .. }) if sqlstate == INVALID_PASSWORD);
+        let refused = failed.map(|why| match why {
+            Error::Sql { message, .. } => message,
+            other => other.to_string(),
+        });
+        tried.push(Login { at: member.node.to_string(), role: role.to_string(), refused, wrong_password });
+    }
+    Checkup { logins: tried, ..Checkup::default() }
+}
+
+/// As they are on disk now, which is what the agent's next start takes.
+fn credentials(config: &HostConfig) -> Result<(Identity, Secrets), String> {
+    let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key);
+    let secrets = server_dir(config).and_then(|dir| Secrets::load(&dir.secrets()));
+    let secrets = secrets.map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
+    Ok((identity.map_err(|e| e.to_string())?, secrets))
+}
+
+async fn log_in(
+    (identity, member, address): (&Identity, &MemberId, &str),
+    password: &Password,
+    parameters: [(&str, &str); 4],
+) -> Result<(), Error> {
+    let line = connect(identity.clone(), member.clone(), address.to_string()).await?;
+    Replication::login_with(line, password, parameters).await?.end().await
+}

@@ -1,0 +1,327 @@
+//! `GET /v1/events`: what the dashboard lives on, as server-sent events.
+//!
+//! ```text
+//!   agent     who speaks, and the time there                 once, first
+//!   status    the whole `/v1/status`                         when it changed; mere figures of it once a second
+//!   history   entries that are new; first the newest ones    when there are some
+//!   settings  what is agreed for the whole cluster           when they changed
+//!   drill     what a running drill does, or null             when it changed
+//!   vitals    member -> its `/v1/vitals`                     once a second, also the sign of life
+//! ```
+//! One task looks for all watchers, and only while there is one. An agent whose
+//! loop stands still says nothing: whoever watches sees the silence and asks
+//! another. Who does not read is dropped, and may come again.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use api::proxies::ProxyStatus;
+use api::verbs::Notice;
+use api::{Client, Status, Vitals};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use cluster::command::MemberState;
+use cluster::policy::Settings;
+use http_body::Frame;
+use serde::Serialize;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::marks::{Marked, entries};
+use super::settings::for_all;
+use super::{Desk, origin, patroni, problem};
+use crate::clock;
+
+/// Most watchers of one agent.
+pub const WATCHERS_MAX: usize = 32;
+/// Events that may wait for one watcher; one that leaves more unread is dropped.
+pub const QUEUE_MAX: usize = 64;
+/// Between two looks for something new.
+pub const LOOK: Duration = Duration::from_millis(100);
+/// Every so many looks the members are asked for their vitals, and mere figures are told.
+const LOOKS_A_SECOND: u32 = 10;
+/// Longest that a member may take to tell its vitals: more than it gives a server that hangs, and less than a
+/// second, so that one round ends before the next.
+pub const VITALS_LIMIT: Duration = Duration::from_millis(950);
+
+/// Everybody who watches, and what they were told last.
+#[derive(Debug, Default)]
+pub(crate) struct Crowd(Mutex<Told>);
+
+#[derive(Debug, Default)]
+struct Told {
+    watchers: Vec<mpsc::Sender<Bytes>>,
+    /// A task tells them what changes.
+    telling: bool,
+    status: Option<Status>,
+    settings: Option<Settings>,
+    drill: Option<Option<Notice>>,
+    /// The newest event of history that they know.
+    revision: u64,
+    vitals: Option<Bytes>,
+}
+
+pub(super) async fn events(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    if patroni::stands_still(&desk) {
+        let what = format!("the agent of {} stands still and knows nothing new", desk.config.name);
+        let advice = "Ask another agent, and look at this one's log and at its host's disk";
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice);
+    }
+    let (watcher, queue) = mpsc::channel(QUEUE_MAX);
+    let Some(first) = desk.crowd.join(&desk, watcher) else {
+        let what = format!("{WATCHERS_MAX} dashboards watch this agent already");
+        let advice = "Close one, or open the dashboard of another agent";
+        return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice);
+    };
+    if first {
+        tokio::spawn(tell(desk.clone()));
+    }
+    let as_it_comes = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-store"),
+        (HeaderName::from_static("x-accel-buffering"), "no"),
+    ];
+    let answer = (as_it_comes, Body::new(Queue(queue))).into_response();
+    origin::open_to_members(&desk, &headers, answer)
+}
+
+/// A body that goes on for as long as somebody reads it.
+struct Queue(mpsc::Receiver<Bytes>);
+
+impl HttpBody for Queue {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_recv(context).map(|said| said.map(|bytes| Ok(Frame::data(bytes))))
+    }
+}
+
+/// Runs while somebody watches.
+async fn tell(desk: Desk) {
+    let mut looks = interval(LOOK);
+    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for look in 0u32.. {
+        looks.tick().await;
+        let second = look % LOOKS_A_SECOND == 0;
+        if !desk.crowd.tell_news(&desk, second) {
+            return;
+        }
+        if second {
+            let desk = desk.clone();
+            tokio::spawn(async move { desk.crowd.tell_vitals(&desk, &gather(&desk).await) });
+        }
+    }
+}
+
+/// The vitals of every member that answers in time.
+async fn gather(desk: &Desk) -> BTreeMap<String, Vitals> {
+    let state = desk.shared.picture().state.clone();
+    let mut asked = JoinSet::new();
+    for (node, member) in state.members.iter().filter(|(_, m)| m.state != MemberState::Removed) {
+        // Our own may be reached by others only by an address that is not ours.
+        let own = *node == desk.config.name;
+        let here = api::host_config::each(&desk.config.listen.api).next().unwrap_or_default();
+        let address = if own { here } else { &member.addresses.api };
+        let client = Client { urls: vec![format!("http://{address}")], token: None };
+        let name = node.to_string();
+        asked.spawn(async move {
+            let vitals = timeout(VITALS_LIMIT, client.get::<Vitals>("/v1/vitals")).await;
+            vitals.ok()?.ok().map(|v| (name, v))
+        });
+    }
+    let mut all = BTreeMap::new();
+    while let Some(answer) = asked.join_next().await {
+        all.extend(answer.ok().flatten());
+    }
+    all
+}
+
+impl Crowd {
+    fn told(&self) -> MutexGuard<'_, Told> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets a watcher in and tells it what the others know; says whether somebody must begin to tell.
+    fn join(&self, desk: &Desk, watcher: mpsc::Sender<Bytes>) -> Option<bool> {
+        let mut told = self.told();
+        told.watchers.retain(|w| !w.is_closed());
+        if told.watchers.len() >= WATCHERS_MAX {
+            return None;
+        }
+        for event in told.greeting(desk) {
+            // The queue is new, and longer than a greeting.
+            let _ = watcher.try_send(event);
+        }
+        told.watchers.push(watcher);
+        Some(!std::mem::replace(&mut told.telling, true))
+    }
+
+    /// Tells what changed; false when nobody is there any more.
+    fn tell_news(&self, desk: &Desk, figures: bool) -> bool {
+        let mut told = self.told();
+        told.watchers.retain(|w| !w.is_closed());
+        if told.watchers.is_empty() {
+            *told = Told::default();
+            return false;
+        }
+        if patroni::stands_still(desk) {
+            return true;
+        }
+        for event in told.news(desk, figures) {
+            told.say(&event);
+        }
+        true
+    }
+
+    fn tell_vitals(&self, desk: &Desk, vitals: &BTreeMap<String, Vitals>) {
+        if patroni::stands_still(desk) {
+            return;
+        }
+        let event = event("vitals", vitals);
+        let mut told = self.told();
+        told.say(&event);
+        told.vitals = (!told.watchers.is_empty()).then_some(event);
+    }
+}
+
+impl Told {
+    fn say(&mut self, event: &Bytes) {
+        self.watchers.retain(|w| w.try_send(event.clone()).is_ok());
+    }
+
+    /// Who we are, and all that was told so far.
+    fn greeting(&self, desk: &Desk) -> Vec<Bytes> {
+        let agent =
+            Agent { node: desk.config.name.to_string(), at_ms: clock::unix_ms(), page: super::ui::version() };
+        let mut all = vec![event("agent", &agent)];
+        all.extend(self.status.as_ref().map(|s| event("status", s)));
+        all.extend(self.settings.as_ref().map(|s| event("settings", &for_all(s))));
+        all.extend(self.drill.as_ref().map(|d| event("drill", d)));
+        if self.revision > 0 {
+            let known: Vec<Marked> = entries(&desk.shared.picture().state.history, 0)
+                .filter(|e| e.entry.revision <= self.revision)
+                .collect();
+            all.push(event("history", &known));
+        }
+        all.extend(self.vitals.clone());
+        all
+    }
+
+    /// What is new since the last time.
+    fn news(&mut self, desk: &Desk, figures: bool) -> Vec<Bytes> {
+        let picture = desk.shared.picture();
+        let mut all = Vec::new();
+        let status = desk.shared.status(&picture);
+        let telling = self.status.as_ref().is_none_or(|old| without_figures(old) != without_figures(&status));
+        if telling || figures && self.status.as_ref() != Some(&status) {
+            all.push(event("status", &status));
+            self.status = Some(status);
+        }
+        if self.revision < picture.state.revision {
+            let new: Vec<Marked> = entries(&picture.state.history, self.revision).collect();
+            all.extend((!new.is_empty()).then(|| event("history", &new)));
+            self.revision = picture.state.revision;
+        }
+        if self.settings.as_ref() != Some(&picture.state.settings) {
+            all.push(event("settings", &for_all(&picture.state.settings)));
+            self.settings = Some(picture.state.settings.clone());
+        }
+        let drill = desk.board.read();
+        if self.drill.as_ref() != Some(&drill) {
+            all.push(event("drill", &drill));
+            self.drill = Some(drill);
+        }
+        all
+    }
+}
+
+/// Who speaks.
+#[derive(Serialize)]
+struct Agent {
+    node: String,
+    at_ms: u64,
+    /// Which dashboard it serves.
+    page: u32,
+}
+
+/// Positions and lags move all the time under load: they alone are no event.
+fn without_figures(status: &Status) -> Status {
+    let mut plain = status.clone();
+    (plain.outlook.away_ms, plain.outlook.at_risk_bytes) = (None, 0);
+    plain.outlook.words.clear();
+    plain.outlook.successor = None;
+    for m in &mut plain.members {
+        m.lsn.clear();
+        (m.lag_bytes, m.replay_lag_ms) = (None, None);
+    }
+    // Clients come and go; who is held is told at once, and until it is over.
+    for p in plain.proxies.iter_mut().filter(|p| p.held == 0) {
+        *p = ProxyStatus { name: std::mem::take(&mut p.name), ..ProxyStatus::default() };
+    }
+    plain
+}
+
+/// One event as it goes over the wire; JSON has no line ends of its own.
+fn event(name: &str, content: &impl Serialize) -> Bytes {
+    let json = serde_json::to_string(content).expect("our documents have string keys and nothing that fails");
+    Bytes::from(format!("event: {name}\ndata: {json}\n\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_event_is_two_lines_and_an_empty_one() {
+        let said = event("drill", &Some("a\nb"));
+        assert_eq!(said.as_ref(), b"event: drill\ndata: \"a\\nb\"\n\n");
+    }
+
+    #[test]
+    fn what_may_hold_a_password_is_told_to_nobody() {
+        let given = [("archive_command", "put --key s3cret %p"), ("s3.key", "s3cret"), ("work_mem", "8MB")];
+        let parameters = given.map(|(name, value)| (name.to_string(), value.to_string()));
+        let settings = Settings { parameters: BTreeMap::from(parameters), ..Settings::default() };
+        let said = event("settings", &for_all(&settings));
+        let said = std::str::from_utf8(&said).unwrap();
+        assert!(
+            said.contains("archive_command") && said.contains("8MB") && !said.contains("s3cret"),
+            "{said}"
+        );
+    }
+
+    #[test]
+    fn positions_alone_are_no_event() {
+        let member = |lsn: &str, state: &str| api::status::MemberStatus {
+            lsn: lsn.to_string(),
+            state: state.to_string(),
+            ..Default::default()
+        };
+        let status = |m| without_figures(&Status { members: vec![m], ..Status::default() });
+        assert_eq!(status(member("0/1", "streaming")), status(member("0/2", "streaming")));
+        assert_ne!(status(member("0/1", "streaming")), status(member("0/1", "stopped")));
+    }
+
+    #[test]
+    fn who_does_not_read_is_dropped() {
+        let (slow, _queue) = mpsc::channel(QUEUE_MAX);
+        let mut told = Told { watchers: vec![slow], ..Told::default() };
+        for _ in 0..QUEUE_MAX {
+            told.say(&Bytes::from_static(b"x"));
+        }
+        assert_eq!(told.watchers.len(), 1);
+        told.say(&Bytes::from_static(b"x"));
+        assert!(told.watchers.is_empty());
+    }
+}

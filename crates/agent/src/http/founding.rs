@@ -1,0 +1,43 @@
+//! `POST /v1/store/new`: a new store after the loss of the old one's majority.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::collections::BTreeSet;
+
+use api::verbs::FoundingBody;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use cluster::NodeId;
+use failover::forecast::{self, Unfounded};
+
+use super::verbs::{Answer, authorise, body, done, scene};
+use super::{Desk, problem};
+use crate::start::random_number;
+use crate::{clock, founding};
+
+pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: FoundingBody = body(&bytes)?;
+    let picture = desk.shared.aged();
+    let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
+    let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
+    let voters = desk.store.health().voters;
+    let asked_for =
+        forecast::NewStore { by: &desk.config.name, at_ms: clock::unix_ms(), id: random_number() };
+    let foretold = forecast::founding(scene(&picture), &asked_for, &voters, named);
+    let refused = |e: Unfounded| {
+        // The client then asks the next agent by itself.
+        let newer = matches!(e, Unfounded::Newer { .. });
+        let status = if newer { StatusCode::MISDIRECTED_REQUEST } else { StatusCode::CONFLICT };
+        problem(status, e.code(), &e.to_string(), &e.advice())
+    };
+    let foretold = foretold.map_err(refused)?;
+    if asked.dry_run {
+        return Ok(done(&picture.state, format!("It would be done: {foretold}"), true));
+    }
+    let founded = founding::found(&desk.config, &desk.peers, &desk.store, &foretold).await;
+    let advice = "Nothing was changed; 'tanist status' shows how things are";
+    founded.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))?;
+    Ok(done(&foretold.state, foretold.to_string(), false))
+}

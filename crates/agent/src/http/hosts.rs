@@ -1,0 +1,99 @@
+//! One-time tokens for new hosts.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use api::hosts::{InviteBody, Invited};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use cluster::NodeId;
+use cluster::command::{Change, Kind, MemberState, Registration, Ticket};
+use peers::{Authorities, identity};
+use tokio::time::sleep;
+
+use super::verbs::{Answer, authorise, body, parse_node, submit};
+use super::{Desk, problem};
+use crate::clock;
+use crate::seat::{HEARD_LATELY_MS, is_heard};
+use crate::shared::Picture;
+use crate::token::Token;
+use crate::welcome::agents;
+
+/// Others speak several times in so long: what they say of a node is that old at most.
+const ECHO: Duration = Duration::from_millis(500);
+/// A token is good for an hour.
+pub const TOKEN_LIFE_MS: u64 = 3_600_000;
+/// Agents that a token names: enough for one to be there, and it stays a line.
+const ASK_MAX: usize = 4;
+
+/// Who has just been shown as unreachable may have been heard by others a moment longer: what they remember
+/// of it is waited for, so that it is not refused as alive.
+async fn wait_for_echoes(desk: &Desk, name: &NodeId) -> Arc<Picture> {
+    let began = Instant::now();
+    loop {
+        let picture = desk.shared.picture();
+        let by_us = picture.reports.get(name).is_some_and(|(_, age)| *age < HEARD_LATELY_MS);
+        if by_us || !is_heard(&picture, name) || began.elapsed() > ECHO {
+            return picture;
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Registers a host if it is new, and gives it a token. One that was given before is void then.
+pub(super) async fn invite(
+    State(desk): State<Desk>,
+    headers: HeaderMap,
+    Path(node): Path<String>,
+    bytes: Bytes,
+) -> Answer {
+    authorise(&desk, &headers)?;
+    let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
+    let picture = wait_for_echoes(&desk, &name).await;
+    if is_heard(&picture, &name) {
+        let what =
+            format!("a member named '{name}' is running and heard, so nobody else can join by that name");
+        let advice = "Nothing was changed; give the new host another name, or stop that one first. Its own certificate is renewed by itself, or at once with 'tanist certs rotate'";
+        return Err(problem(StatusCode::CONFLICT, "TAN0618", &what, advice));
+    }
+    let authority = authority(&desk).map_err(|why| {
+        let advice = "Nothing was changed; ask another member, with --api URL";
+        problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &why, advice)
+    })?;
+    let mut secret = [0u8; 20];
+    getrandom::fill(&mut secret).map_err(|e| {
+        problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &format!("no random bytes: {e}"), "Try again")
+    })?;
+    let known = picture.state.members.get(&name).is_some_and(|m| m.state != MemberState::Removed);
+    if !known {
+        let registration = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };
+        submit(&desk, Change::AddMember { node: name.clone(), registration }).await?;
+    }
+    let cluster = desk.config.cluster.clone();
+    let token = Token { cluster, name: name.clone(), ask: ask(&desk), authority, secret };
+    let until_ms = clock::unix_ms() + TOKEN_LIFE_MS;
+    let ticket = Ticket { sha256: token.sha256(), until_ms };
+    submit(&desk, Change::Invite { node: name.clone(), ticket }).await?;
+    Ok(Json(Invited { name, token: token.reveal(), until_ms }).into_response())
+}
+
+/// Members that can answer: ourselves first, if we can.
+fn ask(desk: &Desk) -> Vec<String> {
+    let mut state = desk.shared.picture().state.as_ref().clone();
+    state.members.retain(|_, m| m.kind == Kind::Data);
+    let own = (desk.config.kind == Kind::Data).then(|| desk.config.addresses().peers);
+    own.into_iter().chain(agents(&state, &desk.config.name)).take(ASK_MAX).collect()
+}
+
+/// The print of the authority that vouches for us.
+fn authority(desk: &Desk) -> Result<[u8; 32], String> {
+    let tls = &desk.config.tls;
+    let own = identity::chain(&tls.cert).map_err(|e| e.to_string())?;
+    let all = Authorities::load(&tls.ca).map_err(|e| e.to_string())?;
+    let unsigned = || "the certificate of this host is not of an authority that it believes".to_string();
+    let print = own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)?;
+    peers::authorities::unhex(&print).ok_or_else(unsigned)
+}

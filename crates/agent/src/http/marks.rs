@@ -1,0 +1,89 @@
+//! History as the dashboard draws it: each entry as `/v1/history` has it, and in one
+//! word what kind of mark it leaves on the ribbon of time.
+
+use std::collections::VecDeque;
+
+use api::history::Entry;
+use cluster::Reason;
+use cluster::command::Trigger;
+use cluster::state::Event;
+use serde::Serialize;
+
+/// Most entries that a new watcher is told.
+pub const ENTRIES_MAX: usize = 400;
+
+/// One entry.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Marked {
+    #[serde(flatten)]
+    pub entry: Entry,
+    /// In one word.
+    pub mark: &'static str,
+    /// Whom it concerns.
+    pub node: Option<String>,
+    /// The leader had been silent for so long before.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub silent_ms: u64,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref)] // serde asks for it
+fn is_zero(ms: &u64) -> bool {
+    *ms == 0
+}
+
+/// The newest entries after `revision`, oldest first.
+pub(super) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = Marked> {
+    let new = history.iter().filter(move |e| e.revision > revision);
+    let left_out = new.clone().count().saturating_sub(ENTRIES_MAX);
+    new.skip(left_out).map(|e| {
+        let (mark, node) = mark(&e.reason);
+        Marked { entry: Entry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
+    })
+}
+
+fn silent_ms(reason: &Reason) -> u64 {
+    if let Reason::TermBegan { trigger: Trigger::Missed { silent_ms, .. }, .. } = reason {
+        return *silent_ms;
+    }
+    0
+}
+
+fn mark(reason: &Reason) -> (&'static str, Option<String>) {
+    use Reason as R;
+    let (mark, node) = match reason {
+        R::Claimed { leader, .. } => ("claimed", Some(leader)),
+        R::TermBegan { trigger, old_leader } => (began(trigger), old_leader.as_ref()),
+        R::Elected { leader, .. } => ("elected", Some(leader)),
+        R::Opened { leader, .. } => ("opened", Some(leader)),
+        R::RuleBegan { .. } => ("rule-began", None),
+        R::RuleInForce { .. } => ("rule", None),
+        R::MemberAdded(n) | R::MemberLeaving(n) | R::MemberRemoved(n) | R::ReinitAsked(n) => {
+            ("member", Some(n))
+        }
+        R::MemberJoined(m) | R::MemberNow { member: m, .. } => ("member", Some(&m.node)),
+        R::SwitchoverAsked { to, .. } => ("asked", to.as_ref()),
+        R::SwitchoverCancelled(_) => ("called-off", None),
+        R::Paused => ("paused", None),
+        R::Resumed => ("resumed", None),
+        R::SettingsChanged { .. } | R::ReloadAsked => ("settings", None),
+        R::TagsChanged { node, .. } => ("member", Some(node)),
+        R::Invited(n) | R::Redeemed(n) => ("member", Some(n)),
+        R::Maintenance { node, .. } => ("maintenance", Some(node)),
+        R::RestartAsked { .. } | R::RestartCancelled { .. } => ("restart", None),
+        R::Restarted(n) => ("restart", Some(n)),
+        R::Planned(_) | R::Unplanned { .. } => ("plan", None),
+        R::Raised { .. } => ("level", None),
+        R::MayBeLost { leader, .. } => ("loss", Some(leader)),
+        R::Refounded { .. } | R::Contested { .. } => ("loss", None),
+    };
+    (mark, node.map(ToString::to_string))
+}
+
+/// A term that begins as planned is a switchover, any other a failure.
+fn began(trigger: &Trigger) -> &'static str {
+    match trigger {
+        Trigger::HandedOver { .. } => "switchover",
+        Trigger::Resigned { .. } | Trigger::Missed { .. } | Trigger::Stuck { .. } => "failure",
+        Trigger::Operator { .. } => "forced",
+    }
+}

@@ -1,0 +1,74 @@
+//! Which web pages a browser may let at this agent.
+//!
+//! Reading: the dashboards of the other members, so that one whose own agent
+//! died can go on here. Changing by cookie: our own dashboard alone. A browser
+//! sends the cookie along whoever asks, so the asking page must show that it is
+//! ours: by a header that no page of another origin may set without our leave,
+//! which we never give, and by the origin that the browser itself names.
+
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::Response;
+
+use super::{Desk, problem};
+
+/// Our dashboard sends it with every request that changes something.
+pub const OURS: &str = "x-tanist";
+
+/// Lets a dashboard that a member served read `answer`.
+pub(super) fn open_to_members(desk: &Desk, headers: &HeaderMap, mut answer: Response) -> Response {
+    let state = &desk.shared.picture().state;
+    let origin = headers.get(header::ORIGIN);
+    let known = |address: &str| state.members.values().any(|m| is_at(address, &m.addresses.api));
+    let asked = origin.and_then(|o| o.to_str().ok()).and_then(|o| o.strip_prefix("http://"));
+    if let Some(origin) = origin.filter(|_| asked.is_some_and(known)) {
+        answer.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+    }
+    answer.headers_mut().insert(header::VARY, header::HeaderValue::from_static("origin"));
+    answer
+}
+
+/// People type `localhost`; members say `127.0.0.1`.
+fn is_at(asked: &str, address: &str) -> bool {
+    let by_name = address.strip_prefix("127.0.0.1:").zip(asked.strip_prefix("localhost:"));
+    !address.is_empty() && (asked == address || by_name.is_some_and(|(a, b)| a == b))
+}
+
+/// Refuses what another site made a browser send.
+#[allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+pub(super) fn must_be_ours(headers: &HeaderMap) -> Result<(), Response> {
+    let text = |name: header::HeaderName| headers.get(name).and_then(|v| v.to_str().ok());
+    let origin = text(header::ORIGIN).map(|o| o.split_once("://").map_or(o, |(_, host)| host));
+    if headers.contains_key(OURS) && origin.is_none_or(|o| Some(o) == text(header::HOST)) {
+        return Ok(());
+    }
+    let what = "a browser sent this on behalf of another site, so nothing was done";
+    let advice = "Use the dashboard of this agent itself, or give the token";
+    Err(problem(StatusCode::FORBIDDEN, "TAN0653", what, advice))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_alone_changes_nothing() {
+        let cases: [(&[(&str, &str)], bool); 5] = [
+            (&[("host", "a:8008"), (OURS, "1")], true),
+            (&[("host", "a:8008"), (OURS, "1"), ("origin", "http://a:8008")], true),
+            (&[("host", "a:8008"), (OURS, "1"), ("origin", "http://a:3000")], false),
+            (&[("host", "a:8008"), (OURS, "1"), ("origin", "null")], false),
+            (&[("host", "a:8008"), ("origin", "http://a:8008")], false),
+        ];
+        for (given, fine) in cases {
+            let headers = given.iter().map(|(n, v)| (n.parse().unwrap(), v.parse().unwrap()));
+            assert_eq!(must_be_ours(&headers.collect()).is_ok(), fine, "{given:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_known_by_its_address() {
+        assert!(is_at("127.0.0.1:8018", "127.0.0.1:8018") && is_at("localhost:8018", "127.0.0.1:8018"));
+        assert!(!is_at("localhost:8019", "127.0.0.1:8018") && !is_at("", ""));
+        assert!(!is_at("127.0.0.1:80180", "127.0.0.1:8018"));
+    }
+}

@@ -1,0 +1,58 @@
+//! Patroni's REST API: balancers, scripts and dashboards that know it find here the paths, status
+//! codes and fields that they read there (docs/patroni.md).
+//!
+//! `tools/patroni-api` asks a real Patroni and an agent the same questions.
+
+mod actions;
+mod checks;
+mod config;
+mod documents;
+mod here;
+
+use axum::Router;
+use axum::http::HeaderMap;
+use axum::response::Response;
+use axum::routing::{get, post};
+
+use axum::extract::{RawQuery, State};
+use checks::Check;
+use here::Here;
+
+use super::{Desk, ui};
+
+pub(super) fn routes(mut router: Router<Desk>) -> Router<Desk> {
+    for (path, check) in checks::PATHS {
+        let answer =
+            move |State(desk): State<Desk>, RawQuery(query): RawQuery| checks::answer(desk, *check, query);
+        // HAProxy asks by OPTIONS unless it is told otherwise; GET answers HEAD as well.
+        router = router.route(path, get(answer).options(answer));
+    }
+    router
+        .route("/", get(root).options(bare_root))
+        .route("/patroni", get(documents::patroni))
+        .route("/cluster", get(documents::cluster))
+        .route("/history", get(documents::history))
+        .route("/config", get(config::show).patch(config::patch).put(config::put))
+        .route("/switchover", post(actions::switchover).delete(actions::cancel_switchover))
+        .route("/failover", post(actions::failover))
+        .route("/restart", post(actions::restart).delete(actions::cancel_restart))
+        .route("/reload", post(actions::reload))
+        .route("/reinitialize", post(actions::reinitialize))
+}
+
+/// Whether the agent's loop has not turned for so long that what is known here is old.
+pub(super) fn stands_still(desk: &Desk) -> bool {
+    !Here::of(desk).is_live()
+}
+
+/// The dashboard for people, Patroni's answer for everything else.
+async fn root(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    if ui::is_wanted(&headers) {
+        return ui::page(&desk);
+    }
+    checks::answer(desk, Check::Primary, None).await
+}
+
+async fn bare_root(State(desk): State<Desk>) -> Response {
+    checks::answer(desk, Check::Primary, None).await
+}

@@ -1,0 +1,344 @@
+//! What scripts ask Patroni to do. The deeds are those of `/v1`, the answers are Patroni's: one line
+//! of text, and its status codes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use api::upkeep::RestartBody;
+use api::verbs::{FailoverBody, Problem, SwitchoverBody};
+use axum::body::{Bytes, to_bytes};
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use cluster::command::Change;
+use cluster::plan::Task;
+use cluster::report::ServerState;
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::Desk;
+use super::here::Here;
+use crate::clock;
+use crate::http::verbs::{Answer, authorise, submit};
+use crate::http::{BODY_BYTES_MAX, upkeep, verbs};
+
+/// Longest that an answer waits for what was asked for.
+const DONE_LIMIT: Duration = Duration::from_secs(60);
+/// Longest that a client may ask to wait.
+const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A status code and a line of text.
+type Said = (StatusCode, String);
+
+fn say(status: StatusCode, words: &str) -> Said {
+    (status, words.to_string())
+}
+
+/// Refusals of ours in one line, with the status code that a script of Patroni's expects for them.
+async fn refused(answer: Response, as_patroni: StatusCode) -> Response {
+    // Who may not, and what can't be read, have the same codes there.
+    let status = match answer.status() {
+        StatusCode::CONFLICT => as_patroni,
+        other => other,
+    };
+    let bytes = to_bytes(answer.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+    let words = serde_json::from_slice(&bytes).map_or_else(
+        |_| String::from_utf8_lossy(&bytes).into_owned(),
+        |p: Problem| format!("{}: {}. {}", p.code, p.what, p.advice),
+    );
+    (status, words).into_response()
+}
+
+/// Goes on as soon as `seen` finds what it looks for in what is agreed.
+async fn until<T>(desk: &Desk, limit: Duration, seen: impl Fn(&ClusterState) -> Option<T>) -> Option<T> {
+    let end = Instant::now() + limit;
+    while Instant::now() < end {
+        if let Some(found) = seen(&desk.store.state()) {
+            return Some(found);
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    None
+}
+
+fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Said> {
+    let bytes = if bytes.is_empty() { b"{}".as_slice() } else { bytes };
+    serde_json::from_slice(bytes)
+        .map_err(|e| say(StatusCode::BAD_REQUEST, &format!("TAN0616: the request can't be read: {e}")))
+}
+
+/// A moment to come, Unix milliseconds.
+fn scheduled(text: &str, what: &str) -> Result<u64, Said> {
+    let at: Timestamp = text.parse().map_err(|_| {
+        let words =
+            format!("TAN0616: '{text}' is no moment with a time zone, such as 2027-01-31T04:00:00+00:00");
+        say(StatusCode::UNPROCESSABLE_ENTITY, &words)
+    })?;
+    let at = u64::try_from(at.as_millisecond()).unwrap_or(0);
+    let past = || say(StatusCode::UNPROCESSABLE_ENTITY, &format!("Cannot schedule {what} in the past"));
+    if at > clock::unix_ms() { Ok(at) } else { Err(past()) }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Asked {
+    leader: Option<NodeId>,
+    #[serde(alias = "member")]
+    candidate: Option<NodeId>,
+    scheduled_at: Option<String>,
+}
+
+pub(in crate::http) async fn switchover(
+    State(desk): State<Desk>,
+    headers: HeaderMap,
+    bytes: Bytes,
+) -> Answer {
+    authorise(&desk, &headers)?;
+    let said = match read::<Asked>(&bytes) {
+        Ok(asked) => switch(desk, headers, asked).await?,
+        Err(said) => said,
+    };
+    Ok(said.into_response())
+}
+
+async fn switch(desk: Desk, headers: HeaderMap, asked: Asked) -> Result<Said, Response> {
+    let state = desk.store.state();
+    let leads = state.ctl.leader.as_ref().map(|l| l.node.clone());
+    let Some(leader) = asked.leader else {
+        return Ok(say(StatusCode::BAD_REQUEST, "Switchover could be performed only from a specific leader"));
+    };
+    if asked.candidate.as_ref() == Some(&leader) {
+        return Ok(say(StatusCode::BAD_REQUEST, "Switchover target and source are the same"));
+    }
+    if leads.as_ref() != Some(&leader) {
+        return Ok(say(StatusCode::PRECONDITION_FAILED, "leader name does not match"));
+    }
+    let at_ms = match asked.scheduled_at.as_deref().map(|at| scheduled(at, "switchover")).transpose() {
+        Ok(at_ms) => at_ms,
+        Err(said) => return Ok(said),
+    };
+    let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
+    if let Err(no) = verbs::switchover(State(desk.clone()), headers, json(&body)).await {
+        return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
+    }
+    if at_ms.is_some() {
+        return Ok(say(StatusCode::ACCEPTED, "Switchover scheduled"));
+    }
+    Ok(moved(&desk, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
+}
+
+pub(in crate::http) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked = match read::<Asked>(&bytes) {
+        Ok(asked) => asked,
+        Err(said) => return Ok(said.into_response()),
+    };
+    // As Patroni does: who names the leader means a switchover.
+    if asked.leader.is_some() {
+        return Ok(switch(desk, headers, asked).await?.into_response());
+    }
+    let Some(candidate) = asked.candidate else {
+        let words = "Failover could be performed only to a specific candidate";
+        return Ok(say(StatusCode::BAD_REQUEST, words).into_response());
+    };
+    if asked.scheduled_at.is_some() {
+        return Ok(say(StatusCode::BAD_REQUEST, "Failover can't be scheduled").into_response());
+    }
+    let term = desk.store.state().ctl.term.0;
+    let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
+    if let Err(no) = verbs::failover(State(desk.clone()), headers, json(&body)).await {
+        return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
+    }
+    Ok(moved(&desk, "Fail", term, Some(&candidate)).await.into_response())
+}
+
+fn json(body: &impl serde::Serialize) -> Bytes {
+    serde_json::to_vec(body).unwrap_or_default().into()
+}
+
+/// What became of a change of leaders that was accepted in `term`.
+async fn moved(desk: &Desk, verb: &str, term: u64, candidate: Option<&NodeId>) -> Said {
+    let over = |s: &ClusterState| {
+        let open = s.ctl.phase == Phase::Open;
+        let moved = open && s.ctl.term.0 > term;
+        let called_off = open && s.ctl.term.0 == term && s.ctl.target.is_none();
+        (moved || called_off).then(|| s.ctl.leader.as_ref().filter(|_| moved).map(|l| l.node.clone()))
+    };
+    match until(desk, DONE_LIMIT, over).await {
+        Some(Some(now)) if candidate.is_none_or(|c| *c == now) => {
+            let verb = verb.to_lowercase();
+            say(StatusCode::OK, &format!("Successfully {verb}ed over to \"{now}\""))
+        }
+        Some(Some(now)) => {
+            let wanted = candidate.map(NodeId::as_str).unwrap_or_default();
+            say(StatusCode::OK, &format!("{verb}ed over to \"{now}\" instead of \"{wanted}\""))
+        }
+        Some(None) => say(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over failed")),
+        None => say(StatusCode::SERVICE_UNAVAILABLE, &format!("{verb}over status unknown")),
+    }
+}
+
+pub(in crate::http) async fn cancel_switchover(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    authorise(&desk, &headers)?;
+    if desk.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
+        return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
+    }
+    verbs::cancel(State(desk), headers).await?;
+    Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
+}
+
+/// Whose servers a restart is for, as Patroni's own clients say it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Restart {
+    schedule: Option<String>,
+    role: Option<String>,
+    postgres_version: Option<String>,
+    restart_pending: Option<Value>,
+    timeout: Option<Value>,
+}
+
+impl Restart {
+    /// Whether this node is meant.
+    fn fits(&self, here: &Here) -> Result<bool, Said> {
+        let server = here.server().cloned().unwrap_or_default();
+        let leads = server.state == ServerState::Primary;
+        let role = match self.role.as_deref() {
+            None => true,
+            Some("primary" | "master") => leads,
+            Some("replica") => !leads,
+            Some("standby_leader") => false,
+            Some(_) => {
+                let words = "PostgreSQL role should be either primary, standby_leader, or replica";
+                return Err(say(StatusCode::BAD_REQUEST, words));
+            }
+        };
+        let older = match self.postgres_version.as_deref().map(version) {
+            None => true,
+            Some(Some(wanted)) => server.version < wanted,
+            Some(None) => return Err(say(StatusCode::BAD_REQUEST, "Invalid PostgreSQL version: say 15.2")),
+        };
+        let pending = self.restart_pending.as_ref().is_none_or(|v| *v == Value::Bool(false));
+        Ok(role && older && (pending || !server.pending_restart.is_empty()))
+    }
+
+    fn has_conditions(&self) -> bool {
+        self.role.is_some() || self.postgres_version.is_some() || self.restart_pending.is_some()
+    }
+
+    fn limit(&self) -> Result<Duration, Said> {
+        let seconds =
+            |v: &Value| v.as_u64().or_else(|| v.as_str()?.trim_end_matches('s').trim().parse().ok());
+        match self.timeout.as_ref().map(seconds) {
+            None => Ok(DONE_LIMIT),
+            Some(Some(s)) if s > 0 => Ok(Duration::from_secs(s).min(TIMEOUT_MAX)),
+            _ => Err(say(StatusCode::BAD_REQUEST, "Timeout should be a positive number of seconds")),
+        }
+    }
+}
+
+/// `15.2` as `server_version_num` has it.
+fn version(text: &str) -> Option<u32> {
+    let (major, minor) = text.split_once('.').unwrap_or((text, "0"));
+    major.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(minor.parse().ok()?)
+}
+
+pub(in crate::http) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let read = |bytes| {
+        let asked: Restart = read(bytes)?;
+        let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
+        if at_ms.is_some() && asked.has_conditions() {
+            let words = "A restart for later takes no conditions here: ask for it when they are true";
+            return Err(say(StatusCode::BAD_REQUEST, words));
+        }
+        Ok((asked.fits(&Here::of(&desk))?, asked.limit()?, at_ms))
+    };
+    let (fits, limit, at_ms) = match read(&bytes) {
+        Ok(read) => read,
+        Err::<_, Said>(said) => return Ok(said.into_response()),
+    };
+    if !fits {
+        let words = "restart conditions are not satisfied";
+        return Ok(say(StatusCode::SERVICE_UNAVAILABLE, words).into_response());
+    }
+    if at_ms.is_some() && planned(&desk).is_some() {
+        return Ok(say(StatusCode::CONFLICT, "Another restart is already scheduled").into_response());
+    }
+    let (me, before) = (desk.config.name.clone(), postmaster(&desk));
+    let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
+    if let Err(no) = upkeep::restart(State(desk.clone()), headers, json(&body)).await {
+        return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
+    }
+    if at_ms.is_some() {
+        return Ok(say(StatusCode::ACCEPTED, "Restart scheduled").into_response());
+    }
+    let over = |s: &ClusterState| (!s.restarts().contains(&&me)).then_some(());
+    let over = until(&desk, limit, over).await;
+    Ok(match over {
+        Some(()) if postmaster(&desk) != before => say(StatusCode::OK, "restarted successfully"),
+        Some(()) => say(StatusCode::SERVICE_UNAVAILABLE, "restart failed: see 'tanist history'"),
+        None => say(StatusCode::SERVICE_UNAVAILABLE, "restart status unknown: see 'tanist status'"),
+    }
+    .into_response())
+}
+
+/// The pid of this node's server, as last seen.
+fn postmaster(desk: &Desk) -> u32 {
+    Here::of(desk).server().map_or(0, |s| s.postmaster_pid)
+}
+
+/// The plan to restart this node's server alone.
+fn planned(desk: &Desk) -> Option<u64> {
+    let me = BTreeSet::from([desk.config.name.clone()]);
+    let ours = |task: &Task| matches!(task, Task::Restart { nodes, .. } if *nodes == me);
+    desk.store.state().plans.iter().find(|p| ours(&p.task)).map(|p| p.id)
+}
+
+pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    authorise(&desk, &headers)?;
+    let Some(id) = planned(&desk) else {
+        return Ok(say(StatusCode::NOT_FOUND, "no restarts are scheduled").into_response());
+    };
+    submit(&desk, Change::Unplan { id, outcome: None }).await?;
+    Ok(say(StatusCode::OK, "scheduled restart deleted").into_response())
+}
+
+/// Every member's, where Patroni reloads one: settings are the cluster's here.
+pub(in crate::http) async fn reload(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    upkeep::reload(State(desk), headers, Bytes::new()).await?;
+    Ok(say(StatusCode::ACCEPTED, "reload scheduled").into_response())
+}
+
+/// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
+pub(in crate::http) async fn reinitialize(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    let me = desk.config.name.to_string();
+    match verbs::reinit(State(desk), headers, Path(me)).await {
+        Ok(_) => Ok(say(StatusCode::OK, "reinitialize started").into_response()),
+        Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moments_have_a_zone_and_are_to_come() {
+        let code = |text| scheduled(text, "restart").map_err(|(status, _)| status.as_u16());
+        assert_eq!(code("2100-01-01T00:00:00+01:00"), Ok(4_102_441_200_000));
+        assert_eq!(code("2100-01-01T00:00:00"), Err(422));
+        assert_eq!(code("2020-01-01T00:00:00+00:00"), Err(422));
+    }
+
+    #[test]
+    fn versions_are_compared_as_numbers() {
+        assert_eq!((version("15.2"), version("9"), version("new")), (Some(150_002), Some(90_000), None));
+    }
+}

@@ -1,0 +1,232 @@
+//! `/config`: the cluster's settings under Patroni's names. What has no meaning here is refused by
+//! name, so that nobody believes it is in force.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use cluster::command::Change;
+use cluster::{ClusterState, Durability, Settings};
+use serde_json::{Map, Value, json};
+
+use super::Desk;
+use crate::http::verbs::{Answer, authorise, submit};
+use crate::http::{problem, settings};
+
+const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
+
+/// Whoever has no token is not shown what may hold a password.
+pub(in crate::http) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    let state = desk.store.state();
+    let plain = authorise(&desk, &headers).is_err();
+    let settings = if plain { settings::for_all(&state.settings) } else { state.settings.clone() };
+    Json(document(&settings, state.ctl.paused)).into_response()
+}
+
+fn document(settings: &Settings, paused: bool) -> Value {
+    let mut all = json!({
+        "pause": paused,
+        "synchronous_mode": match settings.durability {
+            Durability::Async => json!(false),
+            Durability::Quorum | Durability::QuorumRelaxed => json!("quorum"),
+        },
+        "synchronous_mode_strict": settings.durability == Durability::Quorum,
+        "synchronous_node_count": settings.acks,
+        // As it always is here.
+        "postgresql": { "use_pg_rewind": true, "use_slots": true, "parameters": settings.parameters },
+    });
+    if !settings.hba.is_empty() {
+        all["postgresql"]["pg_hba"] = json!(settings.hba);
+    }
+    if !settings.ident.is_empty() {
+        all["postgresql"]["pg_ident"] = json!(settings.ident);
+    }
+    all
+}
+
+/// Changes what it names; `null` takes a value away.
+pub(in crate::http) async fn patch(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let state = desk.store.state();
+    take(desk, &headers, &bytes, &state, state.settings.clone()).await
+}
+
+/// The same, and all that it does not name is as usual.
+pub(in crate::http) async fn put(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let state = desk.store.state();
+    let now = state.settings.clone();
+    // Patroni has nothing that stands for these.
+    let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
+    take(
+        desk,
+        &headers,
+        &bytes,
+        &state,
+        Settings { timing, across_zones, clone_rate_mb, ..Settings::default() },
+    )
+    .await
+}
+
+/// `from`: what is changed, as it was in `state`; refused if others have changed it since.
+async fn take(
+    desk: Desk,
+    headers: &HeaderMap,
+    bytes: &Bytes,
+    state: &ClusterState,
+    from: Settings,
+) -> Answer {
+    let unfit = |why: &str| {
+        let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
+        problem(StatusCode::BAD_REQUEST, "TAN0616", why, &advice)
+    };
+    let asked: Map<String, Value> =
+        serde_json::from_slice(bytes).map_err(|e| unfit(&format!("the request can't be read: {e}")))?;
+    let Wanted { settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
+    if settings != state.settings {
+        settings::change(&desk, settings, Some(state.settings_since), false).await?;
+    }
+    match pause {
+        Some(true) if !state.ctl.paused => drop(submit(&desk, Change::Pause).await?),
+        Some(false) if state.ctl.paused => drop(submit(&desk, Change::Resume).await?),
+        _ => {}
+    }
+    Ok(show(State(desk), headers.clone()).await)
+}
+
+#[derive(Debug, PartialEq)]
+struct Wanted {
+    settings: Settings,
+    pause: Option<bool>,
+}
+
+/// What `from` becomes with `asked`; the first thing that can't be, in words.
+fn wanted(from: Settings, asked: &Map<String, Value>) -> Result<Wanted, String> {
+    let mut wanted = Wanted { settings: from, pause: None };
+    let s = &mut wanted.settings;
+    let (mut mode, mut strict) =
+        (s.durability != Durability::Async, s.durability != Durability::QuorumRelaxed);
+    for (name, value) in asked {
+        match (name.as_str(), value) {
+            ("pause", _) => wanted.pause = Some(truth(value).ok_or("pause is true or false")?),
+            ("synchronous_mode", Value::String(word)) if word == "quorum" => mode = true,
+            ("synchronous_mode", _) => {
+                mode = truth(value).ok_or("synchronous_mode is quorum, true or false")?
+            }
+            ("synchronous_mode_strict", _) => {
+                strict = truth(value).ok_or("synchronous_mode_strict is true or false")?;
+            }
+            ("synchronous_node_count", Value::Null) => s.acks = Settings::default().acks,
+            ("synchronous_node_count", _) => {
+                let count = value.as_u64().and_then(|n| u32::try_from(n).ok());
+                s.acks = count.ok_or("synchronous_node_count is a whole number")?;
+            }
+            ("postgresql", Value::Object(all)) => postgresql(s, all)?,
+            _ => return Err(format!("'{name}' has no meaning here")),
+        }
+    }
+    s.durability = match (mode, strict) {
+        (false, _) => Durability::Async,
+        (true, true) => Durability::Quorum,
+        (true, false) => Durability::QuorumRelaxed,
+    };
+    Ok(wanted)
+}
+
+fn truth(value: &Value) -> Option<bool> {
+    match value {
+        Value::Null => Some(false),
+        Value::Bool(set) => Some(*set),
+        Value::String(word) => match word.as_str() {
+            "on" | "true" => Some(true),
+            "off" | "false" => Some(false),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn postgresql(s: &mut Settings, asked: &Map<String, Value>) -> Result<(), String> {
+    for (name, value) in asked {
+        match (name.as_str(), value) {
+            ("parameters", Value::Null) => s.parameters.clear(),
+            ("parameters", Value::Object(all)) => parameters(&mut s.parameters, all)?,
+            ("pg_hba", _) => s.hba = lines(value).ok_or("pg_hba is a list of lines")?,
+            ("pg_ident", _) => s.ident = lines(value).ok_or("pg_ident is a list of lines")?,
+            ("use_pg_rewind" | "use_slots", Value::Bool(true)) => {}
+            _ => return Err(format!("'postgresql.{name}' has no meaning here")),
+        }
+    }
+    Ok(())
+}
+
+fn parameters(into: &mut BTreeMap<String, String>, asked: &Map<String, Value>) -> Result<(), String> {
+    for (name, value) in asked {
+        let name = name.to_ascii_lowercase();
+        match value {
+            Value::Null => drop(into.remove(&name)),
+            Value::String(text) => drop(into.insert(name, text.clone())),
+            Value::Bool(set) => drop(into.insert(name, if *set { "on" } else { "off" }.to_string())),
+            Value::Number(number) => drop(into.insert(name, number.to_string())),
+            _ => return Err(format!("the parameter '{name}' is neither text nor number")),
+        }
+    }
+    Ok(())
+}
+
+fn lines(value: &Value) -> Option<Vec<String>> {
+    match value {
+        Value::Null => Some(Vec::new()),
+        Value::Array(all) => all.iter().map(|line| line.as_str().map(str::to_string)).collect(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(asked: &Value) -> Result<Wanted, String> {
+        let parameters = BTreeMap::from([("work_mem".to_string(), "8MB".to_string())]);
+        wanted(Settings { parameters, ..Settings::default() }, asked.as_object().unwrap())
+    }
+
+    #[test]
+    fn patronis_names_change_what_they_stand_for() {
+        let asked = json!({
+            "pause": true, "synchronous_mode": "off",
+            "postgresql": { "parameters": { "work_mem": null, "Max_Connections": 200, "hot_standby": true } },
+        });
+        let found = after(&asked).unwrap();
+        assert_eq!((found.pause, found.settings.durability), (Some(true), Durability::Async));
+        let parameters: Vec<String> =
+            found.settings.parameters.iter().map(|(n, v)| format!("{n}={v}")).collect();
+        assert_eq!(parameters, ["hot_standby=on", "max_connections=200"]);
+        let relaxed = after(&json!({ "synchronous_mode_strict": false })).unwrap();
+        assert_eq!(relaxed.settings.durability, Durability::QuorumRelaxed);
+    }
+
+    #[test]
+    fn what_has_no_meaning_here_is_named() {
+        let refused = |asked| after(&asked).unwrap_err();
+        assert_eq!(refused(json!({ "ttl": 30 })), "'ttl' has no meaning here");
+        assert_eq!(
+            refused(json!({ "postgresql": { "use_slots": false } })),
+            "'postgresql.use_slots' has no meaning here"
+        );
+    }
+
+    #[test]
+    fn what_is_shown_can_be_put_back() {
+        let settings =
+            Settings { hba: vec!["host all all all scram-sha-256".to_string()], ..Settings::default() };
+        let shown = document(&settings, true);
+        assert_eq!(
+            wanted(Settings::default(), shown.as_object().unwrap()).unwrap(),
+            Wanted { settings, pause: Some(true) }
+        );
+    }
+}

@@ -1,0 +1,234 @@
+//! The documents: one node, all members, and the terms that were.
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use cluster::command::{Kind, Member};
+use cluster::report::{Report, ServerState};
+use cluster::{ClusterState, NodeId, Reason};
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use super::Desk;
+use super::here::{Here, Waits};
+use crate::clock;
+
+/// As Patroni prints moments: `2026-12-22 13:51:29.000000+00:00`.
+pub(super) fn moment(unix_ms: u64) -> Value {
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    at.map_or(Value::Null, |at| json!(at.strftime("%Y-%m-%d %H:%M:%S%.6f+00:00").to_string()))
+}
+
+/// Patroni's names for what a member may do, and its zone. What is as usual is not there.
+pub(super) fn tags(m: &Member) -> Map<String, Value> {
+    let mut tags = Map::new();
+    let mut tag = |name: &str, value: Option<Value>| tags.extend(value.map(|v| (name.to_string(), v)));
+    let on = |set: bool| set.then_some(json!(true));
+    tag("nofailover", on(!m.leads()));
+    tag("nosync", on(!m.acknowledges()));
+    tag("noloadbalance", on(m.maintenance));
+    tag("failover_priority", (m.tags.priority != 0).then(|| json!(m.tags.priority)));
+    tag("replicatefrom", m.tags.upstream.as_ref().map(|up| json!(up.as_str())));
+    tag("zone", (!m.tags.zone.is_empty()).then(|| json!(m.tags.zone)));
+    tags
+}
+
+/// `running` and its like, in Patroni's words.
+fn state(report: Option<&Report>) -> &'static str {
+    let working = report.and_then(|r| r.progress.as_ref()).map(|p| p.what.as_str());
+    match report.and_then(|r| r.server.as_ref()).map(|s| s.state) {
+        _ if working == Some("clone") => "creating replica",
+        _ if working == Some("rewind") => "running pg_rewind",
+        Some(ServerState::Primary | ServerState::Standby | ServerState::Promoting) => "running",
+        Some(ServerState::Starting) => "starting",
+        Some(ServerState::Down | ServerState::Empty) | None => "stopped",
+    }
+}
+
+pub(super) async fn patroni(State(desk): State<Desk>) -> Response {
+    Json(document(&desk, &Here::of(&desk))).into_response()
+}
+
+/// This node.
+pub(super) fn document(desk: &Desk, here: &Here) -> Value {
+    let picture = &here.picture;
+    let server = here.server().cloned().unwrap_or_default();
+    let primary = server.state == ServerState::Primary;
+    let mut all = Map::new();
+    let mut say = |name: &str, value: Value| all.insert(name.to_string(), value);
+    say("state", json!(state(here.report.as_ref())));
+    say("role", json!(if primary { "primary" } else { "replica" }));
+    if here.server().is_some() && here.runs() {
+        say("postmaster_start_time", started(desk));
+        say("server_version", json!(server.version));
+        say("timeline", json!(server.lineage.timeline.0));
+        let shown = clock::unix_ms().saturating_sub(server.replay_lag_ms);
+        say(
+            "xlog",
+            match primary {
+                true => json!({ "location": server.end.0 }),
+                false => json!({
+                    "received_location": server.end.0, "replayed_location": server.replay.0, "paused": server.replay_paused,
+                    // Of one that has caught up nobody knows how old its last commit is.
+                    "replayed_timestamp": if server.replay_lag_ms > 0 { moment(shown) } else { Value::Null },
+                }),
+            },
+        );
+    }
+    if here.streams() {
+        say("replication_state", json!("streaming"));
+    }
+    if !primary && here.runs() {
+        match here.waits() {
+            Waits::Always => drop(say("sync_standby", json!(true))),
+            Waits::Among => drop(say("quorum_standby", json!(true))),
+            Waits::Never => {}
+        }
+    }
+    let standbys = standbys(here);
+    if !standbys.is_empty() {
+        say("replication", json!(standbys));
+    }
+    if picture.state.ctl.paused {
+        say("pause", json!(true));
+    }
+    if picture.state.ctl.leader.is_none() || picture.state.ctl.phase != cluster::state::Phase::Open {
+        say("cluster_unlocked", json!(true));
+    }
+    if desk.store.health().leader != 0 {
+        say("dcs_last_seen", json!(clock::unix_ms() / 1000));
+    }
+    if let Some(tags) = here.member().map(tags).filter(|tags| !tags.is_empty()) {
+        say("tags", json!(tags));
+    }
+    if !server.pending_restart.is_empty() {
+        say("pending_restart", json!(true));
+    }
+    if server.sysid != 0 {
+        say("database_system_identifier", json!(server.sysid.to_string()));
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    say("patroni", json!({ "version": version, "scope": picture.state.cluster, "name": here.name.as_str() }));
+    Value::Object(all)
+}
+
+/// Line 3 of `postmaster.pid`, in seconds (PostgreSQL, `miscadmin.h`).
+fn started(desk: &Desk) -> Value {
+    let file = desk.callee.hands.site().dir.pgdata().join("postmaster.pid");
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    text.lines().nth(2).and_then(|s| s.trim().parse::<u64>().ok()).map_or(Value::Null, |s| moment(s * 1000))
+}
+
+/// Who streams from this server, as far as a leader knows.
+fn standbys(here: &Here) -> Vec<Value> {
+    let leading = here.report.as_ref().and_then(|r| r.leading.as_ref());
+    let streaming = leading.into_iter().flat_map(|l| &l.standbys).filter(|s| s.streaming);
+    let one = |s: &cluster::report::StandbyProgress| {
+        let address = here.picture.state.members.get(&s.member.node).map(|m| m.addresses.postgres.as_str());
+        let sync = here.waits_for(&s.member.node);
+        json!({
+            "usename": "tanist_replication", "application_name": s.member.node.as_str(),
+            "client_addr": address.and_then(host_and_port).map(|(host, _)| host), "state": "streaming",
+            "sync_state": match sync { Waits::Never => "async", Waits::Among | Waits::Always => "quorum" },
+            "sync_priority": u8::from(sync != Waits::Never),
+        })
+    };
+    streaming.map(one).collect()
+}
+
+fn host_and_port(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
+}
+
+/// Everybody with a database.
+pub(super) async fn cluster(State(desk): State<Desk>) -> Response {
+    let picture = desk.shared.aged();
+    let here = Here { picture: picture.clone(), report: None, name: desk.config.name.clone() };
+    let agreed = &picture.state;
+    let with_data = agreed.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat());
+    let members: Vec<Value> = with_data.map(|(node, m)| member(&here, node, m)).collect();
+    let mut all = json!({ "members": members, "scope": agreed.cluster });
+    if agreed.ctl.paused {
+        all["pause"] = json!(true);
+    }
+    if let Some((target, at)) = agreed.ctl.target.as_ref().and_then(|t| t.at_ms.map(|at| (t, at))) {
+        all["scheduled_switchover"] = json!({ "at": moment(at) });
+        if let Some(from) = &agreed.ctl.leader {
+            all["scheduled_switchover"]["from"] = json!(from.node.as_str());
+        }
+        if let Some(to) = &target.to {
+            all["scheduled_switchover"]["to"] = json!(to.as_str());
+        }
+    }
+    Json(all).into_response()
+}
+
+fn member(here: &Here, node: &NodeId, m: &Member) -> Value {
+    let picture = &here.picture;
+    let fresh =
+        |(report, age): &(Report, u64)| (*age < api::status::REPORT_AGE_MS_MAX).then(|| report.clone());
+    let report = picture.reports.get(node).and_then(fresh);
+    let server = report.as_ref().and_then(|r| r.server.as_ref());
+    let leads = picture.state.is_led_by(node) && picture.state.ctl.phase == cluster::state::Phase::Open;
+    let streams = server.is_some_and(|s| s.streaming.is_some());
+    let role = match here.waits_for(node) {
+        _ if leads => "leader",
+        Waits::Always => "sync_standby",
+        Waits::Among => "quorum_standby",
+        Waits::Never => "replica",
+    };
+    let state = if streams && !leads { "streaming" } else { state(report.as_ref()) };
+    let mut all = json!({
+        "name": node.as_str(), "role": role, "state": state,
+        "api_url": format!("http://{}/patroni", m.addresses.api),
+    });
+    if let Some((host, port)) = host_and_port(&m.addresses.postgres) {
+        (all["host"], all["port"]) = (json!(host), json!(port));
+    }
+    if let Some(server) = server {
+        all["timeline"] = json!(server.lineage.timeline.0);
+        if !server.pending_restart.is_empty() {
+            all["pending_restart"] = json!(true);
+        }
+    }
+    let tags = tags(m);
+    if !tags.is_empty() {
+        all["tags"] = json!(tags);
+    }
+    if !leads {
+        let of_one = Here { picture: picture.clone(), report: report.clone(), name: node.clone() };
+        let (received, replayed) = (server.map(|s| s.end), server.map(|s| s.replay));
+        for (what, lsn, lag) in [
+            ("receive_", received, of_one.lag(true)),
+            ("replay_", replayed, of_one.lag(false)),
+            ("", received, of_one.lag(true)),
+        ] {
+            let known = lsn.zip(lag);
+            all[format!("{what}lsn")] = known.map_or(json!("unknown"), |(lsn, _)| json!(lsn.to_string()));
+            all[format!("{what}lag")] = known.map_or(json!("unknown"), |(_, lag)| json!(lag));
+        }
+    }
+    all
+}
+
+pub(super) async fn history(State(desk): State<Desk>) -> Response {
+    Json(terms(&desk.shared.picture().state)).into_response()
+}
+
+/// `[timeline that ended, where, why, when, who leads the next]` for each change of timelines.
+fn terms(state: &ClusterState) -> Vec<Value> {
+    let opened =
+        |term| state.history.iter().find(|e| e.term == term && matches!(e.reason, Reason::Opened { .. }));
+    let why = |term| {
+        let began = |r: &Reason| matches!(r, Reason::TermBegan { .. });
+        state.history.iter().find(|e| e.term == term && began(&e.reason)).map(|e| e.reason.to_string())
+    };
+    let grown = state.elections.iter().filter(|e| e.parent_tli.0 != 0 && e.parent_tli != e.tli);
+    let line = |e: &cluster::state::Election| {
+        let end = e.opened?.switch_lsn.0;
+        let at = opened(e.term).map_or(Value::Null, |e| moment(e.at_ms));
+        Some(json!([e.parent_tli.0, end, why(e.term).unwrap_or_default(), at, e.leader.node.as_str()]))
+    };
+    grown.filter_map(line).collect()
+}

@@ -1,0 +1,213 @@
+//! New passwords for Tanist's own roles and a new token, carried to every member while everything runs.
+//!
+//! Each round looks at what all members know, and has them go the next step ([`order`]). So it does
+//! not matter who began, whether he lived, or who leads meanwhile.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::time::Duration;
+
+use api::certificates::{HALF_WAY, SecretsBody};
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::Response;
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId};
+use postgres::perform::Superuser;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::verbs::{Answer, authorise, body, done};
+use super::{Desk, problem};
+use crate::calls::Call;
+use crate::secrets::Ask;
+use crate::secrets::known::{Set, Standing};
+use crate::secrets::order::{self, Standings, Step};
+
+/// Longest that it is tried again, a little less than clients wait for an answer.
+const LIMIT: Duration = Duration::from_secs(3);
+/// Between two tries.
+const AGAIN: Duration = Duration::from_millis(200);
+
+pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: SecretsBody = body(&bytes)?;
+    // A task of its own: a client that goes away breaks no step off.
+    let replaced = tokio::spawn(async move { replace(&desk, &asked).await }).await;
+    replaced.unwrap_or_else(|why| Err(half_way(&why.to_string())))
+}
+
+async fn replace(desk: &Desk, asked: &SecretsBody) -> Answer {
+    let (all, away) = standings(desk).await;
+    if order::next(&all) == Step::Make {
+        // Who is away now would know no password afterwards that is good.
+        if let Some(why) = away {
+            let what = format!("not every member can be given new passwords ({why})");
+            let advice = "Nothing was changed. Bring it back, or take it out, then ask again";
+            return Err(problem(StatusCode::CONFLICT, "TAN0665", &what, advice));
+        }
+        begin(desk, asked).await?;
+    }
+    let (began, mut superuser) = (Instant::now(), false);
+    loop {
+        let known = desk.callee.secrets.vault.known();
+        superuser |= known.replaces_superuser();
+        match round(desk).await {
+            Ok(true) => return Ok(done(&desk.shared.picture().state, said(desk, superuser), false)),
+            Ok(false) => {}
+            Err(why) if began.elapsed() > LIMIT => return Err(half_way(&why)),
+            // A leader that changes, say.
+            Err(_) => sleep(AGAIN).await,
+        }
+    }
+}
+
+fn said(desk: &Desk, superuser: bool) -> String {
+    let token = desk.config.token_file.display();
+    let whose = if superuser { "Tanist's own roles and the superuser" } else { "Tanist's own roles" };
+    format!(
+        "{whose} have new passwords, and the API has a new token; the old ones are refused. Every member has them in its files: whoever else has a copy of '{token}' needs the new one"
+    )
+}
+
+fn half_way(why: &str) -> Response {
+    let what = format!("not every member uses the new passwords yet ({why})");
+    let advice = "Nobody is shut out: old and new ones are good. Bring back or take out whom this names; the same command goes on from here";
+    problem(StatusCode::CONFLICT, HALF_WAY, &what, advice)
+}
+
+/// What those know who answer, and who does not.
+async fn standings(desk: &Desk) -> (Standings, Option<String>) {
+    let (mut all, mut away) = (Standings::new(), Vec::new());
+    for (node, said) in ask_each::<Standing>(desk, everybody(desk, &Ask::Standing)).await {
+        match said {
+            Ok(standing) => drop(all.insert(node, standing)),
+            Err(why) => away.push(format!("{node}: {why}")),
+        }
+    }
+    (all, Some(away.join("; ")).filter(|a| !a.is_empty()))
+}
+
+/// One step by everybody who has not gone it; true when none is left.
+async fn round(desk: &Desk) -> Result<bool, String> {
+    let state = desk.shared.picture().state.clone();
+    let (all, away) = standings(desk).await;
+    if let Some(why) = away {
+        return Err(why);
+    }
+    match order::next(&all) {
+        Step::Make => return Ok(true),
+        Step::Offer { print, holder, to } => {
+            let hand = |(to, seen)| (holder.clone(), Ask::Hand { print: print.clone(), to, seen });
+            tell_each(desk, to.into_iter().map(hand).collect()).await?;
+        }
+        Step::Use { print, by } => {
+            // The leader first, as its roles say what is good.
+            let (first, rest) = by.into_iter().partition(|node| Some(node) == leader(&state));
+            for some in [first, rest] {
+                tell_each(desk, to_all(some, &Ask::Use(print.clone()))).await?;
+            }
+        }
+        Step::Forget { print, by } => {
+            let leader = leader(&state).ok_or("nobody leads")?;
+            tell_each(desk, to_all(vec![leader.clone()], &Ask::Settle(print.clone()))).await?;
+            // This one last: who asked with the old token can ask here again.
+            let (last, rest) = by.into_iter().partition(|node| *node == desk.config.name);
+            for some in [rest, last] {
+                tell_each(desk, to_all(some, &Ask::Forget(print.clone()))).await?;
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Has each do its part; the first that does not says why.
+async fn tell_each(desk: &Desk, asked: Vec<(NodeId, Ask)>) -> Result<(), String> {
+    let told = ask_each::<bool>(desk, asked).await;
+    told.into_iter().try_for_each(|(node, said)| said.map(drop).map_err(|why| format!("{node}: {why}")))
+}
+
+/// At once, as some may be far away.
+async fn ask_each<T: DeserializeOwned + Send + 'static>(
+    desk: &Desk,
+    asked: Vec<(NodeId, Ask)>,
+) -> Vec<(NodeId, Result<T, String>)> {
+    let (mut all, state) = (JoinSet::new(), desk.shared.picture().state.clone());
+    for (node, asked) in asked {
+        let (callee, state) = (desk.callee.clone(), state.clone());
+        all.spawn(async move {
+            let said = callee.ask_member(&state, &node, &Call::Secrets(asked)).await;
+            (node, said)
+        });
+    }
+    all.join_all().await
+}
+
+fn to_all(nodes: Vec<NodeId>, asked: &Ask) -> Vec<(NodeId, Ask)> {
+    nodes.into_iter().map(|node| (node, asked.clone())).collect()
+}
+
+fn everybody(desk: &Desk, asked: &Ask) -> Vec<(NodeId, Ask)> {
+    let state = desk.shared.picture().state.clone();
+    let all = state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node.clone());
+    to_all(all.collect(), asked)
+}
+
+fn leader(state: &ClusterState) -> Option<&NodeId> {
+    state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open).map(|l| &l.node)
+}
+
+fn not_now(what: &str, advice: &str) -> Response {
+    problem(StatusCode::CONFLICT, "TAN0667", what, &format!("Nothing was changed. {advice}"))
+}
+
+/// Makes a new set, known to this member alone, if nothing speaks against it.
+async fn begin(desk: &Desk, asked: &SecretsBody) -> Result<(), Response> {
+    let picture = desk.shared.aged();
+    let believed = desk.callee.certificates.tell().map_err(|why| not_now(&why, "Look at the agent's log"))?;
+    if believed.believed.len() > 1 {
+        let what = "the old authority is believed still, so who has its key could read the new passwords";
+        return Err(not_now(what, "Finish that first: 'tanist certs rotate --finish'"));
+    }
+    if let Some((node, _)) = picture.reports.iter().find(|(_, (report, _))| report.progress.is_some()) {
+        let what = format!("{node} is being made to agree with the leader, by a connection that would end");
+        return Err(not_now(&what, "'tanist status' shows when that is done"));
+    }
+    let Some(leader) = leader(&picture.state) else {
+        return Err(not_now("nobody leads", "'tanist status' shows why"));
+    };
+    let keeps = asked.keep_superuser || !is_superuser_ours(desk, leader).await?;
+    let failed = |why: String| not_now(&why, "Look at the agent's log");
+    let known = desk.callee.secrets.vault.known();
+    let set = Set::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
+    let offer = Ask::Offer { set, seen: known.standing() };
+    tell_each(desk, vec![(desk.config.name.clone(), offer)]).await.map_err(failed)
+}
+
+/// Whether the superuser's password is one that Tanist made and no client uses.
+async fn is_superuser_ours(desk: &Desk, leader: &NodeId) -> Result<bool, Response> {
+    let all = ask_each::<Option<Superuser>>(desk, everybody(desk, &Ask::Superuser)).await;
+    let (mut ours, mut clients) = (false, Vec::new());
+    for (node, said) in all {
+        let unknown = |why: String| {
+            let what = format!("whether clients use the superuser's password is not known ({node}: {why})");
+            not_now(&what, "--keep-superuser leaves it as it is")
+        };
+        let Some(found) = said.map_err(unknown)? else { continue };
+        ours |= found.ours && node == *leader;
+        clients.extend(found.clients);
+    }
+    clients.sort();
+    clients.dedup();
+    if !ours || clients.is_empty() {
+        return Ok(ours);
+    }
+    let what = format!(
+        "clients are logged in as the superuser, by the password that Tanist made, and could not come again (from {})",
+        clients.join(", ")
+    );
+    let advice = "Give applications a role of their own, and end who is a stranger; or leave the superuser's password as it is, with --keep-superuser";
+    Err(problem(StatusCode::CONFLICT, "TAN0668", &what, &format!("Nothing was changed. {advice}")))
+}

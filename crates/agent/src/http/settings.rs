@@ -1,0 +1,131 @@
+//! `/v1/settings`: the cluster's settings, and the only way to change them. Nothing is agreed that
+//! a member's own PostgreSQL would refuse.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use cluster::command::{Change, Command};
+use cluster::{ClusterState, Settings};
+
+use api::settings::{Body, Document, HIDDEN, Restart, Taken};
+
+use super::verbs::{Answer, authorise, submit};
+use super::{Desk, problem};
+use crate::clock;
+use crate::settings::{Judged, judge};
+
+const UNCHANGED: &str = "Nothing was changed";
+
+/// Whoever has no token is not shown what may hold a password.
+pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    let picture = desk.shared.picture();
+    let state = &picture.state;
+    let waiting = picture.reports.iter().filter_map(|(node, (report, _))| {
+        let names = &report.server.as_ref()?.pending_restart;
+        (!names.is_empty()).then(|| (node.to_string(), names.clone()))
+    });
+    let mut document = Document {
+        settings: state.settings.clone(),
+        since: state.settings_since,
+        old: state.old_settings.iter().cloned().collect(),
+        waiting: waiting.collect(),
+    };
+    if authorise(&desk, &headers).is_err() {
+        document.settings = for_all(&document.settings);
+        document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
+    }
+    Json(document).into_response()
+}
+
+/// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
+pub(super) fn for_all(settings: &Settings) -> Settings {
+    let secret = |name: &str| name.ends_with("_command") || name.ends_with("conninfo") || name.contains('.');
+    let mut plain = settings.clone();
+    for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| secret(name)) {
+        *value = HIDDEN.to_string();
+    }
+    for line in plain.hba.iter_mut().filter(|line| line.contains("passwd") || line.contains("secret")) {
+        *line = HIDDEN.to_string();
+    }
+    plain
+}
+
+pub(super) async fn put(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
+        let what = format!("the request can't be read: {e}");
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
+    })?;
+    let mut settings = asked.settings;
+    settings.parameters =
+        settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+    Ok(Json(change(&desk, settings, asked.from, asked.dry_run).await?).into_response())
+}
+
+/// Has settings agreed that no member's PostgreSQL would refuse.
+pub(super) async fn change(
+    desk: &Desk,
+    settings: Settings,
+    from: Option<u64>,
+    dry_run: bool,
+) -> Result<Taken, Response> {
+    if settings.parameters.values().chain(&settings.hba).any(|value| value == HIDDEN) {
+        let what = "these settings were read without the token, so some values are missing";
+        return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
+    }
+    let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
+    let before = desk.shared.picture().state.clone();
+    // What the store would refuse need not be asked of anybody.
+    let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change: change.clone() };
+    before
+        .apply(&command)
+        .map_err(|why| problem(StatusCode::CONFLICT, why.code(), &why.to_string(), UNCHANGED))?;
+    let judged = judge(&desk.callee, &before, &settings).await;
+    accepted(&judged)?;
+    let after = if dry_run { before.clone() } else { submit(desk, change).await? };
+    Ok(taken(&before, &after, &settings, judged, dry_run))
+}
+
+/// Refused where any member refuses, or none could be asked.
+fn accepted(judged: &Judged) -> Result<(), Response> {
+    if judged.answered == 0 {
+        let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
+        let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
+        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
+    }
+    let Some((first, _)) = judged.refused.first_key_value() else { return Ok(()) };
+    let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
+    let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
+    let all = judged.refused.iter().map(|(why, nodes)| {
+        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        format!("{} (says {})", plain(why), nodes.join(", "))
+    });
+    Err(problem(StatusCode::CONFLICT, code, &all.collect::<Vec<_>>().join("; "), UNCHANGED))
+}
+
+fn taken(
+    before: &ClusterState,
+    after: &ClusterState,
+    settings: &Settings,
+    judged: Judged,
+    dry_run: bool,
+) -> Taken {
+    let restart = judged.restart.iter().map(|(name, (from, to))| Restart::new(name, from, to)).collect();
+    let said = if dry_run {
+        "every member that could be asked would take them".to_string()
+    } else {
+        format!("the settings of revision {} are in force", after.settings_since)
+    };
+    Taken {
+        said,
+        changes: before.settings.differences(settings),
+        restart,
+        unasked: judged.unasked.into_iter().map(|(node, why)| (node.to_string(), why)).collect(),
+        since: after.settings_since,
+        dry_run,
+    }
+}

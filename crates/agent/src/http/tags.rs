@@ -1,0 +1,31 @@
+//! What a member may do: its tags, changed one by one.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use api::verbs::TagsBody;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use cluster::command::Change;
+
+use super::verbs::{Answer, authorise, body, done, must_leave_a_majority, parse_node, submit};
+use super::{Desk, problem};
+
+pub(super) async fn set(
+    State(desk): State<Desk>,
+    headers: HeaderMap,
+    Path(node): Path<String>,
+    bytes: Bytes,
+) -> Answer {
+    authorise(&desk, &headers)?;
+    let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
+    let old = desk.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
+    let tags = asked.onto(&old).map_err(|e| {
+        problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
+    })?;
+    if tags.no_vote && !old.no_vote {
+        must_leave_a_majority(&desk, &node)?;
+    }
+    let state = submit(&desk, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
+    Ok(done(&state, format!("{node} is tagged {tags}"), false))
+}

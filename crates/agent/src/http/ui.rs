@@ -1,0 +1,150 @@
+//! The dashboard's page and its files, which are part of the binary.
+//!
+//! The page asks nobody but agents of this cluster, runs no script and takes no
+//! style that is not a file of ours, and can't be framed; the browser is told so
+//! (Content-Security-Policy) and holds it to that.
+
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+
+use super::{Desk, problem};
+
+/// One file of the dashboard.
+struct File {
+    name: &'static str,
+    kind: &'static str,
+    bytes: &'static [u8],
+}
+
+macro_rules! file {
+    ($name:literal, $kind:literal) => {
+        File { name: $name, kind: $kind, bytes: include_bytes!(concat!("../../ui/", $name)) }
+    };
+}
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+macro_rules! script {
+    ($name:literal) => {
+        File { name: $name, kind: SCRIPT, bytes: include_bytes!(concat!("../../ui/", $name)) }
+    };
+}
+
+const PAGE: File = file!("index.html", "text/html; charset=utf-8");
+const FILES: &[File] = &[
+    file!("style.css", "text/css; charset=utf-8"),
+    file!("mark.svg", "image/svg+xml"),
+    script!("app.js"),
+    script!("actions.js"),
+    script!("answers.js"),
+    script!("charts.js"),
+    script!("dom.js"),
+    script!("lanes.js"),
+    script!("ribbon.js"),
+    script!("samples.js"),
+    script!("servers.js"),
+    script!("sheet.js"),
+    script!("story.js"),
+    script!("stream.js"),
+    script!("upkeep.js"),
+    script!("view.js"),
+    script!("words.js"),
+];
+
+/// Which page this binary has: an open one of another begins anew.
+pub(super) fn version() -> u32 {
+    FILES.iter().chain([&PAGE]).fold(0, |all, f| crc32c::crc32c_append(all, f.bytes))
+}
+
+/// Whether the client is a browser that wants a page.
+pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
+    let accepts = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
+    accepts.flat_map(|v| v.split(',')).any(|kind| kind.trim().starts_with("text/html"))
+}
+
+/// The page, with leave to ask the other members should this agent die.
+pub(super) fn page(desk: &Desk) -> Response {
+    let state = &desk.shared.picture().state;
+    let members: Vec<&str> = state.members.values().map(|m| m.addresses.api.as_str()).collect();
+    let headers = [
+        (header::CONTENT_TYPE, PAGE.kind.to_string()),
+        (header::CACHE_CONTROL, "no-cache".to_string()),
+        (header::VARY, "accept".to_string()),
+        (header::CONTENT_SECURITY_POLICY, policy(&members)),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_string()),
+        (header::REFERRER_POLICY, "no-referrer".to_string()),
+    ];
+    (headers, PAGE.bytes).into_response()
+}
+
+fn policy(members: &[&str]) -> String {
+    // An address is checked where it is agreed on; one that could end the directive is left out all the same.
+    let plain =
+        |a: &&&str| !a.is_empty() && a.chars().all(|c| c.is_ascii_alphanumeric() || ".:-[]_".contains(c));
+    let others: String = members.iter().filter(plain).map(|a| format!(" http://{a}")).collect();
+    format!(
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'{others}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    )
+}
+
+pub(super) async fn file(State(_): State<Desk>, Path(name): Path<String>, headers: HeaderMap) -> Response {
+    let Some(file) = FILES.iter().find(|f| f.name == name) else {
+        return problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /");
+    };
+    // Asked for each time, and sent again only after an upgrade.
+    let tag = format!("\"{:08x}\"", crc32c::crc32c(file.bytes));
+    let known = headers.get(header::IF_NONE_MATCH).is_some_and(|t| t.as_bytes() == tag.as_bytes());
+    let about = [
+        (header::ETAG, tag),
+        (header::CACHE_CONTROL, "no-cache".to_string()),
+        (header::CONTENT_TYPE, file.kind.to_string()),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_string()),
+    ];
+    if known {
+        return (StatusCode::NOT_MODIFIED, about).into_response();
+    }
+    (about, Bytes::from_static(file.bytes)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn browsers_get_the_page_and_tools_do_not() {
+        let wanted = |accept: &str| {
+            is_wanted(&HeaderMap::from_iter([(
+                header::ACCEPT,
+                header::HeaderValue::from_str(accept).unwrap(),
+            )]))
+        };
+        assert!(wanted("text/html,application/xhtml+xml,*/*;q=0.8"));
+        assert!(!wanted("*/*") && !wanted("application/json") && !is_wanted(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn the_dashboard_stays_small() {
+        let all: usize = FILES.iter().chain([&PAGE]).map(|f| f.bytes.len()).sum();
+        assert!(all < 200_000, "{all} bytes");
+    }
+
+    #[test]
+    fn every_script_that_the_page_names_is_there() {
+        let page = std::str::from_utf8(PAGE.bytes).unwrap();
+        let text = |f: &File| String::from_utf8_lossy(f.bytes).into_owned();
+        let scripts: String = FILES.iter().filter(|f| f.kind == SCRIPT).map(text).collect();
+        let named = page.split("\"/ui/").skip(1).chain(scripts.split("from \"./").skip(1));
+        for name in named.filter_map(|rest| rest.split('"').next()) {
+            assert!(FILES.iter().any(|f| f.name == name), "{name} is not in the binary");
+        }
+    }
+
+    #[test]
+    fn no_address_can_widen_the_policy() {
+        let said = policy(&["10.0.0.1:8008", "x; script-src *", ""]);
+        assert!(said.contains("connect-src 'self' http://10.0.0.1:8008; base-uri"), "{said}");
+    }
+}

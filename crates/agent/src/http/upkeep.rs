@@ -1,0 +1,198 @@
+//! What operators do to a cluster that is well: restarts, maintenance, reloads, pauses; now, or
+//! when its time has come.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use api::settings::{LIMITS, Restart};
+use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use cluster::command::{Change, Command};
+use cluster::plan::Task;
+use cluster::{ClusterState, NodeId, Refused};
+use failover::forecast::{self, Order, Turns, Unwise};
+
+use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unwise};
+use super::{Desk, problem};
+use crate::clock;
+use crate::settings::judge;
+use crate::shared::Picture;
+
+/// A moment that is still to come.
+fn later(at_ms: Option<u64>) -> Option<u64> {
+    at_ms.filter(|at| *at > clock::unix_ms())
+}
+
+async fn plan(desk: &Desk, at_ms: u64, task: Task) -> Answer {
+    let said = format!("it is planned: {task}");
+    let state = submit(desk, Change::Plan { at_ms, task }).await?;
+    let id = state.plans.last().map_or(0, |p| p.id);
+    Ok(done(&state, format!("{said} (number {id})"), false))
+}
+
+/// What begins for a while is given its end first: so it never lasts because an answer was lost.
+async fn ends(
+    desk: &Desk,
+    from_ms: u64,
+    for_ms: Option<u64>,
+    task: Task,
+) -> Result<(), axum::response::Response> {
+    let Some(for_ms) = for_ms else { return Ok(()) };
+    submit(desk, Change::Plan { at_ms: from_ms.saturating_add(for_ms), task }).await.map(drop)
+}
+
+pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
+    let picture = desk.shared.aged();
+    let leader_first = leader_first || a_limit_falls(&desk, &picture).await;
+    if let Some(at) = later(at_ms).filter(|_| !dry_run) {
+        return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
+    }
+    let order = Order { nodes, leader_first, anyway };
+    let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
+    let said = foretold(&picture.state, &turns);
+    if dry_run {
+        return Ok(done(&picture.state, format!("it would restart {said}"), true));
+    }
+    let state = submit(&desk, turns.change).await?;
+    Ok(done(&state, format!("a restart is under way of {said}"), false))
+}
+
+/// Whether what waits for a restart is a limit that a standby must not have below its leader's,
+/// and falls: with the leader's restart last it would never come into force. Where others rise
+/// these go first, and the next restart is for those that fall.
+async fn a_limit_falls(desk: &Desk, picture: &Picture) -> bool {
+    let servers = picture.reports.values().filter_map(|(r, _)| r.server.as_ref());
+    if !servers.flat_map(|s| &s.pending_restart).any(|name| LIMITS.contains(&name.as_str())) {
+        return false;
+    }
+    let state = &picture.state;
+    let waits = judge(&desk.callee, state, &state.settings).await.restart;
+    let order = |leader_first| {
+        let mut all = waits.iter().map(|(name, (from, to))| Restart::new(name, from, to));
+        all.any(|r| r.leader_first == Some(leader_first))
+    };
+    order(true) && !order(false)
+}
+
+fn foretold(state: &ClusterState, turns: &Turns) -> String {
+    let names = |all: &[NodeId]| all.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
+    let mut said = names(&turns.order);
+    if turns.order.len() > 1 {
+        said += ", one after the other";
+    }
+    if let Some(leader) = state.ctl.leader.as_ref().filter(|l| turns.order.contains(&l.node)) {
+        said += &format!("; before {} is restarted another takes over, if one can", leader.node);
+    }
+    if !turns.down.is_empty() {
+        said += &format!("; {} runs no server now", names(&turns.down));
+    }
+    said
+}
+
+pub(super) async fn cancel_restart(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+    authorise(&desk, &headers)?;
+    let state = submit(&desk, Change::CancelRestart { why: None }).await?;
+    Ok(done(&state, "nobody else is restarted; one that is at it goes on".to_string(), false))
+}
+
+pub(super) async fn reload(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let when: WhenBody = body(&bytes)?;
+    if let Some(at) = later(when.at_ms) {
+        return plan(&desk, at, Task::Reload).await;
+    }
+    let state = submit(&desk, Change::Reload).await?;
+    Ok(done(&state, "every server reads its configuration again".to_string(), false))
+}
+
+pub(super) async fn pause(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let when: WhenBody = body(&bytes)?;
+    if later(when.at_ms).is_none() {
+        // What is refused must not leave its end behind.
+        let pause = Command { at_ms: 0, by: desk.config.name.clone(), change: Change::Pause };
+        desk.shared.picture().state.apply(&pause).map_err(|why| unwise(why.into()))?;
+    }
+    ends(&desk, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
+    if let Some(at) = later(when.at_ms) {
+        return plan(&desk, at, Task::Pause).await;
+    }
+    let state = submit(&desk, Change::Pause).await?;
+    Ok(done(&state, "automatic failover is paused".to_string(), false))
+}
+
+pub(super) async fn resume(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let when: WhenBody = body(&bytes)?;
+    if let Some(at) = later(when.at_ms) {
+        return plan(&desk, at, Task::Resume).await;
+    }
+    let state = submit(&desk, Change::Resume).await?;
+    Ok(done(&state, "automatic failover is on".to_string(), false))
+}
+
+pub(super) async fn maintenance(
+    State(desk): State<Desk>,
+    headers: HeaderMap,
+    Path(node): Path<String>,
+    bytes: Bytes,
+) -> Answer {
+    authorise(&desk, &headers)?;
+    let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
+    let task = |on| Task::Maintain { node: node.clone(), on };
+    if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
+        ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
+        return plan(&desk, at, task(asked.on)).await;
+    }
+    let leads = foresee(&desk, &node, asked.on).map_err(unwise)?;
+    if asked.dry_run {
+        let first = if leads { "another would take over, and then " } else { "" };
+        let word =
+            if asked.on { "begin: no commit waits for it, and it does not come to lead" } else { "end" };
+        let said = format!("{first}maintenance of {node} would {word}");
+        return Ok(done(&desk.shared.picture().state, said, true));
+    }
+    ends(&desk, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
+    if leads {
+        let state = submit(&desk, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
+        return Ok(done(
+            &state,
+            format!("another takes over from {node}, and then its maintenance begins"),
+            false,
+        ));
+    }
+    let state = submit(&desk, Change::Maintain { node: node.clone(), on: asked.on }).await?;
+    let word = if asked.on { "has begun" } else { "is over" };
+    Ok(done(&state, format!("maintenance of {node} {word}"), false))
+}
+
+/// Whether another has to take over first.
+fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
+    let picture = desk.shared.aged();
+    let me = &desk.config.name;
+    if on && forecast::maintenance(scene(&picture), node)? {
+        forecast::switchover(scene(&picture), me, None)?;
+        return Ok(true);
+    }
+    let change = Change::Maintain { node: node.clone(), on };
+    picture.state.apply(&Command { at_ms: 0, by: me.clone(), change })?;
+    Ok(false)
+}
+
+pub(super) async fn unplan(State(desk): State<Desk>, headers: HeaderMap, Path(id): Path<String>) -> Answer {
+    authorise(&desk, &headers)?;
+    let known = id.parse().map_err(|_| {
+        let why = Refused::NoSuchPlan(0);
+        problem(
+            StatusCode::BAD_REQUEST,
+            why.code(),
+            &format!("'{id}' is no number of a plan"),
+            "'tanist schedule' lists them",
+        )
+    })?;
+    let state = submit(&desk, Change::Unplan { id: known, outcome: None }).await?;
+    Ok(done(&state, format!("number {known} is called off"), false))
+}

@@ -1,0 +1,74 @@
+//! Opens the store that this host's configuration names: the agents' own, or an etcd.
+
+use std::path::Path;
+
+use api::HostConfig;
+use api::store_config;
+use cluster::ClusterState;
+use peers::{Kind as Word, Peers};
+use store::embedded::{self, DiskError, Outgoing, Start, Wire};
+use store::{Store, etcd};
+
+use crate::build;
+use crate::seat::store_dir;
+use crate::start::random_number;
+
+/// A store, and where the words of other members' stores go in: none come where an etcd keeps the state.
+pub(crate) type Opened = (Store, Option<Wire>);
+
+/// How `store` reaches the etcd that is configured.
+#[must_use]
+pub(crate) fn access(configured: &store_config::Store) -> etcd::Config {
+    let of = configured.clone();
+    etcd::Config {
+        endpoints: of.endpoints,
+        prefix: of.prefix,
+        user: of.user.zip(of.password_file),
+        ca: of.ca,
+        identity: of.cert.zip(of.key),
+    }
+}
+
+/// Whether this host was a member before.
+///
+/// # Errors
+/// It was, with its store elsewhere than is configured; in words.
+pub(crate) fn was_member(config: &HostConfig) -> Result<bool, String> {
+    let dir = store_dir(config);
+    let (own, in_etcd) = (embedded::exists(&dir), etcd::exists(&dir));
+    let (was, is) = match config.etcd() {
+        Some(_) if own => ("in the agents themselves", "an etcd"),
+        None if in_etcd => ("in an etcd", "none"),
+        Some(_) | None => return Ok(own || in_etcd),
+    };
+    Err(format!(
+        "TAN0218: the cluster state of this member is kept {was}, and [store] in its configuration names {is}. Nothing was started; set [store] back"
+    ))
+}
+
+/// Opens it. `told` is what a member said who gave us our seat.
+pub(crate) fn open(
+    config: &HostConfig,
+    dir: &Path,
+    start: &Start,
+    told: Option<ClusterState>,
+    peers: &Peers,
+) -> Result<Opened, DiskError> {
+    let Some(configured) = config.etcd() else {
+        let to = peers.clone();
+        // From the store's own thread: nobody need wake up to pass on what may wait.
+        let say = move |m: Outgoing| match m.idle {
+            true => to.send_along(&m.to, Word::Raft, m.body),
+            false => to.send(&m.to, Word::Raft, m.body),
+        };
+        let (store, wire) = embedded::open(dir, &config.cluster, start, say, build::level())?;
+        return Ok((store, Some(wire)));
+    };
+    let start = match start {
+        Start::Again => etcd::Start::Again,
+        Start::Bootstrap => etcd::Start::Claim(random_number()),
+        Start::Join(seat) => etcd::Start::Join(*seat, Box::new(told.unwrap_or_default())),
+    };
+    let who = (config.cluster.as_str(), &config.name);
+    etcd::open(&access(configured), dir, who, &start, build::level()).map(|store| (store, None))
+}

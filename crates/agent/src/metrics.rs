@@ -1,0 +1,62 @@
+//! `/metrics`: what this agent knows of the cluster, and what it measured of its own host.
+//!
+//! The page is made anew from what is, each time somebody asks. Nothing is counted for it and
+//! nothing is remembered, so a series that is no longer true is no longer there: a leader's
+//! standbys vanish from its page with its leadership. Explained in docs/metrics.md, which a
+//! test holds against this.
+
+mod agreed;
+mod changes;
+mod measured;
+
+use api::Vitals;
+use api::exposition::{Form, Page};
+use api::proxies::ProxyStatus;
+use cluster::command::Kind;
+
+use crate::shared::Picture;
+
+/// What the page is made of.
+pub struct Scene<'a> {
+    /// Name of the cluster.
+    pub cluster: &'a str,
+    /// What is agreed, and what everybody last said.
+    pub picture: &'a Picture,
+    /// What was measured here.
+    pub vitals: &'a Vitals,
+    /// How clients of the proxies fare that follow this agent.
+    pub proxies: &'a [ProxyStatus],
+}
+
+impl Scene<'_> {
+    /// A witness has none that could be up.
+    fn has_server(&self) -> bool {
+        let mut members = self.picture.state.members.iter();
+        members.find(|(n, _)| n.as_str() == self.vitals.node).is_none_or(|(_, m)| m.kind == Kind::Data)
+    }
+}
+
+/// The whole page.
+#[must_use]
+pub fn page(scene: &Scene<'_>, form: Form) -> String {
+    let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
+    let mut page = Page::new("tanist_", form, &labels);
+    agreed::write(&mut page, scene);
+    changes::write(&mut page, &scene.picture.state);
+    measured::write(&mut page, scene.vitals, scene.has_server());
+    page.end()
+}
+
+/// Milliseconds as seconds.
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1e3
+}
+
+/// One of `all` is so, and the others are not.
+fn states(page: &mut Page, name: &str, help: &str, all: &[&str], now: &str) {
+    page.family(name, "gauge", help);
+    all.iter().for_each(|state| page.value(name, &[(name, state)], u8::from(*state == now)));
+}
+
+#[cfg(test)]
+mod tests;

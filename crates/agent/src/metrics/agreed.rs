@@ -1,0 +1,94 @@
+//! The cluster as this agent sees it: who leads, whether writes are taken, what the next
+//! failure would cost, and who is heard.
+
+use api::exposition::Page;
+use api::proxies::ProxyStatus;
+use api::status::{MemberStatus, Status};
+
+use super::{Scene, seconds, states};
+use crate::shared::Picture;
+
+pub(super) fn write(page: &mut Page, scene: &Scene<'_>) {
+    let picture = scene.picture;
+    let status = api::status(&picture.state, &picture.reports, None, picture.etcd.as_ref());
+    page.family("build_info", "gauge", "Always 1; its labels say what runs.");
+    page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
+    control(page, &status, &scene.vitals.node);
+    outlook(page, &status);
+    members(page, &status, picture, &scene.vitals.node);
+    page.family("problem", "gauge", "1 for each problem that 'tanist status' shows, by its code.");
+    let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
+    codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
+    proxies(page, scene.proxies);
+}
+
+fn proxies(page: &mut Page, all: &[ProxyStatus]) {
+    let mut each = |name: &str, help: &str, of: &dyn Fn(&ProxyStatus) -> Vec<(&'static str, f64)>| {
+        page.family(name, "gauge", help);
+        for p in all {
+            let who = [("proxy", p.name.as_str()), ("listens", p.listens.as_str())];
+            for (state, n) in of(p) {
+                let labels: Vec<_> =
+                    who.into_iter().chain((!state.is_empty()).then_some(("state", state))).collect();
+                page.value(name, &labels, n);
+            }
+        }
+    };
+    each("subscriber_clients", "Clients of each proxy that follows this agent, by what they do.", &|p| {
+        let idle = p.clients.saturating_sub(p.active + p.waiting + p.held);
+        let states = [("active", p.active), ("waiting", p.waiting), ("held", p.held), ("idle", idle)];
+        states.map(|(state, n)| (state, n as f64)).to_vec()
+    });
+    each("subscriber_wait_seconds", "How long the first of those who wait or are held does so.", &|p| {
+        vec![("", seconds(p.wait_ms))]
+    });
+    each("subscriber_servers", "Connections of each such proxy to servers.", &|p| {
+        vec![("", p.servers as f64)]
+    });
+}
+
+fn control(page: &mut Page, s: &Status, me: &str) {
+    let role = s.members.iter().find(|m| m.name == me).map_or("", |m| m.role.as_str());
+    let roles = ["leader", "standby", "witness", "wal-witness"];
+    states(page, "role", "1 for what this node is.", &roles, role);
+    page.one("term", "gauge", "The current term: grows with each change of leaders.", s.term);
+    let phases = ["revoking", "elected", "open"];
+    states(page, "phase", "1 for how far the term is: only an open one takes writes.", &phases, &s.phase);
+    let began = "When that phase began, Unix seconds.";
+    page.one("phase_start_time_seconds", "gauge", began, seconds(s.since_ms));
+    let writable = "1 while the leader takes writes and they are acknowledged.";
+    page.one("writable", "gauge", writable, u8::from(s.writable));
+    page.one("paused", "gauge", "1 while automatic failover is off.", u8::from(s.paused));
+    let planned = u8::from(s.switchover.is_some());
+    page.one("switchover_planned", "gauge", "1 while a switchover is planned or under way.", planned);
+    page.one("commit_acks", "gauge", "Standbys that must acknowledge a commit.", s.sync.acks);
+    let degraded = "1 while commits wait for fewer copies than the durability asks for.";
+    page.one("degraded", "gauge", degraded, u8::from(s.degraded));
+}
+
+fn outlook(page: &mut Page, s: &Status) {
+    let may_fail = "Hosts that may fail at once, whichever they are, and writes go on.";
+    page.one("failures_survivable", "gauge", may_fail, s.outlook.may_fail);
+    page.family("promotion_seconds", "gauge", "How long writes would be away if the leader were lost now.");
+    s.outlook.away_ms.iter().for_each(|ms| page.value("promotion_seconds", &[], seconds(*ms)));
+    let at_risk = "Acknowledged WAL that would be lost with the leader now.";
+    page.one("at_risk_bytes", "gauge", at_risk, s.outlook.at_risk_bytes);
+}
+
+fn members(page: &mut Page, s: &Status, picture: &Picture, me: &str) {
+    let mut each = |name: &str, help: &str, of: &dyn Fn(&MemberStatus) -> f64| {
+        page.family(name, "gauge", help);
+        s.members.iter().for_each(|m| page.value(name, &[("member", &m.name)], of(m)));
+    };
+    let age = |node: &str| picture.reports.iter().find(|(n, _)| n.as_str() == node).map(|(_, (_, age))| *age);
+    // Whoever was never heard has been silent for as long as this agent listens, at least.
+    let up = picture.reports.iter().find(|(n, _)| n.as_str() == me).map_or(0, |(_, (r, _))| r.up_ms);
+    each("heartbeat_age_seconds", "How long ago this agent last heard each member.", &|m| {
+        seconds(age(&m.name).unwrap_or(up))
+    });
+    each("acknowledges", "1 for each member that may acknowledge commits.", &|m| f64::from(u8::from(m.sync)));
+    page.family("member_state", "gauge", "1 for what each member does now.");
+    s.members.iter().for_each(|m| {
+        page.value("member_state", &[("member", &m.name), ("role", &m.role), ("state", &m.state)], 1);
+    });
+}

@@ -1,0 +1,154 @@
+//! Changes of leaders: how many, why, and how long each part of the last one took.
+//!
+//! Read from the agreed history, so every agent says the same, whenever it began. That
+//! history forgets after a thousand events: what is counted in it is no counter.
+
+use api::exposition::Page;
+use cluster::command::Trigger;
+use cluster::state::Event;
+use cluster::{ClusterState, NodeId, Reason, Term};
+
+use super::seconds;
+
+/// Every reason for which a term begins.
+const REASONS: [&str; 5] = ["planned", "resigned", "missed", "operator", "stuck"];
+
+fn reason(trigger: &Trigger) -> &'static str {
+    match trigger {
+        Trigger::HandedOver { .. } => "planned",
+        Trigger::Resigned { .. } => "resigned",
+        Trigger::Missed { .. } => "missed",
+        Trigger::Operator { .. } => "operator",
+        Trigger::Stuck { .. } => "stuck",
+    }
+}
+
+/// One change of leaders that ended well; moments in Unix milliseconds.
+struct Change<'a> {
+    trigger: &'a Trigger,
+    from: String,
+    to: String,
+    /// When a switchover was to begin.
+    asked: Option<u64>,
+    began: u64,
+    elected: u64,
+    opened: u64,
+}
+
+pub(super) fn write(page: &mut Page, state: &ClusterState) {
+    let elections = state.elections.len();
+    page.one("elections_total", "counter", "Elections since the cluster was made.", elections);
+    let triggers: Vec<&str> = state.history.iter().filter_map(began).map(|(t, _)| reason(t)).collect();
+    let help = "Changes of leaders that the history still tells of, by what began them.";
+    page.family("leader_changes", "gauge", help);
+    for name in REASONS {
+        let count = triggers.iter().filter(|t| **t == name).count();
+        page.value("leader_changes", &[("reason", name)], count);
+    }
+    let last = last(state);
+    let help = "When the last change of leaders ended, Unix seconds; from whom, to whom and why.";
+    page.family("last_change_time_seconds", "gauge", help);
+    if let Some(c) = &last {
+        let labels = [("reason", reason(c.trigger)), ("from", &c.from), ("to", &c.to)];
+        page.value("last_change_time_seconds", &labels, seconds(c.opened));
+    }
+    page.family("last_change_phase_seconds", "gauge", "How long each part of the last change took.");
+    for (phase, ms) in last.iter().flat_map(phases) {
+        page.value("last_change_phase_seconds", &[("phase", phase)], seconds(ms));
+    }
+}
+
+/// Where clocks of two hosts are apart, a part may seem to take no time.
+fn phases(c: &Change<'_>) -> [(&'static str, u64); 4] {
+    let silence = if let Trigger::Missed { silent_ms, .. } = c.trigger { *silent_ms } else { 0 };
+    let handover = c.asked.filter(|_| matches!(c.trigger, Trigger::HandedOver { .. }));
+    [
+        ("silence", silence),
+        ("handover", handover.map_or(0, |asked| c.began.saturating_sub(asked))),
+        ("election", c.elected.saturating_sub(c.began)),
+        ("opening", c.opened.saturating_sub(c.elected)),
+    ]
+}
+
+fn began(e: &Event) -> Option<(&Trigger, Option<&NodeId>)> {
+    if let Reason::TermBegan { trigger, old_leader } = &e.reason {
+        Some((trigger, old_leader.as_ref()))
+    } else {
+        None
+    }
+}
+
+/// When a switchover that was asked for was to begin.
+fn asked(e: &Event) -> Option<u64> {
+    if let Reason::SwitchoverAsked { at_ms, .. } = &e.reason {
+        Some(at_ms.unwrap_or(0).max(e.at_ms))
+    } else {
+        None
+    }
+}
+
+/// The newest change whose term took writes.
+fn last(state: &ClusterState) -> Option<Change<'_>> {
+    let opened = state.history.iter().rfind(|e| matches!(e.reason, Reason::Opened { .. }))?;
+    let of = |term: Term| state.history.iter().filter(move |e| e.term == term);
+    let elected = of(opened.term).find(|e| matches!(e.reason, Reason::Elected { .. }))?;
+    let (first, (trigger, old)) = of(opened.term).find_map(|e| began(e).map(|b| (e, b)))?;
+    // Asked for once, and again when the leader chose whom it goes to: what was called off is over.
+    let called_off = |e: &Event| matches!(e.reason, Reason::SwitchoverCancelled(_));
+    let before = state.history.iter().rev().filter(|e| e.revision < first.revision);
+    let before = before.take_while(|e| e.term.next() == opened.term && !called_off(e));
+    Some(Change {
+        trigger,
+        from: old.map(ToString::to_string).unwrap_or_default(),
+        to: if let Reason::Elected { leader, .. } = &elected.reason {
+            leader.to_string()
+        } else {
+            String::new()
+        },
+        asked: before.filter_map(asked).last(),
+        began: first.at_ms,
+        elected: elected.at_ms,
+        opened: opened.at_ms,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::{Lsn, MemberId, Position, Rule, Timeline};
+
+    /// What is told of a history of these events, a second apart.
+    fn told(events: Vec<(u64, Reason)>) -> Vec<(&'static str, u64)> {
+        let event = |(i, (term, reason)): (usize, (u64, Reason))| {
+            let (by, i) = (NodeId::new("n1").unwrap(), i as u64 + 1);
+            Event { at_ms: 1_000 * i, revision: i, term: Term(term), by, reason }
+        };
+        let history = events.into_iter().enumerate().map(event).collect();
+        let state = ClusterState { history, ..ClusterState::default() };
+        last(&state).iter().flat_map(phases).collect()
+    }
+
+    #[test]
+    fn a_switchover_lasts_from_when_it_was_asked_for() {
+        let node = |name: &str| NodeId::new(name).unwrap();
+        let asked = |to: Option<&str>| Reason::SwitchoverAsked { to: to.map(node), at_ms: None };
+        let leader = MemberId::new(node("n1"), 1);
+        let trigger = Trigger::HandedOver { leader, term: Term(1) };
+        let (position, rule) = (Position::new(Term(1), Lsn(9)), Rule::leader_only());
+        let leader = node("n2");
+        let elected =
+            Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: true };
+        let events = vec![
+            (1, asked(None)),
+            (1, Reason::SwitchoverCancelled("not now".to_string())),
+            (1, asked(None)),
+            (1, asked(Some("n2"))),
+            (2, Reason::TermBegan { trigger, old_leader: Some(node("n1")) }),
+            (2, elected),
+            (2, Reason::Opened { leader, timeline: Timeline(2), switch_lsn: Lsn(9) }),
+        ];
+        let parts = [("silence", 0), ("handover", 2_000), ("election", 1_000), ("opening", 1_000)];
+        assert_eq!(told(events.clone()), parts);
+        assert!(told(events[..5].to_vec()).is_empty(), "it has not ended yet");
+    }
+}

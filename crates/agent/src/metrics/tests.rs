@@ -1,0 +1,175 @@
+//! The page of a leader that has everything, held against its explanation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use api::vitals::{Disk, Server, Slot, Stream};
+use cluster::command::{Kind, Member, MemberState, Trigger};
+use cluster::report::{Leading, Report, StandbyProgress};
+use cluster::state::{Event, Phase};
+use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, Rule, Term, Timeline};
+
+use super::*;
+
+fn id(name: &str) -> MemberId {
+    MemberId::new(NodeId::new(name).unwrap(), 1)
+}
+
+/// n1 led until n2 and n3 missed it; n2 leads since.
+fn history() -> Vec<Reason> {
+    let node = |name: &str| NodeId::new(name).unwrap();
+    let by = BTreeSet::from([node("n2"), node("n3")]);
+    let trigger = Trigger::Missed { by, silent_ms: 520 };
+    let position = Position::new(Term(1), Lsn(90));
+    let (leader, rule) = (node("n2"), Rule::leader_only());
+    vec![
+        Reason::TermBegan { trigger, old_leader: Some(node("n1")) },
+        Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: false },
+        Reason::Opened { leader, timeline: Timeline(2), switch_lsn: Lsn(90) },
+    ]
+}
+
+fn state() -> ClusterState {
+    let mut state = ClusterState::default();
+    for (i, name) in ["n1", "n2", "n3"].iter().enumerate() {
+        let member = Member {
+            incarnation: 1,
+            raft_id: i as u64 + 1,
+            kind: Kind::Data,
+            state: MemberState::Voter,
+            ..Member::default()
+        };
+        state.members.insert(NodeId::new(name).unwrap(), member);
+    }
+    (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(2), Phase::Open, Some(id("n2")));
+    let rule = Rule::new(BTreeSet::from([id("n1"), id("n3")]), 1).unwrap();
+    let mode = state.settings.durability;
+    state.rules.push(ActiveRule { term: Term(2), leader: id("n2"), sub: 1, rule, mode });
+    let event = |(i, reason): (usize, Reason)| {
+        let by = NodeId::new("n3").unwrap();
+        Event { at_ms: 1_000 + 50 * i as u64, revision: i as u64 + 1, term: Term(2), by, reason }
+    };
+    state.history = history().into_iter().enumerate().map(event).collect();
+    state
+}
+
+fn picture() -> Picture {
+    let row = |member| StandbyProgress {
+        member,
+        streaming: true,
+        sent: Lsn(100),
+        write: Lsn(100),
+        flush: Lsn(100),
+        replay: Lsn(100),
+        reply_age_ms: 10,
+        replay_lag_ms: 0,
+    };
+    let standbys = vec![row(id("n3"))];
+    let leading = Leading { writable: true, end: Lsn(100), standbys, ..Leading::default() };
+    let own = Report { leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
+    let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
+    Picture { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Picture::default() }
+}
+
+fn vitals() -> Vitals {
+    let stream = |name: &str, flush_lag_bytes| Stream {
+        name: name.to_string(),
+        state: "streaming".to_string(),
+        flush_lag_bytes,
+        ..Stream::default()
+    };
+    let streams = vec![stream("n3", 0), stream("backup", 7), stream("backup", 9)];
+    let slot = Slot { name: "tanist_n3_1".into(), wal_status: "reserved".into(), ..Slot::default() };
+    let server = Server { streams, slots: vec![slot], database_bytes: 7, ..Server::default() };
+    Vitals { node: "n2".into(), server: Some(server), disk: Some(Disk::default()), ..Vitals::default() }
+}
+
+fn whole(form: Form) -> String {
+    let proxy =
+        ProxyStatus { name: "app1".into(), clients: 40, held: 12, wait_ms: 300, ..Default::default() };
+    let scene = Scene { cluster: "shop", picture: &picture(), vitals: &vitals(), proxies: &[proxy] };
+    page(&scene, form)
+}
+
+#[test]
+fn a_witness_misses_no_server() {
+    let mut picture = picture();
+    let up = |picture: &Picture| {
+        let vitals = Vitals { node: "n3".to_string(), ..Vitals::default() };
+        let text = page(&Scene { cluster: "shop", picture, vitals: &vitals, proxies: &[] }, Form::Text);
+        text.lines().find_map(|l| l.strip_prefix("tanist_postgres_up")).map(|l| l.ends_with(" 1"))
+    };
+    assert_eq!(up(&picture), Some(false));
+    let state = Arc::make_mut(&mut picture.state);
+    state.members.get_mut(&NodeId::new("n3").unwrap()).unwrap().kind = Kind::Witness;
+    assert_eq!(up(&picture), None);
+}
+
+/// Name and kind of each family of the page.
+fn families(page: &str) -> BTreeSet<(String, String)> {
+    let types = page.lines().filter_map(|l| l.strip_prefix("# TYPE tanist_")?.split_once(' '));
+    types.map(|(name, kind)| (name.to_string(), kind.to_string())).collect()
+}
+
+#[test]
+fn every_figure_is_explained_and_every_explained_one_is_there() {
+    let text = include_str!("../../../../docs/metrics.md");
+    let row = |l: &str| {
+        let (name, rest) = l.strip_prefix("| `")?.split_once("` | ")?;
+        Some((name.to_string(), rest.split_once(" |")?.0.to_string()))
+    };
+    let explained: BTreeSet<_> = text.lines().filter_map(row).collect();
+    assert_eq!(families(&whole(Form::Text)), explained);
+}
+
+#[test]
+fn no_series_is_there_twice() {
+    for form in [Form::Text, Form::OpenMetrics] {
+        let text = whole(form);
+        let mut seen = BTreeSet::new();
+        for line in text.lines().filter(|l| !l.starts_with('#')) {
+            let (series, value) = line.rsplit_once(' ').unwrap();
+            assert!(value.parse::<f64>().is_ok() && seen.insert(series.to_string()), "{line}");
+            assert!(series.contains("{cluster=\"shop\",node=\"n2\""), "{line}");
+        }
+        assert!(seen.len() > 50, "{text}");
+    }
+}
+
+#[test]
+fn a_failover_is_told_with_its_parts() {
+    let text = whole(Form::Text);
+    for said in [
+        "role=\"leader\"} 1",
+        "tanist_writable{cluster=\"shop\",node=\"n2\"} 1",
+        "leader_changes{cluster=\"shop\",node=\"n2\",reason=\"missed\"} 1",
+        "reason=\"missed\",from=\"n1\",to=\"n2\"} 1.1",
+        "phase=\"silence\"} 0.52",
+        "phase=\"election\"} 0.05",
+        "phase=\"opening\"} 0.05",
+        "stream_lag_bytes{cluster=\"shop\",node=\"n2\",standby=\"backup\",stage=\"flush\"} 9",
+        "stream_lag_seconds{cluster=\"shop\",node=\"n2\",standby=\"n3\",stage=\"flush\"} 0",
+        "heartbeat_age_seconds{cluster=\"shop\",node=\"n2\",member=\"n1\"} 60",
+        "heartbeat_age_seconds{cluster=\"shop\",node=\"n2\",member=\"n3\"} 0.04",
+    ] {
+        assert!(text.contains(said), "{said} is not in\n{text}");
+    }
+}
+
+/// Every `tanist_…` in a text, without that.
+fn named(text: &str) -> BTreeSet<&str> {
+    let name = |rest: &&str| rest.find(|c: char| c != '_' && !c.is_ascii_lowercase()).unwrap_or(rest.len());
+    text.split("tanist_").skip(1).map(|rest| &rest[..name(&rest)]).filter(|n| !n.is_empty()).collect()
+}
+
+#[test]
+fn alerts_and_dashboard_ask_for_figures_that_exist() {
+    let (agents, proxies) =
+        (include_str!("../../../../docs/metrics.md"), include_str!("../../../../docs/proxy-metrics.md"));
+    let alerts = include_str!("../../../../packaging/prometheus/alerts.yml");
+    let dashboard = include_str!("../../../../packaging/grafana/tanist.json");
+    for name in named(alerts).union(&named(dashboard)) {
+        let (page, own) = name.strip_prefix("proxy_").map_or((agents, *name), |own| (proxies, own));
+        assert!(page.contains(&format!("\n| `{own}` |")), "tanist_{name} is nowhere explained");
+    }
+}

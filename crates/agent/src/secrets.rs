@@ -1,0 +1,296 @@
+//! The cluster's own secrets on this host: the passwords of Tanist's roles, and the API's token.
+//! They lie in files, are shown and taken by this agent, and can be replaced while everything runs.
+//!
+//! Replacing them goes in steps that everybody takes together ([`order`]), and between the first and
+//! the last both old and new ones are good ([`known`]). They travel by mutual TLS only, and only to
+//! the address that is agreed for a member: whoever merely asks gets none.
+//!
+//! Never logs them, and never ends a connection for them but those of strangers.
+
+pub(crate) mod follow;
+pub(crate) mod known;
+pub(crate) mod order;
+
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use api::HostConfig;
+use cluster::NodeId;
+use cluster::command::Kind;
+use peers::Peers;
+use postgres::perform::{Hands, Superuser};
+use postgres::{Keyring, RunAs, Secrets, durable};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use tokio::sync::Mutex;
+
+use crate::calls::{Call, ask};
+use crate::http::HttpError;
+use crate::shared::Shared;
+use crate::start::{StartError, server_dir};
+use known::{Known, Print, Set, Standing, Wanted};
+
+/// Longest that the standbys may take to have the leader's new roles.
+const SETTLED: Duration = Duration::from_secs(2);
+
+/// What is asked of a member about its secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ask {
+    /// What it knows: a `Standing`.
+    Standing,
+    /// Whose the superuser's password is: a `Superuser`.
+    Superuser,
+    /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
+    Hand {
+        /// Which set.
+        print: Print,
+        /// To whom.
+        to: NodeId,
+        /// What that one knew.
+        seen: Standing,
+    },
+    /// Know this set as well: `true`.
+    Offer {
+        /// It.
+        set: Set,
+        /// What was known there.
+        seen: Standing,
+    },
+    /// Use this one: `true`.
+    Use(Print),
+    /// Whether its server leads, and our roles have this one there: `true`.
+    Settle(Print),
+    /// Know nothing older than this one: `true`.
+    Forget(Print),
+    /// The asker knows none that is good: it is sent all that is known here: `true`.
+    Lack,
+    /// All that the sender knows, for one that said so: `true`.
+    Take(Box<Known>),
+}
+
+/// Where they lie, and in what state they are.
+pub(crate) struct Vault {
+    config: HostConfig,
+    /// Both sets, while there are two. The other files follow from it.
+    between: PathBuf,
+    known: RwLock<Arc<Known>>,
+    pub keyring: Keyring,
+}
+
+impl Vault {
+    /// Reads the files of this host.
+    ///
+    /// # Errors
+    /// `NoSecrets`, `Http` where the token is of no use, `Postgres`.
+    pub fn open(config: &HostConfig) -> Result<Vault, StartError> {
+        let dir = server_dir(config)?.secrets();
+        let between = between(config);
+        let kept = durable::read_if_there(&between)?;
+        let known = match kept.and_then(|text| serde_json::from_slice::<Known>(&text).ok()) {
+            Some(known) => {
+                // Where an agent died before it had written all of them.
+                derive(config, &known)?;
+                known
+            }
+            None => {
+                let secrets = Secrets::load(&dir)?.ok_or(StartError::NoSecrets(dir))?;
+                Known { used: Set::new(&secrets, &read_token(config)?), other: None }
+            }
+        };
+        let keyring = Keyring::new(known.used.secrets()?);
+        keyring.replace(known.used.secrets()?, other(&known)?);
+        let config = config.clone();
+        Ok(Vault { config, between, known: RwLock::new(Arc::new(known)), keyring })
+    }
+
+    /// What is known now.
+    pub fn known(&self) -> Arc<Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Digests of the API's tokens that are good, first the one in use.
+    pub fn tokens(&self) -> Vec<[u8; 32]> {
+        self.known().sets().map(|set| Sha256::digest(set.token.as_bytes()).into()).collect()
+    }
+
+    /// On disk first, then in force.
+    fn replace(&self, new: Known) -> postgres::Result<()> {
+        let (used, other) = (new.used.secrets()?, other(&new)?);
+        if new.other.is_some() {
+            let text = serde_json::to_vec(&new).unwrap_or_default();
+            durable::replace(&self.between, &text, RunAs::current())?;
+        }
+        derive(&self.config, &new)?;
+        if new.other.is_none() {
+            durable::remove(&self.between)?;
+        }
+        self.keyring.replace(used, other);
+        *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+        Ok(())
+    }
+}
+
+/// Where both sets lie, while there are two: what is there comes before all other files.
+pub(crate) fn between(config: &HostConfig) -> PathBuf {
+    config.tls.key.with_file_name("secrets.between")
+}
+
+fn other(known: &Known) -> postgres::Result<Option<Secrets>> {
+    known.other.as_ref().map(|o| o.set.secrets()).transpose()
+}
+
+/// The files that people, programs and the next start read have what is in use.
+fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
+    known.used.secrets()?.store(&server_dir(config)?.secrets(), RunAs::for_server()?)?;
+    let token = format!("{}\n", known.used.token);
+    durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)
+}
+
+fn read_token(config: &HostConfig) -> Result<String, HttpError> {
+    let path = config.token_file.display().to_string();
+    let text = std::fs::read_to_string(&config.token_file)
+        .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;
+    let token = text.trim();
+    if token.len() < 16 {
+        return Err(HttpError::Token { path, why: "it is shorter than 16 characters".to_string() });
+    }
+    Ok(token.to_string())
+}
+
+/// Answers what is asked about them.
+pub(crate) struct Custody {
+    pub vault: Arc<Vault>,
+    pub hands: Arc<Hands>,
+    pub peers: Peers,
+    pub shared: Arc<Shared>,
+    /// One change at a time; and who may give us all of them, where we have none that is good.
+    pub turn: Mutex<Option<Wanted>>,
+}
+
+type Answer = Result<Value, String>;
+
+impl Custody {
+    /// The answer to a question of `from`.
+    ///
+    /// # Errors
+    /// Why not, in words.
+    pub async fn answer(&self, from: &NodeId, asked: &Ask) -> Answer {
+        let text = |e: postgres::Error| e.to_string();
+        match asked {
+            Ask::Standing => serde_json::to_value(self.vault.known().standing()).map_err(|e| e.to_string()),
+            Ask::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
+            Ask::Superuser => {
+                let found: Superuser = self.hands.superuser().await.map_err(text)?;
+                serde_json::to_value(found).map_err(|e| e.to_string())
+            }
+            changing => self.change(from, changing).await.map(|()| Value::from(true)),
+        }
+    }
+
+    fn config(&self) -> &HostConfig {
+        &self.vault.config
+    }
+
+    /// Whoever has no seat any more may have a certificate still, and has no say.
+    async fn change(&self, from: &NodeId, asked: &Ask) -> Result<(), String> {
+        if !self.shared.picture().state.members.get(from).is_some_and(|m| m.has_seat()) {
+            return Err(format!("{from} is no member of the cluster"));
+        }
+        match asked {
+            Ask::Standing | Ask::Superuser => Ok(()),
+            Ask::Hand { print, to, seen } => {
+                let set = self.set(print).ok_or("it does not know those passwords any more")?;
+                self.send(to, Ask::Offer { set, seen: seen.clone() }).await
+            }
+            Ask::Offer { set, seen } => self.put(|known| known.offered(set.clone(), seen)).await,
+            Ask::Use(print) => {
+                self.put(|known| known.using(print)).await?;
+                self.take_into_use().await
+            }
+            Ask::Settle(print) => self.settle(print).await,
+            Ask::Forget(print) => {
+                let known = self.vault.known();
+                self.put(|known| known.forgetting(print)).await?;
+                self.end_strangers(known.replaces_superuser()).await;
+                Ok(())
+            }
+            Ask::Lack => self.send(from, Ask::Take(Box::new(Known::clone(&self.vault.known())))).await,
+            Ask::Take(theirs) => {
+                let wanted = self.turn.lock().await.take().ok_or("it has asked for no passwords")?;
+                self.put(|known| wanted.given(from, known, Known::clone(theirs))).await?;
+                self.take_into_use().await
+            }
+        }
+    }
+
+    fn set(&self, print: &Print) -> Option<Set> {
+        self.vault.known().sets().find(|set| set.print() == *print).cloned()
+    }
+
+    /// Secrets go where the member is by agreement, whoever asked for them, and to ourselves directly.
+    async fn send(&self, to: &NodeId, asked: Ask) -> Result<(), String> {
+        if *to == self.config().name {
+            return Box::pin(self.change(to, &asked)).await;
+        }
+        let state = self.shared.picture().state.clone();
+        let member = state.members.get(to).filter(|m| m.has_seat()).ok_or("it is no member any more")?;
+        ask::<bool>(&self.peers, &member.addresses.peers, &Call::Secrets(asked)).await.map(drop)
+    }
+
+    async fn put(&self, how: impl FnOnce(&Known) -> Result<Known, String>) -> Result<(), String> {
+        let _turn = self.turn.lock().await;
+        let known = self.vault.known();
+        let new = how(&known)?;
+        if new == *known {
+            return Ok(());
+        }
+        let vault = self.vault.clone();
+        durable::off_loop(move || vault.replace(new)).await.map_err(|e| e.to_string())
+    }
+
+    /// In our server, if it leads; else for its next connection to the leader.
+    async fn take_into_use(&self) -> Result<(), String> {
+        if self.config().kind != Kind::Data {
+            return Ok(());
+        }
+        self.hands.renew_credential().await.map_err(|e| e.to_string())?;
+        // A server that is down is no hindrance: it has them from the leader, or gets them when it leads.
+        if let Err(why) = self.hands.settle_roles().await {
+            tracing::info!(%why, "the server's roles get their new passwords later");
+        }
+        Ok(())
+    }
+
+    async fn settle(&self, print: &Print) -> Result<(), String> {
+        if self.vault.known().used.print() != *print {
+            return Err("it uses other passwords".to_string());
+        }
+        let text = |e: postgres::Error| e.to_string();
+        if !self.hands.settle_roles().await.map_err(text)? {
+            return Err("its server does not lead yet".to_string());
+        }
+        // Whoever leads next has them as well: nobody knows the old ones then that may be in its roles.
+        let state = self.shared.picture().state.clone();
+        for standing in &state.rules {
+            self.hands.barrier(&standing.rule, SETTLED).await.map_err(text)?;
+        }
+        Ok(())
+    }
+
+    /// Whoever came in by an old password would stay for as long as the connection lasts.
+    async fn end_strangers(&self, superusers: bool) {
+        if self.config().kind != Kind::Data {
+            return;
+        }
+        let state = self.shared.picture().state.clone();
+        let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
+        match self.hands.end_strangers(&members, superusers).await {
+            Ok(0) => {}
+            Ok(ended) => tracing::info!(ended, "sessions that began with an old password were ended"),
+            Err(why) => tracing::warn!(%why, "sessions that began with an old password may go on"),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Keeps what this host shows its leader in step with what the leader's server asks for.
+//!
+//! Matters only where secrets are being replaced, and a leader has changed meanwhile; and at the
+//! start, for a host that was invited, or off, when they were.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::NodeId;
+use tokio::time::Instant;
+
+use super::known::{Standing, Wanted};
+use super::{Ask, Custody};
+use crate::calls::{Call, ask};
+
+/// Between two looks.
+const LOOK: Duration = Duration::from_millis(500);
+/// After a look at the start that told nothing.
+const AGAIN: Duration = Duration::from_secs(5);
+
+impl Custody {
+    /// Looks until the agent ends.
+    pub async fn keep(self: Arc<Self>) {
+        let (mut sure, mut next) = (None, Instant::now());
+        loop {
+            tokio::time::sleep(LOOK).await;
+            // What one leader takes another may refuse.
+            let now = (self.shared.picture().state.ctl.leader.clone(), self.vault.known());
+            if now.1.other.is_none() && (sure.as_ref() == Some(&now) || Instant::now() < next) {
+                continue;
+            }
+            match self.look(sure.is_none()).await {
+                Ok(true) => sure = Some(now),
+                Ok(false) => next = Instant::now() + AGAIN,
+                Err(why) => {
+                    tracing::debug!(%why, "which passwords the leader has is not known");
+                    next = Instant::now() + AGAIN;
+                }
+            }
+        }
+    }
+
+    /// Whether what we have is known to be good. The `first` time we may have been away.
+    async fn look(&self, first: bool) -> Result<bool, String> {
+        let state = self.shared.picture().state.clone();
+        let Some(leader) = state.ctl.leader.as_ref().map(|l| l.node.clone()) else { return Ok(false) };
+        if leader == self.config().name {
+            return self.hands.settle_roles().await.map_err(|e| e.to_string());
+        }
+        let Some(member) = state.members.get(&leader) else { return Ok(false) };
+        let address = &member.addresses.peers;
+        let ours = self.vault.known().standing();
+        let theirs: Standing = ask(&self.peers, address, &Call::Secrets(Ask::Standing)).await?;
+        if ours != self.vault.known().standing() {
+            return Ok(false); // The answer may be older than what we have.
+        }
+        if ours.has_missed(&theirs) || (first && ours.takes_forgotten(&theirs)) {
+            return self.fetch(leader, address, ours).await.map(|()| true);
+        }
+        self.vault.keyring.show_other(ours.uses != theirs.uses);
+        // Also where that is no news: it may have failed the last time.
+        self.hands.renew_credential().await.map_err(|e| e.to_string())?;
+        Ok(true)
+    }
+
+    /// The others went on without us: the leader's agent sends us what is good now.
+    async fn fetch(&self, leader: NodeId, address: &str, seen: Standing) -> Result<(), String> {
+        *self.turn.lock().await = Some(Wanted { of: leader.clone(), seen });
+        ask::<bool>(&self.peers, address, &Call::Secrets(Ask::Lack)).await?;
+        tracing::warn!(%leader, "the cluster's passwords were replaced while this host was away; it has the new ones");
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! What comes next when the cluster's secrets are replaced: a pure function of what every member
+//! knows. Whoever asks for it goes on from where another, who died or runs beside him, has come to.
+//!
+//! ```text
+//!   make one ─▶ everybody knows it ─▶ everybody uses it ─▶ everybody forgets the old one
+//! ```
+//! Where two were made at once, the smaller print wins, whoever looks. A set that anybody uses has
+//! been known to all, so it is the one.
+
+use std::collections::BTreeMap;
+
+use cluster::NodeId;
+
+use super::known::{Print, Standing};
+
+/// What every member knows.
+pub type Standings = BTreeMap<NodeId, Standing>;
+
+/// The next step, for those who have not gone it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing has begun: a new set is needed.
+    Make,
+    /// `holder` hands the set to these, who must still stand as they were seen.
+    Offer {
+        /// Which.
+        print: Print,
+        /// Who has it.
+        holder: NodeId,
+        /// Who lacks it.
+        to: Standings,
+    },
+    /// These use it, and the leader's roles have it.
+    Use {
+        /// Which.
+        print: Print,
+        /// Who does not yet.
+        by: Vec<NodeId>,
+    },
+    /// Once the leader's roles have it, these take nothing older any more.
+    Forget {
+        /// Which stays.
+        print: Print,
+        /// Who takes an older one.
+        by: Vec<NodeId>,
+    },
+}
+
+/// What is to be done next.
+#[must_use]
+pub fn next(all: &Standings) -> Step {
+    let Some(print) = target(all) else { return Step::Make };
+    let those = |which: &dyn Fn(&Standing) -> bool| -> Vec<NodeId> {
+        all.iter().filter(|(_, s)| which(s)).map(|(node, _)| node.clone()).collect()
+    };
+    let holder = those(&|s| s.is_ready_for(&print)).into_iter().next();
+    let to: Standings =
+        all.iter().filter(|(_, s)| !s.is_ready_for(&print)).map(|(n, s)| (n.clone(), s.clone())).collect();
+    if let Some(holder) = holder.filter(|_| !to.is_empty()) {
+        return Step::Offer { print, holder, to };
+    }
+    let by = those(&|s| s.uses != print);
+    if !by.is_empty() {
+        return Step::Use { print, by };
+    }
+    let by = those(&Standing::takes_older);
+    Step::Forget { print, by }
+}
+
+/// The set that everybody is to come to; `None` where nothing is under way.
+fn target(all: &Standings) -> Option<Print> {
+    let used = all.values().find(|s| s.takes_older()).map(|s| s.uses.clone());
+    used.or_else(|| all.values().filter_map(Standing::next).min().cloned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::secrets::known::{Known, Set};
+
+    /// What someone who asks for new secrets still has to say to whom, by what he saw last.
+    type Operator = Vec<(NodeId, Call)>;
+
+    #[derive(Clone)]
+    enum Call {
+        Offer(Set, Standing),
+        Use(Print),
+        Forget(Print),
+    }
+
+    struct Dice(u64);
+
+    impl Dice {
+        fn roll(&mut self, below: usize) -> usize {
+            self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            usize::try_from(self.0 >> 33).unwrap() % below
+        }
+    }
+
+    type Members = BTreeMap<NodeId, Known>;
+
+    fn look(members: &Members, me: &NodeId) -> Vec<(NodeId, Call)> {
+        let all: Standings = members.iter().map(|(n, k)| (n.clone(), k.standing())).collect();
+        let each = |by: Vec<NodeId>, call: Call| by.into_iter().map(|n| (n, call.clone())).collect();
+        match next(&all) {
+            Step::Make => {
+                vec![(me.clone(), Call::Offer(Set::generate(None).unwrap(), all[me].clone()))]
+            }
+            Step::Offer { print, holder, to } => {
+                let Known { used, other } = &members[&holder];
+                let set = if used.print() == print { used } else { &other.as_ref().unwrap().set };
+                to.into_iter().map(|(n, seen)| (n, Call::Offer(set.clone(), seen))).collect()
+            }
+            Step::Use { print, by } => each(by, Call::Use(print)),
+            Step::Forget { print, by } => each(by, Call::Forget(print)),
+        }
+    }
+
+    fn hear(known: &mut Known, call: Call) -> bool {
+        let heard = match call {
+            Call::Offer(set, seen) => known.offered(set, &seen),
+            Call::Use(print) => known.using(&print),
+            Call::Forget(print) => known.forgetting(&print),
+        };
+        heard.map(|new| *known = new).is_ok()
+    }
+
+    /// Operators at two members ask at once, forget what they were about, and speak from old pictures:
+    /// nobody ever uses what another does not know, and one who goes on alone comes to an end.
+    #[test]
+    fn nobody_is_locked_out_whoever_asks_and_dies() {
+        let name = |i: usize| NodeId::new(&format!("n{i}")).unwrap();
+        let first = Set::generate(None).unwrap();
+        for seed in 0..60 {
+            let mut dice = Dice(seed);
+            let known = Known { used: first.clone(), other: None };
+            let mut members: Members = (0..3).map(|i| (name(i), known.clone())).collect();
+            let mut operators = [Operator::default(), Operator::default()];
+            for _ in 0..120 {
+                let who = dice.roll(2);
+                let operator = &mut operators[who];
+                if operator.is_empty() || dice.roll(12) == 0 {
+                    *operator = look(&members, &name(who));
+                    continue;
+                }
+                let (to, call) = operator.remove(dice.roll(operator.len()));
+                if !hear(members.get_mut(&to).unwrap(), call) {
+                    operator.clear();
+                }
+                for used in members.values().map(|k| k.used.print()) {
+                    let knows = |k: &Known| {
+                        k.used.print() == used || k.other.as_ref().is_some_and(|o| o.set.print() == used)
+                    };
+                    assert!(members.values().all(knows), "seed {seed}: {members:?}");
+                }
+            }
+            assert!(members.values().any(|k| k.used != first), "seed {seed}: nothing came of it");
+            let is_settled = |members: &Members| members.values().all(|k| k.other.is_none());
+            for _ in 0..10 {
+                if !is_settled(&members) {
+                    for (to, call) in look(&members, &name(0)) {
+                        hear(members.get_mut(&to).unwrap(), call);
+                    }
+                }
+            }
+            assert!(is_settled(&members), "seed {seed}: one alone does not end it: {members:?}");
+        }
+    }
+}

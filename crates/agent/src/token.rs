@@ -1,0 +1,104 @@
+//! A one-time token: one line that says where to ask, whom to believe, and a secret.
+//!
+//! Never shown by `Debug`, never logged; the cluster agrees on a hash of its secret only.
+
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use cluster::NodeId;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+/// So that it is known for what it is, and in which version.
+const PREFIX: &str = "tanist1-";
+
+/// What an invited host is given.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// The cluster.
+    pub cluster: String,
+    /// In whose name it may join.
+    pub name: NodeId,
+    /// Agents to ask, `host:port`.
+    pub ask: Vec<String>,
+    /// SHA-256 of the certificate of the authority that vouches for them.
+    pub authority: [u8; 32],
+    /// 160 random bits.
+    pub secret: [u8; 20],
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "(a token for {})", self.name)
+    }
+}
+
+/// A text that is no token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "TAN0035: that is no whole token: it is one long word that begins with 'tanist1-'. Copy the whole line that 'tanist member add' printed"
+)]
+pub struct NoToken;
+
+impl Token {
+    /// The one line.
+    #[must_use]
+    pub fn reveal(&self) -> String {
+        let mut bytes = postcard::to_allocvec(self).unwrap_or_default();
+        // Half a line that was copied is told from a wrong token.
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+    }
+
+    /// What the cluster agrees on: SHA-256 of the secret, lower-case hexadecimal.
+    #[must_use]
+    pub fn sha256(&self) -> String {
+        sha256(&self.secret)
+    }
+}
+
+/// The same of a secret that was shown.
+#[must_use]
+pub fn sha256(secret: &[u8]) -> String {
+    peers::authorities::hex(&Sha256::digest(secret))
+}
+
+impl FromStr for Token {
+    type Err = NoToken;
+
+    fn from_str(text: &str) -> Result<Token, NoToken> {
+        let text = text.trim().strip_prefix(PREFIX).ok_or(NoToken)?;
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| NoToken)?;
+        let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(NoToken)?;
+        if crc32c::crc32c(bytes).to_be_bytes() != *sum {
+            return Err(NoToken);
+        }
+        postcard::from_bytes(bytes).map_err(|_| NoToken)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_one_word_and_half_of_it_is_none() {
+        let token = Token {
+            cluster: "shop".into(),
+            name: NodeId::new("db2").unwrap(),
+            ask: vec!["[fd00::1]:8009".into(), "db3:8009".into()],
+            authority: [7; 32],
+            secret: [9; 20],
+        };
+        let line = token.reveal();
+        assert!(line.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)), "{line}");
+        assert_eq!(line.parse(), Ok(token.clone()));
+        assert_eq!(format!(" {line}\n").parse(), Ok(token.clone()));
+        for bad in [&line[..line.len() - 3], &line[8..], "", "tanist1-", "tanist1-AAAA"] {
+            assert_eq!(bad.parse::<Token>(), Err(NoToken), "{bad}");
+        }
+        assert_eq!(format!("{token:?}"), "(a token for db2)");
+    }
+}

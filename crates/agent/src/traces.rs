@@ -1,0 +1,212 @@
+//! One OpenTelemetry trace for each change of leaders, with its phases.
+//!
+//! Made from the agreed history once the new term is open, by its leader alone, and
+//! sent as OTLP over HTTP in JSON (opentelemetry-proto 1.x, "OTLP/HTTP") to the
+//! collector that the host's configuration names. Its ids follow from the cluster's
+//! name and the term, so a trace that is sent twice is one trace.
+//!
+//! Nothing waits for it, and nobody is told when it can't be sent but the log.
+
+use std::time::Duration;
+
+use api::Client;
+use cluster::command::Trigger;
+use cluster::state::{Event, Phase};
+use cluster::{ClusterState, NodeId, Reason, Term};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use store::Store;
+
+/// How often a trace is sent at most, where no answer comes.
+const TRIES_MAX: u32 = 5;
+/// Between two tries.
+const AGAIN: Duration = Duration::from_secs(2);
+/// `SPAN_KIND_INTERNAL`.
+const INTERNAL: u32 = 1;
+
+/// Sends the trace of each term that `me` opens from now on.
+pub async fn send(collector: String, me: NodeId, store: Store) {
+    let collector = Client { urls: vec![collector], token: None };
+    let mut state = store.watch();
+    let mut told = state.borrow_and_update().ctl.term;
+    while state.changed().await.is_ok() {
+        let now = state.borrow_and_update().clone();
+        let leads = now.is_led_by(&me);
+        if now.ctl.phase == Phase::Open && now.ctl.term > told {
+            told = now.ctl.term;
+            if let Some(trace) = trace(&now, told).filter(|_| leads) {
+                deliver(&collector, told, &trace).await;
+            }
+        }
+    }
+}
+
+async fn deliver(collector: &Client, term: Term, trace: &Value) {
+    for _ in 0..TRIES_MAX {
+        match collector.send::<Value>("POST", "/v1/traces", trace).await {
+            Ok(_) => return,
+            Err(why) => tracing::warn!(%term, %why, "the trace of this term was not taken"),
+        }
+        tokio::time::sleep(AGAIN).await;
+    }
+}
+
+/// A stretch of time with a name.
+struct Span {
+    name: &'static str,
+    from_ms: u64,
+    to_ms: u64,
+    why: String,
+}
+
+/// The trace of a term that is open; `None` when its history is not there any more, or it was the first.
+fn trace(state: &ClusterState, term: Term) -> Option<Value> {
+    let mine = || state.history.iter().filter(|e| e.term == term);
+    let began = mine().find(|e| matches!(e.reason, Reason::TermBegan { .. }))?;
+    let elected = mine().find(|e| matches!(e.reason, Reason::Elected { .. }))?;
+    let opened = mine().find(|e| matches!(e.reason, Reason::Opened { .. }))?;
+    let Reason::TermBegan { trigger, .. } = &began.reason else { return None };
+    let (name, before) = before(state, began, trigger);
+    let from = before.as_ref().map_or(began.at_ms, |s| s.from_ms);
+    let phase = |name, from: &Event, to: &Event| Span {
+        name,
+        from_ms: from.at_ms,
+        to_ms: to.at_ms,
+        why: to.reason.to_string(),
+    };
+    let whole = Span { name, from_ms: from, to_ms: opened.at_ms, why: began.reason.to_string() };
+    let phases = [phase("choose a leader", began, elected), phase("open its server", elected, opened)];
+    let id = Sha256::digest(format!("{}/{}/{term}", state.cluster, state.sysid));
+    let spans = [whole].into_iter().chain(before).chain(phases).enumerate();
+    let spans: Vec<Value> = spans.map(|(i, span)| described(&span, &id, i, state, term)).collect();
+    let service = json!([
+        { "key": "service.name", "value": { "stringValue": "tanist" } },
+        { "key": "service.version", "value": { "stringValue": env!("CARGO_PKG_VERSION") } },
+    ]);
+    Some(json!({ "resourceSpans": [{
+        "resource": { "attributes": service },
+        "scopeSpans": [{ "scope": { "name": "tanist" }, "spans": spans }],
+    }] }))
+}
+
+/// What kind of change it was, and what went before its term.
+fn before(state: &ClusterState, began: &Event, trigger: &Trigger) -> (&'static str, Option<Span>) {
+    let span = |name, from_ms| Span { name, from_ms, to_ms: began.at_ms, why: trigger.to_string() };
+    match trigger {
+        Trigger::Missed { silent_ms, .. } => {
+            ("failover", Some(span("miss the leader", began.at_ms.saturating_sub(*silent_ms))))
+        }
+        Trigger::HandedOver { .. } => {
+            let asked = |e: &&Event| matches!(e.reason, Reason::SwitchoverAsked { .. });
+            let asked = state.history.iter().filter(|e| e.revision < began.revision).rfind(asked);
+            ("switchover", asked.map(|e| span("prepare and hand over", e.at_ms)))
+        }
+        Trigger::Resigned { .. } | Trigger::Operator { .. } | Trigger::Stuck { .. } => ("failover", None),
+    }
+}
+
+/// A span as OTLP has it: the first is the root, and all others hang on it.
+fn described(span: &Span, id: &[u8], number: usize, state: &ClusterState, term: Term) -> Value {
+    let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+    let span_id = |number: usize| format!("{}{:02x}", hex(&id[16..23]), number + 1);
+    let leader = state.ctl.leader.as_ref().map_or(String::new(), |l| l.node.to_string());
+    // Moments of several hosts: none may end before it begins.
+    let to_ms = span.to_ms.max(span.from_ms);
+    let mut described = json!({
+        "traceId": hex(&id[..16]),
+        "spanId": span_id(number),
+        "name": span.name,
+        "kind": INTERNAL,
+        "startTimeUnixNano": format!("{}000000", span.from_ms),
+        "endTimeUnixNano": format!("{to_ms}000000"),
+        "attributes": [
+            { "key": "tanist.cluster", "value": { "stringValue": state.cluster } },
+            { "key": "tanist.term", "value": { "intValue": term.0.to_string() } },
+            { "key": "tanist.leader", "value": { "stringValue": leader } },
+            { "key": "tanist.reason", "value": { "stringValue": span.why } },
+        ],
+    });
+    if number > 0 {
+        described["parentSpanId"] = span_id(0).into();
+    }
+    described
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use cluster::{Lsn, MemberId, Position, Rule, Timeline};
+
+    use super::*;
+
+    fn id(name: &str) -> MemberId {
+        MemberId::new(NodeId::new(name).unwrap(), 1)
+    }
+
+    /// n1 was asked to hand over or fell silent, and n2 leads term 2.
+    fn history(trigger: Trigger) -> ClusterState {
+        let (n1, n2) = (id("n1"), id("n2"));
+        let reasons = [
+            (900, Reason::SwitchoverAsked { to: None, at_ms: None }),
+            (1000, Reason::TermBegan { trigger, old_leader: Some(n1.node) }),
+            (
+                1040,
+                Reason::Elected {
+                    leader: n2.node.clone(),
+                    position: Position { term: Term(1), lsn: Lsn(7) },
+                    evidence: vec![],
+                    rule: Rule::leader_only(),
+                    planned: false,
+                },
+            ),
+            // Of another host, whose clock is behind.
+            (1030, Reason::Opened { leader: n2.node.clone(), timeline: Timeline(2), switch_lsn: Lsn(7) }),
+        ];
+        let mut state = ClusterState { cluster: "shop".into(), ..ClusterState::default() };
+        (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(2), Phase::Open, Some(n2.clone()));
+        state.history = (1..)
+            .zip(reasons)
+            .map(|(revision, (at_ms, reason))| Event {
+                at_ms,
+                revision,
+                term: Term(if revision == 1 { 1 } else { 2 }),
+                by: n2.node.clone(),
+                reason,
+            })
+            .collect();
+        state
+    }
+
+    fn spans(trigger: Trigger) -> Vec<(String, String, String)> {
+        let said = trace(&history(trigger), Term(2)).expect("its history is there");
+        let spans = said["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap().clone();
+        let parents = spans.iter().filter(|s| s["parentSpanId"] == spans[0]["spanId"]).count();
+        assert_eq!((parents, spans[0]["traceId"].as_str().unwrap().len()), (spans.len() - 1, 32));
+        let text = |s: &Value, key: &str| s[key].as_str().unwrap().to_string();
+        let ms = |s: &Value, key: &str| text(s, key).strip_suffix("000000").unwrap().to_string();
+        spans
+            .iter()
+            .map(|s| (text(s, "name"), ms(s, "startTimeUnixNano"), ms(s, "endTimeUnixNano")))
+            .collect()
+    }
+
+    #[test]
+    fn a_failover_is_one_trace_with_its_phases() {
+        let said = spans(Trigger::Missed { by: BTreeSet::new(), silent_ms: 500 });
+        let wanted = [
+            ("failover", 500, 1030),
+            ("miss the leader", 500, 1000),
+            ("choose a leader", 1000, 1040),
+            ("open its server", 1040, 1040),
+        ];
+        assert_eq!(said, wanted.map(|(name, from, to)| (name.into(), from.to_string(), to.to_string())));
+    }
+
+    #[test]
+    fn a_switchover_begins_when_it_is_asked_for() {
+        let said = spans(Trigger::HandedOver { leader: id("n1"), term: Term(1) });
+        assert_eq!((said[0].0.as_str(), said[0].1.as_str()), ("switchover", "900"));
+        assert_eq!(said[1].0, "prepare and hand over");
+    }
+}

@@ -1,0 +1,309 @@
+//! What this member measures of itself, when somebody asks: `/v1/vitals`, and half of `/metrics`.
+//!
+//! Nothing is measured at rest. Whoever asks while a measurement is under way, or just after,
+//! gets the same one. Each source has a limit of its own: a server or a disk that hangs is
+//! left out, and holds up neither the answer nor, as the conversation is its own, a probe or
+//! a deed.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use api::HostConfig;
+use api::vitals::{Disk, Process, Server, Store as StoreVitals, Vitals};
+use cluster::command::Kind;
+use cluster::{ClusterState, MemberId};
+use postgres::perform::Hands;
+use postgres::perform::vitals::Gauge;
+use rustix::time::{ClockId, clock_gettime};
+use store::{Health, Store};
+use tokio::sync::Mutex;
+use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clock;
+use crate::shared::Shared;
+use crate::start::{pgdata, wal_dir};
+
+/// A measurement that began less than this ago is given again.
+pub const FRESH: Duration = Duration::from_millis(250);
+/// Longest that the server may take: one that hangs is left out.
+pub const SERVER_LIMIT: Duration = Duration::from_millis(800);
+/// Longest that the disk may take.
+pub const DISK_LIMIT: Duration = Duration::from_millis(300);
+/// The conversation with the server ends so long after the last question: a little longer than
+/// Prometheus waits between two, as beginning one takes ten times as long as asking in it.
+pub const KEPT: Duration = Duration::from_secs(20);
+/// The size of the databases is looked up at most this often, as it means a look at every file;
+/// and where that takes long, after so many times as long.
+pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
+
+/// Measures.
+pub struct Meter {
+    config: HostConfig,
+    hands: Arc<Hands>,
+    shared: Arc<Shared>,
+    store: Store,
+    started_ms: u64,
+    last: Mutex<Option<Measured>>,
+    talk: Arc<Mutex<Talk>>,
+    /// A look at the disk is under way, which may take for ever.
+    looking: Arc<AtomicBool>,
+    size: Arc<Size>,
+}
+
+struct Measured {
+    began: Instant,
+    done: Instant,
+    vitals: Arc<Vitals>,
+}
+
+/// The conversation with the server, and what will end it.
+#[derive(Default)]
+struct Talk {
+    gauge: Option<Gauge>,
+    end: Option<AbortHandle>,
+}
+
+/// The size of all databases as last seen.
+#[derive(Default)]
+struct Size {
+    bytes: AtomicU64,
+    /// Not looked up again before this moment, by CLOCK_BOOTTIME.
+    next_ms: AtomicU64,
+}
+
+impl Meter {
+    /// One that has measured nothing yet.
+    #[must_use]
+    pub fn new(config: &HostConfig, hands: Arc<Hands>, shared: Arc<Shared>, store: Store) -> Meter {
+        Meter {
+            config: config.clone(),
+            hands,
+            shared,
+            store,
+            started_ms: started_ms(),
+            last: Mutex::default(),
+            talk: Arc::default(),
+            looking: Arc::default(),
+            size: Arc::default(),
+        }
+    }
+
+    /// How this member is: measured now, or a moment ago for somebody else.
+    pub async fn vitals(&self) -> Arc<Vitals> {
+        let came = Instant::now();
+        let mut last = self.last.lock().await;
+        // Whoever waited while it was made takes it, however long that took: or those
+        // who ask together of a server that hangs would wait one after the other.
+        if let Some(m) = last.as_ref().filter(|m| m.began.elapsed() < FRESH || came <= m.done) {
+            return m.vitals.clone();
+        }
+        let began = Instant::now();
+        let vitals = Arc::new(self.measure().await);
+        *last = Some(Measured { began, done: Instant::now(), vitals: vitals.clone() });
+        vitals
+    }
+
+    async fn measure(&self) -> Vitals {
+        let (server, disk) = tokio::join!(self.server(), self.disk());
+        Vitals {
+            node: self.config.name.to_string(),
+            at_ms: clock::unix_ms(),
+            server,
+            disk,
+            agent: self.agent(),
+            store: store_vitals(&self.store.health(), &self.shared.picture().state),
+        }
+    }
+
+    async fn server(&self) -> Option<Server> {
+        if self.config.kind != Kind::Data {
+            return None;
+        }
+        let mut server = timeout(SERVER_LIMIT, self.ask()).await.ok().flatten()?;
+        let state = self.shared.picture().state.clone();
+        server.streams.iter_mut().for_each(|s| s.name = member_name(&s.name, &state));
+        server.database_bytes = self.database_bytes();
+        Some(server)
+    }
+
+    async fn ask(&self) -> Option<Server> {
+        let mut talk = self.talk.lock().await;
+        // Taken out: one that fails or is given up is closed, and not asked again.
+        let said = match talk.gauge.take() {
+            Some(gauge) => gauge.read().await.ok().map(|said| (gauge, said)),
+            None => None,
+        };
+        // What was kept may be of a server that has ended since.
+        let (gauge, said) = match said {
+            Some(said) => said,
+            None => {
+                let gauge = self.hands.gauge().await.ok()?;
+                let said = gauge.read().await.ok()?;
+                (gauge, said)
+            }
+        };
+        talk.gauge = Some(gauge);
+        let later = self.talk.clone();
+        let end = tokio::spawn(async move {
+            sleep(KEPT).await;
+            later.lock().await.gauge = None;
+        });
+        if let Some(old) = talk.end.replace(end.abort_handle()) {
+            old.abort();
+        }
+        let read = serde_json::from_str(&said);
+        read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()
+    }
+
+    /// As last seen; a new look is begun when it is due, and nobody waits for it.
+    fn database_bytes(&self) -> u64 {
+        let (now_ms, size) = (|| clock::boot_ms(clock::now()), self.size.clone());
+        if size.next_ms.load(Ordering::Relaxed) <= now_ms() {
+            // Nobody else looks until this look has ended.
+            size.next_ms.store(u64::MAX, Ordering::Relaxed);
+            let hands = self.hands.clone();
+            tokio::spawn(async move {
+                let began = Instant::now();
+                if let Ok(bytes) = hands.database_bytes().await {
+                    size.bytes.store(bytes, Ordering::Relaxed);
+                }
+                let pause = SIZE_EVERY.0.max(began.elapsed() * SIZE_EVERY.1);
+                size.next_ms.store(now_ms() + pause.as_millis() as u64, Ordering::Relaxed);
+            });
+        }
+        self.size.bytes.load(Ordering::Relaxed)
+    }
+
+    async fn disk(&self) -> Option<Disk> {
+        if self.looking.swap(true, Ordering::Relaxed) {
+            return None;
+        }
+        let (looking, dir) = (self.looking.clone(), self.config.data_dir.clone());
+        let wal = match self.config.kind {
+            Kind::Data => Some(pgdata(&self.config).join("pg_wal")),
+            Kind::WalWitness => Some(wal_dir(&self.config)),
+            Kind::Witness => None,
+        };
+        let look = spawn_blocking(move || {
+            let disk = disk(&dir, wal);
+            looking.store(false, Ordering::Relaxed);
+            disk
+        });
+        timeout(DISK_LIMIT, look).await.ok()?.ok()?
+    }
+
+    fn agent(&self) -> Process {
+        let used = clock_gettime(ClockId::ProcessCPUTime);
+        Process {
+            resident_bytes: resident_bytes().unwrap_or(0),
+            cpu_seconds: used.tv_sec as f64 + used.tv_nsec as f64 / 1e9,
+            started_ms: self.started_ms,
+            late_turns: self.shared.late_turns.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// The node's name, where it is a member in this life.
+fn member_name(application: &str, state: &ClusterState) -> String {
+    let member = application.parse::<MemberId>().ok().filter(|id| state.member(id).is_some());
+    member.map_or_else(|| application.to_string(), |id| id.node.to_string())
+}
+
+fn store_vitals(health: &Health, state: &ClusterState) -> StoreVitals {
+    let name = |id: &u64| state.members.iter().find(|(_, m)| m.raft_id == *id).map(|(n, _)| n.to_string());
+    let elsewhere = (health.leader == store::ELSEWHERE).then(|| "etcd".to_string());
+    StoreVitals {
+        leader: elsewhere.or_else(|| name(&health.leader)),
+        voters: health.voters.iter().map(|id| name(id).unwrap_or_else(|| format!("#{id}"))).collect(),
+        applied: health.applied,
+        write_ms: health.write_us as f64 / 1e3,
+        trouble: health.trouble.clone(),
+    }
+}
+
+fn disk(dir: &Path, wal: Option<PathBuf>) -> Option<Disk> {
+    let room = rustix::fs::statvfs(dir).ok()?;
+    Some(Disk {
+        free_bytes: room.f_bavail * room.f_frsize,
+        total_bytes: room.f_blocks * room.f_frsize,
+        wal_bytes: wal.and_then(|wal| segments_bytes(&wal)).unwrap_or(0),
+    })
+}
+
+/// Segments are all of one size, so only one of what may be thousands is looked at.
+fn segments_bytes(wal: &Path) -> Option<u64> {
+    let is_segment = |name: &[u8]| name.len() == 24 && name.iter().all(u8::is_ascii_hexdigit);
+    let files = std::fs::read_dir(wal).ok()?.flatten();
+    let (mut count, mut size) = (0, 0);
+    for file in files.filter(|f| is_segment(f.file_name().as_encoded_bytes())) {
+        count += 1;
+        size = if size == 0 { file.metadata().map_or(0, |m| m.len()) } else { size };
+    }
+    Some(count * size)
+}
+
+/// `VmRSS:     17432 kB`.
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:"))?;
+    line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kb| kb * 1024)
+}
+
+/// When this process began, Unix milliseconds.
+fn started_ms() -> u64 {
+    /// Linux tells times of processes in hundredths of a second, on every machine (`USER_HZ`).
+    const TICK_MS: u64 = 10;
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // After the name in parentheses, which may hold anything; `starttime` is the 20th field there.
+    let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
+    let now_ms = clock::boot_ms(clock::now());
+    let age_ms = now_ms.saturating_sub(ticks.map_or(now_ms, |t| t * TICK_MS));
+    clock::unix_ms().saturating_sub(age_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::vitals::{Slot, Stream};
+    use postgres::version::TABLE;
+
+    /// What the agent itself adds.
+    const OURS: [&str; 1] = ["database_bytes"];
+
+    #[test]
+    fn the_server_is_asked_for_every_figure_that_people_read() {
+        let whole =
+            Server { streams: vec![Stream::default()], slots: vec![Slot::default()], ..Server::default() };
+        let whole = serde_json::to_value(whole).unwrap();
+        let parts = [&whole, &whole["streams"][0], &whole["slots"][0]];
+        let names: Vec<&String> = parts.iter().flat_map(|p| p.as_object().unwrap().keys()).collect();
+        assert!(names.len() > 30, "{names:?}");
+        for version in &TABLE {
+            let question = postgres::perform::vitals::question(version);
+            for name in names.iter().filter(|n| !OURS.contains(&n.as_str())) {
+                assert!(question.contains(&format!("'{name}', ")), "{name} in {question}");
+            }
+            assert_eq!(question.contains("s.wal_status"), version.major >= 13);
+        }
+    }
+
+    #[test]
+    fn this_process_knows_its_size_and_age() {
+        assert!(resident_bytes().is_some_and(|b| b > 1 << 20));
+        let age_ms = clock::unix_ms() - started_ms();
+        assert!(age_ms < 3_600_000, "a test that has run for {age_ms} ms");
+    }
+
+    #[test]
+    fn wal_is_counted_by_its_segments() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["000000010000000000000001", "000000010000000000000002", "00000002.history"] {
+            std::fs::write(dir.path().join(name), [0u8; 4096]).unwrap();
+        }
+        assert_eq!(segments_bytes(dir.path()), Some(8192));
+        assert!(disk(dir.path(), None).is_some_and(|d| d.total_bytes >= d.free_bytes && d.free_bytes > 0));
+    }
+}

@@ -1,0 +1,226 @@
+//! Lets a host in that shows a one-time token: it gets a certificate, and what it needs besides.
+//!
+//! ```text
+//!   the token's secret, a request for a certificate, the host's addresses ──▶
+//!      is the token good? is nobody alive in that name? can the host be reached from here?
+//!      then the token is used up, for everybody at once
+//!   ◀── certificate, authorities, passwords, the API's token, where the others are
+//! ```
+//! Only a member that has the authority's key can answer: every one with a database.
+//!
+//! Never logs what it is shown, or what it gives.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::HostConfig;
+use api::host_config::check_address;
+use bytes::Bytes;
+use cluster::command::{Addresses, Change, Command, Kind, Tags};
+use cluster::{ClusterState, NodeId};
+use peers::{Authorities, Guest, identity};
+use postgres::Secrets;
+use serde::{Deserialize, Serialize};
+use store::Store;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::clock;
+use crate::host::etcd::Access;
+use crate::seat::is_heard;
+use crate::shared::Shared;
+use crate::start::server_dir;
+
+/// Longest that a host which wants to join may take to be reached.
+const REACH_LIMIT: Duration = Duration::from_secs(2);
+
+/// What a host without a certificate asks.
+#[derive(Serialize, Deserialize)]
+pub struct Application {
+    /// Which cluster it was invited to.
+    pub cluster: String,
+    /// In whose name.
+    pub name: NodeId,
+    /// The token's secret.
+    pub secret: Vec<u8>,
+    /// Its request for a certificate, PEM.
+    pub request: String,
+    /// Where it will be. It listens there already, so that this can be tried.
+    pub addresses: Addresses,
+    /// It is a member already, and only wants a new certificate.
+    pub renews: bool,
+    /// Where it stands; empty for where it was said to when it was added.
+    #[serde(default)]
+    pub zone: String,
+    /// System identifier of the database that it comes with; 0: none.
+    #[serde(default)]
+    pub brings: u64,
+}
+
+/// What it gets.
+#[derive(Serialize, Deserialize)]
+pub struct Welcome {
+    /// What it is to be.
+    pub kind: Kind,
+    /// Its certificate, PEM.
+    pub certificate: String,
+    /// The authorities' certificates, PEM.
+    pub authorities: String,
+    /// Their keys, PEM; none for one without a database.
+    pub keys: String,
+    /// Passwords of superuser, replication, rewind and monitor.
+    pub passwords: [String; 4],
+    /// The API's token.
+    pub api_token: String,
+    /// The other agents.
+    pub agents: Vec<String>,
+    /// The etcd that keeps the cluster state, if one does.
+    #[serde(default)]
+    pub(crate) etcd: Option<Access>,
+}
+
+/// Welcome, or why not.
+pub type Answer = Result<Welcome, String>;
+
+/// Answers guests until the agent ends.
+pub(crate) async fn serve(
+    mut guests: mpsc::Receiver<Guest>,
+    config: HostConfig,
+    store: Store,
+    shared: Arc<Shared>,
+) {
+    while let Some(Guest { question, answer }) = guests.recv().await {
+        let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
+        tokio::spawn(async move {
+            let said = match serde_json::from_slice::<Application>(&question) {
+                Ok(asked) => let_in(&config, &store, &shared, &asked).await,
+                Err(_) => {
+                    Err("TAN0604: this agent does not understand the question: is it of another version?"
+                        .into())
+                }
+            };
+            if let Err(why) = &said {
+                tracing::warn!(%why, "a host was not let in");
+            }
+            let _ = answer.send(Bytes::from(serde_json::to_vec(&said).unwrap_or_default()));
+        });
+    }
+}
+
+async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &Application) -> Answer {
+    let picture = shared.picture();
+    let name = &asked.name;
+    if asked.cluster != config.cluster {
+        return Err(format!("TAN0604: this is cluster '{}', not '{}'", config.cluster, asked.cluster));
+    }
+    let sha256 = crate::token::sha256(&asked.secret);
+    let change = Change::Redeem { node: name.clone(), sha256 };
+    let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
+    let refused = |why: cluster::Refused| format!("{}: {why}", why.code());
+    picture.state.apply(&command).map_err(refused)?;
+    if !asked.renews && is_heard(&picture, name) {
+        return Err(format!(
+            "TAN0618: a node named '{name}' is running and heard: stop that one, or join by another name"
+        ));
+    }
+    let kind = picture.state.members.get(name).map(|m| m.kind).unwrap_or_default();
+    if !asked.renews {
+        if kind == Kind::Data && asked.addresses.postgres.is_empty() {
+            return Err(format!(
+                "TAN0039: {name} is to have a database, and no PostgreSQL is installed there"
+            ));
+        }
+        if asked.brings != 0 && asked.brings != picture.state.sysid {
+            return Err(format!(
+                "TAN0045: its database (system identifier {}) is not the cluster's ({}), so it can't join with its data. The token is still good",
+                asked.brings, picture.state.sysid
+            ));
+        }
+        // A server that is there may listen on loopback only, until it is ours.
+        let postgres = Some(&asked.addresses.postgres).filter(|_| asked.brings == 0);
+        for address in [&asked.addresses.peers].into_iter().chain(postgres).filter(|a| !a.is_empty()) {
+            reach(&config.name, address).await?;
+        }
+    }
+    let mut welcome = prepare(config, &picture.state, asked, kind)?;
+    // From here on the token is used up, whether or not the answer arrives.
+    match store.submit(command).await {
+        Ok(_) => {}
+        Err(store::SubmitError::Refused(why)) => return Err(refused(why)),
+        Err(why) => return Err(why.to_string()),
+    }
+    welcome.agents = agents(&picture.state, name);
+    let tags = picture.state.members.get(name).map(|m| m.tags.clone()).unwrap_or_default();
+    if !asked.zone.is_empty() && asked.zone != tags.zone {
+        let change = Change::SetTags { node: name.clone(), tags: Tags { zone: asked.zone.clone(), ..tags } };
+        let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
+        if let Err(why) = store.submit(command).await {
+            tracing::warn!(%name, %why, "its zone is not set; 'tanist member set' does it");
+        }
+    }
+    tracing::info!(%name, address = %asked.addresses.peers, "a host was let in by its token");
+    Ok(welcome)
+}
+
+async fn reach(me: &NodeId, address: &str) -> Result<(), String> {
+    let unreachable = |why: String| {
+        format!(
+            "TAN0640: {me} can't reach {address}: {why}. Is it that host's address, and does a firewall let its port through? The token is still good"
+        )
+    };
+    check_address(address).map_err(|why| unreachable(why.to_string()))?;
+    let tried = timeout(REACH_LIMIT, TcpStream::connect(address)).await;
+    tried.map_err(|_| unreachable("no answer".into()))?.map(drop).map_err(|e| unreachable(e.to_string()))
+}
+
+fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind: Kind) -> Answer {
+    let authorities = Authorities::load(&config.tls.ca).map_err(|e| e.to_string())?;
+    let signer = signer(config, &authorities)
+        .map_err(|e| e.to_string())?
+        .ok_or_else(|| format!("TAN0641: {}", no_key(&config.name)))?;
+    let host = host_of(&asked.addresses.peers);
+    let certificate = signer.answer(&asked.name, &[host], &asked.request).map_err(|e| e.to_string())?;
+    let dir = server_dir(config).map_err(|e| e.to_string())?;
+    let secrets =
+        Secrets::load(&dir.secrets()).map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
+    let api_token = std::fs::read_to_string(&config.token_file).map_err(|e| e.to_string())?;
+    Ok(Welcome {
+        kind,
+        certificate,
+        authorities: authorities.certificates(),
+        keys: if kind == Kind::Data { authorities.keys() } else { String::new() },
+        passwords: secrets.reveal(),
+        api_token: api_token.trim().to_string(),
+        agents: agents(state, &asked.name),
+        etcd: Access::read(config.store.as_ref()).map_err(|e| e.to_string())?,
+    })
+}
+
+/// The authority that signed our own certificate, if we have its key: while one is replaced
+/// by another, this one is believed by everybody who believes us.
+pub(crate) fn signer(
+    config: &HostConfig,
+    authorities: &Authorities,
+) -> Result<Option<peers::certs::Authority>, peers::PeersError> {
+    let own = identity::chain(&config.tls.cert)?;
+    Ok(own.first().and_then(|c| authorities.signer_of(c)).and_then(|print| authorities.signer(&print)))
+}
+
+/// What a member without the key says.
+pub(crate) fn no_key(me: &NodeId) -> String {
+    format!("{me} has no key of the cluster's authority, so it can't sign")
+}
+
+/// Where everybody else with a seat is.
+pub(crate) fn agents(state: &ClusterState, but: &NodeId) -> Vec<String> {
+    let others = state.members.iter().filter(|(n, m)| *n != but && m.has_seat());
+    others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect()
+}
+
+/// The host in `host:port`, without the brackets of an IPv6 address.
+#[must_use]
+pub fn host_of(address: &str) -> String {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']').to_string()
+}

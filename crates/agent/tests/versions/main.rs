@@ -1,0 +1,98 @@
+//! What earlier versions have said, read by this one (docs/versions.md).
+//!
+//! `level-N.jsonl` holds, line by line, what the builds of that level write. Each line must
+//! be read, and nothing of it may get lost on the way. A released file is never changed. Until
+//! there is a release, and for a new level, `TANIST_WRITE_VERSIONS=1` writes the newest.
+
+#![allow(clippy::unwrap_used)] // a panic in a test is its report
+
+mod samples;
+
+use std::path::{Path, PathBuf};
+
+use agent::seat::{JoinAnswer, JoinRequest};
+use api::routes::{Drained, Routes};
+use api::verifier::Known;
+use cluster::report::Report;
+use cluster::state::LEVEL;
+use cluster::{ClusterState, Command, Vows};
+use postgres::guard::protocol::{Ask, Event, Request};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/versions")
+}
+
+/// What this build makes of it, written down again.
+fn again<T: DeserializeOwned + Serialize>(said: &Value) -> Result<Value, serde_json::Error> {
+    // From text, as it comes: numbers and names are read otherwise from a tree.
+    serde_json::to_value(serde_json::from_str::<T>(&said.to_string())?)
+}
+
+fn read(kind: &str, said: &Value) -> Result<Value, serde_json::Error> {
+    match kind {
+        "state" => again::<ClusterState>(said),
+        "command" => again::<Command>(said),
+        "report" => again::<Report>(said),
+        "vows" => again::<Vows>(said),
+        "seat asked for" => again::<JoinRequest>(said),
+        "seat given" => again::<JoinAnswer>(said),
+        "routes" => again::<Routes>(said),
+        "drained" => again::<Drained>(said),
+        "verifier" => again::<Known>(said),
+        "to the guard" => again::<Request<Ask>>(said),
+        "from the guard" => again::<Event>(said),
+        other => panic!("no version says '{other}'"),
+    }
+}
+
+/// The first thing of `old` that `new` has not.
+fn lost(old: &Value, new: &Value, at: &str) -> Option<String> {
+    match (old, new) {
+        (Value::Object(a), Value::Object(b)) => a.iter().find_map(|(key, value)| {
+            let at = format!("{at}.{key}");
+            b.get(key).map_or(Some(at.clone()), |other| lost(value, other, &at))
+        }),
+        (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
+            a.iter().zip(b).enumerate().find_map(|(i, (a, b))| lost(a, b, &format!("{at}[{i}]")))
+        }
+        _ => (old != new).then(|| at.to_string()),
+    }
+}
+
+#[test]
+fn what_earlier_versions_said_is_still_understood() {
+    let newest = folder().join(format!("level-{LEVEL}.jsonl"));
+    if std::env::var_os("TANIST_WRITE_VERSIONS").is_some() {
+        let lines =
+            samples::all().into_iter().map(|line| format!("{}\n", serde_json::to_string(&line).unwrap()));
+        std::fs::write(&newest, lines.collect::<String>()).unwrap();
+    }
+    assert!(newest.exists(), "level {LEVEL} has no file yet");
+    for level in 1..=LEVEL {
+        let text = std::fs::read_to_string(folder().join(format!("level-{level}.jsonl"))).unwrap();
+        assert!(text.lines().count() > 40, "level {level} said more than that");
+        for (n, line) in text.lines().enumerate() {
+            let (kind, said): (String, Value) = serde_json::from_str(line).unwrap();
+            let read = read(&kind, &said);
+            let read =
+                read.unwrap_or_else(|e| panic!("level {level}, line {}: a {kind} can't be read: {e}", n + 1));
+            let lost = lost(&said, &read, "");
+            assert_eq!(lost, None, "level {level}, line {}: lost of a {kind}", n + 1);
+        }
+    }
+}
+
+#[test]
+fn what_a_later_version_adds_does_no_harm() {
+    for (kind, mut said) in samples::all() {
+        // Variants without fields are words.
+        if let Some(fields) = said.as_object_mut().filter(|_| !kind.contains("guard") && kind != "seat given")
+        {
+            fields.insert("since_the_next_level".into(), serde_json::json!([1]));
+            assert!(read(kind, &said).is_ok() || kind == "verifier", "{kind}: {said}");
+        }
+    }
+}

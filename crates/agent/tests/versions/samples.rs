@@ -1,0 +1,405 @@
+//! One of each thing that crosses between versions, as this build writes it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use agent::seat::{JoinAnswer, JoinRequest};
+use api::routes::{Drained, Own, routes};
+use api::verifier::Known;
+use cluster::command::{
+    Addresses, Ballot, Change, Evidence, Kind, Member, MemberState, Registration, Tags, Ticket, Trigger,
+};
+use cluster::local::{Promoting, Rebuild};
+use cluster::plan::{Plan, Task};
+use cluster::report::{
+    Grant, GrantRound, Leading, Missing, Progress, Recruited, Report, ServerReport, ServerState,
+    StandbyProgress,
+};
+use cluster::state::{Control, Election, Event, OldSettings, Opening, Phase, StoreId, Switchover};
+use cluster::{
+    ActiveRule, ClusterState, Command, Durability, Lineage, Lsn, MemberId, NodeId, Position, Reason, Rule,
+    Settings, Term, Timeline, Vows,
+};
+use postgres::RunAs;
+use postgres::guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status};
+use serde::Serialize;
+use serde_json::Value;
+
+/// Of what kind, and what is said.
+pub fn all() -> Vec<(&'static str, Value)> {
+    let mut all = vec![
+        said("state", &state()),
+        said("report", &report()),
+        said("report", &Report::first(id("n1"))),
+        said("vows", &vows()),
+        said("vows", &Vows::default()),
+        said("seat asked for", &seat()),
+        said("seat given", &JoinAnswer::Welcome(Box::new(state()))),
+        said("seat given", &JoinAnswer::No("why".into())),
+        said("seat given", &JoinAnswer::Gone),
+        said("seat given", &JoinAnswer::Kept),
+        said(
+            "routes",
+            &routes(&state(), &BTreeMap::from([(node("n1"), (report(), 5))]), &node("n1"), Own::default()),
+        ),
+        said("drained", &Drained { term: 7 }),
+        said("verifier", &Known::NotNow),
+        said("verifier", &Known::Nobody),
+        said("verifier", &Known::Scram("SCRAM-SHA-256$4096:c2FsdA==$a:b".into())),
+    ];
+    all.extend(
+        changes().into_iter().map(|change| said("command", &Command { at_ms: 9, by: node("n1"), change })),
+    );
+    all.extend(asks().into_iter().map(|ask| said("to the guard", &Request { number: 3, ask })));
+    all.extend(told().iter().map(|event| said("from the guard", event)));
+    all
+}
+
+fn said(kind: &'static str, what: &impl Serialize) -> (&'static str, Value) {
+    (kind, serde_json::to_value(what).unwrap())
+}
+
+fn store() -> StoreId {
+    StoreId { generation: 1, id: u64::MAX }
+}
+
+fn node(name: &str) -> NodeId {
+    NodeId::new(name).unwrap()
+}
+
+fn id(name: &str) -> MemberId {
+    MemberId::new(node(name), 1)
+}
+
+fn rule() -> Rule {
+    Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap()
+}
+
+fn position() -> Position {
+    Position { term: Term(6), lsn: Lsn(0x16_0000_0028) }
+}
+
+fn lineage() -> Lineage {
+    let ancestors = vec![cluster::lineage::Branch { timeline: Timeline(2), end: Lsn(0x500) }];
+    Lineage { ancestors, timeline: Timeline(4) }
+}
+
+fn addresses() -> Addresses {
+    Addresses { peers: "10.0.0.1:8009".into(), api: "10.0.0.1:8008".into(), postgres: "10.0.0.1:5432".into() }
+}
+
+fn tags() -> Tags {
+    let (zone, upstream) = ("a".to_string(), Some(node("n3")));
+    Tags { no_failover: true, priority: 2, zone, no_sync: true, no_vote: true, delay_s: 3600, upstream }
+}
+
+fn settings() -> Settings {
+    let mut settings = Settings { hba: vec!["host all all all scram-sha-256".into()], ..Settings::default() };
+    settings.parameters.insert("work_mem".into(), "8MB".into());
+    settings
+}
+
+fn tasks() -> Vec<Task> {
+    vec![
+        Task::Restart { nodes: BTreeSet::from([node("n2")]), leader_first: true, anyway: true },
+        Task::Reload,
+        Task::Pause,
+        Task::Resume,
+        Task::Maintain { node: node("n2"), on: true },
+    ]
+}
+
+fn triggers() -> Vec<Trigger> {
+    vec![
+        Trigger::Resigned { leader: id("n1"), term: Term(6) },
+        Trigger::HandedOver { leader: id("n1"), term: Term(6) },
+        Trigger::Missed { by: BTreeSet::from([node("n2"), node("n3")]), silent_ms: 600 },
+        Trigger::Operator { to: Some(node("n2")), accept_loss: BTreeSet::from([node("n1")]) },
+        Trigger::Stuck { phase: Phase::Elected, waited_ms: 9000 },
+    ]
+}
+
+fn standings() -> Vec<MemberState> {
+    vec![
+        MemberState::Registered,
+        MemberState::Clone,
+        MemberState::Catchup,
+        MemberState::Voter,
+        MemberState::Removed,
+        MemberState::Quarantined { why: "its past is another".into() },
+        MemberState::WrittenOff,
+    ]
+}
+
+fn ballot() -> Ballot {
+    let evidence = Evidence {
+        member: id("n2"),
+        promise: Term(7),
+        resigned: Term(6),
+        position: Some(position()),
+        lineage: lineage(),
+        time_fenced: false,
+    };
+    let (parent_tli, tli) = (Timeline(4), Timeline(6));
+    Ballot { term: Term(7), leader: id("n2"), evidence: vec![evidence], rule: rule(), parent_tli, tli }
+}
+
+fn registration() -> Registration {
+    Registration { kind: Kind::WalWitness, addresses: addresses(), tags: tags() }
+}
+
+fn ticket() -> Ticket {
+    Ticket { sha256: "ab".repeat(32), until_ms: 1_800_000_000_000 }
+}
+
+fn changes() -> Vec<Change> {
+    let (term, lsn) = (Term(7), Lsn(0x16_0000_0028));
+    let members = BTreeMap::from([(node("n1"), registration())]);
+    let mut all = vec![
+        Change::Claim {
+            cluster: "shop".into(),
+            settings: Box::new(settings()),
+            members,
+            store: 5,
+            adopts: Some(Timeline(7)),
+        },
+        Change::Elect(ballot()),
+        Change::BeginAndElect(ballot()),
+        Change::Opened {
+            term,
+            sysid: 1 << 62,
+            timeline: Timeline(6),
+            switch_lsn: lsn,
+            next_xid: 800,
+            sub: 9,
+        },
+        Change::RuleBegin { term, from_sub: 9, rule: rule(), agreed_by: BTreeSet::from([node("n2")]) },
+        Change::RuleEnd { term, keep: 10, drop: 9, lsn },
+        Change::AddMember { node: node("n4"), registration: registration() },
+        Change::RemoveMember { node: node("n4") },
+        Change::Join { node: node("n4"), addresses: addresses(), nonce: u64::MAX },
+        Change::Reincarnate { member: id("n4") },
+        Change::Reinit { node: node("n2") },
+        Change::Switchover { to: Some(node("n2")), at_ms: Some(5) },
+        Change::Aim { to: node("n2") },
+        Change::CancelSwitchover { why: "asked".into() },
+        Change::Pause,
+        Change::Resume,
+        Change::SetSettings { settings: Box::new(settings()), from: Some(3) },
+        Change::SetTags { node: node("n2"), tags: tags() },
+        Change::Maintain { node: node("n2"), on: true },
+        Change::Restart { servers: BTreeMap::from([(node("n2"), 4711)]), leader_first: true, anyway: true },
+        Change::Restarted { member: id("n2") },
+        Change::CancelRestart { why: Some("words".into()) },
+        Change::CarryOut { id: 1, change: Box::new(Change::Pause) },
+        Change::Reload,
+        Change::Unplan { id: 1, outcome: Some("done".into()) },
+        Change::Invite { node: node("n4"), ticket: ticket() },
+        Change::Redeem { node: node("n4"), sha256: "ab".repeat(32) },
+        Change::Raise { level: 2 },
+        Change::Contest { rival: store() },
+    ];
+    all.extend(triggers().into_iter().map(|trigger| Change::BeginTerm { term, trigger }));
+    all.extend(tasks().into_iter().map(|task| Change::Plan { at_ms: 5, task }));
+    let standing = |state| Change::SetMemberState { member: id("n2"), state, attached: term };
+    all.extend(standings().into_iter().map(standing));
+    all
+}
+
+fn reasons() -> Vec<Reason> {
+    let (to, lsn, plan) = (node("n2"), Lsn(0x500), Plan { id: 1, at_ms: 5, task: Task::Reload });
+    let mut all = vec![
+        Reason::Claimed { leader: node("n1"), durability: Durability::QuorumRelaxed },
+        Reason::Elected {
+            leader: node("n2"),
+            position: position(),
+            evidence: vec![node("n2")],
+            rule: rule(),
+            planned: true,
+        },
+        Reason::Opened { leader: node("n2"), timeline: Timeline(6), switch_lsn: lsn },
+        Reason::RuleBegan { from: rule(), to: Rule::leader_only(), agreed_by: BTreeSet::from([node("n2")]) },
+        Reason::RuleInForce { rule: rule(), lsn },
+        Reason::MemberAdded(node("n4")),
+        Reason::MemberLeaving(node("n4")),
+        Reason::MemberRemoved(node("n4")),
+        Reason::MemberJoined(id("n4")),
+        Reason::MemberNow { member: id("n4"), state: "voter".into() },
+        Reason::ReinitAsked(node("n2")),
+        Reason::SwitchoverAsked { to: Some(to), at_ms: Some(5) },
+        Reason::SwitchoverCancelled("asked".into()),
+        Reason::Paused,
+        Reason::Resumed,
+        Reason::SettingsChanged { what: vec!["work_mem".into()] },
+        Reason::TagsChanged { node: node("n2"), tags: tags() },
+        Reason::Maintenance { node: node("n2"), on: false },
+        Reason::RestartAsked { nodes: vec![node("n2")], leader_first: false },
+        Reason::Restarted(node("n2")),
+        Reason::RestartCancelled { nodes: vec![node("n2")], why: Some("words".into()) },
+        Reason::ReloadAsked,
+        Reason::Planned(plan.clone()),
+        Reason::Unplanned { plan, outcome: None },
+        Reason::Invited(node("n4")),
+        Reason::Redeemed(node("n4")),
+        Reason::Raised { level: 2 },
+        Reason::Refounded { generation: 2, dead: BTreeSet::from([node("n2")]) },
+        Reason::Contested { own: store(), rival: store() },
+        Reason::MayBeLost { leader: node("n1"), beyond: lsn, time_ms: 300 },
+    ];
+    let began = |trigger| Reason::TermBegan { trigger, old_leader: Some(node("n1")) };
+    all.extend(triggers().into_iter().map(began));
+    all
+}
+
+fn state() -> ClusterState {
+    let ctl = Control {
+        term: Term(7),
+        phase: Phase::Open,
+        leader: Some(id("n1")),
+        coordinator: Some(node("n2")),
+        preferred: Some(node("n1")),
+        asked: true,
+        target: Some(Switchover { to: Some(node("n2")), at_ms: Some(5), asked_ms: 4 }),
+        paused: true,
+        written_off: BTreeSet::from([id("n3")]),
+        since_ms: 1_700_000_000_000,
+    };
+    let member = |(n, state)| {
+        let member = Member {
+            incarnation: 1,
+            raft_id: n,
+            nonce: 77,
+            kind: Kind::Data,
+            addresses: addresses(),
+            tags: tags(),
+            state,
+            restart: Some(4711),
+            ticket: Some(ticket()),
+            ..Member::default()
+        };
+        (node(&format!("n{n}")), member)
+    };
+    let event = |reason| Event { at_ms: 9, revision: 8, term: Term(7), by: node("n1"), reason };
+    let (mode, election) = (Durability::Quorum, ballot());
+    ClusterState {
+        cluster: "shop".into(),
+        sysid: 7_400_000_000_000_000_001,
+        revision: 1234,
+        ctl,
+        rules: vec![ActiveRule { term: Term(7), leader: id("n1"), sub: 9, rule: rule(), mode }],
+        elections: vec![Election {
+            term: Term(7),
+            leader: id("n1"),
+            tli: election.tli,
+            parent_tli: election.parent_tli,
+            base: position(),
+            rule: rule(),
+            opened: Some(Opening { switch_lsn: Lsn(0x500), next_xid: 800 }),
+        }],
+        members: (1..).zip(standings()).map(member).collect(),
+        settings: settings(),
+        old_settings: VecDeque::from([OldSettings {
+            since: 1,
+            until_ms: 2,
+            by: node("n1"),
+            settings: settings(),
+        }]),
+        plans: tasks().into_iter().map(|task| Plan { id: 1, at_ms: 5, task }).collect(),
+        store: store(),
+        contested: Some(store()),
+        level: 1,
+        history: reasons().into_iter().map(event).collect(),
+        ..ClusterState::default()
+    }
+}
+
+fn vows() -> Vows {
+    Vows {
+        member: Some(id("n1")),
+        sysid: 7_400_000_000_000_000_001,
+        promise: Term(7),
+        resigned: Term(6),
+        resigned_at: Some(position()),
+        resigned_lineage: Some(lineage()),
+        resigned_clean: true,
+        promoting: Some(Promoting { term: Term(7), next_xid: 800 }),
+        attached: Term(6),
+        last_rule_seen: Some((Term(7), 9, rule())),
+        opened: Term(7),
+        quarantine: Some("restored".into()),
+        rebuilding: Some(Rebuild::Rewind),
+    }
+}
+
+fn report() -> Report {
+    let (term, end, replay) = (Term(7), Lsn(0x600), Lsn(0x580));
+    let standby = StandbyProgress {
+        member: id("n2"),
+        streaming: true,
+        sent: end,
+        write: end,
+        flush: end,
+        replay,
+        reply_age_ms: 12,
+        replay_lag_ms: 3,
+    };
+    let server = ServerReport {
+        state: ServerState::Primary,
+        lineage: lineage(),
+        end,
+        replay,
+        streaming: Some(term),
+        pending_restart: vec!["max_connections".into()],
+        trouble: Some("none".into()),
+        ..ServerReport::default()
+    };
+    Report {
+        hears: BTreeMap::from([(node("n2"), 20)]),
+        misses: Some(Missing { term, silent_ms: 600 }),
+        leader_server_silent_ms: Some(5),
+        vows: vows(),
+        recruited: Some(Recruited { term, position: Some(position()), lineage: lineage(), replay }),
+        asks: Some(GrantRound { term, round: 3, valid_ms: 500 }),
+        grant: Some(Grant { term, boot: u64::MAX, round: 3 }),
+        server: Some(server),
+        leading: Some(Leading { term, end, standbys: vec![standby], ..Leading::default() }),
+        progress: Some(Progress { what: "clone".into(), percent: Some(40), detail: "4 of 10 GB".into() }),
+        ..Report::first(id("n1"))
+    }
+}
+
+fn seat() -> JoinRequest {
+    JoinRequest {
+        cluster: "shop".into(),
+        addresses: addresses(),
+        nonce: u64::MAX,
+        had: 0,
+        level: 1,
+        store: store(),
+        life: 2,
+    }
+}
+
+fn asks() -> Vec<Ask> {
+    let run_as = RunAs { uid: 100, gid: 100 };
+    let env = vec![("LANG".into(), "C".into())];
+    vec![
+        Ask::Hello,
+        Ask::Arm { deadline_ms: Some(5) },
+        Ask::Status,
+        Ask::Start(Start { argv: vec!["postgres".into()], env, log: "/log".into(), run_as }),
+        Ask::Signal { signal: 2 },
+        Ask::Kill,
+        Ask::Fault(Order::plain(Fault::FreezeAgent, 5)),
+        Ask::Drill { runs: true },
+    ]
+}
+
+fn told() -> Vec<Told> {
+    let status = Status { postmaster: Some(7), deadline_ms: Some(5), fired: false };
+    let answers =
+        vec![Answer::Done, Answer::Started(7), Answer::Status(status), Answer::Failed("why".into())];
+    let mut all: Vec<Told> = answers.into_iter().map(|answer| Told::Numbered { number: 3, answer }).collect();
+    all.push(Told::PostmasterEnded { pid: 7, how: "exited".into() });
+    all.push(Told::DeadlineFired);
+    all
+}

@@ -1,0 +1,190 @@
+// The dashboard: hears one agent, keeps what it says, and draws it. Decides
+// nothing, and shows nothing that no agent said.
+
+import { follow, keys, nameActions, pause, switchover } from "./actions.js";
+import { drawAnswers } from "./answers.js";
+import { drawCharts, layCharts } from "./charts.js";
+import { by, say } from "./dom.js";
+import { drawLanes, drawProxies, layLanes } from "./lanes.js";
+import { drawRibbon, layRibbon } from "./ribbon.js";
+import { keep, recall, take } from "./samples.js";
+import { drawFacts } from "./servers.js";
+import { chapters, drawStory, eventId } from "./story.js";
+import { watch } from "./stream.js";
+import { drawUpkeep, maintenance } from "./upkeep.js";
+import { look, moved, pan, show, view, zoom } from "./view.js";
+import { clock, names } from "./words.js";
+
+const state = {
+  agent: null, // who speaks
+  home: null, // who served this page
+  page: null, // which page that was
+  old: false, // its agent has another one now
+  from: null, // the address of whoever speaks, if it is another
+  skew: 0, // the agent's clock, less ours
+  status: null,
+  history: [],
+  whole: false, // the next history is all of it, not the news
+  told: [],
+  settings: null,
+  drill: null,
+  drills: [],
+  vitals: {},
+  heard: 0,
+  blind: null, // since when nobody speaks
+  stopped: null, // since when no writes are taken, as seen here
+};
+
+const now = () => Date.now() + state.skew;
+const shade = (node) => `n${Math.max(0, state.status?.members.findIndex((m) => m.name === node) ?? 0) % 6}`;
+
+const learn = {
+  agent({ node, at_ms, page }, from) {
+    state.skew = at_ms - Date.now();
+    [state.agent, state.from, state.whole] = [node, from, true];
+    if (from) return;
+    state.home = node;
+    state.page ??= page;
+    state.old = state.page !== page;
+  },
+  status(status) {
+    if (!state.status) recall(status.cluster, now());
+    if (status.writable) state.stopped = null;
+    else if (state.status?.writable) state.stopped = now();
+    state.status = status;
+    for (const m of status.members) names.add(m.name);
+    const others = status.members.filter((m) => m.name !== state.home && m.api);
+    line.others(others.map((m) => m.api));
+  },
+  history(entries) {
+    const first = state.told.length === 0;
+    state.history = state.whole ? entries : state.history.concat(entries);
+    state.whole = false;
+    state.told = chapters(state.history);
+    drawStory(state.told, now);
+    if (first) visit();
+  },
+  settings: (settings) => (state.settings = settings),
+  drill(drill) {
+    state.drill = drill;
+    if (drill && state.drills.at(-1)?.at_ms !== drill.began_ms) {
+      const about = { at_ms: drill.began_ms, revision: drill.began_ms, term: state.status?.term };
+      state.drills.push({ ...about, mark: "drill", what: `drill “${drill.plan}” began` });
+    }
+  },
+  vitals(vitals) {
+    state.vitals = vitals;
+    if (state.status) take(vitals, state.status, now());
+  },
+};
+
+let drawing = false;
+
+function draw() {
+  drawing = false;
+  // After an upgrade; charts are kept, and nobody is interrupted in what they do.
+  if (state.old && !by("sheet").open) return location.reload();
+  drawAnswers(state, now());
+  nameActions(state);
+  const through = state.from ? `seen through ${state.agent}, as ${state.home ?? "this agent"} does not answer` : `seen by ${state.agent}`;
+  say(by("seen"), state.blind !== null ? `last heard at ${clock(state.heard)}` : state.agent ? through : "asking the agent");
+  if (!state.status) return;
+  say(by("cluster"), state.status.cluster);
+  drawUpkeep(state.status);
+  drawProxies(state.status.proxies ?? []);
+  drawLanes(state.status, shade);
+  drawRibbon(state.told, state.drills, now, state.blind ?? now(), shade);
+  drawCharts(state.told, now, shade);
+  drawFacts(state);
+  follow(state);
+}
+
+// Many events make one picture; a hidden page still keeps its title.
+function redraw() {
+  if (drawing) return;
+  drawing = true;
+  if (document.hidden) setTimeout(draw, 200);
+  else requestAnimationFrame(draw);
+}
+
+// Each term and each event has an address: `#term-7` shows how term 7 began.
+function visit() {
+  const id = location.hash.slice(1);
+  const chapter = state.told.find((c) => `term-${c.term}` === id);
+  const entry = state.history.find((e) => eventId(e) === id);
+  if (chapter) show(chapter.lost, chapter.opened ?? now(), now());
+  else if (entry) show(entry.at_ms - 5000, entry.at_ms + 5000, now());
+  for (const old of document.querySelectorAll(".chosen")) old.classList.remove("chosen");
+  const chosen = id && by(id);
+  if (!chosen) return;
+  chosen.classList.add("chosen");
+  // Within its own frame: the page itself stays where the reader has put it.
+  by("story").scrollTop += chosen.getBoundingClientRect().top - by("story").getBoundingClientRect().top;
+}
+
+function go(hash) {
+  history.pushState(null, "", hash);
+  visit();
+}
+
+function turn(by_terms) {
+  const middle = view.end === null ? now() : view.end - view.span / 2;
+  const at = state.told.findLastIndex((c) => c.lost <= middle + 1);
+  const chapter = state.told[at + by_terms];
+  if (chapter) go(`#term-${chapter.term}`);
+}
+
+const KEYS = {
+  s: () => switchover(state),
+  p: () => pause(state),
+  m: () => maintenance(state),
+  ArrowLeft: () => pan(-view.span / 5, now()),
+  ArrowRight: () => pan(view.span / 5, now()),
+  "+": () => zoom(0.5, now()),
+  "=": () => zoom(0.5, now()),
+  "-": () => zoom(2, now()),
+  n: () => look(view.span, null, now()),
+  "[": () => turn(-1),
+  "]": () => turn(1),
+  "?": keys,
+};
+
+document.addEventListener("keydown", (event) => {
+  if (event.ctrlKey || event.metaKey || event.altKey || by("sheet").open || !KEYS[event.key]) return;
+  if (!state.status && event.key !== "?") return;
+  event.preventDefault();
+  KEYS[event.key]();
+});
+by("switchover").addEventListener("click", () => state.status && switchover(state));
+by("pause").addEventListener("click", () => state.status && pause(state));
+by("maintain").addEventListener("click", () => state.status && maintenance(state));
+by("keys").addEventListener("click", keys);
+addEventListener("popstate", visit);
+document.addEventListener("click", (event) => {
+  const hash = event.target.closest("a")?.getAttribute("href");
+  if (!hash?.startsWith("#")) return;
+  event.preventDefault();
+  go(hash);
+});
+addEventListener("resize", redraw);
+addEventListener("pagehide", () => state.status && keep(state.status.cluster));
+
+layLanes(redraw);
+layRibbon(now);
+layCharts(now);
+moved(redraw);
+
+const line = watch({
+  heard(name, content, from) {
+    [state.blind, state.heard] = [null, now()];
+    learn[name](content, from);
+    redraw();
+  },
+  lost() {
+    state.blind ??= state.heard || now();
+    redraw();
+  },
+});
+
+// Seconds are counted while somebody waits for writes; else events set the pace.
+setInterval(() => (state.blind !== null || (state.status && !state.status.writable)) && redraw(), 100);

@@ -1,0 +1,50 @@
+// Makes elements. What comes from the cluster only ever becomes text or an
+// attribute's value, never markup.
+
+const SVG = "http://www.w3.org/2000/svg";
+
+function fill(node, given, children) {
+  for (const [name, value] of Object.entries(given ?? {})) {
+    if (value === null || value === undefined || value === false) continue;
+    if (typeof value === "function") node.addEventListener(name, value);
+    else node.setAttribute(name, value === true ? "" : value);
+  }
+  node.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  return node;
+}
+
+export const el = (tag, given, ...children) => fill(document.createElement(tag), given, children);
+export const svg = (tag, given, ...children) => fill(document.createElementNS(SVG, tag), given, children);
+export const by = (id) => document.getElementById(id);
+
+// Touches the page only where something changed: most of it does not, most of the time.
+export function say(node, text) {
+  if (node.textContent !== text) node.textContent = text;
+}
+
+export function set(node, name, value) {
+  if (node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
+}
+
+export const calm = matchMedia("(prefers-reduced-motion: reduce)");
+
+// One child of `parent` for each item, kept while the item stays: focus and motion survive.
+export function keyed(parent, items, key, make, update) {
+  parent.kept ??= new Map();
+  const gone = new Set(parent.kept.keys());
+  for (const item of items) {
+    const id = key(item);
+    gone.delete(id);
+    let node = parent.kept.get(id);
+    if (!node) {
+      node = make(item);
+      parent.kept.set(id, node);
+      parent.append(node);
+    }
+    update?.(node, item);
+  }
+  for (const id of gone) {
+    parent.kept.get(id).remove();
+    parent.kept.delete(id);
+  }
+}

@@ -1,0 +1,70 @@
+// What is worth knowing of each host, its slots, and the settings of the whole
+// cluster: one column a member, so that what differs stands side by side.
+
+import { by, el } from "./dom.js";
+import { bytes, lasted, version } from "./words.js";
+
+const unknown = "–";
+const of = (v, write) => (v ? write(v) : unknown);
+
+const ROWS = [
+  ["PostgreSQL", (v) => of(v.server, (s) => `${version(s.version)}, up ${lasted(v.at_ms - s.started_ms)}`)],
+  ["Sessions", (v) => of(v.server, (s) => `${s.sessions} of ${s.sessions_max}, ${s.active} active`)],
+  ["Oldest transaction", (v) => of(v.server, (s) => (s.oldest_transaction_ms ? lasted(s.oldest_transaction_ms) : "none"))],
+  ["Databases", (v) => of(v.server, (s) => bytes(s.database_bytes))],
+  ["Disk", (v) => of(v.disk, (d) => `${bytes(d.free_bytes)} free of ${bytes(d.total_bytes)}`)],
+  ["WAL on disk", (v) => of(v.disk, (d) => bytes(d.wal_bytes))],
+  ["Since checkpoint", (v) => of(v.server, (s) => `${lasted(s.checkpoint_age_ms)}, ${bytes(s.checkpoint_distance_bytes)}`)],
+  ["Agent", (v) => `${bytes(v.agent.resident_bytes)}, up ${lasted(v.at_ms - v.agent.started_ms)}`],
+];
+
+const head = (names) => el("thead", {}, el("tr", {}, names.map((name) => el("th", { scope: "col" }, name))));
+const table = (name, columns, rows) => el("div", { class: "wide", tabindex: 0, role: "region", "aria-label": name }, el("table", {}, el("caption", {}, name), head(columns), el("tbody", {}, rows)));
+
+function hosts(status, vitals) {
+  const names = status.members.map((m) => m.name);
+  const rows = ROWS.map(([name, write]) => {
+    const cells = names.map((node) => el("td", {}, vitals[node] ? write(vitals[node]) : unknown));
+    return el("tr", {}, el("th", { scope: "row" }, name), cells);
+  });
+  return table("Hosts", ["", ...names], rows);
+}
+
+function slots(vitals) {
+  const all = Object.entries(vitals).flatMap(([node, v]) => (v.server?.slots ?? []).map((slot) => ({ node, ...slot })));
+  if (all.length === 0) return null;
+  const rows = all.map((s) => {
+    // Worth a word only where WAL that the slot needs is, or may soon be, gone.
+    const status = ["", "reserved", "extended"].includes(s.wal_status) ? "" : `, ${s.wal_status}`;
+    const use = `${s.kind}, ${s.active ? "in use" : "waits"}`;
+    return el("tr", {}, [s.node, s.name, use, bytes(s.retained_bytes) + status].map((text) => el("td", {}, text)));
+  });
+  return table("Replication slots", ["on", "slot", "", "WAL kept for it"], rows);
+}
+
+function settings(s) {
+  if (!s) return null;
+  const t = s.timing;
+  const pairs = [
+    ["Durability", s.durability],
+    ["Acknowledgements a commit", s.acks],
+    ["A leader is missed after", lasted(t.suspicion_ms)],
+    ["A silent standby is dropped after", lasted(t.shrink_ms)],
+    ["A host cut off stops after", lasted(t.guard_deadline_ms)],
+    ...Object.entries(s.parameters),
+  ];
+  const rows = pairs.map(([name, value]) => el("tr", {}, el("th", { scope: "row" }, name), el("td", {}, String(value))));
+  return table("Settings of the cluster", ["", ""], rows);
+}
+
+let shown = "";
+
+export function drawFacts(state) {
+  if (!state.status) return;
+  const all = [hosts(state.status, state.vitals), slots(state.vitals), settings(state.settings)].filter(Boolean);
+  // Replaced only if some word differs, and not under the reader's hands.
+  const words = all.map((part) => part.textContent).join("\n");
+  if (words === shown || by("facts").contains(document.activeElement)) return;
+  shown = words;
+  by("facts").replaceChildren(...all);
+}

@@ -1,0 +1,75 @@
+// Work on a host: its member leaves the commit rule and does not come to lead, so
+// that its server may be stopped; and comes back when the work is done.
+
+import { allowed, ask, begin, forget } from "./actions.js";
+import { by, el, set } from "./dom.js";
+import { answers, button, buttons, close, open, refusal } from "./sheet.js";
+import { exact, sentence } from "./words.js";
+
+// How it ended, in words; nothing while it goes on.
+const settled = (node, on) => (entries, status) => {
+  const member = status.members.find((m) => m.name === node);
+  if (!member) return `${node} is no member any more.`;
+  if (!on) return member.maintenance ? null : `Done: ${node} takes part again as soon as its server has caught up.`;
+  if (member.maintenance && !member.sync && member.role !== "leader") return `Done: ${node} may be stopped, and nothing waits for it.`;
+  const struck = entries.find((e) => e.what.startsWith(`due: begin maintenance of ${node}: `) && !e.what.endsWith(": done"));
+  return struck ? sentence(struck.what) : null;
+};
+
+export function maintenance(state) {
+  return allowed(state, () => {
+    const members = state.status.members;
+    const told = el("div", { "aria-live": "polite" });
+    const go = button("Begin", () => start(), { class: "first", id: "go", disabled: true });
+    let picked = null;
+    const path = (m) => `/v1/members/${m.name}/maintenance`;
+    const start = async () => {
+      const on = !picked.maintenance;
+      go.disabled = true;
+      begin(`Maintenance of ${picked.name}`, state, settled(picked.name, on));
+      await ask("POST", path(picked), { on }).catch((problem) => {
+        forget();
+        open("Maintenance", refusal(problem), buttons(button("Close", close)));
+      });
+    };
+    const pick = async (member) => {
+      picked = member;
+      go.disabled = true;
+      go.textContent = member.maintenance ? "End maintenance" : "Begin maintenance";
+      try {
+        const said = await ask("POST", path(member), { on: !member.maintenance, dry_run: true });
+        if (picked !== member) return;
+        told.replaceChildren(foreseen(member, sentence(said.said)));
+        go.disabled = false;
+      } catch (problem) {
+        if (picked === member) told.replaceChildren(refusal(problem));
+      }
+    };
+    const choice = (m) => {
+      const input = el("input", { type: "radio", name: "of", value: m.name, change: () => pick(m) });
+      return el("label", { class: "choice" }, input, el("b", {}, m.name), el("span", { class: "soft" }, m.maintenance ? "under maintenance" : m.role));
+    };
+    open("Maintenance", el("fieldset", {}, el("legend", {}, "Whose host is worked on, or has been?"), members.map(choice)), told, buttons(go, button("Cancel", close)));
+  });
+}
+
+function foreseen(member, said) {
+  if (member.maintenance) return answers([["What will happen", said]]);
+  const cost = member.role === "leader" ? "A switchover: writes wait for about half a second. " : "";
+  return answers([
+    ["What will happen", said],
+    ["What it costs", `${cost}One server fewer stands ready until you end the maintenance.`],
+  ]);
+}
+
+// What is still to be restarted, and what is planned.
+export function drawUpkeep(status) {
+  const restarts = status.restarts?.length ? [`Still to be restarted: ${status.restarts.join(", ")}.`] : [];
+  const plans = (status.plans ?? []).map((p) => `Planned for ${exact(p.at_ms).split(".")[0]}: ${p.what}.`);
+  const lines = restarts.concat(plans);
+  const list = by("upkeep");
+  set(list, "data-lines", lines.length);
+  if (list.kept_words === lines.join("\n")) return;
+  list.kept_words = lines.join("\n");
+  list.replaceChildren(...lines.map((line) => el("li", {}, line)));
+}

@@ -1,0 +1,143 @@
+# Each rule of alerts.yml fires for what it is there for, and for nothing else.
+#
+#   promtool test rules packaging/prometheus/alerts.test.yml
+rule_files:
+  - alerts.yml
+evaluation_interval: 15s
+
+tests:
+  - name: a cluster of three that is well, and switches over once
+    interval: 15s
+    input_series:
+      - { series: 'up{job="tanist",cluster="shop",instance="n1:8008"}', values: '1x300' }
+      - { series: 'up{job="tanist",cluster="shop",instance="n2:8008"}', values: '1x300' }
+      - { series: 'tanist_writable{cluster="shop",node="n1"}', values: '1x99 0 1x200' }
+      - { series: 'tanist_writable{cluster="shop",node="n2"}', values: '1x99 0 1x200' }
+      - { series: 'tanist_failures_survivable{cluster="shop",node="n1"}', values: '1x99 0 1x200' }
+      - { series: 'tanist_store_voters{cluster="shop",node="n1"}', values: '3x300' }
+      - { series: 'tanist_store_has_leader{cluster="shop",node="n1"}', values: '1x300' }
+      - { series: 'tanist_degraded{cluster="shop",node="n1"}', values: '0x300' }
+      - { series: 'tanist_at_risk_bytes{cluster="shop",node="n1"}', values: '0x300' }
+      - { series: 'tanist_role{cluster="shop",node="n1",role="leader"}', values: '1x99 0x201' }
+      - { series: 'tanist_role{cluster="shop",node="n2",role="leader"}', values: '0x99 1x201' }
+      - { series: 'tanist_member_state{cluster="shop",node="n1",member="n2",role="standby",state="streaming"}', values: '1x99 _x201' }
+      - { series: 'tanist_member_state{cluster="shop",node="n2",member="n1",role="standby",state="streaming"}', values: '_x100 1x200' }
+      - { series: 'tanist_elections_total{cluster="shop",node="n1"}', values: '1x99 2x201' }
+      - { series: 'tanist_slot_retained_bytes{cluster="shop",node="n1",slot="tanist_n2_1"}', values: '16777216x300' }
+      - { series: 'tanist_disk_free_bytes{cluster="shop",node="n1"}', values: '80000000000-1000000x300' }
+      - { series: 'tanist_disk_size_bytes{cluster="shop",node="n1"}', values: '100000000000x300' }
+      - { series: 'tanist_agent_late_turns_total{cluster="shop",node="n1"}', values: '0x100 3x200' }
+      - { series: 'tanist_proxy_commits_settled_total{cluster="shop",instance="a:9187",fate="unknown"}', values: '0x300' }
+      - { series: 'tanist_proxy_commits_settled_total{cluster="shop",instance="a:9187",fate="committed"}', values: '0x100 7x200' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 20m }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 26m }
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 70m }
+
+  - name: nobody takes writes, and then nobody answers
+    interval: 15s
+    input_series:
+      - { series: 'up{job="tanist",cluster="shop",instance="n1:8008"}', values: '1x40 0x40' }
+      - { series: 'up{job="tanist",cluster="shop",instance="n2:8008"}', values: '0x80' }
+      - { series: 'tanist_writable{cluster="shop",node="n1"}', values: '1x4 0x36 _x40' }
+      - { series: 'tanist_failures_survivable{cluster="shop",node="n1"}', values: '1x4 0x36 _x40' }
+      - { series: 'tanist_store_voters{cluster="shop",node="n1"}', values: '3x40 _x40' }
+      - { series: 'tanist_store_has_leader{cluster="shop",node="n1"}', values: '1x4 0x36 _x40' }
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="TanistNotWritable",cluster="shop"}', value: 1 }
+          - { labels: '{alertname="TanistStoreWithoutMajority",cluster="shop"}', value: 1 }
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="TanistNobodyAnswers",cluster="shop"}', value: 1 }
+
+  - name: a standby is lost, and the leader says so, whoever leads
+    interval: 15s
+    input_series:
+      - { series: 'tanist_writable{cluster="shop",node="n1"}', values: '1x100' }
+      - { series: 'tanist_failures_survivable{cluster="shop",node="n1"}', values: '1x4 0x96' }
+      - { series: 'tanist_store_voters{cluster="shop",node="n1"}', values: '3x100' }
+      - { series: 'tanist_role{cluster="shop",node="n1",role="leader"}', values: '1x30 0x70' }
+      - { series: 'tanist_role{cluster="shop",node="n2",role="leader"}', values: '0x30 1x70' }
+      - { series: 'tanist_member_state{cluster="shop",node="n1",member="n3",role="standby",state="catching-up"}', values: '1x30 _x70' }
+      - { series: 'tanist_member_state{cluster="shop",node="n2",member="n3",role="standby",state="unreachable"}', values: '_x30 1x70' }
+      # Of one that is cut off nobody believes that all others are.
+      - { series: 'tanist_member_state{cluster="shop",node="n4",member="n2",role="standby",state="unreachable"}', values: '1x100' }
+      - { series: 'tanist_role{cluster="shop",node="n4",role="leader"}', values: '0x100' }
+    promql_expr_test:
+      - expr: 'count by (alertname, member) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="TanistNoFailureSurvivable"}', value: 1 }
+          - { labels: '{alertname="TanistStandbyNotStreaming",member="n3"}', value: 1 }
+
+  - name: two hosts never survive the loss of one, which is no news
+    interval: 15s
+    input_series:
+      - { series: 'tanist_writable{cluster="pair",node="n1"}', values: '1x100' }
+      - { series: 'tanist_failures_survivable{cluster="pair",node="n1"}', values: '0x100' }
+      - { series: 'tanist_store_voters{cluster="pair",node="n1"}', values: '2x100' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertstate="firing"})', eval_time: 20m }
+
+  - name: acknowledged commits are on one disk, or far ahead of an asynchronous standby
+    interval: 15s
+    input_series:
+      - { series: 'tanist_degraded{cluster="shop",node="n1"}', values: '1x100' }
+      - { series: 'tanist_at_risk_bytes{cluster="shop",node="n1"}', values: '0x100' }
+      - { series: 'tanist_degraded{cluster="far",node="n1"}', values: '0x100' }
+      - { series: 'tanist_at_risk_bytes{cluster="far",node="n1"}', values: '100000000x100' }
+    promql_expr_test:
+      - expr: 'count by (alertname, cluster) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="TanistDataAtRisk",cluster="shop"}', value: 1 }
+          - { labels: '{alertname="TanistDataAtRisk",cluster="far"}', value: 1 }
+
+  - name: disks fill, one of them for a slot that nobody reads
+    interval: 15s
+    input_series:
+      - { series: 'tanist_slot_retained_bytes{cluster="shop",node="n1",slot="reports"}', values: '30000000000x400' }
+      - { series: 'tanist_slot_retained_bytes{cluster="shop",node="n1",slot="tanist_n2_1"}', values: '16777216x400' }
+      - { series: 'tanist_disk_free_bytes{cluster="shop",node="n1"}', values: '50000000000x400' }
+      - { series: 'tanist_disk_size_bytes{cluster="shop",node="n1"}', values: '100000000000x400' }
+      - { series: 'tanist_disk_free_bytes{cluster="shop",node="n2"}', values: '9000000000x400' }
+      - { series: 'tanist_disk_size_bytes{cluster="shop",node="n2"}', values: '100000000000x400' }
+      # 25 GB are left and 10 GB go each hour.
+      - { series: 'tanist_disk_free_bytes{cluster="shop",node="n3"}', values: '40000000000-41666666x400' }
+      - { series: 'tanist_disk_size_bytes{cluster="shop",node="n3"}', values: '100000000000x400' }
+    promql_expr_test:
+      - expr: 'count by (alertname, node, slot) (ALERTS{alertstate="firing"})'
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="TanistSlotFillsDisk",node="n1",slot="reports"}', value: 1 }
+          - { labels: '{alertname="TanistDiskFills",node="n2"}', value: 1 }
+          - { labels: '{alertname="TanistDiskFills",node="n3"}', value: 1 }
+    alert_rule_test:
+      - alertname: TanistSlotFillsDisk
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, cluster: shop, node: n1, slot: reports }
+            exp_annotations:
+              summary: "n1 keeps 27.94GiB of WAL for slot reports, and the disk has little more to give"
+              description: >-
+                A full disk stops PostgreSQL. Bring back whoever reads from the slot. A slot that nobody needs any more
+                is dropped with SELECT pg_drop_replication_slot('reports'); those whose names begin with
+                tanist_ belong to members: take the member out with 'tanist member remove NODE' instead.
+
+  - name: leaders come and go, an agent starves, and a commit's fate is not known
+    interval: 15s
+    input_series:
+      - { series: 'tanist_elections_total{cluster="shop",node="n1"}', values: '9x20 10x20 11x20 12x20 13x100' }
+      - { series: 'tanist_agent_late_turns_total{cluster="shop",node="n1"}', values: '0+1x200' }
+      - { series: 'tanist_proxy_commits_settled_total{cluster="shop",instance="a:9187",fate="unknown"}', values: '0x80 1x100' }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="TanistFlapping"}', value: 1 }
+          - { labels: '{alertname="TanistAgentLate"}', value: 1 }
+          - { labels: '{alertname="TanistCommitsUnknown"}', value: 1 }
