@@ -1,6 +1,5 @@
 //! The document of `playground up` and `status`: what scripts parse.
 
-use std::fs;
 use std::path::PathBuf;
 
 use cluster::command::Kind;
@@ -79,7 +78,7 @@ impl Stage {
     /// The document of this cluster, as it is now.
     #[must_use]
     pub fn document(&self) -> Document {
-        let password = fs::read_to_string(self.plan.dir.join("superuser.pass")).unwrap_or_default();
+        let password = self.plan.superuser_password();
         let hosts: Vec<String> =
             self.plan.data_nodes().map(|n| format!("{}:{}", n.address, n.postgres)).collect();
         let base = format!("postgresql://postgres:{password}@{}/postgres", hosts.join(","));

@@ -3,13 +3,14 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use api::host_config::{HostConfig, Listed, Listen, Postgres, Tls};
+use api::host_config::{Hooks, HostConfig, Listed, Listen, Postgres, Tls};
 use cluster::NodeId;
 use cluster::command::Kind;
 use peers::certs::Authority;
+use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
 use crate::layout::{Options, PROXY, PlannedNode};
@@ -26,10 +27,18 @@ impl Stage {
         issued.save_as(&self.plan.dir, "proxy").map_err(|e| material(&e))?;
         let secrets = Secrets::generate().map_err(|e| material(&e))?;
         let token = Secrets::generate().map_err(|e| material(&e))?;
-        write(&self.plan.token_file(), token.monitor.reveal(), 0o600)?;
-        write(&self.plan.dir.join("superuser.pass"), secrets.superuser.reveal(), 0o600)?;
         for node in &self.plan.nodes {
             self.furnish_node(node, &ca, &secrets, owner)?;
+            write(&self.plan.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
+        }
+        if let Some(first) = self.plan.nodes.first() {
+            let file = self.plan.token_file();
+            symlink(self.plan.token_file_of(first), &file).map_err(folder(&file))?;
+        }
+        if let Some(first) = self.plan.data_nodes().next() {
+            let home = postgres::NodeDir::new(self.plan.node_dir(first)).map_err(|e| material(&e))?;
+            let file = self.plan.superuser_file();
+            symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(folder(&file))?;
         }
         self.furnish_proxy()
     }
@@ -49,6 +58,10 @@ impl Stage {
         let issued = ca.issue(&node.name, std::slice::from_ref(&node.address)).map_err(|e| material(&e))?;
         issued.save(&dir).map_err(|e| material(&e))?;
         write(&dir.join("ca.crt"), ca.certificate(), 0o644)?;
+        if node.kind == Kind::Data {
+            // So that it can let others in, as on a host of its own.
+            write(&dir.join("ca.key"), ca.key(), 0o600)?;
+        }
         let first = self.plan.nodes.first().is_some_and(|n| n.name == node.name);
         if first {
             write(&dir.join("bootstrap"), "", 0o600)?;
@@ -83,15 +96,19 @@ impl Stage {
             join: others().map(|n| at(n, n.peers)).collect(),
             bootstrap: first.then(|| dir.join("bootstrap")),
             durability: self.plan.durability,
-            token_file: self.plan.token_file(),
+            token_file: self.plan.token_file_of(node),
             allow_drills: true,
             zone: String::new(),
             priority: 0,
+            traces: None,
+            hooks: Hooks::default(),
+            virtual_ip: None,
             wal_max_mb: api::host_config::wal_max_mb(),
             listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,
+            store: self.plan.store.clone(),
             members: if first { others().map(listed).collect() } else { Vec::new() },
             data_dir: dir,
         }

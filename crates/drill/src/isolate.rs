@@ -102,8 +102,9 @@ impl Network {
     pub fn command(self, plan: &Plan, node: &PlannedNode) -> Result<Command, StageError> {
         self.claim_again(&plan.dir)?;
         self.join(node)?;
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.netns(&node.name)]).arg(&plan.binary);
+        // 'ip netns exec' would hide the cgroups, without which a guard can't slow a disk.
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.netns(&node.name))).arg("--").arg(&plan.binary);
         Ok(command)
     }
 

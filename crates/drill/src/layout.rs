@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use api::store_config::{self, Store};
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,8 @@ pub struct Options {
     pub binary: Option<PathBuf>,
     /// Each node in a network namespace of its own; needs root.
     pub isolate: bool,
+    /// Where the cluster state is kept, unless in the agents.
+    pub store: Option<Store>,
 }
 
 /// What a local cluster is made of; kept in its folder as `stage.json`.
@@ -58,6 +61,9 @@ pub struct Plan {
     /// The network between namespaces that its nodes are in, if they are.
     #[serde(default)]
     pub network: Option<Network>,
+    /// The etcd that keeps its state, if one does.
+    #[serde(default)]
+    pub store: Option<Store>,
 }
 
 /// The proxy of a local cluster, on loopback.
@@ -143,6 +149,11 @@ impl Plan {
         if let Some(bin) = asked.pg_bin.as_ref().filter(|b| !same(b, &self.pg_bin)) {
             return Some(format!("its programs are in {}, not {}", self.pg_bin.display(), bin.display()));
         }
+        let endpoints = |s: &Option<Store>| s.as_ref().map(|s| s.endpoints.clone()).unwrap_or_default();
+        if asked.store.is_some() && endpoints(&asked.store) != endpoints(&self.store) {
+            let there = self.store.as_ref().map_or("its agents".into(), |s| s.endpoints.join(", "));
+            return Some(format!("its state is kept in {there}"));
+        }
         let first = self.nodes.first().map_or(0, |n| n.api);
         if let Some(port) = asked.base_port.filter(|p| *p != 0 && *p != first) {
             return Some(format!("its first port is {first}, not {port}"));
@@ -165,11 +176,39 @@ impl Plan {
         (self.dir.join("proxy.crt"), self.dir.join("proxy.key"))
     }
 
-    /// File of the token for changing verbs.
+    /// Where people find the superuser's password: that of the first node, which may replace it.
+    #[must_use]
+    pub fn superuser_file(&self) -> PathBuf {
+        self.dir.join("superuser.pass")
+    }
+
+    /// The superuser's password; empty if it can't be read.
+    #[must_use]
+    pub fn superuser_password(&self) -> String {
+        let text = std::fs::read_to_string(self.superuser_file()).unwrap_or_default();
+        text.trim().to_string()
+    }
+
+    /// File of the token for changing verbs: that of the first node, which may replace it.
     #[must_use]
     pub fn token_file(&self) -> PathBuf {
         self.dir.join("token")
     }
+
+    /// The same of one node.
+    #[must_use]
+    pub fn token_file_of(&self, node: &PlannedNode) -> PathBuf {
+        self.node_dir(node).join("token")
+    }
+}
+
+/// The etcd of a new local cluster, under a prefix of its own: all of them have one name.
+#[must_use]
+pub fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    let folder = dir.file_name().unwrap_or_default().to_string_lossy();
+    let prefix = format!("{}/{folder}-{:x}", store.prefix, since.as_micros());
+    (store.kind == store_config::Kind::Etcd).then(|| Store { prefix, ..store.clone() })
 }
 
 /// Whether two paths are one folder.
@@ -198,7 +237,10 @@ pub fn ports(base: Option<u16>, i: u16) -> std::io::Result<(u16, u16, u16)> {
 const FREE_PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 /// A port that nobody uses at this moment and that was not given out here before.
-fn free_port() -> std::io::Result<u16> {
+///
+/// # Errors
+/// None is free.
+pub fn free_port() -> std::io::Result<u16> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let span = u32::from(FREE_PORTS.end - FREE_PORTS.start);
     let first = std::process::id().wrapping_mul(97) % span;

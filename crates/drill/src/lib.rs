@@ -3,8 +3,11 @@
 //! `stage` is the cluster that playground, demo and the end-to-end tests share;
 //! `load` writes to it and remembers every fate; `fault` breaks it as an
 //! operator's worst day would, through pids and files that anybody can see;
-//! `matrix` does it to every process, link, disk and clock in turn.
+//! `matrix` does it to every process, link, disk and clock in turn; `rehearsal` is
+//! `tanist drill`: a plan, played on any cluster, with a verdict and a report; `app`
+//! is an application on it, for whoever brings a load of their own.
 
+pub mod app;
 pub mod document;
 pub mod door;
 pub mod fault;
@@ -15,7 +18,8 @@ pub mod layout;
 pub mod load;
 pub mod matrix;
 pub mod processes;
-mod server;
+pub mod rehearsal;
+pub mod server;
 pub mod stage;
 pub mod verdict;
 

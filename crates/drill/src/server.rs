@@ -14,7 +14,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::task::JoinSet;
-use tokio_postgres::{Client, Config, NoTls};
+use tokio_postgres::{Client, Config, Error, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 /// Longest until a host has answered, its greeting and all: a frozen postmaster
@@ -53,12 +53,17 @@ impl Server {
             }
         }
         let (before, hosts, after) = parts(base);
+        let password = std::env::var("PGPASSWORD").ok();
         let mut all = Vec::new();
         for host in hosts.split(',') {
             let plain = format!("{before}{host}{after}?{}", kept.join("&"));
             let mut config: Config = plain.parse().map_err(|e: tokio_postgres::Error| e.to_string())?;
             if let Some(timeout) = user_timeout {
                 config.tcp_user_timeout(timeout);
+            }
+            // As libpq does: a password in an argument can be read by everybody on the host.
+            if let Some(password) = password.as_ref().filter(|_| config.get_password().is_none()) {
+                config.password(password);
             }
             all.push(config);
         }
@@ -96,8 +101,20 @@ impl Server {
         let tls = self.tls.clone();
         tries.spawn(async move {
             let client = tokio::time::timeout(GREETING_LIMIT, one(config, tls)).await;
-            (i, client.ok().flatten())
+            (i, client.ok().and_then(Result::ok))
         });
+    }
+
+    /// Why a host will never let us in: a wrong password, none at all, no such database.
+    pub(crate) async fn refusal(&self) -> Option<String> {
+        for config in &self.hosts {
+            let tried = tokio::time::timeout(GREETING_LIMIT, one(config.clone(), self.tls.clone())).await;
+            let refused = tried.ok().and_then(Result::err);
+            if let Some(why) = refused.and_then(|e| lasting(&e)) {
+                return Some(why);
+            }
+        }
+        None
     }
 
     /// Connects within `limit`.
@@ -118,20 +135,52 @@ impl Server {
     }
 }
 
-async fn one(config: Config, tls: Option<MakeRustlsConnect>) -> Option<Client> {
+async fn one(config: Config, tls: Option<MakeRustlsConnect>) -> Result<Client, Error> {
     // The error of a connection is the one that the next statement gets.
     match tls {
         Some(tls) => {
-            let (client, connection) = config.connect(tls).await.ok()?;
+            let (client, connection) = config.connect(tls).await?;
             tokio::spawn(async move { drop(connection.await) });
-            Some(client)
+            Ok(client)
         }
         None => {
-            let (client, connection) = config.connect(NoTls).await.ok()?;
+            let (client, connection) = config.connect(NoTls).await?;
             tokio::spawn(async move { drop(connection.await) });
-            Some(client)
+            Ok(client)
         }
     }
+}
+
+/// What an error says, if trying again will not help: what the network does passes.
+fn lasting(e: &Error) -> Option<String> {
+    match e.as_db_error() {
+        Some(said) => {
+            matches!(said.code().code().get(..2), Some("28" | "3D")).then(|| said.message().to_string())
+        }
+        None => std::error::Error::source(e).filter(|s| !s.is::<std::io::Error>()).map(ToString::to_string),
+    }
+}
+
+/// The same URL for one server, whatever its role.
+pub(crate) fn only(url: &str, host: &str) -> String {
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let (before, _, after) = parts(base);
+    let kept: Vec<&str> = query.split('&').filter(|p| !p.starts_with("target_session_attrs=")).collect();
+    format!("{before}{host}{after}?{}", kept.join("&"))
+}
+
+/// The URL without its password, for whoever reads it.
+#[must_use]
+pub fn without_password(url: &str) -> String {
+    let scheme = url.find("://").map_or(0, |i| i + 3);
+    let (base, query) = url.split_once('?').unwrap_or((url, ""));
+    let secret = |pair: &&str| ["password=", "sslpassword="].iter().any(|name| pair.starts_with(name));
+    let kept: Vec<&str> = query.split('&').filter(|p| !p.is_empty() && !secret(p)).collect();
+    let mark = if kept.is_empty() { "" } else { "?" };
+    let rest = format!("{mark}{}", kept.join("&"));
+    let Some(at) = base.rfind('@') else { return format!("{base}{rest}") };
+    let user = base[scheme..at].split(':').next().unwrap_or_default();
+    format!("{}{user}{}{rest}", &base[..scheme], &base[at..])
 }
 
 /// What stands before the hosts of a URL, the hosts, and what stands behind them.
@@ -168,6 +217,15 @@ mod tests {
             assert_eq!((host.get_user(), host.get_dbname()), (Some("u"), Some("db")));
         }
         assert!(server.tls.is_none());
+        let one = only(url, "10.0.0.2:2");
+        assert!(one.starts_with("postgresql://u:p@10.0.0.2:2/db?connect_timeout=2&"), "{one}");
+        assert_eq!(without_password("postgresql://u:p@h:1/db?a=b"), "postgresql://u@h:1/db?a=b");
+        assert_eq!(without_password("postgresql://h/db"), "postgresql://h/db");
+        assert_eq!(without_password("postgresql://u@h/db?password=p"), "postgresql://u@h/db");
+        assert_eq!(
+            without_password("postgresql://h/db?a=b&password=p&sslpassword=q&c=d"),
+            "postgresql://h/db?a=b&c=d"
+        );
         assert!(Server::new("postgresql://u@h/db?sslmode=verify-full&sslrootcert=/nonexistent").is_err());
     }
 }

@@ -14,7 +14,7 @@ use postgres::RunAs;
 
 use crate::furnish::{program, reachable, write};
 use crate::isolate::Network;
-use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, ports};
+use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::processes::{Pids, child_of, running};
 
 /// Longest that a cluster may take to be whole.
@@ -74,6 +74,9 @@ pub enum StageError {
         "TAN0717: a disk for one node alone could not be made or broken: {0}. It takes root, mkfs.ext4, mount and fsfreeze"
     )]
     Disk(String),
+    /// Nobody there to keep its state.
+    #[error("TAN0719: {0}. Nothing was written; start that etcd, or name another with --store etcd=URL")]
+    Etcd(String),
     /// Somebody else's folder.
     #[error(
         "TAN0713: the folder '{0}' is not empty and holds no local cluster. Nothing was written; name an empty or a new one with --dir DIR"
@@ -146,6 +149,24 @@ fn must_be_free(port: u16) -> Result<(), StageError> {
     std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).map_err(taken)
 }
 
+/// Refuses an etcd where nobody listens, or that the nodes could not reach.
+fn must_listen(options: &Options) -> Result<(), StageError> {
+    let Some(store) = &options.store else { return Ok(()) };
+    let hosts: Vec<&str> =
+        store.endpoints.iter().filter_map(|url| url.split_once("://")).map(|(_, h)| h).collect();
+    let here =
+        |host: &&str| host.starts_with("127.") || host.starts_with("localhost:") || host.starts_with("[::1]");
+    if options.isolate && hosts.iter().any(here) {
+        let why = "with --isolate the nodes have networks of their own, and can't reach an etcd on loopback";
+        return Err(StageError::Etcd(why.to_string()));
+    }
+    let listens = |host: &&str| std::net::TcpStream::connect(host).is_ok();
+    if hosts.is_empty() || hosts.iter().any(listens) {
+        return Ok(());
+    }
+    Err(StageError::Etcd(format!("no etcd listens at {}", store.endpoints.join(", "))))
+}
+
 impl Stage {
     /// The cluster in `dir`.
     ///
@@ -210,6 +231,7 @@ impl Stage {
         }
         let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(StageError::NoPostgres)?;
         postgres::Programs::find(&pg_bin).map_err(|e| StageError::Material(e.to_string()))?;
+        must_listen(options)?;
         Stage::clear_away(&options.dir, true)?;
         refuse_others(&options.dir)?;
         let witness = if options.wal_witness { Kind::WalWitness } else { Kind::Witness };
@@ -234,7 +256,8 @@ impl Stage {
         let relaxed =
             if data == 2 && !options.wal_witness { Durability::QuorumRelaxed } else { Durability::Quorum };
         let durability = options.durability.unwrap_or(relaxed);
-        let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network };
+        let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
+        let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
         let stage = Stage { plan };
         stage.furnish(owner)?;
         stage.sync()?;

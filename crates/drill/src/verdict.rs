@@ -6,6 +6,7 @@ use checker::law::{ack_durable, no_resurrect};
 use checker::{Fate, History};
 
 use crate::load::read_back;
+use crate::matrix::url_of;
 use crate::stage::Stage;
 
 /// Longest that a member may take to hold all that was acknowledged.
@@ -52,14 +53,8 @@ pub async fn examine(stage: &Stage, history: &History) -> Result<Findings, Strin
         failed: count(Fate::Failed),
         ..Findings::default()
     };
-    let password = std::fs::read_to_string(stage.plan.dir.join("superuser.pass")).unwrap_or_default();
     for node in stage.plan.data_nodes() {
-        let url = format!(
-            "postgresql://postgres:{password}@{}:{}/postgres?connect_timeout=2{}",
-            node.address,
-            node.postgres,
-            stage.plan.tls()
-        );
+        let url = url_of(stage, node);
         let began = Instant::now();
         let (lost, back) = loop {
             let found = read_back(&url).await;

@@ -42,7 +42,7 @@ pub struct Findings {
 /// Where one node's server is.
 #[must_use]
 pub fn url_of(stage: &Stage, node: &PlannedNode) -> String {
-    let password = std::fs::read_to_string(stage.plan.dir.join("superuser.pass")).unwrap_or_default();
+    let password = stage.plan.superuser_password();
     let (address, port, tls) = (&node.address, node.postgres, stage.plan.tls());
     format!("postgresql://postgres:{password}@{address}:{port}/postgres?connect_timeout=2{tls}")
 }

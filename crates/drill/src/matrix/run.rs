@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
 use tokio::task::block_in_place;
 
 use super::blow;
@@ -167,20 +166,9 @@ async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), S
     Ok(())
 }
 
-/// An event of the cluster's own history.
-#[derive(Deserialize)]
-struct Event {
-    revision: u64,
-    term: u64,
-    by: String,
-    what: String,
-}
-
 /// The term now, and what happened since `revision`.
 async fn told(scene: &Scene, revision: u64, term: u64) -> (u64, Vec<String>) {
-    let path = format!("/v1/history?since={revision}");
-    let newest = |all: &Vec<Event>| all.last().map(|e| e.revision);
-    let events: Vec<Event> = scene.stage.client().best(&path, newest).await.unwrap_or_default();
+    let events = api::history::since(&scene.stage.client(), revision).await.unwrap_or_default();
     let last = events.last().map_or(term, |e| e.term);
     (last, events.iter().map(|e| format!("term {} {}: {}", e.term, e.by, e.what)).collect())
 }

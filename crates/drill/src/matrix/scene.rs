@@ -78,6 +78,7 @@ impl Scene {
             durability: Some(mode),
             binary: asked.binary.clone(),
             isolate: true,
+            store: None,
         };
         let stage = Stage::up(&options).await?;
         let scene = Scene { stage, disks, mode, cells: 0 };

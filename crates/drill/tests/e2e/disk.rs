@@ -7,9 +7,9 @@ use std::process::Command;
 
 use drill::fault;
 use drill::fault::disk::Disk;
-use drill::layout::PlannedNode;
+use drill::layout::{Options, PlannedNode};
 
-use crate::story::{Story, may_be_root, sql_beside, told};
+use crate::story::{Story, may_be_root, sql_beside, told, wait_until_quiet};
 
 #[test]
 fn a_wiped_disk_comes_back_as_somebody_new() {
@@ -60,6 +60,14 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Every member has its own.
+async fn on_small_disks(name: &str) -> (Story, Vec<SmallDisk>) {
+    let mut disks = Vec::new();
+    let mount = |o: &mut Options| disks.extend(["n1", "n2", "n3"].map(|n| SmallDisk::mount(&o.dir.join(n))));
+    let story = Story::begin_with(name, mount).await;
+    (story, disks)
+}
+
 /// Much log and no data: a server gives up a transaction that can't have data
 /// pages, and panics where it can't have log.
 fn write_log(story: &Story, leader: &PlannedNode) {
@@ -75,11 +83,7 @@ fn a_full_disk_under_the_leader_hands_the_term_on_and_heals_when_there_is_room()
         return;
     }
     told(async {
-        let mut disks = Vec::new();
-        let story = Story::begin_with("full", |o| {
-            disks.extend(["n1", "n2", "n3"].map(|n| SmallDisk::mount(&o.dir.join(n))));
-        })
-        .await;
+        let (story, disks) = on_small_disks("full").await;
         for _ in 0..2 {
             let (leader, term) = (story.leader().await, story.term().await);
             let dir = story.stage.plan.node_dir(&leader);
@@ -90,6 +94,28 @@ fn a_full_disk_under_the_leader_hands_the_term_on_and_heals_when_there_is_room()
             disk.free();
             story.whole().await;
         }
+        story.end().await;
+        drop(disks);
+    });
+}
+
+/// As the handbook says: room on two of them is enough, and the rest follows.
+#[test]
+fn full_disks_under_all_stop_writes_until_two_have_room_again() {
+    if !may_be_root("full disks under all") {
+        return;
+    }
+    told(async {
+        let (story, disks) = on_small_disks("all-full").await;
+        let leader = story.leader().await;
+        disks.iter().for_each(SmallDisk::fill);
+        write_log(&story, &leader);
+        wait_until_quiet(story.load.as_ref().unwrap()).await;
+        disks[0].free();
+        disks[1].free();
+        story.writes_flow().await;
+        disks[2].free();
+        story.whole().await;
         story.end().await;
         drop(disks);
     });

@@ -20,6 +20,18 @@ fn a_switchover_there_and_back_loses_nothing() {
 }
 
 #[test]
+fn a_changed_password_of_our_own_role_keeps_no_term_from_opening() {
+    told(async {
+        let story = Story::begin("password", 3).await;
+        let leader = story.leader().await;
+        sql_beside(&story, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'").unwrap();
+        story.hand_over().await;
+        story.writes_flow().await;
+        story.end().await;
+    });
+}
+
+#[test]
 fn a_killed_postmaster_is_replaced_and_comes_back() {
     told(async {
         let story = Story::begin("postmaster", 3).await;
@@ -34,10 +46,7 @@ fn a_killed_postmaster_is_replaced_and_comes_back() {
 fn a_lost_node_is_replaced_and_rejoins_when_started() {
     told(async {
         let story = Story::begin("node", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        story.stage.start(&leader).unwrap();
+        story.lose_leader().await;
         story.end().await;
     });
 }
@@ -94,14 +103,12 @@ fn everything_killed_at_once_serves_again_by_itself() {
 fn replay_that_is_paused_stops_neither_revocation_nor_the_way_to_the_new_leader() {
     told(async {
         let story = Story::begin("paused-replay", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
+        let leader = story.leader().await;
         for node in story.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
             sql_beside(&story, node, "SELECT pg_wal_replay_pause()").unwrap();
         }
         story.writes_flow().await;
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        story.stage.start(&leader).unwrap();
+        story.lose_leader().await;
         story.end().await;
     });
 }

@@ -16,7 +16,10 @@ use crate::story::{Story, told, wait_until};
 async fn ask(story: &Story, node: &PlannedNode, fault: Fault, ms: u64) -> Result<Done, String> {
     let urls = vec![format!("http://{}:{}", node.address, node.api)];
     let client = Client { urls, ..story.stage.client() };
-    client.send("POST", "/v1/drill/fault", &FaultBody { fault, ms }).await.map_err(|e| e.to_string())
+    client
+        .send("POST", "/v1/drill/fault", &FaultBody { fault, ms, watched: false })
+        .await
+        .map_err(|e| e.to_string())
 }
 
 async fn has_trouble(story: &Story, node: &PlannedNode, code: &str) {
@@ -52,7 +55,7 @@ fn a_fault_is_made_on_request_and_refused_where_drills_are_not_allowed() {
         story.wait_until("the next term", |s| s.term > term && s.writable).await;
         story.whole().await;
         let stranger = Client { token: None, ..story.stage.client() };
-        let body = FaultBody { fault: Fault::KillNode, ms: 0 };
+        let body = FaultBody { fault: Fault::KillNode, ms: 0, watched: false };
         let asked: Result<Done, _> = stranger.send("POST", "/v1/drill/fault", &body).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0615"));
         let config = story.stage.plan.node_dir(&standby).join("tanist.toml");

@@ -8,16 +8,33 @@
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
 mod agents;
+mod app;
 mod disk;
+mod dns;
+mod doctor;
+mod drill;
+mod etcd;
 mod failover;
 mod faults;
 mod guard;
 mod members;
+mod metrics;
+mod neighbours;
 mod network;
 mod proxy;
 mod reads;
 mod refusals;
 mod routes;
+mod secrets;
+#[path = "../../../store/tests/servers/mod.rs"]
+mod servers;
+mod settings;
+mod slots;
 mod story;
 mod strict;
+mod terminal;
+mod traces;
+mod upkeep;
+mod virtual_ip;
 mod wal_witness;
+mod worst;

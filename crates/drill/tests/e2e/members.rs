@@ -22,17 +22,13 @@ fn reinit_makes_a_copy_anew_while_writes_flow() {
 fn two_nodes_and_a_witness_shrink_by_a_stored_command_and_grow_again() {
     told(async {
         let story = Story::begin("witness", 2).await;
-        let leader = story.leader().await;
         let standby = story.standby().await;
         fault::kill_node(&story.stage, &standby);
         story.wait_until("the leader alone", |s| s.degraded && s.sync.acks == 0).await;
         story.writes_flow().await;
         story.stage.start(&standby).unwrap();
         story.whole().await;
-        let term = story.term().await;
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        story.stage.start(&leader).unwrap();
+        story.lose_leader().await;
         story.end().await;
     });
 }
@@ -141,6 +137,33 @@ fn two_nodes_become_one_and_two_again() {
     });
 }
 
+/// Writes into a node's configuration whom it may ask.
+fn join(story: &Story, node: &PlannedNode, agents: &str) {
+    let path = story.stage.plan.node_dir(node).join("tanist.toml");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (before, after) = text.split_once("join = [").unwrap();
+    let (_, after) = after.split_once(']').unwrap();
+    std::fs::write(&path, format!("{before}join = {agents}{after}")).unwrap();
+}
+
+/// Nobody is named in the first host's configuration.
+#[test]
+fn the_first_host_comes_back_without_its_store() {
+    told(async {
+        let story = Story::begin("first-host", 3).await;
+        let first = story.stage.plan.nodes[0].clone();
+        if story.leader().await.name == first.name {
+            story.hand_over().await;
+            story.whole().await;
+        }
+        fault::kill_node(&story.stage, &first);
+        join(&story, &first, "[]");
+        std::fs::remove_dir_all(story.stage.plan.node_dir(&first).join("store")).unwrap();
+        story.stage.start(&first).unwrap();
+        story.end().await;
+    });
+}
+
 #[test]
 fn a_member_taken_out_while_it_was_away_learns_it_from_the_others() {
     told(async {
@@ -149,6 +172,8 @@ fn a_member_taken_out_while_it_was_away_learns_it_from_the_others() {
         let api = format!("http://{}:{}", leader.address, leader.api);
         let name = standby.name.as_str();
         fault::kill_node(&story.stage, &standby);
+        // Whom it joined years ago is gone.
+        join(&story, &standby, "['127.0.0.1:1']");
         story.wait_until("it to leave the rule", |s| !s.sync.names.iter().any(|n| n == name)).await;
         take_out(&story, &api, name).await;
         story.stage.start(&standby).unwrap();

@@ -1,11 +1,10 @@
 //! Clients behind the proxy: a failover is a pause, and what they are told is true.
 
-use checker::Fate;
 use drill::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{Story, told, wait_until};
+use crate::story::{Story, all_went_well, told, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
 async fn client(url: &str) -> Client {
@@ -16,13 +15,6 @@ async fn client(url: &str) -> Client {
 
 async fn rows(client: &Client) -> i64 {
     client.query_one("SELECT count(*) FROM kept", &[]).await.unwrap().get(0)
-}
-
-/// Every write of the load was acknowledged, whatever happened meanwhile.
-async fn all_went_well(story: Story) {
-    let history = story.end_with_history().await;
-    let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != Fate::Acknowledged).collect();
-    assert!(bad.is_empty(), "not acknowledged through the proxy: {bad:?}");
 }
 
 #[test]

@@ -154,7 +154,7 @@ fn a_second_agent_of_one_name_gets_no_seat_and_harms_nobody() {
 fn namesake(story: &Story, node: &PlannedNode) -> (Child, PathBuf) {
     let (real, dir) = (story.stage.plan.node_dir(node), story.stage.plan.dir.join("namesake"));
     std::fs::create_dir(&dir).unwrap();
-    for file in ["ca.crt", "node.crt", "node.key"] {
+    for file in ["ca.crt", "node.crt", "node.key", "token"] {
         std::fs::copy(real.join(file), dir.join(file)).unwrap();
     }
     let copied = Command::new("cp").arg("-a").arg(real.join("secrets")).arg(&dir).status().unwrap();

@@ -66,10 +66,10 @@ impl Proxy {
 
 /// A session on `node`, with a transaction that has written.
 async fn writer(story: &Story, node: &PlannedNode) -> Client {
-    let password = std::fs::read_to_string(story.stage.plan.dir.join("superuser.pass")).unwrap();
+    let password = story.stage.plan.superuser_password();
     let mut config = tokio_postgres::Config::new();
     config.host(&node.address).port(node.postgres).user("postgres").dbname("postgres");
-    let (client, connection) = config.password(password.trim()).connect(NoTls).await.unwrap();
+    let (client, connection) = config.password(password).connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     client.batch_execute("create table if not exists held (n int)").await.unwrap();
     client.batch_execute("begin; insert into held values (1)").await.unwrap();

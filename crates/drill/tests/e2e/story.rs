@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::verbs::{Done, SwitchoverBody};
-use checker::History;
+use checker::{Fate, History};
 use drill::Stage;
 use drill::layout::{Options, PlannedNode};
 use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE, prepare};
@@ -30,6 +30,24 @@ pub fn binary() -> PathBuf {
         Command::new(env!("CARGO")).args(["build", "--quiet", "--locked", "--package", "cli"]).status();
     assert!(built.is_ok_and(|s| s.success()), "the binary could not be built");
     profile.join("tanist")
+}
+
+/// PostgreSQL's programs, where a run of all stories is to be on another release: `tools/soak`.
+const PG_BIN: &str = "TANIST_E2E_PG_BIN";
+
+/// A cluster of the usual size, on free ports and in a folder of its own.
+pub fn options(name: &str) -> Options {
+    Options {
+        dir: PathBuf::from(format!("/var/tmp/tanist-e2e-{}-{name}", std::process::id())),
+        nodes: None,
+        wal_witness: false,
+        base_port: Some(0),
+        pg_bin: std::env::var_os(PG_BIN).map(PathBuf::from),
+        durability: None,
+        binary: Some(binary()),
+        isolate: false,
+        store: None,
+    }
 }
 
 /// Held by whoever has a cluster.
@@ -63,29 +81,33 @@ impl Story {
 
     /// One whose clients come through the cluster's proxy.
     pub async fn begin_behind_proxy(name: &str) -> Story {
-        let mut story = Story::begin(name, 3).await;
-        story.load.take().unwrap().finish().await;
-        // Other numbers: rows of the first writers are there.
-        let manner = |client| Manner { client: 100 + client, pause: PAUSE, limit: INSERT_LIMIT };
-        let manners: Vec<Manner> = (0..CLIENTS).map(manner).collect();
-        story.load = Some(Load::start_with(&story.stage.document().write_url, &manners).unwrap());
-        story.writes_flow().await;
+        Story::begin_behind_proxy_with(name, |options| options.nodes = Some(3)).await
+    }
+
+    pub async fn begin_behind_proxy_with(name: &str, ask: impl FnOnce(&mut Options)) -> Story {
+        let mut story = Story::begin_with(name, ask).await;
+        let url = story.stage.document().write_url;
+        story.come_through(&url, 100).await;
         story
+    }
+
+    /// From now on clients connect there, and write rows with numbers from `first` on: those of the
+    /// clients before are there.
+    pub async fn come_through(&mut self, url: &str, first: u32) {
+        self.load.take().unwrap().finish().await;
+        self.load = Some(Story::load(url, first));
+        self.writes_flow().await;
+    }
+
+    pub fn load(url: &str, first: u32) -> Load {
+        let manner = |client| Manner { client: first + client, pause: PAUSE, limit: INSERT_LIMIT };
+        Load::start_with(url, &(0..CLIENTS).map(manner).collect::<Vec<_>>()).unwrap()
     }
 
     pub async fn begin_with(name: &str, ask: impl FnOnce(&mut Options)) -> Story {
         let turn = turn().await;
-        let dir = PathBuf::from(format!("/var/tmp/tanist-e2e-{}-{name}", std::process::id()));
-        let mut options = Options {
-            dir: dir.clone(),
-            nodes: None,
-            wal_witness: false,
-            base_port: Some(0),
-            pg_bin: None,
-            durability: None,
-            binary: Some(binary()),
-            isolate: false,
-        };
+        let mut options = options(name);
+        let dir = options.dir.clone();
         ask(&mut options);
         let stage = Stage::up(&options).await.unwrap();
         let url = stage.document().direct_url;
@@ -157,6 +179,14 @@ impl Story {
         self.writes_flow().await;
     }
 
+    /// The leader's host is gone until another one leads.
+    pub async fn lose_leader(&self) {
+        let (leader, term) = (self.leader().await, self.term().await);
+        drill::fault::kill_node(&self.stage, &leader);
+        self.next_term(term).await;
+        self.stage.start(&leader).unwrap();
+    }
+
     /// Has a member's copy made anew.
     pub async fn reinit(&self, node: &PlannedNode) {
         let path = format!("/v1/reinit/{}", node.name);
@@ -201,11 +231,20 @@ impl Story {
 }
 
 /// Looks often: what is waited for may be there for an instant only.
-pub async fn wait_until(holds: impl Fn() -> bool, what: &str) {
+pub async fn wait_until(mut holds: impl FnMut() -> bool, what: &str) {
     let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// The same of something that has to be asked for.
+pub async fn wait_until_async(mut holds: impl AsyncFnMut() -> bool, what: &str) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -246,6 +285,32 @@ pub fn sql_beside(story: &Story, node: &PlannedNode, sql: &str) -> Result<String
         .unwrap();
     let text = |b: &[u8]| String::from_utf8_lossy(b).trim().to_string();
     if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
+}
+
+/// Every write of the load was acknowledged, whatever happened meanwhile.
+pub async fn all_went_well(story: Story) {
+    let history = story.end_with_history().await;
+    let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != Fate::Acknowledged).collect();
+    assert!(bad.is_empty(), "not acknowledged through the proxy: {bad:?}");
+}
+
+/// What a verb says, asked as people do; what it complained of where it did not do it.
+pub fn try_tanist(story: &Story, args: &[&str]) -> Result<String, String> {
+    let document = story.stage.document();
+    let apis: Vec<&str> = document.nodes.iter().map(|n| n.api.as_str()).collect();
+    let out = Command::new(&story.stage.plan.binary)
+        .args(["--api", &apis.join(","), "--token-file"])
+        .arg(&document.token_file)
+        .args(args)
+        .output()
+        .unwrap();
+    let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();
+    if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
+}
+
+/// The same of one that must be done.
+pub fn tanist(story: &Story, args: &[&str]) -> String {
+    try_tanist(story, args).unwrap_or_else(|why| panic!("{args:?}: {why}"))
 }
 
 /// Whether this process may make network namespaces and mounts; says so where it may not.

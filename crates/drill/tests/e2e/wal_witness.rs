@@ -85,10 +85,7 @@ fn a_wal_witness_that_lost_its_wal_is_let_out_of_the_rule_and_comes_back_into_it
         story.wait_until("it to leave the rule", |s| s.sync.names.iter().all(|n| n != "w1")).await;
         story.whole().await;
         assert_eq!(story.term().await, term, "a term began");
-        let leader = story.leader().await;
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        story.stage.start(&leader).unwrap();
+        story.lose_leader().await;
         story.end().await;
     });
 }

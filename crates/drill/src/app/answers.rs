@@ -1,0 +1,129 @@
+//! Requests and their answers: JSON of one length for each kind.
+
+use std::time::Duration;
+
+use api::verbs::Problem;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use hyper::{Method, Request, Response, StatusCode};
+
+use super::records::{Records, Refusal};
+
+/// Longest body of a write.
+pub const BODY_BYTES_MAX: usize = 64 * 1024;
+/// Longest that a body may take to come: who sends none must not keep a place for ever.
+const BODY_LIMIT: Duration = Duration::from_secs(10);
+/// Longest key.
+pub const KEY_BYTES_MAX: usize = 255;
+/// Under which name a client sends it.
+pub const KEY_HEADER: &str = "idempotency-key";
+
+type Answer = Response<Full<Bytes>>;
+
+/// Answers one request; what goes wrong is an answer too.
+pub async fn answer(records: &Records, request: Request<Incoming>) -> Answer {
+    let path = request.uri().path().to_string();
+    let key = path.strip_prefix("/api/").filter(|k| !k.is_empty());
+    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let said = match (path.as_str(), key) {
+        ("/api", _) if reads => records.newest().await.map(|id| done("newest", id)),
+        ("/api", _) if request.method() == Method::POST => return write(records, request).await,
+        ("/health", _) if reads => {
+            records.newest().await.map(|_| json(StatusCode::OK, r#"{"well":true}"#.into()))
+        }
+        (_, Some(key)) if reads => records.find(key).await.map(|id| match id {
+            Some(id) => done("id", id),
+            None => refuse(StatusCode::NOT_FOUND, "nothing was written under that key"),
+        }),
+        ("/api" | "/health", _) | (_, Some(_)) => {
+            let mut no = refuse(StatusCode::METHOD_NOT_ALLOWED, "that method does nothing here");
+            no.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, POST"));
+            Ok(no)
+        }
+        (_, None) => Ok(refuse(StatusCode::NOT_FOUND, "there is nothing at this path")),
+    };
+    said.unwrap_or_else(|why| failed(&why))
+}
+
+async fn write(records: &Records, request: Request<Incoming>) -> Answer {
+    let key = match request.headers().get(KEY_HEADER).map(|k| k.to_str()) {
+        // Each write without a key is one of its own.
+        None => random(),
+        Some(Ok(key)) if (1..=KEY_BYTES_MAX).contains(&key.len()) => key.to_string(),
+        Some(_) => {
+            return refuse(StatusCode::BAD_REQUEST, "an Idempotency-Key is 1 to 255 printable characters");
+        }
+    };
+    let coming = Limited::new(request.into_body(), BODY_BYTES_MAX).collect();
+    let Ok(come) = tokio::time::timeout(BODY_LIMIT, coming).await else {
+        return refuse(StatusCode::REQUEST_TIMEOUT, "the body did not come within 10 s");
+    };
+    let body = match come {
+        Ok(body) => body.to_bytes(),
+        Err(why) if why.is::<LengthLimitError>() => {
+            return refuse(StatusCode::PAYLOAD_TOO_LARGE, "a write has at most 64 kB");
+        }
+        Err(_) => return refuse(StatusCode::BAD_REQUEST, "the request ended early"),
+    };
+    match records.write(&key, &body).await {
+        Ok(Some(id)) => done("id", id),
+        Ok(None) => refuse(StatusCode::UNPROCESSABLE_ENTITY, "that key was used for another write"),
+        Err(why) => failed(&why),
+    }
+}
+
+/// 128 bits that nobody else has.
+fn random() -> String {
+    let mut bytes = [0u8; 16];
+    getrandom::fill(&mut bytes).expect("the system has random bytes once it is up");
+    format!("{:032x}", u128::from_ne_bytes(bytes))
+}
+
+/// Always as long as the longest id: ApacheBench compares lengths.
+fn done(name: &str, id: i64) -> Answer {
+    json(StatusCode::OK, format!(r#"{{"{name}":"{id:020}"}}"#))
+}
+
+fn failed(why: &Refusal) -> Answer {
+    let status = match why {
+        Refusal::Late(_) => StatusCode::SERVICE_UNAVAILABLE,
+        Refusal::Sql(_) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    let mut answer = problem(status, why.code(), &why.what(), why.advice());
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    answer
+}
+
+fn refuse(status: StatusCode, what: &str) -> Answer {
+    problem(status, "TAN0025", what, "GET /api reads, POST /api writes, GET /api/KEY looks for one write")
+}
+
+fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Answer {
+    let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
+    json(status, serde_json::to_string(&body).unwrap_or_default())
+}
+
+fn json(status: StatusCode, body: String) -> Answer {
+    let mut answer = Response::new(Full::from(body + "\n"));
+    *answer.status_mut() = status;
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hyper::body::Body;
+
+    #[test]
+    fn answers_of_one_kind_have_one_length() {
+        let long = |id| done("id", id).body().size_hint().exact();
+        assert_eq!(long(1), long(i64::MAX));
+        assert_eq!(random().len(), 32);
+        assert_ne!(random(), random());
+    }
+}

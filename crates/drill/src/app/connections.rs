@@ -1,0 +1,105 @@
+//! A few connections to the cluster, shared by all requests, each with its
+//! statements prepared.
+//!
+//! One on which anything went wrong is not used again: a new one costs
+//! milliseconds, and an old one may hide why it failed.
+
+use std::sync::{Mutex, PoisonError};
+
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio_postgres::{Client, Error, Statement};
+
+use crate::server::Server;
+
+/// Connections that are opened at once. A login costs a server more than most statements: all at once they would
+/// take so long that they time out.
+const LOGINS_MAX: usize = 3;
+
+/// One connection and its statements.
+pub struct Connection {
+    pub client: Client,
+    pub statements: Vec<Statement>,
+}
+
+/// Those that nobody uses now, and a place for each that there may be.
+pub struct Connections {
+    server: Server,
+    sql: &'static [&'static str],
+    idle: Mutex<Vec<Connection>>,
+    places: Semaphore,
+    logins: Semaphore,
+}
+
+/// A connection that somebody uses. Dropped it is closed; `give_back` keeps it.
+pub struct Taken<'a> {
+    pub connection: Connection,
+    from: &'a Connections,
+    _place: SemaphorePermit<'a>,
+}
+
+impl Connections {
+    /// Up to `most` to the server at `url`, each with `sql` prepared.
+    ///
+    /// # Errors
+    /// What is wrong with the URL.
+    pub fn to(url: &str, most: usize, sql: &'static [&'static str]) -> Result<Connections, String> {
+        let server = Server::new(url)?;
+        Ok(Connections {
+            server,
+            sql,
+            idle: Mutex::default(),
+            places: Semaphore::new(most.max(1)),
+            logins: Semaphore::new(LOGINS_MAX),
+        })
+    }
+
+    /// The server, for what is done once.
+    pub fn server(&self) -> &Server {
+        &self.server
+    }
+
+    /// Waits for a place, and gives an idle connection or a new one; `None` if nobody can be reached now.
+    ///
+    /// # Errors
+    /// PostgreSQL's own words.
+    pub async fn take(&self) -> Result<Option<Taken<'_>>, Error> {
+        let place = self.places.acquire().await.expect("it is never closed");
+        let connection = match self.idle() {
+            Some(connection) => connection,
+            None => {
+                let _login = self.logins.acquire().await.expect("it is never closed");
+                // Somebody may have given one back meanwhile.
+                match self.idle() {
+                    Some(connection) => connection,
+                    None => match self.open().await? {
+                        Some(connection) => connection,
+                        None => return Ok(None),
+                    },
+                }
+            }
+        };
+        Ok(Some(Taken { connection, from: self, _place: place }))
+    }
+
+    fn idle(&self) -> Option<Connection> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|c| !c.client.is_closed());
+        idle.pop()
+    }
+
+    async fn open(&self) -> Result<Option<Connection>, Error> {
+        let Some(client) = self.server.connect().await else { return Ok(None) };
+        let mut statements = Vec::with_capacity(self.sql.len());
+        for sql in self.sql {
+            statements.push(client.prepare(sql).await?);
+        }
+        Ok(Some(Connection { client, statements }))
+    }
+}
+
+impl Taken<'_> {
+    /// Nothing went wrong on it: the next may have it.
+    pub fn give_back(self) {
+        self.from.idle.lock().unwrap_or_else(PoisonError::into_inner).push(self.connection);
+    }
+}

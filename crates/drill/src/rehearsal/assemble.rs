@@ -1,0 +1,294 @@
+//! Makes the outcome of what was noted: gaps and errors of each step, what the
+//! laws and limits say, and where it all happened.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::Status;
+use api::history::Entry;
+use checker::{Fate, History, gap};
+use nix::sys::resource::{UsageWho, getrusage};
+
+use super::cluster::Cluster;
+use super::figures::{errors, latency_of, slices};
+use super::judge::{Held, stale};
+use super::outcome::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Played};
+use super::plan::Plan;
+use super::run::millis;
+use super::traffic::{Kind, Request, writes};
+use crate::server::without_password;
+
+/// What is shown before and behind a gap at least.
+const AROUND_MS: f64 = 400.0;
+/// Writes are away when none was acknowledged for so long, and for so many times the usual.
+const AWAY_MIN: Duration = Duration::from_millis(500);
+const AWAY_MEANS: u32 = 10;
+/// In milliseconds.
+const SECOND: f64 = 1000.0;
+
+/// What was noted while the plan was played.
+pub struct Raw {
+    /// When the load began, Unix milliseconds.
+    pub began_ms: u64,
+    /// For how long it ran.
+    pub took: Duration,
+    /// Processor time of this process meanwhile.
+    pub cpu: Duration,
+    /// What clients were told, in the order of its end.
+    pub requests: Vec<Request>,
+    /// What members hold.
+    pub members: Vec<Held>,
+    /// What the cluster says happened.
+    pub events: Vec<Entry>,
+    /// Version of the server.
+    pub postgres: String,
+    /// Whether the cluster was whole in the end.
+    pub healed: bool,
+    /// Steps that could be done by all that was known before, and were not.
+    pub undone: Vec<LeftOut>,
+}
+
+/// Processor time that this process has used.
+#[must_use]
+pub fn cpu_time() -> Duration {
+    let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return Duration::ZERO };
+    let time = |t: nix::sys::time::TimeVal| {
+        let (s, us) = (u64::try_from(t.tv_sec()), u64::try_from(t.tv_usec()));
+        Duration::from_secs(s.unwrap_or(0)) + Duration::from_micros(us.unwrap_or(0))
+    };
+    time(usage.user_time()) + time(usage.system_time())
+}
+
+/// The whole document, but for the command and the terms.
+#[must_use]
+pub fn assemble(
+    cluster: &Cluster,
+    status: &Status,
+    plan: Plan,
+    raw: Raw,
+    mut steps: Vec<Played>,
+    mut left_out: Vec<LeftOut>,
+) -> Outcome {
+    let close_ups = measure(&mut steps, &raw);
+    let count = |fate| raw.requests.iter().filter(|r| r.fate == fate).count() as u64;
+    let history = writes(&raw.requests);
+    let mut gaps_ms = BTreeMap::new();
+    for step in &steps {
+        // A plan may break one thing twice.
+        let again = |n: &u32| if *n == 1 { step.name.clone() } else { format!("{}-{n}", step.name) };
+        let name = (1..).map(|n| again(&n)).find(|name| !gaps_ms.contains_key(name)).unwrap_or_default();
+        gaps_ms.insert(name, step.gap_ms);
+    }
+    if steps.is_empty() {
+        gaps_ms.insert("load".to_string(), gap_of_load(&history, raw.took));
+    }
+    let undone: Vec<String> =
+        raw.undone.iter().map(|u| format!("{} was not done: {}", u.name, u.why)).collect();
+    left_out.extend(raw.undone.iter().cloned());
+    let earlier = i64::try_from(raw.began_ms).unwrap_or(i64::MAX);
+    let event = |e: &Entry| {
+        let at_ms = i64::try_from(e.at_ms).unwrap_or(i64::MAX) - earlier;
+        Event { at_ms, term: e.term, by: e.by.clone(), what: e.what.clone() }
+    };
+    let mut outcome = Outcome {
+        acknowledged: history.with(Fate::Acknowledged).count() as u64,
+        lost: raw.members.iter().map(|m| m.lost as u64).max().unwrap_or(0),
+        gaps_ms,
+        errors: Errors {
+            unknown: count(Fate::Unknown),
+            failed: count(Fate::Failed),
+            by_code: errors(&raw.requests),
+        },
+        healed: raw.healed,
+        began_ms: raw.began_ms,
+        took_ms: millis(raw.took),
+        steps,
+        left_out,
+        answered: count(Fate::Acknowledged),
+        write_latency: latency_of(&raw.requests, |k| matches!(k, Kind::Write(_))),
+        read_latency: latency_of(&raw.requests, |k| matches!(k, Kind::Read { .. })),
+        stale: stale(&raw.requests),
+        environment: environment(cluster, status, &raw.postgres),
+        overhead: overhead(&raw),
+        events: raw.events.iter().map(event).filter(|e| e.at_ms >= 0).collect(),
+        away: away(&raw.requests, raw.took),
+        slices: slices(&raw.requests, raw.took),
+        members: raw.members,
+        plan,
+        close_ups,
+        ..Outcome::default()
+    };
+    outcome.misses = misses(&outcome);
+    outcome.misses.extend(undone);
+    outcome.verdict = if outcome.misses.is_empty() { "pass" } else { "fail" };
+    outcome
+}
+
+/// Of a plan that breaks nothing: since the first client was served.
+fn gap_of_load(history: &History, took: Duration) -> u64 {
+    let first = history.with(Fate::Acknowledged).map(|o| o.ended).min().unwrap_or_default();
+    millis(gap::longest(history, first, took))
+}
+
+/// Each step's gap and errors, until the next began; and what is drawn of it.
+fn measure(steps: &mut [Played], raw: &Raw) -> Vec<CloseUp> {
+    let history = writes(&raw.requests);
+    let ends: Vec<u64> = steps.iter().skip(1).map(|s| s.at_ms).chain([millis(raw.took)]).collect();
+    let mut close_ups = Vec::new();
+    for (step, end) in steps.iter_mut().zip(ends) {
+        let (from, to) = (Duration::from_millis(step.at_ms), Duration::from_millis(end));
+        let (begin, until) = gap::widest(&history, from, to);
+        step.gap_at_ms = millis(begin);
+        step.gap_ms = millis(until.saturating_sub(begin));
+        let within = |r: &&Request| r.ended >= from && r.ended < to;
+        let bad = raw.requests.iter().filter(within).filter(|r| r.fate != Fate::Acknowledged);
+        step.errors = bad.count() as u64;
+        close_ups.push(close_up(&raw.requests, from, (begin, until)));
+    }
+    close_ups
+}
+
+/// Every such time, not only the longest of a step.
+fn away(requests: &[Request], took: Duration) -> Vec<(u64, u64)> {
+    let good = requests.iter().filter(|r| r.fate == Fate::Acknowledged && matches!(r.kind, Kind::Write(_)));
+    let mut moments: Vec<Duration> = good.map(|r| r.ended).filter(|at| *at < took).collect();
+    if moments.is_empty() {
+        return vec![(0, millis(took))];
+    }
+    let mean = took / u32::try_from(moments.len()).unwrap_or(u32::MAX);
+    let long = AWAY_MIN.max(mean * AWAY_MEANS);
+    moments.push(took);
+    // Until the first, clients were still coming in.
+    let pairs = moments.windows(2).map(|w| (w[0], w[1]));
+    pairs.filter(|(a, b)| b.saturating_sub(*a) >= long).map(|(a, b)| (millis(a), millis(b))).collect()
+}
+
+fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -> CloseUp {
+    let ms = |d: Duration| d.as_secs_f64() * SECOND;
+    let (begin, end) = (ms(gap.0), ms(gap.1));
+    let around = ((end - begin) * 0.6).max(AROUND_MS);
+    // The fault itself is on it, unless the gap came much later.
+    let near = begin - ms(struck) < (end - begin) * 3.0 + AROUND_MS * 4.0;
+    let first = if near { ms(struck).min(begin) } else { begin };
+    let window_ms = ((first - around).max(0.0), end + around);
+    let inside = |r: &&Request| (window_ms.0..=window_ms.1).contains(&ms(r.ended));
+    let shown: Vec<&Request> = requests.iter().filter(inside).collect();
+    let good = |r: &&&Request| r.fate == Fate::Acknowledged && matches!(r.kind, Kind::Write(_));
+    CloseUp {
+        window_ms,
+        gap_ms: (begin, end),
+        writes: shown
+            .iter()
+            .filter(good)
+            .map(|r| (ms(r.ended), ms(r.ended.saturating_sub(r.sent))))
+            .collect(),
+        errors: shown.iter().filter(|r| r.fate != Fate::Acknowledged).map(|r| ms(r.ended)).collect(),
+    }
+}
+
+/// What was not as it has to be, in words.
+fn misses(o: &Outcome) -> Vec<String> {
+    let mut all = Vec::new();
+    let limits = &o.plan.limits;
+    if o.acknowledged == 0 {
+        all.push("no write was acknowledged, so nothing was shown".to_string());
+    }
+    if o.lost > limits.max_lost {
+        all.push(format!("{} acknowledged writes are lost; {} may be", o.lost, limits.max_lost));
+    }
+    for m in &o.members {
+        let counts = [
+            (m.duplicated, "writes twice"),
+            (m.reordered, "writes out of their order"),
+            (m.resurrected, "writes that were refused"),
+        ];
+        let found = counts.iter().filter(|(n, _)| *n > 0);
+        all.extend(found.map(|(n, what)| format!("{} holds {n} {what}", m.member)));
+        all.extend(m.unread.iter().map(|why| format!("{} could not be read back: {why}", m.member)));
+    }
+    all.extend(o.steps.iter().filter_map(|s| s.trouble.as_ref().map(|t| format!("{}: {t}", s.name))));
+    #[allow(clippy::cast_precision_loss)] // of times, which are small
+    let seconds = |ms: u64| ms as f64 / SECOND;
+    if let Some(max) = limits.max_gap_s {
+        let long = o.gaps_ms.iter().filter(|(_, ms)| seconds(**ms) > max);
+        let told = |(name, ms): (&String, &u64)| {
+            format!("{name}: writes were away for {:.2} s; {max} s is the limit", seconds(*ms))
+        };
+        all.extend(long.map(told));
+    }
+    if let Some(max) = limits.max_errors.filter(|max| o.errors.total() > *max) {
+        all.push(format!("{} requests ended in an error; {max} may", o.errors.total()));
+    }
+    if let Some(max) = limits.max_stale_s.filter(|max| seconds(o.stale.worst_ms) > *max) {
+        all.push(format!("a read was {:.2} s behind; {max} s is the limit", seconds(o.stale.worst_ms)));
+    }
+    all
+}
+
+fn overhead(raw: &Raw) -> Overhead {
+    let share = raw.cpu.as_secs_f64() / raw.took.as_secs_f64().max(0.001);
+    let memory = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |u| u.max_rss());
+    Overhead {
+        cpu_share: (share * 1000.0).round() / 1000.0,
+        memory_mb: u64::try_from(memory / 1024).unwrap_or(0),
+    }
+}
+
+fn environment(cluster: &Cluster, status: &Status, postgres: &str) -> Environment {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_string();
+    let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
+    let (host, kernel) = (read("/proc/sys/kernel/hostname"), read("/proc/sys/kernel/osrelease"));
+    let named = if cluster.stage.is_some() { "a playground".to_string() } else { status.cluster.clone() };
+    Environment {
+        cluster: named,
+        nodes: status.members.iter().map(|m| format!("{} ({})", m.name, m.postgres)).collect(),
+        durability: status.durability.clone(),
+        postgres: postgres.to_string(),
+        tanist: env!("CARGO_PKG_VERSION").to_string(),
+        write_url: cluster.http.clone().unwrap_or_else(|| without_password(&cluster.write_url)),
+        read_url: cluster.http.clone().unwrap_or_else(|| without_password(&cluster.read_url)),
+        machine: format!("{host}: {cores} cores, Linux {kernel}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_away_when_the_load_does_not_explain_it() {
+        let ms = Duration::from_millis;
+        let write = |at| Request {
+            client: 0,
+            kind: Kind::Write(at),
+            sent: ms(at),
+            ended: ms(at),
+            fate: Fate::Acknowledged,
+            code: *b"00000",
+        };
+        let busy: Vec<Request> = (0..200).map(|i| write(i * 5 + if i > 99 { 600 } else { 0 })).collect();
+        assert_eq!(away(&busy, ms(1600)), [(495, 1100)]);
+        let slow: Vec<Request> = (0..10).map(|i| write(i * 500)).collect();
+        assert!(away(&slow, ms(5000)).is_empty());
+        assert_eq!(away(&[], ms(5000)), [(0, 5000)]);
+    }
+
+    #[test]
+    fn a_verdict_says_which_limit_was_missed() {
+        let mut o = Outcome { acknowledged: 10, ..Outcome::default() };
+        assert!(misses(&o).is_empty());
+        o.gaps_ms.insert("node".into(), 1500);
+        o.plan.limits.max_gap_s = Some(2.0);
+        assert!(misses(&o).is_empty());
+        o.plan.limits.max_gap_s = Some(1.0);
+        o.plan.limits.max_errors = Some(0);
+        (o.lost, o.errors.unknown) = (2, 1);
+        o.members.push(Held { member: "n2".into(), duplicated: 1, ..Held::default() });
+        let all = misses(&o).join("\n");
+        for wanted in
+            ["2 acknowledged", "n2 holds 1 writes twice", "away for 1.50 s; 1 s", "1 requests ended"]
+        {
+            assert!(all.contains(wanted), "{wanted}: {all}");
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The cluster that is rehearsed on, as its users see it: through its API and its
+//! URLs. It may be a playground, whose processes can be started again from here.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use api::status::MemberStatus;
+use api::verbs::{Ability, Notice};
+use api::{Client, ClientError, Status};
+
+use super::error::DrillError;
+use super::plan::{Fault, Step};
+use crate::fault::clock;
+use crate::server::{Server, only};
+use crate::stage::Stage;
+
+/// Between two looks.
+pub const LOOK: Duration = Duration::from_millis(100);
+/// Longest that a planned switchover may take to begin.
+const SWITCHOVER_LIMIT: Duration = Duration::from_secs(60);
+/// Longest that a login to a cluster that is whole may take.
+const LOGIN_LIMIT: Duration = Duration::from_secs(5);
+/// It is whole when it has been so for this long: a picture may be older than the fault.
+const STEADY: Duration = Duration::from_millis(1500);
+
+/// A cluster, and how it is reached.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    /// Every agent, with the token.
+    pub client: Client,
+    /// If it is a playground.
+    pub stage: Option<Stage>,
+    /// Where clients write.
+    pub write_url: String,
+    /// Where they read.
+    pub read_url: String,
+    /// An HTTP application on it, `http://host:port`, that takes the load instead.
+    pub http: Option<String>,
+    /// A server's own URL, of which the host is replaced.
+    pub direct_url: String,
+}
+
+/// What was found before anything was touched.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The cluster as it was: whole.
+    pub status: Status,
+    /// What can be made on each node; or why nothing can.
+    pub abilities: BTreeMap<String, Result<Vec<Ability>, String>>,
+}
+
+impl Cluster {
+    /// How things are, by whoever knows the newest.
+    ///
+    /// # Errors
+    /// When no agent answers.
+    pub async fn status(&self) -> Result<Status, ClientError> {
+        self.client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
+    }
+
+    /// Looks at everything that could forbid a drill, and changes nothing.
+    ///
+    /// # Errors
+    /// `Cluster`, `NotWhole`, `Another`.
+    pub async fn survey(&self) -> Result<Survey, DrillError> {
+        let status = self.status().await?;
+        if let Some(why) = missing(&status, status.sync.names.len()) {
+            return Err(DrillError::NotWhole(why));
+        }
+        if status.paused {
+            return Err(DrillError::NotWhole("automatic failover is paused".to_string()));
+        }
+        let running: Option<Notice> = self.client.get("/v1/drill").await?;
+        if let Some(other) = running.filter(|n| n.verdict.is_none()) {
+            return Err(DrillError::Another(other.plan));
+        }
+        let mut abilities = BTreeMap::new();
+        for member in &status.members {
+            let told = self.only(member).get::<Vec<Ability>>("/v1/drill/faults").await;
+            let told = match told {
+                Ok(all) => Ok(all),
+                // Without the token nothing of a drill can be done.
+                Err(ClientError::Refused(p)) if p.code == "TAN0615" => {
+                    return Err(ClientError::Refused(p).into());
+                }
+                Err(ClientError::Refused(p)) if p.code == "TAN0503" => {
+                    Err("its configuration does not say allow_drills = true".to_string())
+                }
+                Err(why) => Err(why.to_string()),
+            };
+            abilities.insert(member.name.clone(), told);
+        }
+        Ok(Survey { status, abilities })
+    }
+
+    /// Logs in wherever the drill will: where clients write and read, and at every member.
+    ///
+    /// # Errors
+    /// `NoWrites`, `Unread`.
+    pub async fn try_logins(&self, status: &Status) -> Result<(), DrillError> {
+        for url in [&self.write_url, &self.read_url] {
+            log_in(url).await.map_err(DrillError::NoWrites)?;
+        }
+        for m in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
+            let unread =
+                |why| DrillError::Unread { member: m.name.clone(), address: m.postgres.clone(), why };
+            log_in(&self.server_of(m)).await.map_err(unread)?;
+        }
+        Ok(())
+    }
+
+    /// Asks this member's agent and no other.
+    #[must_use]
+    pub fn only(&self, member: &MemberStatus) -> Client {
+        let url = format!("http://{}", member.api.trim_start_matches("http://"));
+        Client { urls: vec![url], token: self.client.token.clone() }
+    }
+
+    /// Where this member's server is, whatever its role.
+    #[must_use]
+    pub fn server_of(&self, member: &MemberStatus) -> String {
+        only(&self.direct_url, &member.postgres)
+    }
+
+    /// Waits until it is whole and stays so; since when it was.
+    ///
+    /// # Errors
+    /// What was missing when `limit` had passed.
+    pub async fn wait_whole(&self, before: &Survey, limit: Duration) -> Result<Instant, String> {
+        let (began, mut since) = (Instant::now(), None);
+        loop {
+            let status = self.status().await;
+            let why = match &status {
+                Ok(status) => missing(status, before.status.sync.names.len()).or_else(|| self.absent()),
+                Err(_) => Some("no agent answers".to_string()),
+            };
+            let Some(why) = why else {
+                let first = *since.get_or_insert_with(Instant::now);
+                if first.elapsed() >= STEADY {
+                    return Ok(first);
+                }
+                tokio::time::sleep(LOOK).await;
+                continue;
+            };
+            since = None;
+            if began.elapsed() > limit {
+                return Err(why);
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// Waits until a planned switchover has begun a new term, or is planned no longer: until
+    /// then the cluster is as whole as before.
+    pub async fn wait_handed_over(&self, before: &Status) {
+        let began = Instant::now();
+        while began.elapsed() < SWITCHOVER_LIMIT {
+            let now = self.status().await;
+            let over =
+                |s: &Status| s.term > before.term || s.switchover.is_none() && began.elapsed() > STEADY;
+            if now.as_ref().is_ok_and(over) {
+                return;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// A node that was killed a moment ago is in the status for as long as nobody misses it.
+    fn absent(&self) -> Option<String> {
+        let stage = self.stage.as_ref()?;
+        let gone = stage.plan.data_nodes().find(|n| stage.pids(n).postmaster.is_none())?;
+        Some(format!("{} has no server yet", gone.name))
+    }
+}
+
+impl Survey {
+    /// The node that a step would hit if it began now.
+    #[must_use]
+    pub fn aim(status: &Status, step: &Step) -> Option<MemberStatus> {
+        let data = |m: &&MemberStatus| !m.role.ends_with("witness");
+        let mut all = status.members.iter().filter(data);
+        let found = match step.on.as_str() {
+            role @ ("leader" | "standby") => all.find(|m| m.role == role),
+            name => status.members.iter().find(|m| m.name == name),
+        };
+        found.cloned()
+    }
+
+    /// Why a step can't be done on this cluster, if it can't.
+    #[must_use]
+    pub fn obstacle(&self, cluster: &Cluster, step: &Step) -> Option<String> {
+        let Some(node) = Survey::aim(&self.status, step) else {
+            return Some(format!("there is no '{}' in this cluster", step.on));
+        };
+        if step.fault == Fault::JumpClock {
+            return match (&cluster.stage, clock::library()) {
+                (None, _) => Some("a host's clock is only moved on a playground".to_string()),
+                (_, None) => Some("libfaketime (package faketime) is not installed".to_string()),
+                (Some(_), Some(_)) => None,
+            };
+        }
+        if step.fault == Fault::Switchover && self.status.members.len() < 2 {
+            return Some("there is nobody to switch over to".to_string());
+        }
+        let fault = step.fault.by_guard()?;
+        match self.abilities.get(&node.name) {
+            Some(Ok(all)) => match all.iter().find(|a| a.fault == fault) {
+                Some(ability) => ability.why_not.as_ref().map(|why| format!("{}: {why}", node.name)),
+                None => Some(format!("{}'s program is older and does not know this fault", node.name)),
+            },
+            Some(Err(why)) => Some(format!("{}: {why}", node.name)),
+            None => Some(format!("{} was not asked", node.name)),
+        }
+    }
+}
+
+async fn log_in(url: &str) -> Result<(), String> {
+    let server = Server::new(url)?;
+    match server.refusal().await {
+        Some(why) => Err(why),
+        None => server.reach(LOGIN_LIMIT).await.map(|_| ()),
+    }
+}
+
+/// What keeps a cluster from being whole, in words; commits waited for `names` standbys before.
+#[must_use]
+pub fn missing(status: &Status, names: usize) -> Option<String> {
+    if !status.writable {
+        return Some(format!("no writes are taken (term {}, {})", status.term, status.phase));
+    }
+    let well =
+        |m: &MemberStatus| m.standing == "voter" && matches!(m.state.as_str(), "running" | "streaming");
+    if let Some(m) = status.members.iter().find(|m| !well(m)) {
+        return Some(format!("{} is {} ({})", m.name, m.state, m.standing));
+    }
+    if status.degraded {
+        return Some("commits are on the leader's disk alone".to_string());
+    }
+    let fewer = status.sync.names.len() < names;
+    fewer.then(|| format!("commits wait for {} only", status.sync.names.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(states: &[(&str, &str)]) -> Status {
+        let member = |(name, state): &(&str, &str)| MemberStatus {
+            name: (*name).to_string(),
+            role: if *name == "n1" { "leader" } else { "standby" }.to_string(),
+            state: (*state).to_string(),
+            standing: "voter".to_string(),
+            ..MemberStatus::default()
+        };
+        let sync = api::status::Sync { names: vec!["n2".into(), "n3".into()], acks: 1 };
+        let members = states.iter().map(member).collect();
+        Status { writable: true, members, sync, ..Status::default() }
+    }
+
+    #[test]
+    fn a_cluster_is_whole_when_everybody_is_in_their_place() {
+        let whole = status(&[("n1", "running"), ("n2", "streaming"), ("n3", "streaming")]);
+        assert_eq!(missing(&whole, 2), None);
+        assert!(missing(&whole, 3).is_some_and(|why| why.contains("n2, n3 only")));
+        let hurt = status(&[("n1", "running"), ("n2", "unreachable")]);
+        assert!(missing(&hurt, 2).is_some_and(|why| why.contains("n2 is unreachable")));
+        assert!(missing(&Status::default(), 0).is_some());
+    }
+
+    #[test]
+    fn who_is_hit_goes_by_role_or_name() {
+        let whole = status(&[("n1", "running"), ("n2", "streaming")]);
+        let aim = |on: &str| {
+            let step =
+                Step { fault: Fault::KillNode, name: None, on: on.to_string(), for_s: 0.0, calm_s: 0.0 };
+            Survey::aim(&whole, &step).map(|m| m.name)
+        };
+        assert_eq!(aim("leader").as_deref(), Some("n1"));
+        assert_eq!(aim("standby").as_deref(), Some("n2"));
+        assert_eq!((aim("n2").as_deref(), aim("n9")), (Some("n2"), None));
+    }
+}

@@ -1,0 +1,143 @@
+//! Figures of many requests: percentiles, and what each slice of time saw.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use checker::Fate;
+use serde::Serialize;
+
+use super::run::millis;
+use super::traffic::{Kind, Request};
+
+/// Slices of a drill's time, at most.
+pub const SLICES: u32 = 240;
+/// Shortest slice.
+const SLICE_MIN: Duration = Duration::from_millis(100);
+
+/// The value below which this part of a sorted list is.
+#[must_use]
+pub fn percentile(sorted: &[Duration], part: f64) -> Duration {
+    // Nearest rank: a value that was measured, not one between two.
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, clippy::cast_precision_loss)]
+    let rank = (part * sorted.len() as f64).ceil() as usize;
+    sorted.get(rank.clamp(1, sorted.len().max(1)) - 1).copied().unwrap_or_default()
+}
+
+/// How long answers took, in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Latency {
+    /// Half were faster.
+    pub p50_ms: f64,
+    /// All but one in a hundred were.
+    pub p99_ms: f64,
+    /// The slowest.
+    pub max_ms: f64,
+}
+
+fn latency(mut all: Vec<Duration>) -> Latency {
+    all.sort_unstable();
+    let ms = |d: Duration| (d.as_secs_f64() * 1e5).round() / 100.0;
+    let at = |part| ms(percentile(&all, part));
+    Latency { p50_ms: at(0.5), p99_ms: at(0.99), max_ms: at(1.0) }
+}
+
+/// Of all requests that were answered and that `counts` chooses.
+#[must_use]
+pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Latency {
+    let good = requests.iter().filter(|r| r.fate == Fate::Acknowledged && counts(&r.kind));
+    latency(good.map(|r| r.ended.saturating_sub(r.sent)).collect())
+}
+
+/// Requests that were not answered as they should be, by SQLSTATE.
+#[must_use]
+pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
+    let mut all = BTreeMap::new();
+    for r in requests.iter().filter(|r| r.fate != Fate::Acknowledged) {
+        *all.entry(String::from_utf8_lossy(&r.code).into_owned()).or_default() += 1;
+    }
+    all
+}
+
+/// What a slice of time saw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Slice {
+    /// When it began, milliseconds since the load did.
+    pub at_ms: u64,
+    /// Acknowledged writes a second.
+    pub writes: f64,
+    /// Answered reads a second.
+    pub reads: f64,
+    /// Requests that were not answered as they should be.
+    pub errors: u64,
+    /// Of those that were; `None` if none was.
+    pub latency: Option<Latency>,
+}
+
+/// The whole time in slices of one length; requests must be in the order of their end.
+#[must_use]
+pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
+    let width = (total / SLICES).max(SLICE_MIN);
+    // What is left over belongs to the last: a short slice would show a rate that nobody saw.
+    let count = u32::try_from(total.as_nanos() / width.as_nanos()).unwrap_or(SLICES).max(1);
+    let mut all = Vec::new();
+    for i in 0..count {
+        let (from, to) = (width * i, if i + 1 == count { total } else { width * (i + 1) });
+        let first = requests.partition_point(|r| r.ended < from);
+        let mine = &requests[first..requests.partition_point(|r| r.ended < to)];
+        let seconds = to.saturating_sub(from).as_secs_f64().max(0.001);
+        let good = |wanted: fn(&Kind) -> bool| {
+            let count = mine.iter().filter(|r| r.fate == Fate::Acknowledged && wanted(&r.kind)).count();
+            f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds
+        };
+        let (writes, reads) =
+            (good(|k| matches!(k, Kind::Write(_))), good(|k| matches!(k, Kind::Read { .. })));
+        let answered = mine.iter().any(|r| r.fate == Fate::Acknowledged);
+        all.push(Slice {
+            at_ms: millis(from),
+            writes,
+            reads,
+            errors: mine.iter().filter(|r| r.fate != Fate::Acknowledged).count() as u64,
+            latency: answered.then(|| latency_of(mine, |_| true)),
+        });
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn write(at: u64, took: u64, fate: Fate) -> Request {
+        let ms = Duration::from_millis;
+        let code = if fate == Fate::Acknowledged { *b"00000" } else { *b"57P01" };
+        Request { client: 0, kind: Kind::Write(at), sent: ms(at - took), ended: ms(at), fate, code }
+    }
+
+    #[test]
+    fn a_percentile_is_a_value_that_was_measured() {
+        let all: Vec<Duration> = (1..=100).map(Duration::from_millis).collect();
+        let check = |part, ms| assert_eq!(percentile(&all, part), Duration::from_millis(ms), "{part}");
+        check(0.0, 1);
+        check(0.5, 50);
+        check(0.99, 99);
+        check(1.0, 100);
+        assert_eq!(percentile(&[], 0.5), Duration::ZERO);
+    }
+
+    #[test]
+    fn each_request_is_in_one_slice() {
+        use Fate::{Acknowledged, Unknown};
+        let all = [
+            write(50, 2, Acknowledged),
+            write(99, 4, Acknowledged),
+            write(100, 1, Unknown),
+            write(240, 9, Acknowledged),
+        ];
+        let slices = slices(&all, Duration::from_millis(250));
+        assert_eq!(slices.len(), 2);
+        assert_eq!((slices[0].writes, slices[0].errors), (20.0, 0));
+        assert_eq!(slices[0].latency.map(|l| (l.p50_ms, l.max_ms)), Some((2.0, 4.0)));
+        assert_eq!((slices[1].errors, slices[1].latency.map(|l| l.max_ms)), (1, Some(9.0)));
+        assert_eq!(errors(&all), BTreeMap::from([("57P01".to_string(), 1)]));
+    }
+}

@@ -1,0 +1,169 @@
+//! What the clients were told, held against what every member holds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use api::Status;
+use checker::law::{ack_durable, no_resurrect};
+use checker::{Fate, History};
+use serde::Serialize;
+
+use super::cluster::{Cluster, LOOK};
+use super::run::millis;
+use super::traffic::{Kind, Request, writes};
+use super::way::words;
+use crate::server::Server;
+use crate::verdict::CATCH_UP_LIMIT;
+
+/// A client's row: whose and which.
+type Key = (u32, u64);
+
+/// What a member holds, and how that differs from what clients were told.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Held {
+    /// Whose.
+    pub member: String,
+    /// Rows of this drill.
+    pub rows: usize,
+    /// Acknowledged, and not there.
+    pub lost: usize,
+    /// There more than once.
+    pub duplicated: usize,
+    /// Behind a later one of the same client.
+    pub reordered: usize,
+    /// Refused, and there all the same.
+    pub resurrected: usize,
+    /// Why it could not be read back, if it could not.
+    pub unread: Option<String>,
+}
+
+impl Held {
+    /// Whether every law held here.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        self.unread.is_none() && self.lost + self.duplicated + self.reordered + self.resurrected == 0
+    }
+}
+
+/// Reads that did not show all that their client knew to be written: what a standby may do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Stale {
+    /// Reads that were answered.
+    pub reads: usize,
+    /// Those that were behind.
+    pub behind: usize,
+    /// By how much at most, milliseconds.
+    pub worst_ms: u64,
+}
+
+/// Reads every member back by `ask`, giving each time to catch up.
+pub async fn read_back(cluster: &Cluster, status: &Status, ask: &str, requests: &[Request]) -> Vec<Held> {
+    let history = writes(requests);
+    let mut all = Vec::new();
+    for member in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
+        let (url, began) = (cluster.server_of(member), Instant::now());
+        let held = loop {
+            let late = began.elapsed() > CATCH_UP_LIMIT;
+            match rows(&url, ask).await.map(|rows| compare(&history, &rows)) {
+                Ok(held) if held.lost == 0 || late => break held,
+                Err(why) if late => break Held { unread: Some(why), ..Held::default() },
+                Ok(_) | Err(_) => tokio::time::sleep(LOOK).await,
+            }
+        };
+        all.push(Held { member: member.name.clone(), ..held });
+    }
+    all
+}
+
+/// What a server holds, in the order in which it was written.
+async fn rows(url: &str, ask: &str) -> Result<Vec<Key>, String> {
+    let client = Server::new(url)?.connect().await.ok_or("its server can't be reached")?;
+    let rows = client.query(ask, &[]).await.map_err(|e| words(&e))?;
+    let key = |r: &tokio_postgres::Row| {
+        Some((u32::try_from(r.get::<_, i32>(0)).ok()?, u64::try_from(r.get::<_, i64>(1)).ok()?))
+    };
+    Ok(rows.iter().filter_map(key).collect())
+}
+
+fn compare(history: &History, rows: &[Key]) -> Held {
+    let held: BTreeSet<Key> = rows.iter().copied().collect();
+    let mut last: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut reordered = 0;
+    for (client, seq) in rows {
+        let newest = last.entry(*client).or_default();
+        reordered += usize::from(*seq < *newest);
+        *newest = (*newest).max(*seq);
+    }
+    Held {
+        rows: rows.len(),
+        lost: ack_durable::lost(history, &held).len(),
+        duplicated: rows.len() - held.len(),
+        reordered,
+        resurrected: no_resurrect::resurrected(history, &held).len(),
+        ..Held::default()
+    }
+}
+
+/// How old what reads showed was: since the first write that one lacked had been acknowledged.
+#[must_use]
+pub fn stale(requests: &[Request]) -> Stale {
+    let written = |r: &Request| match r.kind {
+        Kind::Write(seq) if r.fate == Fate::Acknowledged => Some(((r.client, seq), r.ended)),
+        Kind::Write(_) | Kind::Read { .. } | Kind::Connect => None,
+    };
+    let acknowledged: BTreeMap<Key, Duration> = requests.iter().filter_map(written).collect();
+    let mut found = Stale::default();
+    for r in requests.iter().filter(|r| r.fate == Fate::Acknowledged) {
+        let Kind::Read { known, seen } = r.kind else { continue };
+        found.reads += 1;
+        if seen >= known {
+            continue;
+        }
+        found.behind += 1;
+        let first = acknowledged.range((r.client, seen + 1)..=(r.client, known)).next();
+        let age = first.map_or(Duration::ZERO, |(_, at)| r.sent.saturating_sub(*at));
+        found.worst_ms = found.worst_ms.max(millis(age));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(kind: Kind, at: u64, fate: Fate) -> Request {
+        let ms = Duration::from_millis;
+        Request { client: 1, kind, sent: ms(at), ended: ms(at + 1), fate, code: *b"00000" }
+    }
+
+    #[test]
+    fn what_a_member_lacks_or_has_too_much_of_is_counted() {
+        let all = [
+            request(Kind::Write(1), 0, Fate::Acknowledged),
+            request(Kind::Write(2), 10, Fate::Acknowledged),
+            request(Kind::Write(3), 20, Fate::Failed),
+            request(Kind::Write(4), 30, Fate::Unknown),
+        ];
+        let history = writes(&all);
+        let clean = compare(&history, &[(1, 1), (1, 2)]);
+        assert!(clean.is_clean() && clean.rows == 2, "{clean:?}");
+        assert!(compare(&history, &[(1, 1), (1, 2), (1, 4)]).is_clean(), "nobody knew its fate");
+        assert_eq!(compare(&history, &[(1, 2)]).lost, 1);
+        assert_eq!(compare(&history, &[(1, 1), (1, 2), (1, 2)]).duplicated, 1);
+        assert_eq!(compare(&history, &[(1, 2), (1, 1)]).reordered, 1);
+        assert_eq!(compare(&history, &[(1, 1), (1, 2), (1, 3)]).resurrected, 1);
+    }
+
+    #[test]
+    fn an_old_read_is_as_old_as_the_first_write_that_it_lacks() {
+        let read = |known, seen, at| request(Kind::Read { known, seen }, at, Fate::Acknowledged);
+        let all = [
+            request(Kind::Write(1), 0, Fate::Acknowledged),
+            request(Kind::Write(2), 10, Fate::Acknowledged),
+            read(2, 2, 20),
+            read(2, 1, 31),
+            read(2, 0, 41),
+        ];
+        assert_eq!(stale(&all), Stale { reads: 3, behind: 2, worst_ms: 40 });
+    }
+}

@@ -1,0 +1,148 @@
+//! A drill's report: one HTML file that needs no script and no connection, and
+//! JUnit for pipelines. Both only show what is in the outcome.
+
+mod chart;
+mod close_up;
+mod junit;
+mod page;
+
+use std::fs::OpenOptions;
+use std::path::Path;
+
+use super::error::DrillError;
+
+pub use junit::junit;
+pub use page::page;
+
+/// Whether a report can be written there, which is asked before anything is touched.
+/// What is in the file stays until there is something new.
+///
+/// # Errors
+/// `Report`.
+pub fn can_be_written(path: &Path) -> Result<(), DrillError> {
+    let there = path.exists();
+    let so = "Nothing was touched; name another file";
+    OpenOptions::new().append(true).create(true).open(path).map_err(|e| refused(path, &e, so))?;
+    if !there {
+        let _ = std::fs::remove_file(path);
+    }
+    Ok(())
+}
+
+/// Writes one.
+///
+/// # Errors
+/// `Report`.
+pub fn write(path: &Path, text: &str) -> Result<(), DrillError> {
+    let so = "The drill is over and its verdict stands; name another file the next time";
+    std::fs::write(path, text).map_err(|e| refused(path, &e, so))
+}
+
+fn refused(path: &Path, e: &std::io::Error, so: &'static str) -> DrillError {
+    DrillError::Report { path: path.display().to_string(), why: e.to_string(), so }
+}
+
+/// Text as it stands in HTML and XML.
+fn escape(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '&' => out.push_str("&amp;"),
+            '<' => out.push_str("&lt;"),
+            '>' => out.push_str("&gt;"),
+            '"' => out.push_str("&quot;"),
+            c if c.is_control() && c != '\n' && c != '\t' => {}
+            c => out.push(c),
+        }
+    }
+    out
+}
+
+/// Milliseconds as `212 ms`, `0.88 s`, `12.4 s`, `3 min 20 s`.
+fn span(ms: f64) -> String {
+    match ms {
+        ms if ms < 0.95 => format!("{ms:.2} ms"),
+        ms if ms < 9.95 => format!("{ms:.1} ms"),
+        ms if ms < 999.5 => format!("{ms:.0} ms"),
+        ms if ms < 9_995.0 => format!("{:.2} s", ms / 1000.0),
+        ms if ms < 119_950.0 => format!("{:.1} s", ms / 1000.0),
+        ms => format!("{:.0} min {:.0} s", (ms / 60_000.0).floor(), (ms % 60_000.0) / 1000.0),
+    }
+}
+
+/// With a thin space between thousands.
+fn count(n: u64) -> String {
+    let digits = n.to_string();
+    let first = digits.len() % 3;
+    let (head, rest) = digits.split_at(first);
+    let groups = rest.as_bytes().chunks(3).map(|c| String::from_utf8_lossy(c).into_owned());
+    let groups = std::iter::once(head.to_string()).filter(|h| !h.is_empty()).chain(groups);
+    groups.collect::<Vec<_>>().join("\u{202f}")
+}
+
+/// A whole number as one that can be drawn; times of a drill are far below what f64 can't hold.
+#[allow(clippy::cast_precision_loss)]
+fn number(n: u64) -> f64 {
+    n as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rehearsal::judge::Held;
+    use crate::rehearsal::outcome::{Event, LeftOut, Outcome, Played};
+
+    #[test]
+    fn figures_read_well() {
+        let check = |ms, wanted: &str| assert_eq!(span(ms), wanted);
+        check(0.4, "0.40 ms");
+        check(212.4, "212 ms");
+        check(880.0, "880 ms");
+        check(1234.0, "1.23 s");
+        check(200_000.0, "3 min 20 s");
+        assert_eq!(
+            [count(7), count(1234), count(1_234_567)],
+            ["7", "1\u{202f}234", "1\u{202f}234\u{202f}567"]
+        );
+    }
+
+    #[test]
+    fn a_report_is_whole_without_anything_else_and_believes_no_text() {
+        let evil = "<script>alert(1)</script>";
+        let outcome = Outcome {
+            verdict: "pass",
+            took_ms: 10_000,
+            steps: vec![Played { name: evil.into(), gap_ms: 100, ..Played::default() }],
+            left_out: vec![LeftOut { name: "clock".into(), why: evil.into() }],
+            events: vec![Event { at_ms: 5, term: 2, by: "n1".into(), what: evil.into() }],
+            ..Outcome::default()
+        };
+        let html = page(&outcome);
+        assert!(!html.contains("<script") && !html.contains("src=") && !html.contains("url("), "{html}");
+        assert!(html.contains("&lt;script&gt;alert(1)"));
+        let xml = junit(&outcome);
+        assert!(xml.contains("<skipped") && !xml.contains("<script"), "{xml}");
+    }
+
+    #[test]
+    fn a_member_that_was_not_read_back_is_no_proof() {
+        let mut outcome = Outcome { acknowledged: 10, members: vec![Held::default()], ..Outcome::default() };
+        assert!(page(&outcome).contains("each read back on every member"));
+        outcome.members[0].unread = Some("it is away".into());
+        let html = page(&outcome);
+        assert!(!html.contains("on every member") && !html.contains("write was lost"), "{html}");
+    }
+
+    #[test]
+    fn a_path_is_tried_and_left_as_it_was() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("report.html");
+        can_be_written(&path).unwrap();
+        assert!(!path.exists());
+        write(&path, "old").unwrap();
+        can_be_written(&path).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "old");
+        let why = can_be_written(&dir.path().join("no/such/report.html")).unwrap_err().to_string();
+        assert!(why.starts_with("TAN0725"), "{why}");
+    }
+}

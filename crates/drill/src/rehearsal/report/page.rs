@@ -1,0 +1,296 @@
+//! The page: the verdict first, then the ribbon, each fault from close by, what the
+//! checker found, the plan, the place, and how to do it again.
+
+use std::fmt::Write;
+
+use super::chart::ribbon;
+use super::close_up::close_up;
+use super::{count, escape, number, span};
+use crate::rehearsal::figures::Latency;
+use crate::rehearsal::outcome::{Event, Outcome};
+use crate::rehearsal::plan::{Limits, Traffic};
+
+const STYLE: &str = include_str!("style.css");
+/// Events of the cluster that are told at most: a plan of a hundred steps has thousands.
+const EVENTS_MAX: usize = 400;
+
+/// The whole page.
+#[must_use]
+pub fn page(o: &Outcome) -> String {
+    let title = escape(&o.plan.name);
+    format!(
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <meta name=\"color-scheme\" content=\"light dark\">\n\
+         <meta name=\"generator\" content=\"tanist {}\">\n<title>Drill {title}: {}</title>\n<style>\n{STYLE}</style>\n<main>\n{}{}{}{}{}{}{}</main>\n</html>\n",
+        escape(&o.environment.tanist),
+        o.verdict,
+        head(o),
+        figure(o),
+        faults(o),
+        findings(o),
+        events(o),
+        plan(o),
+        place(o),
+    )
+}
+
+/// What has to be known, in one sentence and four figures.
+fn head(o: &Outcome) -> String {
+    let pass = o.verdict == "pass";
+    // What was not read back may be lost there.
+    let read = o.members.iter().all(|m| m.unread.is_none());
+    let lost = match o.lost {
+        0 if o.acknowledged > 0 && read => "No acknowledged write was lost.".to_string(),
+        0 if o.acknowledged > 0 => "No acknowledged write is known to be lost.".to_string(),
+        0 => "No write was acknowledged.".to_string(),
+        n => format!("{} acknowledged writes were lost.", count(n)),
+    };
+    let whole = match (o.healed, o.steps.is_empty()) {
+        (true, true) => "Nothing was broken.",
+        (true, false) => "The cluster healed by itself.",
+        (false, _) => "The cluster is not whole again.",
+    };
+    let longest = o.gaps_ms.iter().max_by_key(|(_, ms)| **ms);
+    let gap = longest.map_or("none".to_string(), |(_, ms)| span(number(*ms)));
+    let of = longest.map_or("nothing was broken".to_string(), |(name, _)| {
+        format!("longest time without a write ({})", escape(name))
+    });
+    let broken = o.steps.len();
+    let mut out = format!(
+        "<header>\n<p class=\"over\">Drill <b>{}</b> on {} <span>{}</span></p>\n\
+         <h1><span class=\"seal {}\">{}</span> {lost}<br>{whole}</h1>\n",
+        escape(&o.plan.name),
+        escape(&o.environment.cluster),
+        moment(o.began_ms),
+        o.verdict,
+        if pass { "Pass" } else { "Fail" },
+    );
+    if !pass {
+        let items: String = o.misses.iter().map(|m| format!("<li>{}</li>", escape(m))).collect();
+        let _ = writeln!(out, "<ul class=\"misses\">{items}</ul>");
+    }
+    let figure = |value: &str, what: &str| format!("<div><dd>{value}</dd><dt>{what}</dt></div>\n");
+    let faults = match o.left_out.len() {
+        0 => "faults made".to_string(),
+        n => format!("faults made, <a href=\"#left-out\">{n} left out</a>"),
+    };
+    out += "<dl class=\"figures\">\n";
+    let everywhere = if read && o.lost == 0 { ", each read back on every member" } else { "" };
+    out += &figure(&count(o.acknowledged), &format!("writes acknowledged{everywhere}"));
+    out += &figure(&gap, &of);
+    out += &figure(&count(o.errors.total()), "errors that clients were told");
+    out += &figure(&broken.to_string(), &faults);
+    out + "</dl>\n</header>\n"
+}
+
+fn figure(o: &Outcome) -> String {
+    format!(
+        "<figure id=\"ribbon\">\n<div class=\"scroll\">{}</div>\n<figcaption>Each number is a fault; the shaded time behind it lasts until \
+         the cluster was whole again. <i class=\"red\"></i> No write was acknowledged: each fault's longest time, and any other above half a second.</figcaption>\n</figure>\n",
+        ribbon(o)
+    )
+}
+
+/// Each fault: its gap from close by, and what the cluster says of it.
+fn faults(o: &Outcome) -> String {
+    if o.steps.is_empty() {
+        return String::new();
+    }
+    let mut out = "<section>\n<h2>Each fault</h2>\n<p class=\"hint\">Every line is an acknowledged write; the taller, the longer it took. \
+                   Where there is none, writes were away.</p>\n<div class=\"faults\">\n"
+        .to_string();
+    for (i, step) in o.steps.iter().enumerate() {
+        let whole = step.whole_ms.map_or("<b>not whole again</b>".to_string(), |at| {
+            format!("whole again after {}", span(number(at.saturating_sub(step.at_ms))))
+        });
+        let errors = match step.errors {
+            0 => "no errors".to_string(),
+            1 => "1 error".to_string(),
+            n => format!("{} errors", count(n)),
+        };
+        let _ = writeln!(
+            out,
+            "<article id=\"fault-{n}\">\n<h3><span class=\"mark\">{n}</span> {}</h3>\n<p>{}.</p>\n{}<p class=\"sums\"><b>{}</b> without a \
+             write, {errors}, {whole}</p>",
+            escape(&step.name),
+            escape(&sentence(&step.what)),
+            o.close_ups.get(i).map_or(String::new(), |c| close_up(c, step)),
+            span(number(step.gap_ms)),
+            n = i + 1,
+        );
+        let until = step.whole_ms.unwrap_or(o.took_ms);
+        let within = |e: &&Event| u64::try_from(e.at_ms).is_ok_and(|at| (step.at_ms..=until).contains(&at));
+        let phases: Vec<&Event> = o.events.iter().filter(within).collect();
+        if !phases.is_empty() {
+            out += "<details open><summary>What the cluster did, and why</summary><ol class=\"phases\">";
+            for e in phases {
+                let after = u64::try_from(e.at_ms).unwrap_or(0).saturating_sub(step.at_ms);
+                let _ = write!(out, "<li><time>+{}</time> {}</li>", span(number(after)), escape(&e.what));
+            }
+            out += "</ol></details>\n";
+        }
+        let _ = writeln!(out, "<p class=\"by\">Done by {}.</p>\n</article>", escape(&step.by));
+    }
+    out + "</div>\n</section>\n"
+}
+
+fn findings(o: &Outcome) -> String {
+    let mut out = "<section>\n<h2>What the checker found</h2>\n<div class=\"scroll\"><table>\n<tr><th>member<th class=\"n\">rows<th class=\"n\">lost\
+                   <th class=\"n\">twice<th class=\"n\">out of order<th class=\"n\">refused, yet there</tr>\n"
+        .to_string();
+    for m in &o.members {
+        let name = escape(&m.member);
+        if let Some(why) = &m.unread {
+            let _ =
+                writeln!(out, "<tr><td>{name}<td colspan=\"5\">could not be read back: {}</tr>", escape(why));
+            continue;
+        }
+        let _ = write!(out, "<tr><td>{name}<td class=\"n\">{}", count(m.rows as u64));
+        for n in [m.lost, m.duplicated, m.reordered, m.resurrected] {
+            let class = if n == 0 { "n zero" } else { "n wrong" };
+            let _ = write!(out, "<td class=\"{class}\">{}", count(n as u64));
+        }
+        out += "</tr>\n";
+    }
+    out += "</table></div>\n<div class=\"scroll\"><table>\n<tr><th>answers<th class=\"n\">half within<th class=\"n\">99 % within<th class=\"n\">slowest</tr>\n";
+    let row = |name: &str, l: &Latency| {
+        let [a, b, c] = [l.p50_ms, l.p99_ms, l.max_ms].map(span);
+        format!("<tr><td>{name}<td class=\"n\">{a}<td class=\"n\">{b}<td class=\"n\">{c}</tr>\n")
+    };
+    out += &row("writes", &o.write_latency);
+    out += &row("reads", &o.read_latency);
+    out += "</table></div>\n";
+    if o.stale.reads > 0 {
+        let worst = if o.stale.behind == 0 {
+            String::new()
+        } else {
+            format!(", by {} at most", span(number(o.stale.worst_ms)))
+        };
+        let _ = writeln!(
+            out,
+            "<p>{} of {} reads did not show all that their client had written{worst}. Standbys may be behind; strict reads are not.</p>",
+            count(o.stale.behind as u64),
+            count(o.stale.reads as u64)
+        );
+    }
+    if !o.errors.by_code.is_empty() {
+        let codes: Vec<String> =
+            o.errors.by_code.iter().map(|(code, n)| format!("{} × {}", count(*n), escape(code))).collect();
+        let _ = writeln!(
+            out,
+            "<p>Errors by SQLSTATE: {}. Of all, {} were refused and {} left unknown whether they were done.</p>",
+            codes.join(", "),
+            count(o.errors.failed),
+            count(o.errors.unknown)
+        );
+    }
+    out + "</section>\n"
+}
+
+fn events(o: &Outcome) -> String {
+    if o.events.is_empty() {
+        return String::new();
+    }
+    let mut out = "<section>\n<details>\n<summary><h2>All that the cluster says happened</h2></summary>\n<ol class=\"phases\">\n".to_string();
+    for e in o.events.iter().take(EVENTS_MAX) {
+        let at = u64::try_from(e.at_ms).unwrap_or(0);
+        let _ = writeln!(
+            out,
+            "<li><time>{}</time> <span class=\"soft\">term {}</span> {}</li>",
+            span(number(at)),
+            e.term,
+            escape(&e.what)
+        );
+    }
+    out + "</ol>\n</details>\n</section>\n"
+}
+
+fn plan(o: &Outcome) -> String {
+    let mut out = format!(
+        "<section>\n<h2>The plan</h2>\n<p>{}</p>\n<p>{}</p>\n",
+        escape(&o.plan.about),
+        escape(&asked(&o.plan.load))
+    );
+    let _ = writeln!(out, "<p>{}</p>", escape(&limits(&o.plan.limits)));
+    if !o.left_out.is_empty() {
+        out += "<h3 id=\"left-out\">Left out</h3>\n<ul>\n";
+        for l in &o.left_out {
+            let _ = writeln!(out, "<li><b>{}</b>: {}</li>", escape(&l.name), escape(&l.why));
+        }
+        out += "</ul>\n";
+    }
+    out + "</section>\n"
+}
+
+fn asked(t: &Traffic) -> String {
+    let rate = if t.rate == 0 {
+        "as fast as they were answered".to_string()
+    } else {
+        format!("{} requests a second in all", t.rate)
+    };
+    format!("{} clients, {rate}, {:.0} % of them reads.", t.clients, t.read_share * 100.0)
+}
+
+fn limits(l: &Limits) -> String {
+    let mut all = vec![match l.max_lost {
+        0 => "no acknowledged write may be lost".to_string(),
+        n => format!("{n} acknowledged writes may be lost"),
+    }];
+    all.extend(l.max_gap_s.map(|s| format!("writes may be away for {s} s")));
+    all.extend(l.max_errors.map(|n| format!("{n} requests may end in an error")));
+    all.extend(l.max_stale_s.map(|s| format!("reads may be {s} s behind")));
+    format!(
+        "It passes if the cluster heals and nothing is lost, doubled or out of order. Limits: {}.",
+        all.join("; ")
+    )
+}
+
+fn place(o: &Outcome) -> String {
+    let e = &o.environment;
+    let row = |name: &str, value: &str| format!("<div><dt>{name}</dt><dd>{}</dd></div>\n", escape(value));
+    let load = format!("{:.1} % of one core, {} MB", o.overhead.cpu_share * 100.0, o.overhead.memory_mb);
+    format!(
+        "<section>\n<h2>Where</h2>\n<dl class=\"place\">\n{}{}{}{}{}{}{}{}</dl>\n<h2>Again</h2>\n<pre><code>{}</code></pre>\n</section>\n",
+        row("Servers", &format!("PostgreSQL {}, durability {}", e.postgres, e.durability)),
+        row("Members", &e.nodes.join(", ")),
+        row("Written to", &e.write_url),
+        row("Read from", &e.read_url),
+        row("Tanist", &e.tanist),
+        row("Drill ran on", &e.machine),
+        row("It took itself", &load),
+        row("Lasted", &span(number(o.took_ms))),
+        escape(&o.again),
+    )
+}
+
+/// With a capital letter.
+fn sentence(text: &str) -> String {
+    let mut rest = text.chars();
+    rest.next().map_or(String::new(), |first| first.to_uppercase().chain(rest).collect())
+}
+
+/// A Unix moment as date and time, UTC (H. Hinnant's days to civil).
+fn moment(ms: u64) -> String {
+    let (days, s) = (ms / 86_400_000, ms / 1000 % 86_400);
+    let z = days + 719_468;
+    let (era, day) = (z / 146_097, z % 146_097);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let (d, m) = (day - (153 * month + 2) / 5 + 1, if month < 10 { month + 3 } else { month - 9 });
+    let y = year + era * 400 + u64::from(m <= 2);
+    format!("{y}-{m:02}-{d:02} {:02}:{:02} UTC", s / 3600, s / 60 % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::moment;
+
+    #[test]
+    fn moments_are_dates() {
+        assert_eq!(moment(0), "1970-01-01 00:00 UTC");
+        assert_eq!(moment(1_709_164_800_000), "2024-02-29 00:00 UTC");
+        assert_eq!(moment(1_798_761_599_000), "2026-12-31 23:59 UTC");
+    }
+}

@@ -1,0 +1,234 @@
+//! Plays a plan: load first, then one fault after the other, each followed by the
+//! wait until the cluster is whole, and the reading back of every member.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use api::history;
+use api::verbs::Notice;
+
+use super::assemble::{Raw, assemble, cpu_time};
+use super::cluster::{Cluster, LOOK, Survey};
+use super::error::DrillError;
+use super::judge::read_back;
+use super::outcome::{LeftOut, Outcome, Played};
+use super::plan::{Fault, Plan, Step};
+use super::strike::{clear_away, prepare, strike};
+use super::traffic::Load;
+use super::watch::{Watch, tell_all};
+use super::way::Way;
+
+/// Longest that a cluster may take to be whole after a fault.
+pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
+/// Load alone after the last step.
+const TAIL: Duration = Duration::from_secs(2);
+/// Longest that tidying up after a drill that was broken off may take.
+const LEAVE_LIMIT: Duration = Duration::from_secs(20);
+/// So many answers show that clients are at work.
+const FLOW: u64 = 50;
+/// A load of which nothing is answered for so long is not waited for.
+const DEAD: Duration = Duration::from_secs(60);
+
+/// A plan that can be played here, and what of it can't.
+pub struct Stand {
+    /// On what.
+    pub cluster: Cluster,
+    /// As it was found.
+    pub survey: Survey,
+    /// The plan, with the steps that will be played.
+    pub plan: Plan,
+    /// The others.
+    pub left_out: Vec<LeftOut>,
+    /// Where the load will write; it is taken away in the end.
+    pub table: String,
+}
+
+/// What is told while it runs.
+pub enum Progress {
+    /// Something begins, so long after the load did.
+    Begins(Duration, String),
+    /// It ended, and how.
+    Ends(String),
+}
+
+/// Looks whether a plan can be played, and touches nothing. On a cluster that is no
+/// playground what destroys is played only if the plan was `named`.
+///
+/// # Errors
+/// Why it can't be.
+pub async fn ready(cluster: Cluster, mut plan: Plan, named: bool) -> Result<Stand, DrillError> {
+    let survey = cluster.survey().await?;
+    let mut left_out = Vec::new();
+    let unasked = "this destroys something on a cluster that is no playground; name the plan to have it done";
+    plan.steps.retain(|step| {
+        let gentle = named || cluster.stage.is_some() || step.fault == Fault::Switchover;
+        let why = if gentle { survey.obstacle(&cluster, step) } else { Some(unasked.to_string()) };
+        left_out.extend(why.as_ref().map(|why| LeftOut::new(step, why)));
+        why.is_none()
+    });
+    if plan.steps.is_empty() && !left_out.is_empty() {
+        let why: Vec<String> = left_out.iter().map(|l| format!("{}: {}", l.name, l.why)).collect();
+        return Err(DrillError::Nothing { plan: plan.name, why: why.join("; ") });
+    }
+    cluster.try_logins(&survey.status).await?;
+    Ok(Stand { cluster, survey, plan, left_out, table: format!("tanist_drill_{}", unix_ms()) })
+}
+
+/// After a drill that was broken off: guards undo what they did for it as soon as they
+/// hear that it is over, and what it wrote goes. Whether that is gone.
+pub async fn leave(cluster: &Cluster, table: &str) -> bool {
+    let notice = Notice { verdict: Some("broken off".to_string()), ..Notice::default() };
+    tell_all(&cluster.client, &notice).await;
+    let Ok(way) = Way::to(cluster, table.to_string()) else { return false };
+    tokio::time::timeout(LEAVE_LIMIT, way.clear_away()).await.unwrap_or(false)
+}
+
+/// Plays it. `again` is the command that does so once more.
+///
+/// # Errors
+/// When the load can't begin. What goes wrong later is in the outcome.
+pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Result<Outcome, DrillError> {
+    let Stand { cluster, survey, plan, mut left_out, table } = stand;
+    let way = Way::to(&cluster, table).map_err(DrillError::NoWrites)?;
+    let postgres = way.prepare().await.map_err(DrillError::NoWrites)?;
+    let began_cpu = cpu_time();
+    let load = Load::start(&way, &plan.load);
+    let began_ms = unix_ms();
+    let of = u32::try_from(plan.steps.len()).unwrap_or(u32::MAX);
+    let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
+    let watch = Watch::begin(&cluster, notice, load.began);
+    if let Err(why) = flows(&load).await {
+        watch.end("broken off").await;
+        way.clear_away().await;
+        return Err(why);
+    }
+    let (mut played, mut undone): (Vec<Played>, Vec<LeftOut>) = Default::default();
+    let mut healed = true;
+    for (i, step) in (1..).zip(&plan.steps) {
+        if !healed {
+            left_out.push(LeftOut::new(step, "the cluster was not whole after the step before"));
+            continue;
+        }
+        tokio::time::sleep(Duration::from_secs_f64(step.calm_s)).await;
+        watch.step(i, &step.title());
+        match take(&cluster, &survey, step, &load, &format!("{i}/{of}"), tell).await {
+            Ok(one) => {
+                healed = one.whole_ms.is_some();
+                played.push(one);
+            }
+            Err(why) => {
+                tell(&Progress::Ends(format!("left out: {why}")));
+                undone.push(LeftOut::new(step, &why));
+            }
+        }
+    }
+    tokio::time::sleep(TAIL).await;
+    go_on(&load, &plan).await;
+    let took = load.began.elapsed();
+    tell(&Progress::Begins(took, "every member is read back".to_string()));
+    let requests = load.finish().await;
+    let cpu = cpu_time().saturating_sub(began_cpu);
+    let now = cluster.status().await.unwrap_or_else(|_| survey.status.clone());
+    let members = read_back(&cluster, &now, &way.rows(), &requests).await;
+    way.clear_away().await;
+    tell(&Progress::Ends(format!(
+        "{} of {}",
+        members.iter().filter(|m| m.unread.is_none()).count(),
+        members.len()
+    )));
+    let events = history::since(&cluster.client, 0).await.unwrap_or_default();
+    let raw = Raw { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
+    let mut outcome = assemble(&cluster, &now, plan, raw, played, left_out);
+    outcome.again = again;
+    outcome.terms = watch.end(outcome.verdict).await;
+    outcome.terms.retain(|look| look.at_ms <= outcome.took_ms);
+    Ok(outcome)
+}
+
+/// One step, from the fault until the cluster is whole.
+async fn take(
+    cluster: &Cluster,
+    before: &Survey,
+    step: &Step,
+    load: &Load,
+    place: &str,
+    tell: &dyn Fn(&Progress),
+) -> Result<Played, String> {
+    let status = cluster.status().await.map_err(|e| e.to_string())?;
+    let node = Survey::aim(&status, step).ok_or(format!("there is no '{}' now", step.on))?;
+    let (at, what) = (load.began.elapsed(), step.fault.words(&node.name));
+    tell(&Progress::Begins(at, format!("{place} {what}")));
+    let made = match prepare(cluster, before, step, &node).await {
+        Ok(()) => strike(cluster, step, &node).await,
+        Err(why) => Err(why),
+    };
+    if made.is_err() {
+        clear_away(cluster, step, &node).await?;
+    }
+    let by = made?;
+    tokio::time::sleep(step.lasts()).await;
+    if step.fault == Fault::Switchover {
+        cluster.wait_handed_over(&status).await;
+    }
+    let mut whole = cluster.wait_whole(before, HEAL_LIMIT).await;
+    if step.fault == Fault::JumpClock {
+        clear_away(cluster, step, &node).await?;
+        whole = cluster.wait_whole(before, HEAL_LIMIT).await;
+    }
+    let now = cluster.status().await.map_err(|e| e.to_string())?;
+    let stayed = step.fault == Fault::Switchover && now.leader == status.leader;
+    let trouble = match &whole {
+        Err(why) => Some(format!("not whole again within {} s: {why}", HEAL_LIMIT.as_secs())),
+        Ok(_) if stayed => Some(format!("{} leads still: the switchover was called off", node.name)),
+        Ok(_) => None,
+    };
+    let whole = whole.ok().map(|at| at.saturating_duration_since(load.began));
+    let leader = now.leader.unwrap_or_else(|| "nobody".to_string());
+    let gap = load.gap_since(at).as_secs_f64();
+    let healed = whole.map_or("NOT whole again".to_string(), |w| {
+        format!("whole again after {:.1} s", w.saturating_sub(at).as_secs_f64())
+    });
+    tell(&Progress::Ends(format!("writes away {gap:.2} s, {leader} leads, {healed}")));
+    Ok(Played {
+        name: step.title(),
+        what,
+        node: node.name,
+        by,
+        at_ms: millis(at),
+        whole_ms: whole.map(millis),
+        trouble,
+        ..Played::default()
+    })
+}
+
+/// Until clients are at work: a fault before that would show nothing.
+async fn flows(load: &Load) -> Result<(), DrillError> {
+    while load.answered() < FLOW {
+        if load.began.elapsed() > DEAD {
+            return Err(DrillError::NoWrites(format!("nothing was answered within {} s", DEAD.as_secs())));
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    Ok(())
+}
+
+/// Until the load has lasted and asked as much as the plan wants.
+async fn go_on(load: &Load, plan: &Plan) {
+    let (mut answered, mut since) = (0, Instant::now());
+    while load.began.elapsed().as_secs_f64() < plan.load.duration_s || load.answered() < plan.load.requests {
+        if load.answered() != answered {
+            (answered, since) = (load.answered(), Instant::now());
+        }
+        if since.elapsed() > DEAD {
+            return;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+pub(super) fn millis(d: Duration) -> u64 {
+    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn unix_ms() -> u64 {
+    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}

@@ -1,0 +1,125 @@
+//! How each fault is made, and by whom. By the guard of the host where it can be:
+//! that one also undoes it when this process is gone.
+//!
+//! What a guard can't do on itself, bringing back a node of which every process is
+//! dead, or can't do at all, moving a clock, is done on playgrounds by a process
+//! of its own that waits for the end of the fault, whatever becomes of the drill.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use api::status::MemberStatus;
+use api::verbs::{Done, FaultBody, SwitchoverBody};
+
+use super::cluster::{Cluster, Survey};
+use super::plan::{Fault, Step};
+use super::run::millis;
+use crate::fault::clock::Clock;
+use crate::stage::{HEALTHY_LIMIT, Stage, StageError};
+
+/// How far a clock jumps, in seconds.
+const JUMP_S: i64 = 3600;
+
+/// Makes the fault of `step` on `node`; who made it, in words.
+///
+/// # Errors
+/// Why it was not made.
+pub async fn strike(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
+    let Some(fault) = step.fault.by_guard() else {
+        return match &cluster.stage {
+            Some(stage) if step.fault == Fault::JumpClock => jump(stage, node, step.lasts()),
+            Some(_) | None => switch_over(cluster).await,
+        };
+    };
+    let comes_back = step.fault == Fault::KillNode;
+    if let Some(stage) = cluster.stage.as_ref().filter(|_| comes_back) {
+        later(step.lasts(), &start_again(stage, &node.name)).map_err(|e| e.to_string())?;
+    }
+    let body = FaultBody { fault, ms: millis(step.lasts()), watched: true };
+    let done: Result<Done, _> = cluster.only(node).send("POST", "/v1/drill/fault", &body).await;
+    done.map_err(|e| e.to_string())?;
+    Ok(match (comes_back, &cluster.stage) {
+        (true, Some(_)) => format!("the guard of {}; the playground starts it again", node.name),
+        (true, None) => format!("the guard of {}; its host's service manager starts it again", node.name),
+        (false, _) => format!("the guard of {}", node.name),
+    })
+}
+
+async fn switch_over(cluster: &Cluster) -> Result<String, String> {
+    let body = SwitchoverBody::default();
+    let done: Result<Done, _> = cluster.client.send("POST", "/v1/switchover", &body).await;
+    done.map(|_| "the cluster, as asked".to_string()).map_err(|e| e.to_string())
+}
+
+/// Makes ready what a fault needs that can only be had before it: a clock that can jump.
+///
+/// # Errors
+/// Why it can't be had.
+pub async fn prepare(
+    cluster: &Cluster,
+    before: &Survey,
+    step: &Step,
+    node: &MemberStatus,
+) -> Result<(), String> {
+    let Some(stage) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
+        return Ok(());
+    };
+    let clock = Clock::new(&clock_file(stage, &node.name)).map_err(|e| e.to_string())?;
+    restart(stage, &node.name, clock.environment()).await.map_err(|e| e.to_string())?;
+    cluster.wait_whole(before, HEALTHY_LIMIT).await.map(|_| ())
+}
+
+/// Takes away what `prepare` made.
+///
+/// # Errors
+/// Why the node could not be started again.
+pub async fn clear_away(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<(), String> {
+    let Some(stage) = cluster.stage.as_ref().filter(|_| step.fault == Fault::JumpClock) else {
+        return Ok(());
+    };
+    restart(stage, &node.name, Vec::new()).await.map_err(|e| e.to_string())
+}
+
+async fn restart(stage: &Stage, node: &str, environment: Vec<(String, String)>) -> Result<(), StageError> {
+    let (stage, name) = (stage.clone(), node.to_string());
+    let restarted = tokio::task::spawn_blocking(move || {
+        let node = stage.plan.node(&name).ok_or(StageError::NoNode(name.clone()))?;
+        stage.stop(node);
+        stage.start_with(node, &environment)
+    });
+    restarted.await.unwrap_or_else(|e| Err(StageError::Material(e.to_string())))
+}
+
+fn clock_file(stage: &Stage, node: &str) -> std::path::PathBuf {
+    stage.plan.dir.join(format!("{node}.clock"))
+}
+
+fn jump(stage: &Stage, node: &MemberStatus, lasts: Duration) -> Result<String, String> {
+    let file = clock_file(stage, &node.name);
+    let right = vec!["cp".to_string(), text(&file.with_extension("right")), text(&file)];
+    let words = |e: StageError| e.to_string();
+    Clock::new(&file.with_extension("right")).map_err(words)?;
+    later(lasts, &right).map_err(|e| e.to_string())?;
+    Clock::new(&file).and_then(|c| c.set(JUMP_S)).map_err(words)?;
+    Ok("the playground, by libfaketime".to_string())
+}
+
+fn start_again(stage: &Stage, node: &str) -> Vec<String> {
+    let words = ["playground", "start", node, "--dir"].map(ToString::to_string);
+    std::iter::once(text(&stage.plan.binary)).chain(words).chain([text(&stage.plan.dir)]).collect()
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}
+
+/// Has a command run when `wait` has passed, by a session of its own: it does not
+/// end with us.
+fn later(wait: Duration, command: &[String]) -> std::io::Result<()> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "sleep \"$0\"; exec \"$@\"", &wait.as_secs_f64().to_string()]).args(command);
+    shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).current_dir("/");
+    shell.spawn().map(|_| ())
+}

@@ -1,0 +1,194 @@
+//! Clients that write and read all the time, and what each was told.
+//!
+//! Each client adds one numbered row after another with autocommit, and reads how
+//! far its own rows have come. The table forbids nothing, so that a write which
+//! is done twice shows. What has no answer is never tried again.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use checker::{Fate, History, Operation, gap};
+use tokio::task::JoinHandle;
+
+use super::plan::Traffic;
+use super::way::{Line, SILENT, Way};
+
+/// Longest that one request may hang before its fate is unknown.
+pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+/// Before a client that could not connect tries again.
+const AGAIN: Duration = Duration::from_millis(50);
+
+/// One request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// Whose.
+    pub client: u32,
+    /// What it was.
+    pub kind: Kind,
+    /// When it was sent, since the load began.
+    pub sent: Duration,
+    /// When its fate was known.
+    pub ended: Duration,
+    /// Its fate.
+    pub fate: Fate,
+    /// What the error was: an SQLSTATE, or `H-` and an HTTP status.
+    pub code: [u8; 5],
+}
+
+/// What was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The client's row of this number.
+    Write(u64),
+    /// How far its rows are: the last that was acknowledged, and the last that was seen.
+    Read {
+        /// Acknowledged before it asked.
+        known: u64,
+        /// In the answer.
+        seen: u64,
+    },
+    /// To be let in.
+    Connect,
+}
+
+/// Clients at work.
+pub struct Load {
+    stop: Arc<AtomicBool>,
+    answered: Arc<AtomicU64>,
+    books: Vec<Arc<Mutex<Vec<Request>>>>,
+    tasks: Vec<JoinHandle<()>>,
+    /// When they began, from which everything counts.
+    pub began: Instant,
+}
+
+impl Load {
+    /// Starts the clients.
+    #[must_use]
+    pub fn start(way: &Way, manner: &Traffic) -> Load {
+        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
+        for number in 0..manner.clients {
+            let book = Arc::new(Mutex::new(Vec::new()));
+            books.push(book.clone());
+            let late = manner.ramp_s * f64::from(number) / f64::from(manner.clients);
+            let every =
+                if manner.rate == 0 { 0.0 } else { f64::from(manner.clients) / f64::from(manner.rate) };
+            let asker = Asker {
+                number,
+                way: way.clone(),
+                // Evenly, not all at once.
+                first: Duration::from_secs_f64(late + every * f64::from(number) / f64::from(manner.clients)),
+                every: Duration::from_secs_f64(every),
+                read_share: manner.read_share,
+                stop: stop.clone(),
+                answered: answered.clone(),
+                book,
+                began,
+            };
+            tasks.push(tokio::spawn(asker.run()));
+        }
+        Load { stop, answered, books, tasks, began }
+    }
+
+    /// Requests that were answered so far.
+    #[must_use]
+    pub fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Relaxed)
+    }
+
+    /// The longest time without an acknowledged write since a moment, until now.
+    #[must_use]
+    pub fn gap_since(&self, from: Duration) -> Duration {
+        let recent = |b: &Arc<Mutex<Vec<Request>>>| {
+            let book = b.lock().unwrap_or_else(PoisonError::into_inner);
+            book.iter().rev().take_while(|r| r.ended >= from).copied().collect::<Vec<_>>()
+        };
+        let recent: Vec<Request> = self.books.iter().flat_map(recent).collect();
+        gap::longest(&writes(&recent), from, self.began.elapsed())
+    }
+
+    /// Stops the clients and gives what they were told, in the order of its end.
+    pub async fn finish(self) -> Vec<Request> {
+        self.stop.store(true, Ordering::Relaxed);
+        for task in self.tasks {
+            // One that hangs is left: what it wrote is in its book, or was never answered.
+            let _ = tokio::time::timeout(REQUEST_LIMIT, task).await;
+        }
+        let copy = |b: &Arc<Mutex<Vec<Request>>>| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all: Vec<Request> = self.books.iter().flat_map(copy).collect();
+        all.sort_by_key(|r| r.ended);
+        all
+    }
+}
+
+/// The writes, as the checker takes them.
+#[must_use]
+pub fn writes(requests: &[Request]) -> History {
+    let write = |r: &Request| match r.kind {
+        Kind::Write(seq) => {
+            Some(Operation { client: r.client, seq, sent: r.sent, ended: r.ended, fate: r.fate })
+        }
+        Kind::Read { .. } | Kind::Connect => None,
+    };
+    History { operations: requests.iter().filter_map(write).collect() }
+}
+
+struct Asker {
+    number: u32,
+    way: Way,
+    first: Duration,
+    every: Duration,
+    read_share: f64,
+    stop: Arc<AtomicBool>,
+    answered: Arc<AtomicU64>,
+    book: Arc<Mutex<Vec<Request>>>,
+    began: Instant,
+}
+
+impl Asker {
+    async fn run(self) {
+        let (mut writing, mut reading): (Option<Line>, Option<Line>) = (None, None);
+        let (mut seq, mut known, mut share) = (0, 0, 0.0);
+        let mut next = self.began + self.first;
+        while !self.stop.load(Ordering::Relaxed) {
+            tokio::time::sleep_until(next.into()).await;
+            // Requests that an outage held up are not made up for: that would be another load.
+            next = (next + self.every).max(Instant::now());
+            share += self.read_share;
+            let reads = share >= 1.0;
+            let line = if reads { &mut reading } else { &mut writing };
+            let sent = self.began.elapsed();
+            if line.is_none() {
+                *line = self.way.enter(reads).await;
+            }
+            let Some(open) = line else {
+                self.note(Kind::Connect, sent, Fate::Failed, SILENT);
+                tokio::time::sleep(AGAIN).await;
+                continue;
+            };
+            let (kind, fate, code) = if reads {
+                share -= 1.0;
+                self.way.read(open, self.number, known).await
+            } else {
+                seq += 1;
+                self.way.write(open, self.number, seq).await
+            };
+            self.note(kind, sent, fate, code);
+            match (fate, kind) {
+                (Fate::Acknowledged, Kind::Write(seq)) => known = seq,
+                (Fate::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
+                (Fate::Failed | Fate::Unknown, _) => *line = None,
+            }
+        }
+    }
+
+    fn note(&self, kind: Kind, sent: Duration, fate: Fate, code: [u8; 5]) {
+        let ended = self.began.elapsed();
+        let request = Request { client: self.number, kind, sent, ended, fate, code };
+        self.book.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        if fate == Fate::Acknowledged {
+            self.answered.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

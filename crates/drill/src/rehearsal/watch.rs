@@ -1,0 +1,118 @@
+//! Beside a running drill: tells every agent that it runs, once a second, and
+//! notes who leads.
+//!
+//! What guards have done for the drill ends when they hear nothing more of it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use api::Client;
+use api::verbs::{Done, Notice};
+use serde::Serialize;
+use tokio::task::JoinHandle;
+
+use super::cluster::{Cluster, LOOK};
+use super::run::millis;
+
+/// Between two notices.
+const EVERY: Duration = Duration::from_secs(1);
+/// Longest that an agent may take to hear one: the next is due.
+const HEARD: Duration = Duration::from_millis(900);
+
+/// Who led, and whether writes were taken, from a moment on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Look {
+    /// Milliseconds since the load began.
+    pub at_ms: u64,
+    /// The term.
+    pub term: u64,
+    /// Its leader; none while one is chosen.
+    pub leader: Option<String>,
+}
+
+/// A drill that is seen, and sees.
+pub struct Watch {
+    notice: Arc<Mutex<Notice>>,
+    looks: Arc<Mutex<Vec<Look>>>,
+    client: Client,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+/// Whatever becomes of the drill, nobody says that it runs when it does not.
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.tasks.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl Watch {
+    /// Begins, for a load that began at `began`.
+    #[must_use]
+    pub fn begin(cluster: &Cluster, notice: Notice, began: Instant) -> Watch {
+        let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
+        // One that stands still holds up nobody else's.
+        let mut tasks: Vec<JoinHandle<()>> = Vec::new();
+        for url in &cluster.client.urls {
+            let one = Client { urls: vec![url.clone()], token: cluster.client.token.clone() };
+            tasks.push(tokio::spawn(herald(one, notice.clone())));
+        }
+        tasks.push(tokio::spawn(look(cluster.clone(), looks.clone(), began)));
+        Watch { notice, looks, client: cluster.client.clone(), tasks }
+    }
+
+    /// What is done now.
+    pub fn step(&self, at: u32, step: &str) {
+        let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner);
+        (notice.at, notice.step) = (at, step.to_string());
+    }
+
+    /// Says how it ended, and what was seen.
+    pub async fn end(self, verdict: &str) -> Vec<Look> {
+        self.tasks.iter().for_each(JoinHandle::abort);
+        let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        notice.verdict = Some(verdict.to_string());
+        tell_all(&self.client, &notice).await;
+        self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Tells every agent at once.
+pub async fn tell_all(client: &Client, notice: &Notice) {
+    let mut told = tokio::task::JoinSet::new();
+    for url in &client.urls {
+        let one = Client { urls: vec![url.clone()], token: client.token.clone() };
+        let notice = notice.clone();
+        told.spawn(async move { tell(&one, &notice).await });
+    }
+    while told.join_next().await.is_some() {}
+}
+
+async fn tell(client: &Client, notice: &Notice) {
+    let sent = client.send::<Done>("PUT", "/v1/drill", notice);
+    let _ = tokio::time::timeout(HEARD, sent).await;
+}
+
+async fn herald(client: Client, notice: Arc<Mutex<Notice>>) {
+    let mut beat = tokio::time::interval(EVERY);
+    loop {
+        beat.tick().await;
+        let now = notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        tell(&client, &now).await;
+    }
+}
+
+async fn look(cluster: Cluster, looks: Arc<Mutex<Vec<Look>>>, began: Instant) {
+    loop {
+        if let Ok(status) = cluster.status().await {
+            let at_ms = millis(began.elapsed());
+            let mut looks = looks.lock().unwrap_or_else(PoisonError::into_inner);
+            let same = |l: &Look| (l.term, &l.leader) == (status.term, &status.leader);
+            // One that is cut off may answer first, with an older term.
+            let older = looks.last().is_some_and(|l| l.term > status.term);
+            if !older && !looks.last().is_some_and(same) {
+                looks.push(Look { at_ms, term: status.term, leader: status.leader });
+            }
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}

@@ -1,0 +1,215 @@
+//! How the load's requests reach the cluster: as SQL, or through an HTTP
+//! application that writes to it. What is written, and how it is found again.
+
+use std::time::{Duration, Instant};
+
+use checker::Fate;
+use tokio::time::timeout;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use super::cluster::Cluster;
+use super::http::{self, Site};
+use super::traffic::{Kind, REQUEST_LIMIT};
+use crate::app::TABLE;
+use crate::load::fate_of;
+use crate::server::Server;
+
+/// No answer at all, where PostgreSQL would have given an SQLSTATE.
+pub const SILENT: [u8; 5] = *b"08006";
+/// A client that is neither let in nor refused for so long has an error.
+const LET_IN_LIMIT: Duration = Duration::from_secs(10);
+/// Who was refused knows it sooner.
+const SILENCE: Duration = Duration::from_secs(2);
+/// Before whoever found nothing looks again.
+const AGAIN: Duration = Duration::from_millis(50);
+/// Fresh connections for reads that must all see the table before the load begins.
+const SEEN: u32 = 6;
+
+/// The way of one drill, whose rows nobody else's are mistaken for.
+#[derive(Clone)]
+pub struct Way {
+    writer: Server,
+    reader: Server,
+    /// Its table, or what its keys in the application's table begin with.
+    name: String,
+    site: Option<Site>,
+}
+
+/// One connection.
+pub enum Line {
+    /// To a server, or a proxy.
+    Sql(Client),
+    /// To an application.
+    Http(http::Line),
+}
+
+impl Way {
+    /// The way to `cluster`, under a name that no other drill has.
+    ///
+    /// # Errors
+    /// What is wrong with a URL.
+    pub fn to(cluster: &Cluster, name: String) -> Result<Way, String> {
+        let site = cluster.http.as_deref().map(Site::new).transpose()?;
+        Ok(Way {
+            writer: Server::new(&cluster.write_url)?,
+            reader: Server::new(&cluster.read_url)?,
+            name,
+            site,
+        })
+    }
+
+    /// Makes what the load needs, and waits until whoever reads can see it; gives PostgreSQL's version.
+    ///
+    /// # Errors
+    /// PostgreSQL's own words, or that the application writes elsewhere.
+    pub async fn prepare(&self) -> Result<String, String> {
+        let client = self.writer.reach(REQUEST_LIMIT).await?;
+        match &self.site {
+            Some(site) => self.try_out(site, &client).await?,
+            None => {
+                let made = self.make_table(&client).await;
+                if made.is_err() {
+                    self.clear_away().await;
+                }
+                made?;
+            }
+        }
+        Ok(client.query_one("SHOW server_version", &[]).await.map_err(|e| words(&e))?.get(0))
+    }
+
+    async fn make_table(&self, client: &Client) -> Result<(), String> {
+        let table = &self.name;
+        let make = format!(
+            "CREATE TABLE {table} (n bigserial, client int NOT NULL, seq bigint NOT NULL); \
+             CREATE INDEX ON {table} (client, seq)"
+        );
+        client.batch_execute(&make).await.map_err(|e| words(&e))?;
+        let (began, mut seen) = (Instant::now(), 0);
+        while seen < SEEN {
+            let client = self.reader.reach(REQUEST_LIMIT).await?;
+            match client.batch_execute(&format!("SELECT max(seq) FROM {table}")).await {
+                Ok(()) => seen += 1,
+                Err(e) if began.elapsed() > REQUEST_LIMIT => return Err(words(&e)),
+                Err(_) => tokio::time::sleep(AGAIN).await,
+            }
+        }
+        Ok(())
+    }
+
+    /// One write through the application must be in this cluster: else the drill would judge another.
+    async fn try_out(&self, site: &Site, client: &Client) -> Result<(), String> {
+        let key = self.key(0, 0);
+        let mut line = site.connect().await.ok_or("no application listens there")?;
+        let answered = timeout(REQUEST_LIMIT, line.write(&key)).await;
+        if !matches!(answered, Ok((Fate::Acknowledged, _))) {
+            return Err("the application did not take a write: POST /api with an Idempotency-Key".to_string());
+        }
+        let find = format!("SELECT 1 FROM {TABLE} WHERE key = $1");
+        let found = client.query_opt(&find, &[&key]).await.map_err(|e| words(&e))?;
+        let elsewhere = "what the application writes is not in this cluster's database";
+        found.map(drop).ok_or_else(|| elsewhere.to_string())
+    }
+
+    fn key(&self, client: u32, seq: u64) -> String {
+        format!("{}-{client}-{seq}", self.name)
+    }
+
+    /// Asks for client and number of each row, in the order in which they were written.
+    #[must_use]
+    pub fn rows(&self) -> String {
+        let name = &self.name;
+        match self.site {
+            Some(_) => format!(
+                "SELECT split_part(key, '-', 2)::int, split_part(key, '-', 3)::bigint FROM {TABLE} \
+                 WHERE starts_with(key, '{name}-') AND key <> '{}' ORDER BY id",
+                self.key(0, 0)
+            ),
+            None => format!("SELECT client, seq FROM {name} ORDER BY n"),
+        }
+    }
+
+    /// Takes away what the load has written; whether it is gone.
+    pub async fn clear_away(&self) -> bool {
+        let name = &self.name;
+        let clear = match self.site {
+            Some(_) => format!("DELETE FROM {TABLE} WHERE starts_with(key, '{name}-')"),
+            None => format!("DROP TABLE IF EXISTS {name}"),
+        };
+        let Ok(client) = self.writer.reach(REQUEST_LIMIT).await else { return false };
+        matches!(timeout(REQUEST_LIMIT, client.batch_execute(&clear)).await, Ok(Ok(())))
+    }
+
+    /// A connection for one who reads, or writes. A refusal is an answer; silence is none yet, as a proxy may hold
+    /// whoever comes.
+    pub async fn enter(&self, reads: bool) -> Option<Line> {
+        if let Some(site) = &self.site {
+            return timeout(LET_IN_LIMIT, site.connect()).await.ok().flatten().map(Line::Http);
+        }
+        let (server, began) = (if reads { &self.reader } else { &self.writer }, Instant::now());
+        loop {
+            let asked = Instant::now();
+            let client = server.connect().await;
+            if client.is_some() || asked.elapsed() < SILENCE || began.elapsed() > LET_IN_LIMIT {
+                return client.map(Line::Sql);
+            }
+        }
+    }
+
+    /// Writes row `seq` of a client.
+    pub async fn write(&self, line: &mut Line, client: u32, seq: u64) -> (Kind, Fate, [u8; 5]) {
+        let (fate, code) = match line {
+            Line::Http(line) => {
+                let asked = timeout(REQUEST_LIMIT, line.write(&self.key(client, seq))).await;
+                asked.unwrap_or((Fate::Unknown, SILENT))
+            }
+            Line::Sql(line) => {
+                let insert = format!("INSERT INTO {} (client, seq) VALUES ({client}, {seq})", self.name);
+                judged(&timeout(REQUEST_LIMIT, line.batch_execute(&insert)).await)
+            }
+        };
+        (Kind::Write(seq), fate, code)
+    }
+
+    /// Asks how far a client's rows are, of which `known` was acknowledged.
+    pub async fn read(&self, line: &mut Line, client: u32, known: u64) -> (Kind, Fate, [u8; 5]) {
+        let (seen, fate, code) = match line {
+            Line::Http(line) => {
+                let asked = timeout(REQUEST_LIMIT, line.find(&self.key(client, known))).await;
+                let (found, fate, code) = asked.unwrap_or((false, Fate::Unknown, SILENT));
+                (if found { known } else { known.saturating_sub(1) }, fate, code)
+            }
+            Line::Sql(line) => self.newest(line, client).await,
+        };
+        (Kind::Read { known, seen }, fate, code)
+    }
+
+    async fn newest(&self, line: &Client, client: u32) -> (u64, Fate, [u8; 5]) {
+        let ask = format!("SELECT coalesce(max(seq), 0) FROM {} WHERE client = {client}", self.name);
+        let done = timeout(REQUEST_LIMIT, line.simple_query(&ask)).await;
+        let (fate, code) = judged(&done);
+        let rows = done.ok().and_then(Result::ok).unwrap_or_default();
+        let first = rows.iter().find_map(|m| match m {
+            SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
+            _ => None,
+        });
+        (first.unwrap_or(0), fate, code)
+    }
+}
+
+/// The server's sentence rather than "db error".
+pub(crate) fn words(e: &tokio_postgres::Error) -> String {
+    e.as_db_error().map_or_else(|| e.to_string(), |d| d.message().to_string())
+}
+
+fn judged<T>(
+    done: &Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>,
+) -> (Fate, [u8; 5]) {
+    match done {
+        Ok(Ok(_)) => (Fate::Acknowledged, *b"00000"),
+        Ok(Err(e)) => {
+            let code = e.as_db_error().and_then(|d| d.code().code().as_bytes().try_into().ok());
+            (fate_of(e), code.unwrap_or(SILENT))
+        }
+        Err(_) => (Fate::Unknown, SILENT),
+    }
+}

@@ -1,0 +1,153 @@
+//! ApacheBench on `tanist app` while leaders change and die: no request fails, and
+//! every write that was acknowledged is there once.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use drill::fault;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_postgres::NoTls;
+
+use crate::story::{PATIENCE, Story, told};
+use crate::terminal;
+
+/// Clients of ApacheBench.
+const CLIENTS: u64 = 20;
+
+/// A process that ends with its test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// `tanist app` before the story's cluster, and where it listens.
+fn start(story: &Story) -> (Running, String) {
+    let url = story.stage.document().write_url;
+    let mut command = Command::new(&story.stage.plan.binary);
+    command.args(["--json", "app", "--listen", "127.0.0.1:0", "--url", &url]).stdout(Stdio::piped());
+    let mut app = Running(command.spawn().unwrap());
+    let mut line = String::new();
+    BufReader::new(app.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let told: serde_json::Value = serde_json::from_str(&line).unwrap();
+    (app, told["url"].as_str().unwrap().to_string())
+}
+
+/// ApacheBench without an end of its own.
+fn bench(url: &str, manner: &[&str]) -> Running {
+    let clients = CLIENTS.to_string();
+    let mut command = Command::new("ab");
+    command.args(["-q", "-n", "1000000", "-c", &clients]).args(manner).arg(url);
+    Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+}
+
+/// Ends it as Ctrl-C does, and gives how many requests were answered: all of them well.
+fn finish(mut bench: Running) -> u64 {
+    kill(Pid::from_raw(bench.0.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+    let (mut said, mut wrong) = (String::new(), String::new());
+    bench.0.stdout.take().unwrap().read_to_string(&mut said).unwrap();
+    bench.0.stderr.take().unwrap().read_to_string(&mut wrong).unwrap();
+    let figure = |name: &str| {
+        let line = said.lines().find_map(|l| l.strip_prefix(name));
+        line.and_then(|l| l.split_whitespace().next()?.parse::<u64>().ok())
+    };
+    assert_eq!(figure("Failed requests:"), Some(0), "{said}{wrong}");
+    assert_eq!(figure("Non-2xx responses:"), None, "{said}{wrong}");
+    figure("Complete requests:").unwrap()
+}
+
+/// Sends one request; status and body.
+async fn ask(url: &str, method: &str, header: &str, body: &str) -> (u16, String) {
+    let (host, path) = url.trim_start_matches("http://").split_once('/').unwrap();
+    let mut stream = TcpStream::connect(host).await.unwrap();
+    let head = format!("{method} /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{header}");
+    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_string())
+}
+
+/// The same key means the same write, however often it comes.
+async fn keys_are_kept(url: &str) {
+    let key = "Idempotency-Key: order-1\r\n";
+    let (first, again) = (ask(url, "POST", key, "one").await, ask(url, "POST", key, "one").await);
+    assert_eq!((first.0, &first.1), (200, &again.1));
+    assert_eq!(ask(url, "POST", key, "two").await.0, 422, "another write under a key that was used");
+    assert_eq!(ask(&format!("{url}/order-1"), "GET", "", "").await, first);
+    assert_eq!(ask(&format!("{url}/order-2"), "GET", "", "").await.0, 404);
+    assert_eq!(ask(url, "DELETE", "", "").await.0, 405);
+    assert_eq!(ask(url, "POST", "", &"x".repeat(70_000)).await.0, 413);
+}
+
+/// Rows, and different keys among them.
+async fn count(story: &Story) -> (u64, u64) {
+    let (client, connection) =
+        tokio_postgres::connect(&story.stage.document().write_url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let row = client.query_one("SELECT count(*), count(DISTINCT key) FROM tanist_app", &[]).await.unwrap();
+    (row.get::<_, i64>(0).try_into().unwrap(), row.get::<_, i64>(1).try_into().unwrap())
+}
+
+/// Each client of ApacheBench has written since there were `rows`.
+async fn wait_until_more_rows(story: &Story, rows: u64) {
+    let began = Instant::now();
+    while count(story).await.0 < rows + 2 * CLIENTS {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for writes by HTTP");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn has_apache_bench() -> bool {
+    let has = Command::new("ab").arg("-V").output().is_ok();
+    if !has {
+        assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "ab of apache2-utils is needed");
+        let _ = writeln!(std::io::stderr(), "skipped: apache_bench: there is no ab (apache2-utils)");
+    }
+    has
+}
+
+#[test]
+fn apache_bench_feels_neither_a_switchover_nor_a_crash() {
+    if !has_apache_bench() {
+        return;
+    }
+    told(async {
+        let mut story = Story::begin_behind_proxy("app").await;
+        let (_app, url) = start(&story);
+        keys_are_kept(&url).await;
+        terminal::top_shows_who_leads(&story).await;
+
+        let body = story.stage.plan.dir.join("body");
+        std::fs::write(&body, "a write").unwrap();
+        let (before, _) = count(&story).await;
+        let reads = bench(&url, &["-k"]);
+        let writes = bench(&url, &["-p", body.to_str().unwrap(), "-T", "text/plain"]);
+        wait_until_more_rows(&story, before).await;
+        story.hand_over().await;
+        story.whole().await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        assert!(fault::kill_postmaster(&story.stage, &leader));
+        story.next_term(term).await;
+        wait_until_more_rows(&story, count(&story).await.0).await;
+        assert!(finish(reads) > CLIENTS);
+        let acknowledged = finish(writes);
+        // What was under way when ApacheBench ended may be there; nothing else more than was told.
+        let (rows, keys) = count(&story).await;
+        let written = rows - before;
+        assert_eq!(rows, keys, "a write is there twice");
+        assert!(
+            (acknowledged..=acknowledged + CLIENTS).contains(&written),
+            "{acknowledged} told, {written} there"
+        );
+        story.load.take().unwrap().finish().await;
+    });
+}

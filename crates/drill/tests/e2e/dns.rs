@@ -1,0 +1,106 @@
+//! Clients that ask the DNS who leads, with `dig` as the distribution has it.
+
+use std::fs::{self, Permissions};
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use drill::layout::PlannedNode;
+
+use crate::neighbours::{Beside, folder, logs, steer, write};
+use crate::story::{Story, told, wait_until};
+
+/// A port that is free for both.
+fn free_port() -> u16 {
+    loop {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
+            return port;
+        }
+    }
+}
+
+/// What `dig` prints.
+fn dig(port: u16, asked: &[&str]) -> String {
+    let port = port.to_string();
+    let mut command = Command::new("dig");
+    command.args(["@127.0.0.1", "-p", &port, "+tries=1", "+time=2"]).args(asked);
+    String::from_utf8(command.output().unwrap().stdout).unwrap()
+}
+
+const KEY: &str =
+    "key \"tanist\" { algorithm hmac-sha256; secret \"dGhlIGtleSBvZiBhIHRlc3QgYW5kIG5vIG90aGVy\"; };\n";
+
+/// BIND with a zone that somebody else has records in, and where only our names are ours.
+fn bind(dir: &Path, port: u16) -> Beside {
+    let zone = dir.join("shop.test");
+    write(&zone, "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 1\n@ NS ns\nns A 127.0.0.1\nwww A 10.0.0.9\n");
+    let config = dir.join("named.conf");
+    let at = dir.display();
+    write(
+        &config,
+        &format!(
+            "{KEY}options {{ directory \"{at}\"; pid-file none; session-keyfile none; listen-on port {port} {{ 127.0.0.1; }};\n\
+             listen-on-v6 {{ none; }}; recursion no; dnssec-validation no; }};\ncontrols {{ }};\n\
+             zone \"shop.test\" {{ type primary; file \"{}\"; update-policy {{ grant tanist subdomain db.shop.test; }}; }};\n",
+            zone.display()
+        ),
+    );
+    // Debian's AppArmor keeps the program at its own place from reading anything here.
+    let program = dir.join("named");
+    fs::copy("/usr/sbin/named", &program).unwrap();
+    Beside::start(
+        &program.display().to_string(),
+        &["-g", "-c", &config.display().to_string()],
+        &dir.join("named.log"),
+    )
+}
+
+/// Whether the names below `zone` lead to this member.
+fn leads_to(port: u16, zone: &str, node: &PlannedNode) -> bool {
+    let said = dig(port, &["+short", "SRV", &format!("_postgresql._tcp.primary.{zone}")]);
+    said.trim() == format!("0 0 {} {}.{zone}.", node.postgres, node.name)
+}
+
+#[test]
+fn the_dns_follows_the_leader_here_and_at_a_name_server() {
+    told(async {
+        let story = Story::begin("dns", 3).await;
+        let dir = folder(&story);
+        let (port, other, key) = (free_port(), free_port(), dir.join("tanist.key"));
+        write(&key, KEY);
+        fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
+        let section = format!(
+            "\n[dns]\nzone = \"db.test\"\nlisten = [\"127.0.0.1:{port}\"]\n\
+             [dns_update]\nserver = \"127.0.0.1:{other}\"\nzone = \"shop.test\"\nbelow = \"db.shop.test\"\nkey_file = {key:?}\n"
+        );
+        let _steerer = steer(&story, &dir, &section);
+        // The name server is not there yet: that is said, and tried again.
+        wait_until(|| logs(&dir).contains("TAN0831"), "word that the name server is not there").await;
+        let _bind = bind(&dir, other);
+        let both = async |node: PlannedNode| {
+            wait_until(|| leads_to(port, "db.test", &node), "the leader in our zone").await;
+            wait_until(|| leads_to(other, "db.shop.test", &node), "the leader at the name server").await;
+        };
+        both(story.leader().await).await;
+        assert_eq!(dig(port, &["+short", "primary.db.test"]), "127.0.0.1\n");
+        let denied = dig(port, &["+tcp", "nobody.db.test"]);
+        assert!(denied.contains("status: NXDOMAIN") && denied.contains(" aa "), "{denied}");
+        assert!(dig(port, &["+noedns", "elsewhere.test"]).contains("status: REFUSED"));
+        assert!(dig(port, &["+edns=1", "+noednsneg", "db.test"]).contains("status: BADVERS"));
+        assert!(dig(port, &["axfr", "db.test"]).contains("Transfer failed"));
+
+        story.hand_over().await;
+        let next = story.leader().await;
+        both(next.clone()).await;
+        let readable = || dig(port, &["+short", "SRV", "_postgresql._tcp.replica.db.test"]);
+        let standbys =
+            || readable().lines().count() == 2 && !readable().contains(&format!(" {}.db", next.name));
+        wait_until(standbys, "both standbys in the DNS").await;
+        story.lose_leader().await;
+        both(story.leader().await).await;
+        assert_eq!(dig(other, &["+short", "www.shop.test"]), "10.0.0.9\n", "somebody else's record");
+        story.end().await;
+    });
+}

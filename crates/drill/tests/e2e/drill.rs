@@ -1,0 +1,162 @@
+//! `tanist drill` as people and pipelines run it: its verdict, its refusals, and
+//! what becomes of a fault whose drill is killed.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use drill::Stage;
+use drill::app::App;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use postgres::guard::tree::state_of;
+use serde_json::Value;
+use tokio_postgres::{Client, NoTls};
+
+use crate::story::{PATIENCE, binary, options, told, turn, wait_until};
+
+const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\n\
+    [[step]]\nfault = 'switchover'\ncalm_s = 0.5\n\
+    [[step]]\nname = 'postmaster'\nfault = 'kill-postmaster'\ncalm_s = 0.5\n";
+/// Longer than a test would wait: only the drill's silence ends it in time.
+const FROZEN: &str =
+    "name = 'frozen'\n[[step]]\nfault = 'freeze-postmaster'\non = 'standby'\nfor_s = 60\ncalm_s = 0\n";
+
+struct Ground {
+    stage: Stage,
+    dir: PathBuf,
+}
+
+impl Drop for Ground {
+    fn drop(&mut self) {
+        let failed = std::thread::panicking();
+        if failed {
+            eprintln!("logs of the failed drill are in {}", self.dir.display());
+        }
+        let _ = self.stage.down(!failed);
+    }
+}
+
+fn drill(dir: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary());
+    command.args(["drill", "--json", "--dir"]).arg(dir).args(arguments).env_remove("TANIST_API");
+    command
+}
+
+/// The exit code, and the document or the error.
+fn said(out: &Output) -> (Option<i32>, Value, String) {
+    let document = serde_json::from_slice(&out.stdout).unwrap_or(Value::Null);
+    (out.status.code(), document, String::from_utf8_lossy(&out.stderr).into_owned())
+}
+
+#[test]
+fn a_drill_gives_a_verdict_refuses_what_is_wrong_and_leaves_nothing_broken() {
+    told(async {
+        let _turn = turn().await;
+        let options = options("drill");
+        let dir = options.dir.clone();
+        let ground = Ground { stage: Stage::up(&options).await.unwrap(), dir: dir.clone() };
+        refusals(&dir);
+        verdict(&dir);
+        over_http(&ground).await;
+        broken_off(&ground).await;
+        killed(&ground).await;
+    });
+}
+
+fn refusals(dir: &Path) {
+    let refused = |arguments: &[&str], wanted: &str| {
+        let (code, _, why) = said(&drill(dir, arguments).output().unwrap());
+        assert!(code == Some(1) && why.contains(wanted), "{arguments:?}: {code:?} {why}");
+    };
+    let wrong = dir.join("wrong.toml");
+    std::fs::write(&wrong, "name = 'a'\n[[step]]\nfault = 'explode'").unwrap();
+    refused(&[wrong.to_str().unwrap()], "TAN0721");
+    refused(&["nonsense"], "TAN0722");
+    refused(&["node", "--report", "/no/such/folder/a.html"], "TAN0725");
+    // What nobody could write to or read back is known before, also to a rehearsal of the rehearsal.
+    let no_database = Stage::open(dir).unwrap().document().write_url + "-none";
+    refused(&["switchover", "--dry-run", "--url", &no_database], "TAN0724");
+    let (code, _, why) = said(&drill(&dir.join("typo"), &["switchover"]).output().unwrap());
+    assert!(code == Some(1) && why.contains("TAN0704"), "{code:?} {why}");
+    let (code, ..) = said(&drill(dir, &["switchover", "--max-gap", "-1"]).output().unwrap());
+    assert_eq!(code, Some(2), "a wrong flag");
+    // Its nodes share one loopback, so there is no link of one alone.
+    refused(&["network"], "TAN0727");
+}
+
+fn verdict(dir: &Path) {
+    let (plan, page, xml) = (dir.join("short.toml"), dir.join("report.html"), dir.join("junit.xml"));
+    std::fs::write(&plan, SHORT).unwrap();
+    let paths = [&plan, &page, &xml].map(|p| p.to_str().unwrap());
+    let out = drill(dir, &[paths[0], "--report", paths[1], "--junit", paths[2]]).output().unwrap();
+    let (code, o, why) = said(&out);
+    assert!(code == Some(0) && o["verdict"] == "pass", "{code:?} {why} {o}");
+    assert!(o["acknowledged"].as_u64() > Some(0) && o["lost"] == 0 && o["healed"] == true, "{o}");
+    assert!(o["gaps_ms"]["switchover"].is_u64() && o["gaps_ms"]["postmaster"].is_u64(), "{o}");
+    assert_eq!(o["members"].as_array().map(Vec::len), Some(3));
+    assert!(std::fs::read_to_string(&page).unwrap().contains("No acknowledged write was lost"));
+    assert!(std::fs::read_to_string(&xml).unwrap().contains("failures=\"0\""));
+}
+
+/// Through an application that tries again by itself; its rows are judged like any others.
+async fn over_http(ground: &Ground) {
+    let app = App::open(&ground.stage.document().write_url, "127.0.0.1:0", 8).await.unwrap();
+    let url = format!("http://{}", app.address().unwrap());
+    let serving = tokio::spawn(app.serve(std::future::pending()));
+    let arguments = ["switchover", "--max-gap", "0", "--http", &url, "--read-share", "0.5"];
+    let out = drill(&ground.dir, &arguments).output().unwrap();
+    serving.abort();
+    let (code, o, why) = said(&out);
+    assert!(code == Some(3) && o["verdict"] == "fail" && o["lost"] == 0, "{code:?} {why} {o}");
+    assert!(o["acknowledged"].as_u64() > Some(0) && o["stale"]["reads"].as_u64() > Some(0), "{o}");
+    assert_eq!(o["errors"]["unknown"], 0, "{o}");
+}
+
+/// Of drills.
+async fn tables(client: &Client) -> i64 {
+    let count = "SELECT count(*) FROM pg_class WHERE relkind = 'r' AND relname LIKE 'tanist_drill%'";
+    client.query_one(count, &[]).await.unwrap().get(0)
+}
+
+async fn wait_until_there_is_a_table(client: &Client) {
+    let began = Instant::now();
+    while tables(client).await == 0 {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for the drill's table");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Ctrl-C: it ends at once, and its table with it.
+async fn broken_off(ground: &Ground) {
+    let url = ground.stage.document().write_url;
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let plan = ground.dir.join("calm.toml");
+    std::fs::write(&plan, "name = 'calm'\n[load]\nduration_s = 600").unwrap();
+    let mut running = drill(&ground.dir, &[plan.to_str().unwrap()]).stdout(Stdio::null()).spawn().unwrap();
+    wait_until_there_is_a_table(&client).await;
+    kill(Pid::from_raw(running.id().try_into().unwrap()), Signal::SIGINT).unwrap();
+    assert_eq!((running.wait().unwrap().code(), tables(&client).await), (Some(1), 0));
+}
+
+/// The fault would last a minute; without its drill it ends in seconds.
+async fn killed(ground: &Ground) {
+    let plan = ground.dir.join("frozen.toml");
+    std::fs::write(&plan, FROZEN).unwrap();
+    let mut command = drill(&ground.dir, &[plan.to_str().unwrap()]);
+    let mut running = command.stdout(Stdio::null()).spawn().unwrap();
+    let frozen = || {
+        let stage = &ground.stage;
+        let postmaster = stage.plan.data_nodes().filter_map(|n| stage.pids(n).postmaster);
+        postmaster.filter_map(state_of).any(|state| state == 'T')
+    };
+    wait_until(frozen, "a postmaster that stands still").await;
+    running.kill().unwrap();
+    running.wait().unwrap();
+    wait_until(|| !frozen(), "the guard to wake it").await;
+    ground.stage.wait_whole(PATIENCE).await.unwrap();
+    let log = |n| std::fs::read_to_string(ground.stage.plan.node_dir(n).join("tanist.log")).unwrap();
+    let mended = ground.stage.plan.data_nodes().any(|n| log(n).contains("a drill has fallen silent"));
+    assert!(mended, "no guard says that it ended a fault because its drill was gone");
+}

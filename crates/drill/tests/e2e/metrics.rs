@@ -1,0 +1,170 @@
+//! Figures of a real cluster, through a change of leaders and beside a server that hangs.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use api::Vitals;
+use drill::fault::process::freeze;
+use drill::layout::PlannedNode;
+use postgres::guard::tree;
+use serde_json::Value;
+
+use crate::story::{Story, binary, told, wait_until};
+
+/// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
+const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+
+fn scrape(node: &PlannedNode, accept: &str) -> String {
+    let mut socket = TcpStream::connect((node.address.as_str(), node.api)).unwrap();
+    socket.set_read_timeout(Some(ANSWER_LIMIT)).unwrap();
+    let ask = format!("GET /metrics HTTP/1.1\r\nHost: n\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
+    socket.write_all(ask.as_bytes()).unwrap();
+    let mut text = String::new();
+    socket.read_to_string(&mut text).unwrap();
+    let (head, body) = text.split_once("\r\n\r\n").unwrap();
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+    body.to_string()
+}
+
+/// Whether a line of the page says so.
+fn has(page: &str, series: &str) -> bool {
+    page.lines().any(|l| l.starts_with("tanist_") && l.contains(series))
+}
+
+/// What Prometheus's own tool says, given `input`; says so where it is not installed.
+fn promtool(args: &[&str], input: &str) {
+    let began = Command::new("promtool").args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+    let Ok(mut tool) = began else {
+        assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "promtool {args:?} needs promtool");
+        // The harness would keep what `eprintln!` says to itself.
+        let _ = writeln!(std::io::stderr(), "skipped: promtool {args:?}: it is not installed");
+        return;
+    };
+    tool.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    let out = tool.wait_with_output().unwrap();
+    assert!(out.status.success(), "promtool {args:?}: {}\n{input}", String::from_utf8_lossy(&out.stdout));
+}
+
+fn packaged(file: &str) -> String {
+    let path: PathBuf = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../packaging/prometheus").join(file);
+    path.display().to_string()
+}
+
+#[test]
+fn every_alert_fires_for_what_it_is_there_for() {
+    promtool(&["check", "rules", &packaged("alerts.yml")], "");
+    promtool(&["test", "rules", &packaged("alerts.test.yml")], "");
+}
+
+/// What the dashboard asks Prometheus for, as rules that promtool can read.
+#[test]
+fn the_dashboard_asks_what_prometheus_understands() {
+    let text = std::fs::read_to_string(packaged("../grafana/tanist.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&text).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let targets = panels.flat_map(|p| p["targets"].as_array().into_iter().flatten());
+    let annotations = dashboard["annotations"]["list"].as_array().unwrap().iter();
+    let questions = targets.chain(annotations).filter_map(|t| t["expr"].as_str());
+    let plain = |q: &str| q.replace("$cluster", "shop").replace("$__rate_interval", "1m");
+    let rule = |(i, q): (usize, &str)| format!("{{ record: \"q{i}\", expr: {:?} }}", plain(q));
+    let rules: Vec<String> = questions.enumerate().map(rule).collect();
+    assert!(rules.len() > 20, "{rules:?}");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("groups: [{{ name: q, rules: [{}] }}]\n", rules.join(", "))).unwrap();
+    promtool(&["check", "rules", &file.path().display().to_string()], "");
+}
+
+/// Roles, streams and slots are the leader's and the standbys' own, on every page.
+fn check_pages(story: &Story, leader: &PlannedNode) {
+    for node in &story.stage.plan.nodes {
+        let page = scrape(node, "text/plain");
+        let leads = node.name == leader.name;
+        for (series, there) in [
+            ("role=\"leader\"} 1", leads),
+            ("role=\"standby\"} 1", !leads),
+            ("tanist_postgres_in_recovery", true),
+            ("tanist_stream_lag_bytes", leads),
+            ("tanist_writable", true),
+        ] {
+            assert_eq!(
+                has(&page, series),
+                there,
+                "{series} of {} where {} leads:\n{page}",
+                node.name,
+                leader.name
+            );
+        }
+        promtool(&["check", "metrics"], &page);
+        assert!(scrape(node, "application/openmetrics-text").ends_with("# EOF\n"));
+    }
+}
+
+/// The standbys of `leader` stream from it, by its own word.
+async fn wait_until_all_stream(story: &Story, leader: &PlannedNode) {
+    let others = story.stage.plan.data_nodes().filter(|n| n.name != leader.name);
+    let others: Vec<String> = others.map(|n| format!("standby=\"{}\",state=\"streaming\"", n.name)).collect();
+    let all = || {
+        let page = scrape(leader, "*/*");
+        others.iter().all(|one| has(&page, one))
+    };
+    wait_until(all, "standbys that stream").await;
+}
+
+#[test]
+fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
+    told(async {
+        let mut story = Story::begin("metrics", 3).await;
+        story.whole().await;
+        let first = story.leader().await;
+        wait_until_all_stream(&story, &first).await;
+        check_pages(&story, &first);
+        story.hand_over().await;
+        story.whole().await;
+        let second = story.leader().await;
+        wait_until_all_stream(&story, &second).await;
+        check_pages(&story, &second);
+        let page = scrape(&first, "*/*");
+        let change = format!("reason=\"planned\",from=\"{}\",to=\"{}\"", first.name, second.name);
+        assert!(has(&page, &change), "{change} is not in {page}");
+        hangs(&story, &first).await;
+        story.load.take().unwrap().finish().await;
+        exported(&story);
+    });
+}
+
+/// A server that answers nobody is left out, and the rest is told.
+async fn hangs(story: &Story, node: &PlannedNode) {
+    let pgdata = story.stage.plan.node_dir(node).join("pgdata");
+    let client = api::Client { urls: vec![format!("http://{}:{}", node.address, node.api)], token: None };
+    let before: Vitals = client.get("/v1/vitals").await.unwrap();
+    assert!(before.server.is_some_and(|s| s.in_recovery && s.commits > 0), "it is a standby and answers");
+    let frozen = freeze(&tree::pids(&pgdata));
+    wait_until(|| !up(node), "a server that is missed").await;
+    let page = scrape(node, "*/*");
+    assert!(!has(&page, "tanist_sessions{") && has(&page, "tanist_agent_resident_bytes{"), "{page}");
+    drop(frozen);
+    wait_until(|| up(node), "the server").await;
+}
+
+fn up(node: &PlannedNode) -> bool {
+    let page = scrape(node, "*/*");
+    page.lines().any(|l| l.starts_with("tanist_postgres_up{") && l.ends_with(" 1"))
+}
+
+/// What is printed for Prometheus names every agent, and Prometheus takes it.
+fn exported(story: &Story) {
+    let urls = story.stage.client().urls.join(",");
+    let out =
+        Command::new(binary()).args(["export", "prometheus", "--proxy", "a:1", "--api", &urls]).output();
+    let out = out.unwrap();
+    let text = String::from_utf8(out.stdout).unwrap();
+    for node in &story.stage.plan.nodes {
+        assert!(text.contains(&format!("\"{}:{}\"", node.address, node.api)), "{text}");
+    }
+    let file = story.stage.plan.dir.join("prometheus.yml");
+    std::fs::write(&file, text).unwrap();
+    promtool(&["check", "config", &file.display().to_string()], "");
+}

@@ -1,0 +1,81 @@
+//! A collector hears of each change of leaders, by whichever agent leads then.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use drill::fault;
+use serde_json::Value;
+
+use crate::story::{PATIENCE, Story, told, wait_until};
+
+/// Takes what a collector would, and gives each trace to whoever asks for it.
+fn collector() -> (String, mpsc::Receiver<Value>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (said, heard) = mpsc::channel();
+    std::thread::spawn(move || {
+        while let Ok((stream, _)) = listener.accept() {
+            let taken = take(stream).is_some_and(|trace| said.send(trace).is_ok());
+            if !taken {
+                return;
+            }
+        }
+    });
+    (url, heard)
+}
+
+/// Reads one request, whose body is as long as it says.
+fn take(mut stream: TcpStream) -> Option<Value> {
+    let (mut all, mut some) = (Vec::new(), [0; 4096]);
+    loop {
+        let n = stream.read(&mut some).ok().filter(|n| *n > 0)?;
+        all.extend_from_slice(&some[..n]);
+        let text = String::from_utf8_lossy(&all);
+        let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
+        let length = head.lines().find_map(|l| l.strip_prefix("Content-Length: "))?.parse().ok()?;
+        if body.len() >= length {
+            assert!(head.starts_with("POST /v1/traces "), "{head}");
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}").ok()?;
+            return serde_json::from_str(body).ok();
+        }
+    }
+}
+
+#[test]
+fn a_switchover_is_a_trace() {
+    told(async {
+        let story = Story::begin("traces", 3).await;
+        let (url, traces) = collector();
+        for node in &story.stage.plan.nodes {
+            let path = story.stage.plan.node_dir(node).join("tanist.toml");
+            let config = fs::read_to_string(&path).unwrap();
+            fs::write(&path, format!("traces = \"{url}\"\n{config}")).unwrap();
+            let old = story.stage.pids(node).agent;
+            fault::kill_agent(&story.stage, node);
+            let back = || story.stage.pids(node).agent.is_some_and(|pid| Some(pid) != old);
+            wait_until(back, "the agent that was killed").await;
+            story.whole().await;
+        }
+        story.hand_over().await;
+        let leader = story.leader().await.name.to_string();
+        let spans = tokio::task::block_in_place(|| heard(&traces, &leader));
+        let names: Vec<&str> = spans.iter().filter_map(|s| s["name"].as_str()).collect();
+        let wanted = ["switchover", "prepare and hand over", "choose a leader", "open its server"];
+        assert_eq!(names, wanted, "{spans:?}");
+        story.end().await;
+    });
+}
+
+/// The spans of the first trace that `leader` has sent.
+fn heard(traces: &mpsc::Receiver<Value>, leader: &str) -> Vec<Value> {
+    loop {
+        let trace = traces.recv_timeout(PATIENCE + Duration::from_secs(1)).expect("no trace of it");
+        let spans = trace["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap().clone();
+        if spans[0]["attributes"].as_array().unwrap().iter().any(|a| a["value"]["stringValue"] == leader) {
+            return spans;
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Work on a cluster that is well: no client sees an error, nobody is alarmed.
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use api::Status;
+use api::status::MemberStatus;
+use api::upkeep::{MaintenanceBody, RestartBody};
+use api::verbs::Done;
+use drill::layout::PlannedNode;
+
+use crate::story::{Story, all_went_well, sql_beside, tanist, told};
+
+fn member<'a>(status: &'a Status, node: &PlannedNode) -> &'a MemberStatus {
+    status.members.iter().find(|m| m.name == node.name.as_str()).unwrap()
+}
+
+/// The programs of a release other than the distribution's.
+pub fn release(version: &str) -> PathBuf {
+    let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/postgresql");
+    let out = Command::new(tool).arg(version).output().unwrap();
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    PathBuf::from(String::from_utf8_lossy(&out.stdout).trim())
+}
+
+#[test]
+fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
+    told(async {
+        let programs = PathBuf::from(format!("/var/tmp/tanist-e2e-programs-{}", std::process::id()));
+        let point_to = |version| {
+            // Replaced whole, as a package does it.
+            let new = programs.with_extension("new");
+            symlink(release(version), &new).unwrap();
+            std::fs::rename(&new, &programs).unwrap();
+        };
+        point_to("15.17");
+        let story = Story::begin_behind_proxy_with("upgrade", |o| o.pg_bin = Some(programs.clone())).await;
+        let runs = |node: &PlannedNode| sql_beside(&story, node, "SHOW server_version").unwrap();
+        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.17")));
+        point_to("15.19");
+        let waits = "PostgreSQL 15.17 runs, 15.19 is installed";
+        story.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(waits))).await;
+        let said = tanist(&story, &["restart"]);
+        assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
+        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.19")));
+        story.wait_until("nothing to be told", |s| s.members.iter().all(|m| m.note.is_empty())).await;
+        story.writes_flow().await;
+        all_went_well(story).await;
+        std::fs::remove_file(&programs).unwrap();
+    });
+}
+
+#[test]
+fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
+    told(async {
+        let story = Story::begin_behind_proxy("maintenance").await;
+        let node = story.leader().await;
+        tanist(&story, &["maintenance", node.name.as_str(), "on"]);
+        assert_ne!(story.leader().await.name, node.name);
+        story.stage.stop(&node);
+        let away = story.wait_until("its absence", |s| member(s, &node).state == "unreachable").await;
+        assert!(away.writable && away.problems.is_empty(), "{:?}", away.problems);
+        // Whoever is left acknowledges alone: of these nobody may be taken as well.
+        let other = story.standby().await;
+        let other =
+            if other.name == node.name { story.stage.plan.data_nodes().last().unwrap() } else { &other };
+        let asked = MaintenanceBody { on: true, ..MaintenanceBody::default() };
+        let path = format!("/v1/members/{}/maintenance", other.name);
+        let refused = story.stage.client().send::<Done>("POST", &path, &asked).await.unwrap_err();
+        assert!(refused.to_string().contains("TAN0125"), "{refused}");
+        let all = RestartBody::default();
+        let refused = story.stage.client().send::<Done>("POST", "/v1/restart", &all).await.unwrap_err();
+        assert!(refused.to_string().contains("acknowledge"), "{refused}");
+        story.stage.start(&node).unwrap();
+        tanist(&story, &["maintenance", node.name.as_str(), "off"]);
+        story
+            // One that has just started may not know its members yet.
+            .wait_until("it to take part again", |s| {
+                s.members.iter().any(|m| m.name == node.name.as_str() && (m.sync || m.role == "leader"))
+            })
+            .await;
+        all_went_well(story).await;
+    });
+}
+
+/// Every guard becomes the next version in place: servers and proxies go on, and nobody is elected.
+#[test]
+fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
+    told(async {
+        let story = Story::begin_behind_proxy("next").await;
+        let (term, program) = (story.term().await, story.stage.plan.binary.clone());
+        let next = program.with_file_name("tanist-next");
+        std::fs::copy(&program, &next).unwrap();
+        // Replaced whole, as a package does it.
+        let new = program.with_extension("new");
+        symlink(&next, &new).unwrap();
+        std::fs::rename(&new, &program).unwrap();
+        for node in story.stage.plan.data_nodes() {
+            let before = story.stage.pids(node);
+            let guard = nix::unistd::Pid::from_raw(before.guard.unwrap());
+            nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();
+            // One that has just started may not know its members yet.
+            let named = |s: &Status| s.members.iter().find(|m| m.name == node.name.as_str()).cloned();
+            let runs = |s: &Status| named(s).is_some_and(|m| m.build.ends_with("-next"));
+            story.wait_until("its new version", runs).await;
+            let now = story.stage.pids(node);
+            assert_eq!((now.guard, now.postmaster), (before.guard, before.postmaster), "{}", node.name);
+            story.writes_flow().await;
+        }
+        story.wait_until("all to follow", |s| s.members.iter().all(|m| m.state != "stopped")).await;
+        assert_eq!(story.term().await, term, "somebody was elected");
+        let raised = format!("level {}", cluster::state::LEVEL + 1);
+        while !tanist(&story, &["history"]).contains(&raised) {
+            story.writes_flow().await;
+        }
+        all_went_well(story).await;
+    });
+}
