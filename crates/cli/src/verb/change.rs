@@ -4,13 +4,15 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
+use api::hosts::{InviteBody, Invited};
+use api::verbs::{Done, FailoverBody, FoundingBody, MemberBody, SwitchoverBody};
 use api::{Client, ClientError, Status};
 use cluster::NodeId;
-use cluster::command::{Addresses, Kind, Registration};
+use cluster::command::{Addresses, Kind, Registration, Tags};
 
 use crate::say;
 use crate::verb::settled::{Verb, settled};
+use crate::verb::tags::TagArgs;
 
 #[derive(clap::Args)]
 pub struct SwitchoverArgs {
@@ -48,6 +50,16 @@ pub struct FailoverArgs {
 }
 
 #[derive(clap::Args)]
+pub struct FoundingArgs {
+    /// Those who are gone for good: exactly the members that are not heard any more.
+    #[arg(long, value_delimiter = ',', value_name = "NODE")]
+    dead: Vec<NodeId>,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(clap::Args)]
 pub struct ReinitArgs {
     /// Whose copy.
     node: NodeId,
@@ -61,18 +73,28 @@ pub struct MemberArgs {
 
 #[derive(clap::Subcommand)]
 enum MemberDeed {
-    /// Let a node join.
+    /// Let a host join: prints a token that is good once, for an hour, and what to run there.
     Add {
         /// Its name.
         name: NodeId,
-        /// Where its agent listens for others, host:port.
-        address: String,
+        /// For one that has a certificate of this cluster already: where its agent listens for
+        /// others, host:port. It is let in without a token.
+        address: Option<String>,
         /// A voter without PostgreSQL.
         #[arg(long)]
         witness: bool,
         /// A voter without PostgreSQL that keeps WAL and acknowledges it.
         #[arg(long, conflicts_with = "witness")]
         wal_witness: bool,
+        #[command(flatten)]
+        tags: TagArgs,
+    },
+    /// Say what a member may do: whether it leads, acknowledges, lags, and from whom it streams.
+    Set {
+        /// Its name.
+        name: NodeId,
+        #[command(flatten)]
+        tags: TagArgs,
     },
     /// Take a node out.
     Remove {
@@ -81,7 +103,8 @@ enum MemberDeed {
     },
 }
 
-fn tell(done: &Done, json: bool) -> Result<ExitCode> {
+/// What a verb did, in words or as JSON.
+pub fn tell(done: &Done, json: bool) -> Result<ExitCode> {
     if json {
         say::out(&serde_json::to_string(done)?);
     } else {
@@ -120,9 +143,28 @@ pub async fn failover(client: &Client, args: &FailoverArgs, yes: bool, json: boo
     tell(&settled(client, &before, Verb::Failover, args.to.as_ref()).await?, json)
 }
 
+/// First what it would come to, always; then, confirmed, the deed.
+pub async fn force_new_store(
+    client: &Client,
+    args: &FoundingArgs,
+    yes: bool,
+    json: bool,
+) -> Result<ExitCode> {
+    let mut body = FoundingBody { dead: args.dead.clone(), dry_run: true };
+    let foreseen: Done = client.send("POST", "/v1/store/new", &body).await?;
+    if args.dry_run {
+        return tell(&foreseen, json);
+    }
+    if !yes {
+        confirm(&foreseen.said)?;
+    }
+    body.dry_run = false;
+    tell(&client.send("POST", "/v1/store/new", &body).await?, json)
+}
+
 /// Asks the person at the terminal; refuses where there is none.
-fn confirm(what: &str) -> Result<()> {
-    let refused = "this loses data for good and was not confirmed. Nothing was changed; --yes confirms it";
+pub fn confirm(what: &str) -> Result<()> {
+    let refused = "this was not confirmed. Nothing was changed; --yes confirms it";
     if !std::io::stdin().is_terminal() {
         bail!("TAN0009: {refused}");
     }
@@ -137,27 +179,43 @@ pub async fn current(client: &Client) -> Result<Status, ClientError> {
     client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
 }
 
-pub async fn plain(client: &Client, path: &str, json: bool) -> Result<ExitCode> {
-    tell(&client.send("POST", path, &()).await?, json)
-}
-
 pub async fn reinit(client: &Client, args: &ReinitArgs, json: bool) -> Result<ExitCode> {
     tell(&client.send("POST", &format!("/v1/reinit/{}", args.node), &()).await?, json)
 }
 
 pub async fn member(client: &Client, args: &MemberArgs, json: bool) -> Result<ExitCode> {
     let done: Done = match &args.deed {
-        MemberDeed::Add { name, address, witness, wal_witness } => {
-            let addresses = Addresses { peers: address.clone(), ..Addresses::default() };
+        MemberDeed::Add { name, address, witness, wal_witness, tags } => {
             let kind = match (witness, wal_witness) {
                 (_, true) => Kind::WalWitness,
                 (true, false) => Kind::Witness,
                 (false, false) => Kind::Data,
             };
-            let registration = Registration { kind, addresses, ..Registration::default() };
+            let tags = tags.body().onto(&Tags::default())?;
+            let Some(address) = address else {
+                return invite(client, name, &InviteBody { kind, tags }, json).await;
+            };
+            let addresses = Addresses { peers: address.clone(), ..Addresses::default() };
+            let registration = Registration { kind, addresses, tags };
             client.send("POST", "/v1/members", &MemberBody { name: name.clone(), registration }).await?
+        }
+        MemberDeed::Set { name, tags } => {
+            client.send("POST", &format!("/v1/members/{name}/tags"), &tags.body()).await?
         }
         MemberDeed::Remove { name } => client.send("DELETE", &format!("/v1/members/{name}"), &()).await?,
     };
     tell(&done, json)
+}
+
+async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -> Result<ExitCode> {
+    let path = format!("/v1/members/{name}/token");
+    let invited: Invited = client.send("POST", &path, body).await?;
+    if json {
+        say::out(&serde_json::to_string(&invited)?);
+        return Ok(ExitCode::SUCCESS);
+    }
+    say::out(&format!("{name} may join until {}. On that host:\n", say::clock(invited.until_ms)));
+    say::out(&format!("tanist join --address HOST --token {}\n", invited.token));
+    say::out(&format!("HOST is how the others reach {name}. The token is good once."));
+    Ok(ExitCode::SUCCESS)
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
+use api::history::{self, Entry};
 use api::verbs::{Done, SwitchoverBody};
 use checker::{History, gap};
 use drill::layout::{DEMO_MARK, Options, PlannedNode};
@@ -12,7 +13,6 @@ use drill::load::{CLIENTS, Load, prepare};
 use drill::verdict::{Findings, examine};
 use drill::{Stage, fault};
 
-use super::look::Entry;
 use crate::say;
 
 /// Load runs alone before, between and after the events.
@@ -67,6 +67,7 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
         durability: None,
         binary: None,
         isolate: false,
+        store: None,
     };
     tell(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
@@ -92,7 +93,7 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
     let findings = examine(&stage, &history)
         .await
         .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
-    let told: Vec<Entry> = stage.client().get("/v1/history").await.unwrap_or_default();
+    let told = history::since(&stage.client(), 0).await.unwrap_or_default();
     let pass = report(&events, &history, &findings, healed, &told, json)?;
     if !args.keep {
         stage.down(true)?;

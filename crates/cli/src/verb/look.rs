@@ -1,116 +1,114 @@
-//! `status` and `history`: readable at three in the morning.
+//! `status`, readable at three in the morning: who leads, since when and why; what
+//! is wrong and what to do; what the next failure would cost.
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use anyhow::Result;
 use api::{Client, Status};
-use serde::{Deserialize, Serialize};
 
-use crate::say;
+use crate::top::screen;
 use crate::verb::change::current;
-
-#[derive(clap::Args)]
-pub struct HistoryArgs {
-    /// Only events after this revision.
-    #[arg(long)]
-    since: Option<u64>,
-}
+use crate::when::Clock;
+use crate::{say, words};
 
 pub async fn status(client: &Client, json: bool) -> Result<ExitCode> {
     let status = current(client).await?;
     if json {
         say::out(&serde_json::to_string(&status)?);
     } else {
-        say::out(&words(&status));
+        say::out(&told(&status, &Clock::here(), width()));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn words(s: &Status) -> String {
-    let mut out = Vec::new();
-    let lead = match (&s.leader, s.writable) {
-        (Some(leader), true) => {
-            format!("Writable. {leader} leads {} for {} (term {}).", s.cluster, say::ago(s.since_ms), s.term)
-        }
-        (Some(leader), false) if s.phase == "open" => format!(
-            "Not writable: {leader} leads {} for {} (term {}), and its commits are not acknowledged.",
-            s.cluster,
-            say::ago(s.since_ms),
-            s.term
-        ),
-        (Some(leader), false) => format!(
-            "Not writable: {leader} was elected {} ago and opens its server (term {}).",
-            say::ago(s.since_ms),
-            s.term
-        ),
-        (None, _) => {
-            format!("Not writable for {}: choosing a leader (term {}).", say::ago(s.since_ms), s.term)
-        }
-    };
-    out.push(lead);
+/// Where lines end: at the terminal's edge, and nowhere for whoever reads us by a pipe.
+pub fn width() -> usize {
+    if std::io::stdout().is_terminal() { screen::size().0 } else { usize::MAX }
+}
+
+fn told(s: &Status, clock: &Clock, width: usize) -> String {
+    let mut out = vec![format!("{}: {}", s.cluster, words::lead(s, clock))];
+    let mut add = |text: &str| out.extend(indented(text, width));
     if !s.why.is_empty() {
-        out.push(format!("  because {}", s.why));
+        add(&format!("Why: {}.", s.why));
     }
-    let rule = if s.sync.acks == 0 {
-        "the leader alone".to_string()
-    } else {
-        format!("any {} of {}", s.sync.acks, s.sync.names.join(", "))
-    };
-    let degraded = if s.degraded { " DEGRADED" } else { "" };
-    let paused = if s.paused { ", PAUSED" } else { "" };
-    out.push(format!("Commits wait for {rule} (durability {}{degraded}{paused}).", s.durability));
     if let Some(waiting) = &s.waiting {
-        out.push(format!("This agent waits {waiting}."));
+        add(&format!("This agent waits {waiting}."));
     }
-    let head = ["node", "role", "state", "timeline", "WAL end", "lag", "acknowledges", "doing"];
-    let mut rows = vec![head.iter().map(ToString::to_string).collect::<Vec<_>>()];
-    for m in &s.members {
-        let lag = m.lag_bytes.map_or("?".to_string(), say::bytes);
-        let lag = if m.role == "standby" { lag } else { String::new() };
-        let sync = if m.sync { "yes" } else { "" };
-        let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_default();
-        rows.push(vec![
-            m.name.clone(),
-            m.role.clone(),
-            m.state.clone(),
-            m.timeline.to_string(),
-            m.lsn.clone(),
-            lag,
-            sync.into(),
-            doing,
-        ]);
+    if let Some(to) = s.switchover.as_ref().filter(|_| s.plans.iter().all(|p| p.id.is_some())) {
+        add(&format!("A switchover to {to} is under way."));
     }
-    out.push(say::table(&rows));
-    for p in &s.problems {
-        out.push(format!("! {} {}. {}.", p.code, p.what, p.advice));
+    words::upkeep(s, clock).iter().for_each(|line| add(line));
+    if let Some(outlook) = words::outlook(s) {
+        add(&format!("Next failure: {outlook}"));
+    }
+    add(&words::rule(s));
+    let wrong = s.problems.iter().flat_map(|p| {
+        let (what, advice) = words::problem(s, p);
+        let first = what.as_ref().unwrap_or(&advice);
+        let first = words::wrap(&format!("! {first}"), width);
+        first.into_iter().chain(what.iter().flat_map(|_| indented(&advice, width)).collect::<Vec<_>>())
+    });
+    let wrong: Vec<String> = wrong.collect();
+    out.push(if wrong.is_empty() {
+        "Nothing is wrong, nothing to do.".to_string()
+    } else {
+        wrong.join("\n")
+    });
+    out.push(String::new());
+    out.push(members(s));
+    if !s.proxies.is_empty() {
+        out.push(String::new());
+        out.extend(s.proxies.iter().map(words::proxy));
     }
     out.join("\n")
 }
 
-/// One event.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Entry {
-    /// When, Unix milliseconds.
-    pub at_ms: u64,
-    /// The term.
-    pub term: u64,
-    /// Its number.
-    pub revision: u64,
-    /// Who asked.
-    pub by: String,
-    /// What and why.
-    pub what: String,
+fn indented(text: &str, width: usize) -> Vec<String> {
+    words::wrap(text, width.saturating_sub(2)).iter().map(|l| format!("  {l}")).collect()
 }
 
-pub async fn history(client: &Client, args: &HistoryArgs, json: bool) -> Result<ExitCode> {
-    let path = format!("/v1/history?since={}", args.since.unwrap_or(0));
-    let entries: Vec<Entry> = client.best(&path, |all: &Vec<Entry>| all.last().map(|e| e.revision)).await?;
-    if json {
-        say::out(&serde_json::to_string(&entries)?);
-        return Ok(ExitCode::SUCCESS);
+fn members(s: &Status) -> String {
+    let head = ["server", "role", "state", "timeline", "WAL end", "lag", "behind", "acks", ""];
+    let mut rows = vec![head.iter().map(ToString::to_string).collect::<Vec<_>>()];
+    // Only of interest in the middle of an upgrade.
+    let mut builds = s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty());
+    let first = builds.next();
+    let differ = builds.any(|b| Some(b) != first);
+    for m in &s.members {
+        let follows = m.role == "standby" || m.role == "wal-witness";
+        let known = |text: Option<String>| text.unwrap_or("-".to_string());
+        let lag = if follows { known(m.lag_bytes.map(say::bytes)) } else { String::new() };
+        let behind = if m.role == "standby" { known(m.replay_lag_ms.map(say::span)) } else { String::new() };
+        let build = if differ && !m.build.is_empty() { format!("Tanist {}", m.build) } else { String::new() };
+        let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_else(|| m.note.clone());
+        let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(", ");
+        let acks = if m.sync { "yes" } else { "" };
+        let (role, state) = (m.role.clone(), m.state.clone());
+        let (timeline, lsn) = (m.timeline.to_string(), m.lsn.clone());
+        rows.push(vec![m.name.clone(), role, state, timeline, lsn, lag, behind, acks.into(), doing]);
     }
-    for e in &entries {
-        say::out(&format!("{}  term {:<3} {:<4} {}", say::clock(e.at_ms), e.term, e.by, e.what));
+    say::table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::top::tests::{AT, healthy, one_away};
+
+    #[test]
+    fn whoever_is_woken_reads_what_to_do() {
+        let well = told(&healthy(), &Clock::utc(AT), 80);
+        let lines: Vec<&str> = well.lines().collect();
+        assert_eq!(lines[0], "shop: Writable. n2 leads since 14:03:10 UTC (term 7), for 12 s.");
+        assert!(lines.contains(&"Nothing is wrong, nothing to do."), "{well}");
+        assert!(lines.iter().all(|l| l.chars().count() <= 80), "{well}");
+        assert!(
+            well.ends_with("\nproxy app1 (10.0.0.9:6432): 40 clients, 28 active, 12 held for 300 ms"),
+            "{well}"
+        );
+        let ill = told(&one_away(), &Clock::utc(AT), usize::MAX);
+        assert!(ill.contains("! n1 is unreachable.\n  Look at its host"), "{ill}");
     }
-    Ok(ExitCode::SUCCESS)
 }

@@ -24,16 +24,29 @@ pub fn parse(text: &str) -> Result<u64, String> {
     Ok(at)
 }
 
+/// Milliseconds of a length of time: `90s`, `10m`, `2h`.
+///
+/// # Errors
+/// What is wrong with it, in words.
+pub fn span(text: &str) -> Result<u64, String> {
+    let ms = length(text).filter(|ms| *ms > 0).ok_or("write 90s, 10m or 2h")?;
+    if ms > AHEAD_MAX_MS { Err("it is longer than a year".to_string()) } else { Ok(ms) }
+}
+
+fn length(text: &str) -> Option<u64> {
+    let unit = match text.chars().last()? {
+        's' => 1_000,
+        'm' => 60_000,
+        'h' => 3_600_000,
+        _ => return None,
+    };
+    let count: u64 = text.get(..text.len() - 1)?.parse().ok()?;
+    count.checked_mul(unit)
+}
+
 fn read(text: &str, now_ms: u64) -> Option<u64> {
     if let Some(span) = text.strip_prefix('+') {
-        let unit = match span.chars().last()? {
-            's' => 1_000,
-            'm' => 60_000,
-            'h' => 3_600_000,
-            _ => return None,
-        };
-        let count: u64 = span.get(..span.len() - 1)?.parse().ok()?;
-        return now_ms.checked_add(count.checked_mul(unit)?);
+        return now_ms.checked_add(length(span)?);
     }
     if text.bytes().all(|b| b.is_ascii_digit()) {
         return text.parse().ok();
@@ -86,6 +99,7 @@ mod tests {
         for (text, at) in cases {
             assert_eq!(read(text, 1_000), at, "{text}");
         }
+        assert!(span("0s").is_err() && span("10").is_err() && span("10m") == Ok(600_000));
         assert!(parse("1").is_err() && parse("+9000h").is_err() && parse("+1h").is_ok());
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use api::store_config::Store;
 use cluster::Durability;
 use drill::layout::{DEMO_MARK, Options};
 use drill::{Stage, StageError};
@@ -40,6 +41,9 @@ enum Deed {
         /// Each node in a network namespace of its own (root).
         #[arg(long)]
         isolate: bool,
+        /// Where the cluster state is kept: embedded, or etcd=URL[,URL…].
+        #[arg(long, value_name = "STORE")]
+        store: Option<Store>,
     },
     /// The same document again.
     Status(At),
@@ -93,7 +97,7 @@ impl From<Mode> for Durability {
 
 pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
     match &args.deed {
-        Deed::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate } => {
+        Deed::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
             let options = Options {
                 dir: at.dir.clone(),
                 nodes: *nodes,
@@ -103,6 +107,7 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
                 durability: durability.map(Into::into),
                 binary: None,
                 isolate: *isolate,
+                store: store.clone(),
             };
             let stage = Stage::up(&options).await?;
             adopt(&stage);

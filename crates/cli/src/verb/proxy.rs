@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use tokio::runtime::Builder;
-use tracing_subscriber::prelude::*;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -19,8 +18,7 @@ pub struct Args {
 
 /// Serves clients until it is told to stop.
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
-    tracing_subscriber::registry().with(log.with_filter(super::run::log_filter())).init();
+    super::run::log_to_stderr();
     let config = match args.host {
         true => proxy::Config::of_host(&api::HostConfig::load(&args.config)?, &args.config)?,
         false => proxy::Config::load(&args.config)?,

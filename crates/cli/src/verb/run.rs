@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::HostConfig;
+use postgres::guard::address::{Floating, Net};
 use postgres::guard::{self, GuardConfig};
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -13,7 +14,7 @@ use tracing_subscriber::prelude::*;
 #[derive(clap::Args)]
 pub struct Args {
     /// The host's configuration, TOML.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::host::CONFIG)]
     config: PathBuf,
 }
 
@@ -40,8 +41,13 @@ pub fn guard(args: &Args) -> Result<ExitCode> {
     let proxy = if beside { command(&["proxy", "--host", "--config"]) } else { Vec::new() };
     let agent = command(&["agent", "--config"]);
     let pgdata = agent::start::pgdata(&config);
+    let net = |n: &api::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
+    let floating = config.virtual_ip.as_ref().map(|v| Floating {
+        interface: v.interface.clone(),
+        addresses: v.addresses.iter().map(net).collect(),
+    });
     let HostConfig { data_dir: dir, allow_drills, .. } = config;
-    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, allow_drills })?;
+    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, allow_drills, floating })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -54,9 +60,15 @@ fn own_program() -> Result<PathBuf> {
 }
 
 /// What is logged: `$TANIST_LOG` as in `warn` or `info,store=debug`, else `info`.
-pub(super) fn log_filter() -> Targets {
+fn log_filter() -> Targets {
     let info = Targets::new().with_default(LevelFilter::INFO);
     std::env::var("TANIST_LOG").ok().and_then(|asked| asked.parse().ok()).unwrap_or(info)
+}
+
+/// The log of what runs beside agents, for whoever started it.
+pub(super) fn log_to_stderr() {
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    tracing_subscriber::registry().with(log.with_filter(log_filter())).init();
 }
 
 /// The agent, as the guard starts it.

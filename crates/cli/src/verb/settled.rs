@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use api::verbs::Done;
-use api::{Client, Status};
+use api::{Client, Status, history};
 use cluster::NodeId;
 
 use crate::verb::change::current;
-use crate::verb::look::Entry;
 
 /// Longest that a change of leaders is waited for.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
@@ -50,10 +49,7 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
             return Ok(Done { said, term: now.term, dry_run: false });
         }
         if now.term == before.term && now.switchover.is_none() && now.writable && began.elapsed() > LOOK * 4 {
-            let told: Vec<Entry> = client
-                .best("/v1/history", |h: &Vec<Entry>| h.last().map(|e| e.revision))
-                .await
-                .unwrap_or_default();
+            let told = history::since(client, 0).await.unwrap_or_default();
             let why = told.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
                 "TAN0007: the {what} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"

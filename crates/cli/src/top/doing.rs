@@ -1,0 +1,61 @@
+//! The fifth answer: commits and reads a second, WAL, sessions, with their last minutes.
+
+use super::cells::{Line, Tone};
+use super::frame::Scene;
+use super::pulse::{Point, sparkline};
+use crate::say;
+
+/// From this width on two measures share a line.
+const TWO_ABREAST: usize = 76;
+/// Before the sparkline: name and figure.
+const LABEL: usize = 10;
+const FIGURE: usize = 10;
+
+type Measure = (&'static str, fn(&Point) -> Option<f64>, fn(f64) -> String);
+
+const MEASURES: [Measure; 4] = [
+    ("commits", |p| p.commits, |v| format!("{} /s", count(v))),
+    ("rows read", |p| p.reads, |v| format!("{} /s", count(v))),
+    ("WAL", |p| p.wal, wal),
+    ("sessions", |p| p.sessions, count),
+];
+
+/// Its lines: all four measures, fewer where lines are short.
+pub fn measures(scene: &Scene, width: usize, thrift: u8) -> Vec<Line> {
+    let abreast = if width >= TWO_ABREAST { 2 } else { 1 };
+    let rows = match (thrift, abreast) {
+        (0 | 1, 1) => 4,
+        (0..=3, 2) => 2,
+        (2..=4, _) => 1,
+        _ => 0,
+    };
+    let each = (width - 1) / abreast;
+    let one = |line: Line, (name, value, say): &Measure| {
+        let now = scene.pulse.points.back().and_then(value).map_or("-".to_string(), *say);
+        let history = scene.pulse.points.iter().map(value);
+        let room = each.saturating_sub(LABEL + FIGURE + 4);
+        line.add(" ", Tone::Plain)
+            .cell(name, LABEL, Tone::Accent)
+            .figure(&now, FIGURE, Tone::Plain)
+            .add(&sparkline(history, room, scene.plain), Tone::Accent)
+            .add(" ", Tone::Plain)
+    };
+    MEASURES.chunks(abreast).take(rows).map(|pair| pair.iter().fold(Line::default(), one)).collect()
+}
+
+/// `0 B/s`, `292 kB/s`.
+fn wal(v: f64) -> String {
+    match v.round() as u64 {
+        0 => "0 B/s".to_string(),
+        bytes => format!("{}/s", say::bytes(bytes)),
+    }
+}
+
+/// `870`, `12.3 k`, `1.2 M`.
+fn count(v: f64) -> String {
+    match v {
+        v if v < 9_999.5 => format!("{v:.0}"),
+        v if v < 999_950.0 => format!("{:.1} k", v / 1e3),
+        v => format!("{:.1} M", v / 1e6),
+    }
+}

@@ -1,0 +1,119 @@
+//! How the cluster is doing: rates made of what members count, from two looks.
+//!
+//! What was not measured is `None` and shown as `-`: a member without an answer,
+//! a counter that began anew, the first look.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use api::Vitals;
+use api::vitals::Server;
+
+/// Most points kept: more than the widest terminal shows.
+pub const POINTS_MAX: usize = 240;
+
+/// What each member measured last, by name.
+pub type Measured = BTreeMap<String, Vitals>;
+
+/// The cluster at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Point {
+    /// Transactions that the leader committed, a second.
+    pub commits: Option<f64>,
+    /// Rows that queries fetched on all servers, a second.
+    pub reads: Option<f64>,
+    /// WAL that the leader wrote, bytes a second.
+    pub wal: Option<f64>,
+    /// Sessions of clients on the leader.
+    pub sessions: Option<f64>,
+}
+
+/// Points, oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct Pulse {
+    last: Measured,
+    /// What was made of them.
+    pub points: VecDeque<Point>,
+}
+
+impl Pulse {
+    /// Takes what members measured now, while `leader` leads.
+    pub fn take(&mut self, now: Measured, leader: Option<&str>) {
+        let grown = |node: &str, count: fn(&Server) -> u64| rate(self.last.get(node)?, now.get(node)?, count);
+        let of_leader = |count| leader.and_then(|l| grown(l, count));
+        let reads: Vec<f64> = now.keys().filter_map(|node| grown(node, |s| s.rows_read)).collect();
+        let server = leader.and_then(|l| now.get(l)).and_then(|v| v.server.as_ref());
+        let point = Point {
+            commits: of_leader(|s| s.commits),
+            reads: (!reads.is_empty()).then(|| reads.iter().sum()),
+            wal: of_leader(|s| s.wal_bytes),
+            sessions: server.map(|s| f64::from(s.sessions)),
+        };
+        if self.points.len() == POINTS_MAX {
+            self.points.pop_front();
+        }
+        self.points.push_back(point);
+        self.last = now;
+    }
+
+    /// What `node` measured last.
+    pub fn of(&self, node: &str) -> Option<&Vitals> {
+        self.last.get(node)
+    }
+}
+
+/// Growth of a counter, a second; `None` if it began anew.
+fn rate(old: &Vitals, new: &Vitals, count: fn(&Server) -> u64) -> Option<f64> {
+    let (before, after) = (old.server.as_ref()?, new.server.as_ref()?);
+    let passed_ms = new.at_ms.checked_sub(old.at_ms).filter(|ms| *ms > 0)?;
+    let grown = count(after).checked_sub(count(before))?;
+    Some(grown as f64 * 1000.0 / passed_ms as f64)
+}
+
+/// The newest values as blocks, as many as `width`, the highest one full; blank where nothing is known.
+pub fn sparkline(values: impl DoubleEndedIterator<Item = Option<f64>>, width: usize, plain: bool) -> String {
+    let blocks = if plain { "_.,:;|!#" } else { "▁▂▃▄▅▆▇█" };
+    let blocks: Vec<char> = blocks.chars().collect();
+    let mut newest: Vec<Option<f64>> = values.rev().take(width).collect();
+    newest.reverse();
+    let top = newest.iter().flatten().fold(0.0_f64, |a, b| a.max(*b));
+    let steps = (blocks.len() - 1) as f64;
+    let block = |v: &Option<f64>| match v {
+        Some(v) if top > 0.0 => blocks[(v / top * steps).round().clamp(0.0, steps) as usize],
+        Some(_) => blocks[0],
+        None => ' ',
+    };
+    let drawn: String = newest.iter().map(block).collect();
+    format!("{drawn:>width$}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn measured(at_ms: u64, commits: u64) -> Measured {
+        let server = Some(Server { commits, sessions: 4, ..Server::default() });
+        BTreeMap::from([("n1".into(), Vitals { node: "n1".into(), at_ms, server, ..Vitals::default() })])
+    }
+
+    #[test]
+    fn rates_come_from_two_looks_and_never_from_a_guess() {
+        let mut pulse = Pulse::default();
+        pulse.take(measured(1_000, 100), Some("n1"));
+        pulse.take(measured(3_000, 500), Some("n1"));
+        pulse.take(measured(4_000, 7), Some("n1"));
+        pulse.take(Measured::new(), Some("n1"));
+        pulse.take(measured(5_000, 9), None);
+        let commits: Vec<Option<f64>> = pulse.points.iter().map(|p| p.commits).collect();
+        assert_eq!(commits, [None, Some(200.0), None, None, None], "{:?}", pulse.points);
+        assert_eq!(pulse.points[0].sessions, Some(4.0));
+        assert_eq!(pulse.points[3], Point::default());
+    }
+
+    #[test]
+    fn the_newest_value_stands_at_the_right() {
+        let values = [Some(9.0), None, Some(0.0), Some(7.0), Some(3.5)];
+        assert_eq!(sparkline(values.into_iter(), 4, false), " ▁█▅");
+        assert_eq!(sparkline(values.into_iter(), 7, true), "  # _|:");
+        assert_eq!(sparkline([Some(0.0)].into_iter(), 1, false), "▁");
+    }
+}

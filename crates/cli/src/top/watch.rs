@@ -1,0 +1,117 @@
+//! Asks the agents once a second: how things are, what happened since, what each
+//! member measures, and whether a drill runs.
+//!
+//! Learns every agent's address from the first answer, so that it goes on when
+//! that agent is gone.
+
+use std::time::Duration;
+
+use api::history::{self, Entry};
+use api::verbs::Notice;
+use api::{Client, ClientError, Status, Vitals};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::pulse::Measured;
+use crate::verb::change::current;
+
+/// Between two rounds of questions.
+pub const ROUND: Duration = Duration::from_secs(1);
+/// Longest that a member may take to say what it measures.
+const VITALS_LIMIT: Duration = Duration::from_millis(800);
+/// Rounds that may wait to be shown.
+const ROUNDS_MAX: usize = 4;
+/// Most agents asked.
+const AGENTS_MAX: usize = 64;
+
+/// What one round of questions brought.
+#[derive(Debug)]
+pub struct Round {
+    /// How things are.
+    pub status: Result<Status, ClientError>,
+    /// Events that are new.
+    pub events: Vec<Entry>,
+    /// What members measured.
+    pub measured: Measured,
+    /// A drill that runs.
+    pub drill: Option<Notice>,
+}
+
+/// Whom to ask, and what is known already.
+pub struct Watch {
+    client: Client,
+    members: Vec<String>,
+    revision: u64,
+}
+
+impl Watch {
+    /// Nothing is known yet.
+    pub fn new(client: Client) -> Watch {
+        Watch { client, members: Vec::new(), revision: 0 }
+    }
+
+    /// Rounds without end, until nobody takes them.
+    pub fn start(mut self) -> mpsc::Receiver<Round> {
+        let (to, rounds) = mpsc::channel(ROUNDS_MAX);
+        tokio::spawn(async move {
+            let mut next = tokio::time::interval(ROUND);
+            next.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            loop {
+                next.tick().await;
+                if to.send(self.round().await).await.is_err() {
+                    return;
+                }
+            }
+        });
+        rounds
+    }
+
+    /// Asks everybody once.
+    pub async fn round(&mut self) -> Round {
+        let status = current(&self.client).await;
+        // Without an answer to the first question the others would only take time.
+        let Ok(known) = &status else {
+            return Round { status, events: Vec::new(), measured: Measured::new(), drill: None };
+        };
+        self.learn(known);
+        let drill = self.client.get::<Option<Notice>>("/v1/drill");
+        let (events, measured, drill) =
+            tokio::join!(history::since(&self.client, self.revision), measure(&self.members), drill);
+        let events = events.unwrap_or_default();
+        self.revision = events.last().map_or(self.revision, |e| e.revision);
+        Round { status, events, measured, drill: drill.unwrap_or_default() }
+    }
+
+    /// Where every agent is.
+    fn learn(&mut self, status: &Status) {
+        let present = status.members.iter().filter(|m| !m.api.is_empty());
+        self.members = present.take(AGENTS_MAX).map(|m| address(&m.api)).collect();
+        for url in &self.members {
+            let known = self.client.urls.iter().any(|u| address(u) == *url);
+            if !known && self.client.urls.len() < AGENTS_MAX {
+                self.client.urls.push(url.clone());
+            }
+        }
+    }
+}
+
+fn address(url: &str) -> String {
+    format!("http://{}", url.trim_start_matches("http://").trim_end_matches('/'))
+}
+
+/// What each member says of itself; nothing of those that do not answer.
+async fn measure(members: &[String]) -> Measured {
+    let mut asked = JoinSet::new();
+    for url in members {
+        let one = Client { urls: vec![url.clone()], token: None };
+        asked.spawn(async move { timeout(VITALS_LIMIT, one.get::<Vitals>("/v1/vitals")).await });
+    }
+    let mut measured = Measured::new();
+    while let Some(done) = asked.join_next().await {
+        if let Ok(Ok(Ok(vitals))) = done {
+            measured.insert(vitals.node.clone(), vitals);
+        }
+    }
+    measured
+}

@@ -1,0 +1,177 @@
+//! `certs`: when certificates end, new ones for everybody, and one for a proxy.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use api::Client;
+use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody};
+use api::client::ClientError;
+use api::verbs::Done;
+use cluster::NodeId;
+use peers::certs::Issued;
+
+use super::change::tell;
+use crate::say;
+use crate::when::Clock;
+
+/// As many letters of a print as tell authorities apart.
+const PRINT: usize = 12;
+/// Longest that new passwords are carried on to members that do not take them.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    deed: Deed,
+}
+
+#[derive(clap::Subcommand)]
+enum Deed {
+    /// When each member's ends, and whom it believes.
+    Show,
+    /// A new certificate for every member. Nobody fails over, and no client notices.
+    Rotate {
+        /// Also a new authority, as after the loss of a host that had its key.
+        #[arg(long)]
+        authority: bool,
+        /// Believe the old authority no longer, now that proxies have new certificates.
+        #[arg(long)]
+        finish: bool,
+        /// Instead: new passwords for Tanist's own roles, and a new token for the API.
+        #[arg(long, conflicts_with_all = ["authority", "finish"])]
+        secrets: bool,
+        /// Leave the superuser's password as it is, for clients that use it.
+        #[arg(long, requires = "secrets")]
+        keep_superuser: bool,
+    },
+    /// What a proxy on a host of its own needs: a folder with certificate and configuration.
+    Proxy {
+        /// The proxy's name.
+        name: NodeId,
+        /// The folder, which is made. Copy it to the proxy's host, at the same path.
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
+}
+
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    match &args.deed {
+        Deed::Show => {
+            let all: Document = client.get("/v1/certificates").await?;
+            say::out(&if json { serde_json::to_string(&all)? } else { shown(&all, &Clock::here()) });
+            Ok(ExitCode::SUCCESS)
+        }
+        Deed::Rotate { secrets: true, keep_superuser, .. } => secrets(client, *keep_superuser, json).await,
+        Deed::Rotate { authority, finish, .. } => {
+            let body = RotateBody { authority: *authority, finish: *finish };
+            let done: Done = client.send("POST", "/v1/certificates/rotate", &body).await?;
+            tell(&done, json)
+        }
+        Deed::Proxy { name, to } => proxy(client, name, to, json).await,
+    }
+}
+
+/// What was begun goes on from where it is, so a leader that changes meanwhile is no reason to give up.
+async fn secrets(client: &Client, keep_superuser: bool, json: bool) -> Result<ExitCode> {
+    let (body, began) = (SecretsBody { keep_superuser }, Instant::now());
+    loop {
+        match client.send::<Done>("POST", "/v1/secrets/rotate", &body).await {
+            Err(ClientError::Refused(why)) if why.code == HALF_WAY && began.elapsed() < PATIENCE => {}
+            answer => return tell(&answer?, json),
+        }
+    }
+}
+
+fn shown(all: &Document, clock: &Clock) -> String {
+    let mut rows =
+        vec![["member", "certificate ends", "signed by", "believes"].map(ToString::to_string).to_vec()];
+    let short = |print: &str| print.chars().take(PRINT).collect::<String>();
+    rows.extend(all.iter().map(|(name, said)| match said {
+        Ok(HostCertificate { until_ms, by, believed, .. }) => {
+            let believed: Vec<String> = believed
+                .iter()
+                .map(|b| format!("{} until {}", short(&b.print), clock.date(b.until_ms)))
+                .collect();
+            vec![name.clone(), clock.date(*until_ms), short(by), believed.join(", ")]
+        }
+        Err(why) => vec![name.clone(), "not known".into(), String::new(), why.clone()],
+    }));
+    let half_way = |said: &Result<HostCertificate, String>| said.as_ref().is_ok_and(|c| c.replaces_secrets);
+    let half_way: Vec<&str> =
+        all.iter().filter(|(_, said)| half_way(said)).map(|(n, _)| n.as_str()).collect();
+    let mut text = say::table(&rows);
+    if !half_way.is_empty() {
+        let _ = write!(
+            text,
+            "\n\nNew passwords are half way there: old ones are good still on {}. 'tanist certs rotate --secrets' goes on",
+            half_way.join(", ")
+        );
+    }
+    text
+}
+
+async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Result<ExitCode> {
+    let folder = std::path::absolute(to).context("TAN0049: the folder has no name")?;
+    let config = folder.join("proxy.toml");
+    if config.exists() {
+        bail!("TAN0049: there is '{}' already. Nothing was changed; name another folder", config.display());
+    }
+    let given: ForProxy = client.send("POST", &format!("/v1/certificates/proxy/{name}"), &()).await?;
+    let unwritten = || format!("TAN0049: '{}' can't be written. Name a folder that can", folder.display());
+    std::fs::create_dir_all(&folder).with_context(unwritten)?;
+    let issued = Issued { certificate: given.certificate.clone(), key: given.key.clone() };
+    issued.save_as(&folder, "proxy")?;
+    std::fs::write(folder.join("ca.crt"), &given.authorities).with_context(unwritten)?;
+    std::fs::write(&config, text(&folder, &given)).with_context(unwritten)?;
+    if json {
+        say::out(&serde_json::json!({ "config": config }).to_string());
+        return Ok(ExitCode::SUCCESS);
+    }
+    say::out(&format!(
+        "Copy '{}' to the proxy's host, at the same path, and start it there:\n",
+        folder.display()
+    ));
+    say::out(&format!("tanist proxy --config {}", config.display()));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn text(folder: &std::path::Path, given: &ForProxy) -> String {
+    format!(
+        "# A proxy on a host of its own. Applications beside it connect to 127.0.0.1.\n\
+         listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n\n\
+         [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n",
+        given.agents,
+        folder.join("ca.crt"),
+        folder.join("proxy.crt"),
+        folder.join("proxy.key"),
+        given.server_tls,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_stand_beside_each_other_and_one_that_is_away_says_why() {
+        let one = HostCertificate {
+            until_ms: 1_797_602_602_412,
+            by: "ab".repeat(32),
+            ..HostCertificate::default()
+        };
+        let all = Document::from([("n1".into(), Ok(one)), ("n2".into(), Err("it can't be reached".into()))]);
+        let said = shown(&all, &Clock::utc(1_797_000_000_000));
+        assert!(said.contains("n1      2026-12-18        abababababab"), "{said}");
+        assert!(
+            said.contains("n2      not known                       it can't be reached")
+                && !said.contains("half way"),
+            "{said}"
+        );
+        let between = HostCertificate { replaces_secrets: true, ..HostCertificate::default() };
+        let said = shown(&Document::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
+        assert!(said.contains("good still on n3"), "{said}");
+    }
+}

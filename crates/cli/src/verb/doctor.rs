@@ -1,0 +1,121 @@
+//! `doctor`: asks every agent to examine itself, and says what would hurt in the next
+//! failover and what mends it.
+//!
+//! Asks and prints; what is wrong is for the crate `doctor` to say.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::{Checkup, Client, ClientError};
+use doctor::{Diagnosis, Facts, Finding, Host, Level};
+use tokio::task::JoinSet;
+
+use crate::say;
+use crate::verb::change::current;
+use crate::when::now_ms;
+
+/// An agent examines itself for one at a time; so often it is asked for a turn.
+const ASKS_MAX: u32 = 3;
+const BUSY: &str = "TAN0782";
+/// What an agent says that is older than this verb.
+const UNKNOWN: &str = "TAN0614";
+/// It ran, and something would hurt.
+const HURTS: u8 = 3;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Codes of findings that are known and meant, separated by commas.
+    #[arg(long, value_delimiter = ',', value_name = "CODE", value_parser = code)]
+    except: Vec<String>,
+}
+
+fn code(text: &str) -> Result<String, String> {
+    let number = text.strip_prefix("TAN").filter(|n| n.len() == 4 && n.bytes().all(|b| b.is_ascii_digit()));
+    number.map(|_| text.to_string()).ok_or_else(|| "a code is TAN and four digits, as in TAN0761".to_string())
+}
+
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    let said = doctor::examine(&gather(client).await?).except(&args.except);
+    say::out(&if json { serde_json::to_string(&said)? } else { words(&said) });
+    Ok(if said.hurts { ExitCode::from(HURTS) } else { ExitCode::SUCCESS })
+}
+
+async fn gather(client: &Client) -> Result<Facts> {
+    let before = current(client).await?;
+    let mut asked = JoinSet::new();
+    for member in &before.members {
+        let (name, url) = (member.name.clone(), format!("http://{}", member.api));
+        // Whatever is at that address, our token is not for it.
+        asked.spawn(async move { (name, ask(&Client { urls: vec![url], token: None }).await) });
+    }
+    let mut facts = Facts::default();
+    while let Some(answer) = asked.join_next().await {
+        match answer? {
+            (name, Ok(host)) => drop(facts.hosts.insert(name, host)),
+            (name, Err(why)) => drop(facts.silent.insert(name, reason(&why))),
+        }
+    }
+    facts.status = current(client).await?;
+    facts.before = before;
+    Ok(facts)
+}
+
+async fn ask(client: &Client) -> Result<Host, ClientError> {
+    let mut asks = 1;
+    loop {
+        let sent_ms = now_ms();
+        match client.get::<Checkup>("/v1/checkup").await {
+            Ok(checkup) => return Ok(Host { checkup, sent_ms, received_ms: now_ms() }),
+            Err(ClientError::Refused(why)) if why.code == BUSY && asks < ASKS_MAX => asks += 1,
+            Err(why) => return Err(why),
+        }
+    }
+}
+
+fn reason(why: &ClientError) -> String {
+    match why {
+        ClientError::Refused(problem) if problem.code == UNKNOWN => {
+            "its agent is older than this program and can't examine itself".to_string()
+        }
+        ClientError::Refused(problem) => problem.what.clone(),
+        ClientError::Unreachable(_) | ClientError::Unknown(_) => "its agent did not answer".to_string(),
+        ClientError::Nonsense { why, .. } => format!("its agent's answer can't be read: {why}"),
+    }
+}
+
+fn words(said: &Diagnosis) -> String {
+    let hurting = said.findings.iter().filter(|f| f.level != Level::Remark).count();
+    let found = match hurting {
+        0 => "Nothing was found that would hurt".to_string(),
+        1 => "One thing would hurt".to_string(),
+        n => format!("{n} things would hurt"),
+    };
+    let leader =
+        said.leader.as_ref().map_or("which nobody leads".to_string(), |l| format!("which {l} leads"));
+    let mut out = vec![format!("{found} in the next failover of {}, {leader}.", said.cluster)];
+    out.extend(said.findings.iter().map(finding));
+    out.push(format!("\nWell: {}.", said.well.join("; ")));
+    if !said.excepted.is_empty() {
+        out.push(format!("Left out as asked: {}.", said.excepted.join(", ")));
+    }
+    out.push("Not checked:".to_string());
+    out.extend(said.unchecked.iter().map(|u| format!("  {}: {}", u.what, u.why)));
+    out.join("\n")
+}
+
+fn finding(f: &Finding) -> String {
+    let level = match f.level {
+        Level::Danger => "DANGER",
+        Level::Harm => "HARM",
+        Level::Remark => "remark",
+    };
+    let mut out = format!("\n{level} {}: {}.", f.code, f.what);
+    if !f.then.is_empty() {
+        out += &format!("\n  So:   {}", f.then);
+    }
+    out += &format!("\n  Mend: {}.", f.fix);
+    if let (Some(on), Some(command)) = (&f.on, &f.command) {
+        out += &format!(" On {on}, as root or the server's user:\n    {command}");
+    }
+    out
+}

@@ -1,0 +1,324 @@
+//! `drill`: a failure on purpose, under load, and a verdict.
+
+use std::io::{IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use api::Client;
+use api::checkup::shell_word;
+use drill::rehearsal::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
+use drill::rehearsal::run::{Stand, leave};
+use drill::rehearsal::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
+use drill::server::without_password;
+use drill::{Stage, rehearsal::cluster::Survey};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::say;
+use crate::verb::change::current;
+
+/// It ran, and a stated limit was not met.
+const LIMIT_NOT_MET: u8 = 3;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// A plan: one of --list, or a file. The whole suite without it.
+    plan: Option<String>,
+    /// Name the built-in plans.
+    #[arg(long)]
+    list: bool,
+    /// Only say what would be done.
+    #[arg(long)]
+    dry_run: bool,
+    /// The playground's folder; ./playground without it.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Where clients write; a playground knows it. The password may be in $PGPASSWORD.
+    #[arg(long)]
+    url: Option<String>,
+    /// Where they read; the same place without it.
+    #[arg(long)]
+    read_url: Option<String>,
+    /// The load goes through an application like 'tanist app' there, http://HOST:PORT.
+    #[arg(long, value_name = "URL")]
+    http: Option<String>,
+    /// The drill takes at least so long.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
+    duration: Option<f64>,
+    /// It goes on until so many requests were answered (ab -n).
+    #[arg(short = 'n', long)]
+    requests: Option<u64>,
+    /// Clients at once (ab -c).
+    #[arg(short = 'c', long, value_parser = clap::value_parser!(u32).range(1..=i64::from(CLIENTS_MAX)))]
+    concurrency: Option<u32>,
+    /// Requests a second, all clients together; 0: as fast as they are answered.
+    #[arg(long)]
+    rate: Option<u32>,
+    /// Which part of them reads, 0 to below 1.
+    #[arg(long, value_name = "SHARE", value_parser = share, allow_negative_numbers = true)]
+    read_share: Option<f64>,
+    /// The clients come one by one within this time.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
+    ramp: Option<f64>,
+    /// Longest time without an acknowledged write that passes.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_of, allow_negative_numbers = true)]
+    max_gap: Option<f64>,
+    /// Most errors that pass.
+    #[arg(long, value_name = "N")]
+    max_errors: Option<u64>,
+    /// Most acknowledged writes whose loss passes.
+    #[arg(long, value_name = "N")]
+    max_lost: Option<u64>,
+    /// Write a page for people.
+    #[arg(long, value_name = "FILE.html")]
+    report: Option<PathBuf>,
+    /// Write JUnit for a pipeline.
+    #[arg(long, value_name = "FILE.xml")]
+    junit: Option<PathBuf>,
+}
+
+fn seconds_of(text: &str) -> Result<f64, String> {
+    let good = text.parse().ok().filter(|s| (0.0..=TIME_S_MAX).contains(s));
+    good.ok_or_else(|| format!("it is a number of seconds, from 0 to {TIME_S_MAX}"))
+}
+
+fn share(text: &str) -> Result<f64, String> {
+    let good = text.parse().ok().filter(|s| (0.0..1.0).contains(s));
+    good.ok_or_else(|| "it is a number from 0 to below 1, as the verdict rests on writes".to_string())
+}
+
+/// Plays a drill. `client` is the cluster that was named, if one was.
+pub async fn run(
+    args: &Args,
+    client: impl FnOnce() -> Result<Client>,
+    yes: bool,
+    json: bool,
+) -> Result<ExitCode> {
+    if args.list {
+        list(json)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let plan = wanted(args)?;
+    for path in args.report.iter().chain(&args.junit) {
+        report::can_be_written(path)?;
+    }
+    if let Some(path) = args.report.as_ref().filter(|path| args.junit.as_ref() == Some(path)) {
+        let (path, why) = (path.display().to_string(), "--junit names the same file".to_string());
+        return Err(DrillError::Report { path, why, so: "Nothing was touched; name another file" }.into());
+    }
+    let cluster = found(args, client).await?;
+    let stand = ready(cluster, plan, args.plan.is_some()).await?;
+    if args.dry_run {
+        foretell(&stand, json)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    confirm(&stand, yes)?;
+    let (cluster, table) = (stand.cluster.clone(), stand.table.clone());
+    let tell = |progress: &Progress| {
+        if !json {
+            show(progress);
+        }
+    };
+    let outcome = tokio::select! {
+        outcome = play(stand, command(), &tell) => outcome?,
+        () = told_to_end() => return Ok(broken_off(&cluster, &table).await),
+    };
+    let written = write_down(args, &outcome);
+    // A disk that is full by now takes nobody's verdict away.
+    if json {
+        say::out(&serde_json::to_string(&outcome)?);
+    } else {
+        conclude(&outcome, args.report.as_deref().filter(|_| written.is_ok()));
+    }
+    written?;
+    Ok(if outcome.verdict == "pass" { ExitCode::SUCCESS } else { ExitCode::from(LIMIT_NOT_MET) })
+}
+
+/// Ctrl-C, or a pipeline that ends us.
+async fn told_to_end() {
+    let Ok(mut terminate) = signal(SignalKind::terminate()) else { return std::future::pending().await };
+    tokio::select! {
+        _ = tokio::signal::ctrl_c() => {}
+        _ = terminate.recv() => {}
+    }
+}
+
+/// Leaves nothing behind, unless it is told to end once more.
+async fn broken_off(cluster: &Cluster, table: &str) -> ExitCode {
+    eprintln!("\nbroken off; what was broken is being mended, 'tanist status' tells how far that is");
+    let gone = tokio::select! {
+        gone = leave(cluster, table) => gone,
+        () = told_to_end() => false,
+    };
+    if !gone {
+        eprintln!("the table of the drill is left: DROP TABLE {table}");
+    }
+    ExitCode::from(1)
+}
+
+fn write_down(args: &Args, outcome: &Outcome) -> Result<(), DrillError> {
+    if let Some(path) = &args.report {
+        report::write(path, &report::page(outcome))?;
+    }
+    if let Some(path) = &args.junit {
+        report::write(path, &report::junit(outcome))?;
+    }
+    Ok(())
+}
+
+fn list(json: bool) -> Result<()> {
+    let all = suite::all();
+    if json {
+        say::out(&serde_json::to_string(&all)?);
+        return Ok(());
+    }
+    let rows: Vec<Vec<String>> = all.iter().map(|p| vec![p.name.clone(), p.about.clone()]).collect();
+    say::out(&say::table(&rows));
+    Ok(())
+}
+
+/// The plan, with what the command line says of it.
+fn wanted(args: &Args) -> Result<Plan, DrillError> {
+    let mut plan = suite::find(args.plan.as_deref().unwrap_or(suite::DEFAULT))?;
+    let (load, limits) = (&mut plan.load, &mut plan.limits);
+    load.duration_s = args.duration.unwrap_or(load.duration_s);
+    load.requests = args.requests.unwrap_or(load.requests);
+    load.clients = args.concurrency.unwrap_or(load.clients);
+    load.rate = args.rate.unwrap_or(load.rate);
+    load.read_share = args.read_share.unwrap_or(load.read_share);
+    load.ramp_s = args.ramp.unwrap_or(load.ramp_s);
+    limits.max_gap_s = args.max_gap.or(limits.max_gap_s);
+    limits.max_errors = args.max_errors.or(limits.max_errors);
+    limits.max_lost = args.max_lost.unwrap_or(limits.max_lost);
+    plan.check().map_err(|why| DrillError::Wrong { path: plan.name.clone(), why })?;
+    Ok(plan)
+}
+
+/// The playground in its folder, unless another cluster was named.
+async fn found(args: &Args, client: impl FnOnce() -> Result<Client>) -> Result<Cluster> {
+    let named = client()?;
+    // Whoever names agents of the playground means it too.
+    let meant = |s: &Stage| named.urls.iter().all(|u| s.client().urls.contains(u));
+    let stage = match &args.dir {
+        // A folder that is none must not lead to another cluster.
+        Some(dir) => Some(Stage::open(dir)?),
+        None => Stage::open(Path::new("./playground")).ok().filter(meant),
+    };
+    let Some(stage) = stage else {
+        // That nobody answers is the more useful answer.
+        current(&named).await?;
+        let url =
+            args.url.clone().ok_or(DrillError::NoWrites("this cluster is no playground".to_string()))?;
+        let read_url = args.read_url.clone().unwrap_or_else(|| url.clone());
+        let (direct_url, http) = (url.clone(), args.http.clone());
+        return Ok(Cluster { client: named, stage: None, direct_url, write_url: url, read_url, http });
+    };
+    let document = stage.document();
+    Ok(Cluster {
+        client: stage.client(),
+        stage: Some(stage),
+        write_url: args.url.clone().unwrap_or(document.write_url),
+        read_url: args.read_url.clone().unwrap_or(document.read_url),
+        http: args.http.clone(),
+        // Whoever names a database or a user means it everywhere.
+        direct_url: args.url.clone().unwrap_or(document.direct_url),
+    })
+}
+
+/// What will be hit, by whom it is now.
+fn hits(stand: &Stand) -> Vec<String> {
+    let words = |step: &drill::rehearsal::plan::Step| {
+        let who = Survey::aim(&stand.survey.status, step).map_or(step.on.clone(), |m| m.name);
+        let role = if step.on == "leader" { ", or whoever leads then" } else { "" };
+        format!("{}: {}{role}", step.title(), step.fault.words(&who))
+    };
+    stand.plan.steps.iter().map(words).collect()
+}
+
+fn foretell(stand: &Stand, json: bool) -> Result<()> {
+    if json {
+        let document = serde_json::json!({ "dry_run": true, "plan": stand.plan, "left_out": stand.left_out });
+        say::out(&serde_json::to_string(&document)?);
+        return Ok(());
+    }
+    say::out(&format!(
+        "On {}, with {} clients at work:",
+        stand.survey.status.cluster, stand.plan.load.clients
+    ));
+    hits(stand).iter().for_each(|line| say::out(&format!("  {line}")));
+    stand.left_out.iter().for_each(|l| say::out(&format!("  left out: {}: {}", l.name, l.why)));
+    say::out("Nothing was touched.");
+    Ok(())
+}
+
+/// Somebody's own cluster is only hurt when a person, or --yes, says so.
+fn confirm(stand: &Stand, yes: bool) -> Result<(), DrillError> {
+    let hurts = stand.plan.steps.iter().any(|s| s.fault != Fault::Switchover);
+    if yes || stand.cluster.stage.is_some() || !hurts {
+        return Ok(());
+    }
+    let cluster = &stand.survey.status.cluster;
+    let refused =
+        || DrillError::Unconfirmed(format!("this breaks things on '{cluster}', which is no playground"));
+    if !std::io::stdin().is_terminal() {
+        return Err(refused());
+    }
+    eprintln!("On '{cluster}', which is no playground:");
+    hits(stand).iter().for_each(|line| eprintln!("  {line}"));
+    eprint!("Do it? [y/N] ");
+    let mut answer = String::new();
+    let _ = std::io::stdin().read_line(&mut answer);
+    if answer.trim().eq_ignore_ascii_case("y") { Ok(()) } else { Err(refused()) }
+}
+
+/// One line a step: what is done, and behind it how that went.
+fn show(progress: &Progress) {
+    let mut out = std::io::stdout().lock();
+    let _ = match progress {
+        Progress::Begins(at, text) => write!(out, "{:>8}  {text}", seconds(*at)),
+        Progress::Ends(text) => writeln!(out, ": {text}"),
+    };
+    let _ = out.flush();
+}
+
+fn seconds(at: Duration) -> String {
+    format!("{:.1} s", at.as_secs_f64())
+}
+
+fn gap(ms: u64) -> String {
+    format!("{:.2} s", Duration::from_millis(ms).as_secs_f64())
+}
+
+fn conclude(o: &Outcome, page: Option<&Path>) {
+    say::out("");
+    let mut rows = vec![vec!["writes away for".to_string(), String::new(), "errors".to_string()]];
+    rows.extend(o.steps.iter().map(|s| vec![format!("  {}", s.name), gap(s.gap_ms), s.errors.to_string()]));
+    if !o.steps.is_empty() {
+        say::out(&say::table(&rows));
+    }
+    o.left_out.iter().for_each(|l| say::out(&format!("  {} was left out: {}", l.name, l.why)));
+    say::out(&format!(
+        "\n{} writes acknowledged, {} lost; {} errors; answers within {} ms (p50) and {} ms (p99).",
+        o.acknowledged,
+        o.lost,
+        o.errors.total(),
+        o.write_latency.p50_ms,
+        o.write_latency.p99_ms
+    ));
+    o.misses.iter().for_each(|m| say::out(&format!("! {m}")));
+    if let Some(page) = page {
+        say::out(&format!("The report is in {}.", page.display()));
+    }
+    say::out(&format!("Verdict: {}", o.verdict.to_uppercase()));
+}
+
+/// This command again, without what nobody else should read.
+fn command() -> String {
+    let quoted = |word: String| {
+        let word = if word.contains("://") { without_password(&word) } else { word };
+        shell_word(&word)
+    };
+    let words = std::env::args().skip(1).map(quoted);
+    std::iter::once("tanist".to_string()).chain(words).collect::<Vec<_>>().join(" ")
+}

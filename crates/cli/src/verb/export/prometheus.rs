@@ -1,0 +1,125 @@
+//! What Prometheus, and Grafana on it, must know of the cluster.
+
+use anyhow::Result;
+use api::{Client, Status};
+use serde::Serialize;
+
+use crate::verb::change::current;
+
+/// The rules, so that the program alone is enough to have them.
+const ALERTS: &str = include_str!("../../../../../packaging/prometheus/alerts.yml");
+/// The same for Grafana.
+const DASHBOARD: &str = include_str!("../../../../../packaging/grafana/tanist.json");
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// A proxy's '[metrics] listen', which the agents don't know; may be given several times.
+    #[arg(long, value_name = "HOST:PORT")]
+    proxy: Vec<String>,
+    /// The alert rules instead, for rule_files.
+    #[arg(long, conflicts_with_all = ["dashboard", "proxy"])]
+    alerts: bool,
+    /// A dashboard for Grafana instead.
+    #[arg(long, conflicts_with = "proxy")]
+    dashboard: bool,
+}
+
+pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
+    Ok(match (args.alerts, args.dashboard) {
+        (true, _) if json => serde_json::to_string(ALERTS)?,
+        (true, _) => ALERTS.to_string(),
+        (_, true) => DASHBOARD.to_string(),
+        (false, false) => {
+            let status = current(client).await?;
+            let groups = groups(&status, &args.proxy);
+            if json { serde_json::to_string(&groups)? } else { scrape(&status, &groups) }
+        }
+    })
+}
+
+/// Targets that share their labels, as `file_sd_configs` reads them.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Group {
+    targets: Vec<String>,
+    labels: Labels,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Labels {
+    job: &'static str,
+    cluster: String,
+}
+
+fn groups(status: &Status, proxies: &[String]) -> Vec<Group> {
+    let agents = status.members.iter().map(|m| m.api.clone()).filter(|api| !api.is_empty()).collect();
+    let jobs = [("tanist", agents), ("tanist-proxy", proxies.to_vec())];
+    let group = |(job, targets)| Group { targets, labels: Labels { job, cluster: status.cluster.clone() } };
+    jobs.into_iter().map(group).filter(|g| !g.targets.is_empty()).collect()
+}
+
+/// Text of ours in quotes is JSON, which YAML reads.
+fn scrape(status: &Status, groups: &[Group]) -> String {
+    let mut out = vec![
+        format!(
+            "# Figures of the cluster {}. For prometheus.yml, or a file that scrape_config_files names.",
+            status.cluster
+        ),
+        "# The alert rules that go with it: tanist export prometheus --alerts".to_string(),
+    ];
+    let local = |address: &str| address.starts_with("127.") || address.starts_with("[::1]");
+    for m in status.members.iter().filter(|m| local(&m.api) && !m.postgres.is_empty() && !local(&m.postgres))
+    {
+        let how = "'listen.api' in its configuration, or a Prometheus on that host, makes it reachable";
+        out.push(format!("# {} answers on its own host only, at {}: {how}.", m.name, m.api));
+    }
+    out.push("scrape_configs:".to_string());
+    for group in groups {
+        out.push(format!("  - job_name: {}", group.labels.job));
+        // Agents keep their conversation with PostgreSQL from one scrape to the next.
+        out.push("    scrape_interval: 15s".to_string());
+        // An agent names its cluster itself; of one that is down, and of proxies, Prometheus must.
+        out.push("    honor_labels: true".to_string());
+        out.push("    static_configs:".to_string());
+        out.push(format!("      - targets: {:?}", group.targets));
+        out.push(format!("        labels: {{ cluster: {:?} }}", group.labels.cluster));
+    }
+    out.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::status::MemberStatus;
+
+    fn status(postgres: &str) -> Status {
+        let member = |name: &str, api: &str| MemberStatus {
+            name: name.to_string(),
+            api: api.to_string(),
+            postgres: postgres.to_string(),
+            ..MemberStatus::default()
+        };
+        let members = vec![member("n1", "127.0.0.1:8008"), member("n2", "10.0.0.2:8008"), member("n3", "")];
+        Status { cluster: "shop".to_string(), members, ..Status::default() }
+    }
+
+    #[test]
+    fn agents_are_scraped_and_proxies_that_are_named() {
+        let status = status("127.0.0.1:5501");
+        let text = scrape(&status, &groups(&status, &["app:9187".to_string()]));
+        let all = text.split_once("scrape_configs:\n").unwrap().1;
+        let expected = "  - job_name: tanist\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
+                        - targets: [\"127.0.0.1:8008\", \"10.0.0.2:8008\"]\n        labels: { cluster: \"shop\" }\n  \
+                        - job_name: tanist-proxy\n    scrape_interval: 15s\n    honor_labels: true\n    static_configs:\n      \
+                        - targets: [\"app:9187\"]\n        labels: { cluster: \"shop\" }";
+        assert_eq!(all, expected);
+        assert!(!text.contains("own host only"), "{text}");
+        assert_eq!(groups(&status, &[]).len(), 1);
+    }
+
+    #[test]
+    fn who_can_not_be_reached_from_elsewhere_is_named() {
+        let status = status("10.0.0.1:5432");
+        let text = scrape(&status, &groups(&status, &[]));
+        assert!(text.contains("# n1 answers on its own host only") && !text.contains("# n2"), "{text}");
+    }
+}

@@ -1,0 +1,149 @@
+//! Who stands between clients and servers: HAProxy, PgBouncer, or a driver that finds its way itself.
+
+use anyhow::{Result, bail};
+use api::{Client, Status};
+use neighbours::haproxy::{Check, Doors};
+use neighbours::libpq::{Want, strings};
+use neighbours::{Address, Server};
+use serde_json::json;
+
+use crate::verb::change::current;
+
+#[derive(clap::Args)]
+pub struct HaproxyArgs {
+    /// Where those who write connect.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5000", value_parser = address)]
+    write: Address,
+    /// Where those who read connect.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001", value_parser = address)]
+    read: Address,
+    /// A whole configuration, with HAProxy's Runtime API there; without it, sections for the one that you have.
+    #[arg(long, value_name = "PATH")]
+    socket: Option<String>,
+    /// It can't reach the agents: it logs in at the servers as this role, without a password.
+    #[arg(long, value_name = "ROLE", value_parser = plain)]
+    login: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct PgbouncerArgs {}
+
+#[derive(clap::Args)]
+pub struct LibpqArgs {
+    /// Who connects.
+    #[arg(long, default_value = "app")]
+    user: String,
+    /// To which database.
+    #[arg(long, default_value = "postgres")]
+    database: String,
+    /// For those who read: a standby, and the leader while there is none.
+    #[arg(long)]
+    read: bool,
+    /// Only this driver's string.
+    #[arg(long, value_parser = ["libpq", "jdbc", "npgsql", "pgx"])]
+    driver: Option<String>,
+}
+
+fn address(text: &str) -> Result<Address, String> {
+    Address::parse(text).ok_or_else(|| "it is no host:port".to_string())
+}
+
+/// A role's name as it stands in a configuration without quotes.
+fn plain(text: &str) -> Result<String, String> {
+    let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    let fine =
+        text.starts_with(|c: char| c.is_ascii_lowercase()) && text.len() < 64 && text.chars().all(fits);
+    if fine { Ok(text.to_string()) } else { Err("use lower-case letters, digits and _".to_string()) }
+}
+
+fn is_local(address: &Address) -> bool {
+    address.host.starts_with("127.") || address.host == "::1" || address.host == "localhost"
+}
+
+/// Members with a database whose addresses are known.
+fn servers(status: &Status) -> Result<Vec<Server>> {
+    let data = status.members.iter().filter(|m| matches!(m.role.as_str(), "leader" | "standby"));
+    let server = |m: &api::status::MemberStatus| {
+        let postgres = Address::parse(&m.postgres)?;
+        let api = Address::parse(&m.api).filter(|api| !is_local(api) || is_local(&postgres));
+        Some(Server { name: m.name.clone(), postgres, api, leads: m.role == "leader" })
+    };
+    let all: Vec<Server> = data.filter_map(server).collect();
+    if all.is_empty() {
+        bail!(
+            "TAN0814: no member has said yet where its PostgreSQL listens. Look at 'tanist status', then ask again"
+        );
+    }
+    Ok(all)
+}
+
+pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<String> {
+    let status = current(client).await?;
+    let servers = servers(&status)?;
+    let check = args.login.clone().map_or(Check::Http, Check::Login);
+    let deaf: Vec<&str> = servers.iter().filter(|s| s.api.is_none()).map(|s| s.name.as_str()).collect();
+    if check == Check::Http && !deaf.is_empty() {
+        bail!(
+            "TAN0815: the agents of {} answer on their own hosts only, so HAProxy can't ask them. Set 'listen.api' in their configurations to an address that it reaches, or give --login ROLE",
+            deaf.join(", ")
+        );
+    }
+    let doors = Doors { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
+    let text = neighbours::haproxy::config(&status.cluster, &servers, &check, &doors);
+    Ok(if json { serde_json::to_string(&text)? } else { text })
+}
+
+pub async fn pgbouncer(client: &Client, _: &PgbouncerArgs, json: bool) -> Result<String> {
+    let status = current(client).await?;
+    let servers = servers(&status)?;
+    let Some(leader) = servers.iter().find(|s| s.leads) else {
+        bail!(
+            "TAN0816: nobody leads now, so there is no server to name. Ask again when 'tanist status' names a leader"
+        );
+    };
+    let text = neighbours::pgbouncer::ini(&status.cluster, &leader.postgres, None);
+    Ok(if json { serde_json::to_string(&text)? } else { text })
+}
+
+pub async fn libpq(client: &Client, args: &LibpqArgs, json: bool) -> Result<String> {
+    let status = current(client).await?;
+    let want = if args.read { Want::Read } else { Want::Write };
+    let all = strings(&servers(&status)?, want, &args.user, &args.database);
+    let chosen: Vec<_> = all.iter().filter(|s| args.driver.as_ref().is_none_or(|d| d == s.driver)).collect();
+    Ok(match (&args.driver, json) {
+        (_, true) => {
+            json!(chosen.iter().map(|s| (s.driver, &s.text)).collect::<std::collections::BTreeMap<_, _>>())
+                .to_string()
+        }
+        (Some(_), false) => chosen.iter().map(|s| s.text.clone()).collect(),
+        (None, false) => {
+            chosen.iter().map(|s| format!("# {}: {}\n{}\n\n", s.driver, s.speaks, s.text)).collect()
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::status::MemberStatus;
+
+    #[test]
+    fn an_agent_on_loopback_is_asked_only_beside_a_server_there() {
+        let member = |name: &str, role: &str, postgres: &str, api: &str| MemberStatus {
+            name: name.to_string(),
+            role: role.to_string(),
+            postgres: postgres.to_string(),
+            api: api.to_string(),
+            ..MemberStatus::default()
+        };
+        let members = vec![
+            member("n1", "leader", "10.0.0.1:5432", "127.0.0.1:8008"),
+            member("n2", "standby", "127.0.0.1:5432", "127.0.0.1:8008"),
+            member("w", "witness", "", "10.0.0.3:8008"),
+        ];
+        let found = servers(&Status { members, ..Status::default() }).unwrap();
+        let asked: Vec<bool> = found.iter().map(|s| s.api.is_some()).collect();
+        assert_eq!((asked, found[0].leads, found[1].leads), (vec![false, true], true, false));
+        assert!(servers(&Status::default()).is_err());
+    }
+}

@@ -1,0 +1,118 @@
+//! `history`: what happened and why, by terms, by the clock on the reader's wall.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use api::Client;
+use api::history::{self, Entry};
+
+use super::look::width;
+use crate::when::{Clock, lasted};
+use crate::{say, words};
+
+/// Between two questions of `--follow`.
+const LOOK: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Only events after this revision.
+    #[arg(long)]
+    since: Option<u64>,
+    /// Go on with what happens from now on; with --json one event a line.
+    #[arg(long, short)]
+    follow: bool,
+}
+
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    let mut since = args.since.unwrap_or(0);
+    let mut page = Page::new(width());
+    let mut entries = history::since(client, since).await?;
+    if json && !args.follow {
+        say::out(&serde_json::to_string(&entries)?);
+        return Ok(ExitCode::SUCCESS);
+    }
+    loop {
+        let clock = Clock::here();
+        if json {
+            entries.iter().filter_map(|e| serde_json::to_string(e).ok()).for_each(|line| say::out(&line));
+        } else {
+            page.lines(&entries, &clock).iter().for_each(|line| say::out(line));
+        }
+        if !args.follow {
+            return Ok(ExitCode::SUCCESS);
+        }
+        since = entries.last().map_or(since, |e| e.revision);
+        if tokio::time::timeout(LOOK, say::unheard()).await.is_ok() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        // Agents that are away for a while are no reason to stop: that is when people follow.
+        entries = history::since(client, since).await.unwrap_or_default();
+    }
+}
+
+/// What was printed last: headings are printed once.
+struct Page {
+    width: usize,
+    term: Option<u64>,
+    date: Option<String>,
+}
+
+impl Page {
+    fn new(width: usize) -> Page {
+        Page { width, term: None, date: None }
+    }
+
+    fn lines(&mut self, entries: &[Entry], clock: &Clock) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.date.is_none() && !entries.is_empty() {
+            lines.push(clock.says());
+        }
+        let by = entries.iter().map(|e| e.by.chars().count()).max().unwrap_or(0);
+        for (i, e) in entries.iter().enumerate() {
+            if self.term != Some(e.term) {
+                lines.push(heading(&entries[i..], self.term.is_some(), clock));
+                self.term = Some(e.term);
+            }
+            let date = clock.date(e.at_ms);
+            let known = self.date.clone().unwrap_or_else(|| clock.date(clock.now_ms));
+            if date != known {
+                lines.push(format!("  {date}"));
+            }
+            self.date = Some(date);
+            let start = format!("  {}  {:<by$}  ", clock.fine(e.at_ms), e.by);
+            let indent = start.chars().count();
+            let text = words::wrap(&e.what, self.width.saturating_sub(indent));
+            let margin = |n: usize| if n == 0 { start.clone() } else { " ".repeat(indent) };
+            lines.extend(text.iter().enumerate().map(|(n, l)| format!("{}{l}", margin(n))));
+        }
+        lines
+    }
+}
+
+/// Of the term that `rest` begins with. How long it lasted is told where its beginning was seen.
+fn heading(rest: &[Entry], seen: bool, clock: &Clock) -> String {
+    let Some(first) = rest.first() else { return String::new() };
+    let next = rest.iter().find(|e| e.term != first.term);
+    match next {
+        Some(next) if seen => {
+            format!("Term {}, for {}", first.term, lasted(next.at_ms.saturating_sub(first.at_ms)))
+        }
+        None if seen => format!("Term {}, since {}", first.term, clock.time(first.at_ms)),
+        Some(_) | None => format!("Term {}", first.term),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::top::tests::{AT, events};
+
+    #[test]
+    fn events_stand_below_their_term_and_their_day() {
+        let mut page = Page::new(60);
+        let said = page.lines(&events(), &Clock::utc(AT)).join("\n");
+        assert_eq!(said, include_str!("../top/frames/history.txt").trim_end(), "\n{said}");
+        assert!(page.lines(&[], &Clock::utc(AT)).is_empty());
+    }
+}

@@ -1,0 +1,256 @@
+//! `settings`: the cluster's settings, in one place for all members. Whatever changes them goes
+//! the same way: read, change, have every member's PostgreSQL judge it, agree.
+
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use api::Client;
+use api::settings::{self, Body, Document, Restart, Taken};
+use cluster::Settings;
+
+use super::settings_text::edited;
+use crate::say;
+use crate::when::Clock;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    deed: Deed,
+}
+
+#[derive(clap::Subcommand)]
+enum Deed {
+    /// All of them, as text that 'edit' and 'diff' take.
+    Show,
+    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3000. An empty value undoes one.
+    Set {
+        /// NAME=VALUE.
+        #[arg(required = true, value_name = "NAME=VALUE")]
+        pairs: Vec<String>,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Change them in $EDITOR.
+    Edit {
+        /// Take the text of this file instead.
+        file: Option<String>,
+        #[command(flatten)]
+        how: How,
+    },
+    /// What the last change did, a revision's settings differ in, or a file would change.
+    Diff {
+        /// A revision of 'settings history', or a file.
+        with: Option<String>,
+    },
+    /// Which there were, since when, and by which agent they were replaced.
+    History,
+    /// Go back to those of before, or of a revision.
+    Undo {
+        /// As 'settings history' lists it.
+        revision: Option<u64>,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Who may connect: lines of pg_hba.conf for every member.
+    Hba(LineArgs),
+    /// Which system's user is which role: lines of pg_ident.conf for every member.
+    Ident(LineArgs),
+}
+
+#[derive(Clone, Copy, clap::Args)]
+struct How {
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(clap::Args)]
+struct LineArgs {
+    #[command(subcommand)]
+    deed: Option<LineDeed>,
+}
+
+#[derive(clap::Subcommand)]
+enum LineDeed {
+    /// Add a line after the others.
+    Add {
+        /// As it stands in the file.
+        line: String,
+        /// Before the others: the first that matches counts.
+        #[arg(long)]
+        first: bool,
+        #[command(flatten)]
+        how: How,
+    },
+    /// Take a line out.
+    Remove {
+        /// As it stands in the file.
+        line: String,
+        #[command(flatten)]
+        how: How,
+    },
+}
+
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    // Who is cut off answers with what it knew.
+    let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    match &args.deed {
+        Deed::Show if json => say::out(&serde_json::to_string(&now)?),
+        Deed::Show => say::out(settings::to_text(&now.settings, now.since).trim_end()),
+        Deed::Diff { with } => diff(&now, with.as_deref(), json)?,
+        Deed::History if json => say::out(&serde_json::to_string(&now.old)?),
+        Deed::History => history(&now),
+        Deed::Set { pairs, how } => {
+            let mut wanted = now.settings.clone();
+            for pair in pairs {
+                let Some((name, value)) = pair.split_once('=') else {
+                    bail!("TAN0031: '{pair}' says no value: write NAME=VALUE. Nothing was changed");
+                };
+                let set = settings::set(&mut wanted, name, value);
+                set.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?;
+            }
+            tell(&put(client, wanted, now.since, *how).await?, json)?;
+        }
+        Deed::Edit { file, how } => {
+            let Some(text) = edited(&now, file.as_deref())? else {
+                say::out("Nothing was changed.");
+                return Ok(ExitCode::SUCCESS);
+            };
+            let asked = put(client, text.settings.clone(), text.from, *how).await;
+            tell(&asked.map_err(|why| text.kept(&why))?, json)?;
+            text.forget();
+        }
+        Deed::Undo { revision, how } => {
+            let wanted = match revision {
+                Some(revision) => of_revision(&now, *revision)?.clone(),
+                None => match now.old.last() {
+                    Some(old) => old.settings.clone(),
+                    None => bail!("TAN0032: there are no settings to go back to. Nothing was changed"),
+                },
+            };
+            tell(&put(client, wanted, now.since, *how).await?, json)?;
+        }
+        Deed::Hba(args) => lines(client, &now, |s| &mut s.hba, args, json).await?,
+        Deed::Ident(args) => lines(client, &now, |s| &mut s.ident, args, json).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn put(client: &Client, settings: Settings, from: u64, how: How) -> Result<Taken, api::ClientError> {
+    let body = Body { settings, from: Some(from), dry_run: how.dry_run };
+    client.send("PUT", "/v1/settings", &body).await
+}
+
+/// Shows, adds or removes lines of one of the two files.
+async fn lines(
+    client: &Client,
+    now: &Document,
+    of: impl Fn(&mut Settings) -> &mut Vec<String>,
+    args: &LineArgs,
+    json: bool,
+) -> Result<()> {
+    let mut wanted = now.settings.clone();
+    let lines = of(&mut wanted);
+    let how = match &args.deed {
+        None if json => {
+            say::out(&serde_json::to_string(lines)?);
+            return Ok(());
+        }
+        None => {
+            lines.iter().for_each(|line| say::out(line));
+            return Ok(());
+        }
+        Some(LineDeed::Add { line, first, how }) => {
+            let line = line.trim().to_string();
+            if lines.contains(&line) {
+                bail!("TAN0033: that line is there already. Nothing was changed");
+            }
+            lines.insert(if *first { 0 } else { lines.len() }, line);
+            *how
+        }
+        Some(LineDeed::Remove { line, how }) => {
+            // However it is spaced.
+            let words = |text: &str| text.split_whitespace().map(ToString::to_string).collect::<Vec<_>>();
+            let before = lines.len();
+            lines.retain(|l| words(l) != words(line));
+            if lines.len() == before {
+                bail!("TAN0033: there is no such line of the cluster's. Nothing was changed");
+            }
+            *how
+        }
+    };
+    tell(&put(client, wanted, now.since, how).await?, json)
+}
+
+fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
+    let known = now.old.iter().map(|old| (old.since, &old.settings));
+    let found = known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision);
+    match found {
+        Some((_, settings)) => Ok(settings),
+        None => bail!(
+            "TAN0032: no settings of revision {revision} are kept. 'tanist settings history' lists them"
+        ),
+    }
+}
+
+fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
+    let changes = match with.map(|with| (with, with.parse::<u64>())) {
+        None => now.old.last().map(|old| old.settings.differences(&now.settings)).unwrap_or_default(),
+        Some((_, Ok(revision))) => of_revision(now, revision)?.differences(&now.settings),
+        Some((file, Err(_))) => now.settings.differences(&super::settings_text::read(file)?),
+    };
+    if json {
+        say::out(&serde_json::to_string(&changes)?);
+    } else if changes.is_empty() {
+        say::out("Nothing differs.");
+    } else {
+        changes.iter().for_each(|line| say::out(line));
+    }
+    Ok(())
+}
+
+/// Newest first.
+fn history(now: &Document) {
+    let clock = Clock::here();
+    let mut rows = vec![["REVISION", "SINCE", "BY", "CHANGED"].map(ToString::to_string).to_vec()];
+    let next =
+        now.old.iter().skip(1).map(|old| (old.since, &old.settings)).chain([(now.since, &now.settings)]);
+    let mut all: Vec<Vec<String>> = Vec::new();
+    for (old, (since, settings)) in now.old.iter().zip(next) {
+        let when = format!("{} {}", clock.date(old.until_ms), clock.time(old.until_ms));
+        all.push(vec![
+            since.to_string(),
+            when,
+            old.by.to_string(),
+            old.settings.differences(settings).join("; "),
+        ]);
+    }
+    let first = now.old.first().map_or(now.since, |old| old.since);
+    rows.extend(all.into_iter().rev());
+    rows.push(vec![first.to_string(), String::new(), String::new(), "the oldest that is kept".to_string()]);
+    say::out(&say::table(&rows));
+}
+
+fn tell(taken: &Taken, json: bool) -> Result<()> {
+    if json {
+        say::out(&serde_json::to_string(taken)?);
+        return Ok(());
+    }
+    say::out(&format!("{}.", crate::words::sentence(&taken.said).trim_end_matches('.')));
+    taken.changes.iter().for_each(|line| say::out(&format!("  {line}")));
+    for (node, why) in &taken.unasked {
+        say::out(&format!("{node} could not be asked ({why}). It gets them when it is back."));
+    }
+    if !taken.restart.is_empty() {
+        say::out("PostgreSQL takes these only when it starts, so they wait for a restart:");
+        say::out(settings::restart_words(&taken.restart).trim_end());
+        say::out(advice(&taken.restart));
+    }
+    Ok(())
+}
+
+/// How to restart for them: limits that rise and limits that fall take opposite orders.
+fn advice(restart: &[Restart]) -> &'static str {
+    let has = |order| restart.iter().any(|r| r.leader_first == Some(order));
+    if has(true) && has(false) { "'tanist restart', twice, does it." } else { "'tanist restart' does it." }
+}

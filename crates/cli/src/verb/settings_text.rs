@@ -1,0 +1,87 @@
+//! Settings as text in a file: from an editor, or from somebody's own. What is refused is kept, so
+//! that nobody types twice.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, anyhow, bail};
+use api::ClientError;
+use api::settings::{Document, from_text, revision_of, to_text};
+use cluster::Settings;
+
+/// Settings from a text.
+pub struct Text {
+    /// What it says.
+    pub settings: Settings,
+    /// The revision that it was made from.
+    pub from: u64,
+    path: PathBuf,
+    /// We made the file, and remove it.
+    ours: bool,
+}
+
+/// The text of `file`, or what an editor makes of the settings in force; `None`: it left them.
+pub fn edited(now: &Document, file: Option<&str>) -> Result<Option<Text>> {
+    if let Some(file) = file {
+        let text = load(file)?;
+        let from = revision_of(&text).unwrap_or(now.since);
+        return Ok(Some(Text { settings: parsed(&text, file)?, from, path: file.into(), ours: false }));
+    }
+    let path = std::env::temp_dir().join(format!("tanist-settings-{}.toml", std::process::id()));
+    let before = to_text(&now.settings, now.since);
+    // It may hold passwords.
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+    let written = file.and_then(|mut file| file.write_all(before.as_bytes()));
+    written.with_context(|| format!("TAN0030: '{}' can't be written", path.display()))?;
+    let editor = ["VISUAL", "EDITOR"].iter().find_map(std::env::var_os).unwrap_or_else(|| "vi".into());
+    // An editor's variable may hold words of its own.
+    let shell = "exec $TANIST_EDITOR \"$1\"";
+    let ended =
+        Command::new("sh").args(["-c", shell, "sh"]).arg(&path).env("TANIST_EDITOR", &editor).status();
+    if !ended.is_ok_and(|status| status.success()) {
+        let _ = std::fs::remove_file(&path);
+        bail!("TAN0034: the editor {} failed. Nothing was changed; $EDITOR names another", editor.display());
+    }
+    let name = path.display().to_string();
+    let text = load(&name)?;
+    if text == before {
+        let _ = std::fs::remove_file(&path);
+        return Ok(None);
+    }
+    let settings = parsed(&text, &name).map_err(|why| anyhow!("{why}. {}", again(&name)))?;
+    Ok(Some(Text { settings, from: now.since, path, ours: true }))
+}
+
+/// The settings that a file says.
+pub fn read(file: &str) -> Result<Settings> {
+    parsed(&load(file)?, file)
+}
+
+fn load(file: &str) -> Result<String> {
+    std::fs::read_to_string(file).with_context(|| format!("TAN0030: '{file}' can't be read"))
+}
+
+fn parsed(text: &str, file: &str) -> Result<Settings> {
+    from_text(text).map_err(|why| anyhow!("TAN0030: '{file}' says no settings: {why}"))
+}
+
+fn again(file: &str) -> String {
+    format!("Your text is kept; 'tanist settings edit {file}' takes it when it is mended")
+}
+
+impl Text {
+    /// What to say where it was refused.
+    pub fn kept(&self, why: &ClientError) -> anyhow::Error {
+        anyhow!("{why}. {}", again(&self.path.display().to_string()))
+    }
+
+    /// It was taken.
+    pub fn forget(&self) {
+        if self.ours {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! `site`: a second site beside the first, and how the two change places.
+//!
+//! ```text
+//!   the second site's members get votes, and acknowledge ▶ one of them leads ▶ the others have none any more
+//! ```
+//! Each step is a change that could be made by hand, and leaves a cluster that is whole. What a site is
+//! is seen by who has no vote, and that changes on the way: so one that was broken off is gone on with by
+//! the names of its servers, `--to`, which every step is told by and may be told again.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use api::status::MemberStatus;
+use api::verbs::{Done, SwitchoverBody, TagsBody};
+use api::{Client, Status};
+use cluster::NodeId;
+
+use crate::say;
+use crate::verb::change::{current, tell};
+use crate::verb::settled::{Verb, settled};
+
+/// Longest that the second site's members may take to acknowledge commits.
+const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(100);
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    deed: Option<Deed>,
+}
+
+#[derive(clap::Subcommand)]
+enum Deed {
+    /// Who stands where, and how far behind; the same as 'tanist site'.
+    Show,
+    /// The second site becomes the first, with nothing lost, and the first the second.
+    Move {
+        /// Its servers, to go on with a move that was broken off.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        to: Vec<String>,
+        /// Only say what would happen.
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    let status = current(client).await?;
+    match &args.deed {
+        None | Some(Deed::Show) => {
+            let [first, second] = sites(&status);
+            if json {
+                let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
+                let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
+                say::out(&all.to_string());
+            } else {
+                say::out(&shown(&first, &second));
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Some(Deed::Move { to, dry_run }) => exchange(client, &status, to, *dry_run, json).await,
+    }
+}
+
+/// The first site and the second, which is marked by having no vote.
+fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
+    let (second, first) = status.members.iter().cloned().partition(|m| m.tags.contains_key("no_vote"));
+    [first, second]
+}
+
+fn shown(first: &[MemberStatus], second: &[MemberStatus]) -> String {
+    if second.is_empty() {
+        return "There is one site. 'tanist member add NAME --no-vote' begins a second one.".into();
+    }
+    let mut rows = vec![["site", "server", "role", "state", "lacks"].map(ToString::to_string).to_vec()];
+    for (site, members) in [("first", first), ("second", second)] {
+        rows.extend(members.iter().map(|m| {
+            let lacks = match m.lag_bytes {
+                _ if m.role == "leader" => String::new(),
+                None => "not known".into(),
+                Some(bytes) => format!("{bytes} bytes, {} ms", m.replay_lag_ms.unwrap_or_default()),
+            };
+            vec![site.into(), m.name.clone(), m.role.clone(), m.state.clone(), lacks]
+        }));
+    }
+    say::table(&rows)
+}
+
+fn names(members: &[MemberStatus]) -> String {
+    members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// The servers of `to`, or of the second site, and the others.
+fn chosen(status: &Status, to: &[String]) -> Result<[Vec<MemberStatus>; 2]> {
+    if to.is_empty() {
+        return Ok(sites(status));
+    }
+    if let Some(unknown) = to.iter().find(|name| status.members.iter().all(|m| m.name != **name)) {
+        bail!("TAN0050: there is no {unknown}. Nothing was changed; 'tanist site' shows who is there");
+    }
+    let (second, first) = status.members.iter().cloned().partition(|m| to.contains(&m.name));
+    Ok([first, second])
+}
+
+async fn exchange(
+    client: &Client,
+    before: &Status,
+    to: &[String],
+    dry_run: bool,
+    json: bool,
+) -> Result<ExitCode> {
+    let [first, second] = chosen(before, to)?;
+    let able: Vec<&MemberStatus> = second
+        .iter()
+        .filter(|m| m.role == "leader" || m.role == "standby" && m.state == "streaming")
+        .collect();
+    let needed = before.sync.acks as usize + 1;
+    if able.len() < needed {
+        bail!(
+            "TAN0050: the second site has {} servers that stream, and it takes {needed} to lead from there and acknowledge. Nothing was changed; 'tanist site' shows who is there",
+            able.len()
+        );
+    }
+    let what = format!("{} become the first site, {} the second", names(&second), names(&first));
+    if dry_run {
+        return tell(&Done { said: format!("it would be done: {what}"), term: before.term, dry_run }, json);
+    }
+    let all: Vec<&str> = second.iter().map(|m| m.name.as_str()).collect();
+    eprintln!("If this is broken off, go on with: tanist site move --to {}", all.join(","));
+    for m in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
+        set(client, &m.name, false).await?;
+    }
+    let done = lead(client, before, &second).await?;
+    for m in first.iter().filter(|m| !m.tags.contains_key("no_vote")) {
+        retire(client, &m.name).await?;
+    }
+    tell(&Done { said: format!("{}; {what}", done.said), ..done }, json)
+}
+
+/// One of `second` leads, if none does yet.
+async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<Done> {
+    if let Some(m) = second.iter().find(|m| m.role == "leader") {
+        return Ok(Done {
+            said: format!("{} leads there already", m.name),
+            term: before.term,
+            dry_run: false,
+        });
+    }
+    let leader = NodeId::new(&acknowledges(client, second).await?)?;
+    let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };
+    client.send::<Done>("POST", "/v1/switchover", &body).await?;
+    settled(client, before, Verb::Switchover, Some(&leader)).await
+}
+
+async fn set(client: &Client, name: &str, second: bool) -> Result<()> {
+    let upstream = (!second).then(String::new);
+    let tags = TagsBody { no_vote: Some(second), upstream, ..TagsBody::default() };
+    client.send::<Done>("POST", &format!("/v1/members/{name}/tags"), &tags).await?;
+    Ok(())
+}
+
+/// Takes the vote of one that has just led or acknowledged: the others must have taken over first.
+async fn retire(client: &Client, name: &str) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        match set(client, name, true).await {
+            Err(_) if began.elapsed() < ACKNOWLEDGE_LIMIT => tokio::time::sleep(LOOK).await,
+            done => return done,
+        }
+    }
+}
+
+/// The first of `second` that commits wait for: it lacks nothing.
+async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String> {
+    let began = Instant::now();
+    while began.elapsed() < ACKNOWLEDGE_LIMIT {
+        let now = current(client).await?;
+        let there = |m: &&MemberStatus| m.sync && second.iter().any(|s| s.name == m.name);
+        if let Some(found) = now.members.iter().find(there) {
+            return Ok(found.name.clone());
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    bail!(
+        "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move --to NAMES' goes on, 'tanist member set NAME --no-vote' goes back"
+    )
+}

@@ -1,0 +1,177 @@
+//! `steer`: HAProxy, PgBouncer and the DNS learn at once who leads.
+//!
+//! Runs beside them, as they stand where no agent does. It hears the agents as a proxy of ours does.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use api::host_config::ConfigError;
+use neighbours::{Address, Scene, Standing, Steered, dns, haproxy, pgbouncer};
+use proxy::config::Cluster;
+use proxy::file_mode::{NOT_OWNER, OTHERS, open_to};
+use proxy::follow::Follower;
+use proxy::merge::{Merged, WORD_AGE_MAX};
+use route::routes::{Role, RouteMember};
+use serde::Deserialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{interval, timeout};
+
+/// Longest that we stay after the order to end, for PgBouncer's clients not to be left on hold.
+const END_LIMIT: Duration = Duration::from_secs(6);
+/// How often we look whether our certificate was renewed.
+const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Whom to tell, and of which cluster (TOML).
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+/// Whom to tell, and of which cluster.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Config {
+    cluster: Known,
+    haproxy: Option<haproxy::Backend>,
+    pgbouncer: Option<pgbouncer::PgBouncer>,
+    dns: Option<dns::Dns>,
+    dns_update: Option<dns::DnsUpdate>,
+}
+
+/// The cluster, as it stands in a proxy's configuration: there, or here.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+enum Known {
+    By(PathBuf),
+    As(Box<Cluster>),
+}
+
+impl Known {
+    fn cluster(self) -> Result<Cluster> {
+        let path = match self {
+            Known::As(cluster) => return Ok(*cluster),
+            Known::By(path) => path,
+        };
+        let why = "it has no [cluster]: 'tanist certs proxy' writes one that does";
+        proxy::Config::load(&path)?.cluster.ok_or_else(|| ConfigError::wrong(&path, why).into())
+    }
+}
+
+impl Config {
+    fn load(path: &Path) -> Result<Config, ConfigError> {
+        let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
+        let file = File::open(path).map_err(unreadable)?;
+        let text = io::read_to_string(&file).map_err(unreadable)?;
+        let wrong = |why: String| ConfigError::wrong(path, why);
+        let config: Config =
+            // Not the whole of it: that quotes the line, which may hold a password.
+            toml::from_str(&text).map_err(|e| wrong(e.message().to_string()))?;
+        let secret = text.contains("password");
+        let open = open_to(&file, OTHERS).map_err(unreadable)?;
+        if let Some(mode) = open.filter(|_| secret) {
+            return Err(wrong(format!("it holds a password, and its mode is {mode}: make it 0600")));
+        }
+        let Config { cluster: _, haproxy, pgbouncer, dns, dns_update } = &config;
+        if haproxy.is_none() && pgbouncer.is_none() && dns.is_none() && dns_update.is_none() {
+            return Err(wrong(
+                "it names none of [haproxy], [pgbouncer], [dns] and [dns_update]: there is nobody to tell"
+                    .to_string(),
+            ));
+        }
+        dns.as_ref().map_or(Ok(()), dns::Dns::check).map_err(wrong)?;
+        dns_update.as_ref().map_or(Ok(()), dns::DnsUpdate::check).map_err(wrong)?;
+        Ok(config)
+    }
+
+    /// Where the name server is told things, and the key for it.
+    fn name_server(&self) -> Result<Option<(dns::DnsUpdate, dns::Key)>, ConfigError> {
+        let Some(update) = &self.dns_update else { return Ok(None) };
+        let path = &update.key_file;
+        let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
+        let file = File::open(path).map_err(unreadable)?;
+        if let Some(mode) = open_to(&file, NOT_OWNER).map_err(unreadable)? {
+            return Err(ConfigError::wrong(
+                path,
+                format!("it is a key, and its mode is {mode}: make it 0600"),
+            ));
+        }
+        let key = dns::Key::parse(&io::read_to_string(&file).map_err(unreadable)?);
+        Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
+    }
+}
+
+/// Tells them until it is told to end.
+pub async fn run(args: &Args) -> Result<ExitCode> {
+    super::run::log_to_stderr();
+    let config = Config::load(&args.config)?;
+    let name_server = config.name_server()?;
+    let cluster = config.cluster.cluster()?;
+    let sockets = match &config.dns {
+        Some(dns) => Some(dns::Sockets::bind(dns).await?),
+        None => None,
+    };
+    let identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key)?;
+    let follower = Follower::start(identity.clone(), &cluster.agents);
+    let (tell, scene) = watch::channel(Scene::default());
+    let drained = Steered::board();
+    let mut told = drained.subscribe();
+    let mut tasks = JoinSet::new();
+    if let Some(haproxy) = config.haproxy {
+        tasks.spawn(haproxy::steer(haproxy, Steered::new("haproxy", scene.clone(), &drained)));
+    }
+    if let Some(pgbouncer) = config.pgbouncer {
+        tasks.spawn(pgbouncer::steer(pgbouncer, Steered::new("pgbouncer", scene.clone(), &drained)));
+    }
+    if let Some((dns, sockets)) = config.dns.zip(sockets) {
+        tasks.spawn(dns::serve(dns, sockets, Steered::new("dns", scene.clone(), &drained)));
+    }
+    if let Some((to, key)) = name_server {
+        tasks.spawn(dns::update(to, key, Steered::new("name server", scene, &drained)));
+    }
+    let (mut end, mut routes) = (signal(SignalKind::terminate())?, follower.routes());
+    // Counted apart from what is heard: that is news more often than this.
+    let mut renewal = interval(CERTIFICATES_EVERY);
+    loop {
+        tokio::select! {
+            _ = end.recv() => break,
+            _ = tokio::signal::ctrl_c() => break,
+            changed = routes.changed() => {
+                changed?;
+                let now = as_scene(&routes.borrow_and_update());
+                tell.send_if_modified(|scene| std::mem::replace(scene, now.clone()) != now);
+            }
+            changed = told.changed() => {
+                changed?;
+                follower.set_drained(neighbours::all_drained(&told.borrow_and_update()));
+            }
+            _ = renewal.tick() => drop(identity.refresh()),
+        }
+    }
+    drop(tell);
+    let _ = timeout(END_LIMIT, async { while tasks.join_next().await.is_some() {} }).await;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn as_scene(merged: &Merged) -> Scene {
+    let leader = merged.leader.as_ref();
+    let data = merged.members.iter().filter(|m| matches!(m.role, Role::Leader | Role::Standby));
+    let standing = |m: &RouteMember| {
+        let readable = m.role == Role::Standby && m.streaming && !m.maintenance && !m.unreachable;
+        Some(Standing { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
+    };
+    Scene {
+        cluster: merged.cluster.clone(),
+        term: merged.term,
+        leader: leader.and_then(|l| Some((l.name.to_string(), Address::parse(&l.postgres)?))),
+        leaving: merged.handing_over,
+        is_heard: merged.heard.values().any(|age| *age <= WORD_AGE_MAX),
+        servers: data.filter_map(standing).collect(),
+    }
+}

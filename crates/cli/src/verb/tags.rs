@@ -1,0 +1,78 @@
+//! What kind of replica a member is, as flags: the same for `member add` and `member set`.
+
+use api::verbs::TagsBody;
+
+/// Longest delay that can be written: a hundred days.
+const DELAY_MAX_S: u32 = 100 * 86_400;
+
+#[derive(clap::Args)]
+pub struct TagArgs {
+    /// It never leads by itself, only if you name it.
+    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    no_failover: Option<bool>,
+    /// Of equals the one with the highest leads.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    priority: Option<i32>,
+    /// Where it stands: a data centre, a rack. '' for nowhere in particular.
+    #[arg(long)]
+    zone: Option<String>,
+    /// No commit waits for it.
+    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    no_sync: Option<bool>,
+    /// A member of a second site: no vote, no acknowledgement, and it leads only if you name it.
+    #[arg(long, value_name = "YES", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    no_vote: Option<bool>,
+    /// It shows the database as it was so long ago: 90s, 30m, 1h, 2d; 0 for now.
+    #[arg(long, value_name = "TIME", value_parser = delay)]
+    delay: Option<u32>,
+    /// Stream from this member's server while that is well; 'leader' for the leader's.
+    #[arg(long, value_name = "NODE")]
+    upstream: Option<String>,
+}
+
+impl TagArgs {
+    pub fn body(&self) -> TagsBody {
+        TagsBody {
+            no_failover: self.no_failover,
+            priority: self.priority,
+            zone: self.zone.clone(),
+            no_sync: self.no_sync,
+            no_vote: self.no_vote,
+            delay_s: self.delay,
+            upstream: self.upstream.clone().map(|u| if u == "leader" { String::new() } else { u }),
+        }
+    }
+}
+
+/// Seconds of `90s`, `30m`, `1h`, `2d`, or of a bare number.
+fn delay(text: &str) -> Result<u32, String> {
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit = match &text[digits.len()..] {
+        "" | "s" => 1,
+        "m" | "min" => 60,
+        "h" => 3_600,
+        "d" => 86_400,
+        _ => return Err("write 90s, 30m, 1h or 2d".to_string()),
+    };
+    let count: u32 = digits.parse().map_err(|_| "write 90s, 30m, 1h or 2d".to_string())?;
+    count.checked_mul(unit).filter(|s| *s <= DELAY_MAX_S).ok_or("that is too long".to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delays_are_read_as_they_are_typed() {
+        let read = |text| delay(text).ok();
+        assert_eq!(
+            (read("90s"), read("30m"), read("1h"), read("2d")),
+            (Some(90), Some(1800), Some(3600), Some(172_800))
+        );
+        assert_eq!(
+            (read("0"), read("60"), read("h"), read("1 week"), read("-1h")),
+            (Some(0), Some(60), None, None, None)
+        );
+        assert_eq!(read("99999999999d"), None);
+    }
+}

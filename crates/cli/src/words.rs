@@ -1,0 +1,155 @@
+//! The first answers in words, the same in `status` and in `top`: can we write
+//! right now, and what would the next failure cost.
+
+use api::Status;
+use api::proxies::ProxyStatus;
+use api::upkeep::PlanStatus;
+use api::verbs::Problem;
+
+use crate::when::Clock;
+
+/// Nobody acknowledges what the leader commits (errors/TAN0626.md).
+const UNACKNOWLEDGED: &str = "TAN0626";
+/// No writes are taken (errors/TAN0610.md): the first answer says so already.
+const SAID_FIRST: &str = "TAN0610";
+
+/// Whether writes are taken, who leads, since when.
+pub fn lead(s: &Status, clock: &Clock) -> String {
+    let (at, term) = (clock.time(s.since_ms), s.term);
+    let zone = clock.zone(s.since_ms);
+    let (leader, lasts) = (s.leader.as_deref(), clock.since(s.since_ms));
+    let leads = |who: &str| format!("{who} leads since {at} {zone} (term {term})");
+    match (leader, s.phase.as_str()) {
+        (Some(who), _) if s.writable => format!("Writable. {}, for {lasts}.", leads(who)),
+        (Some(who), "open") if s.members.iter().any(|m| m.name == who && m.state == "unreachable") => {
+            format!("Not known whether writes are taken: {}, and its agent is not heard.", leads(who))
+        }
+        (Some(who), "open") if s.problems.iter().any(|p| p.code == UNACKNOWLEDGED) => {
+            format!("Not writable: {}, and too few standbys acknowledge its commits.", leads(who))
+        }
+        (Some(who), "open") => {
+            format!("Not writable: {}, and its server takes no writes now.", leads(who))
+        }
+        (Some(who), _) => {
+            format!("Not writable: {who} was elected (term {term}) and opens its server, for {lasts}.")
+        }
+        (None, _) if term == 0 => "Not writable: there is no cluster yet.".to_string(),
+        (None, _) => format!("Not writable: choosing a leader (term {term}), for {lasts}."),
+    }
+}
+
+/// What the next failure would cost; `None` while that can't be foretold.
+pub fn outlook(s: &Status) -> Option<String> {
+    let words = Some(&s.outlook.words).filter(|w| !w.is_empty())?;
+    let next = s.outlook.successor.as_ref().filter(|_| s.outlook.may_fail > 0);
+    Some(next.map_or(words.clone(), |next| format!("{words} {next} would lead.")))
+}
+
+/// Whom commits wait for.
+pub fn rule(s: &Status) -> String {
+    let whom = match s.sync.acks {
+        0 => "the leader's disk alone".to_string(),
+        n => format!("any {n} of {}", s.sync.names.join(", ")),
+    };
+    format!("Commits wait for {whom} (durability {}).", s.durability)
+}
+
+/// What is being done and what is to be done later, a line each.
+pub fn upkeep(s: &Status, clock: &Clock) -> Vec<String> {
+    let restarts =
+        (!s.restarts.is_empty()).then(|| format!("Still to be restarted: {}.", s.restarts.join(", ")));
+    let plan = |p: &PlanStatus| {
+        format!("Planned for {} {}: {}.", clock.moment(p.at_ms), clock.zone(p.at_ms), p.what)
+    };
+    restarts.into_iter().chain(s.plans.iter().map(plan)).collect()
+}
+
+/// Who is in front, and how its clients fare.
+pub fn proxy(p: &ProxyStatus) -> String {
+    format!("proxy {} ({}): {}", p.name, p.listens, p.words())
+}
+
+/// A problem: what is wrong, unless the first answer has said it, and what to do.
+pub fn problem(s: &Status, p: &Problem) -> (Option<String>, String) {
+    let first = p.what.split(' ').next().unwrap_or_default();
+    // Names keep their letters.
+    let named = s.members.iter().any(|m| m.name == first);
+    let what = if named { format!("{}.", p.what) } else { sentence(&p.what) };
+    (Some(what).filter(|_| p.code != SAID_FIRST), format!("{} ({})", sentence(&p.advice), p.code))
+}
+
+/// With its first letter large and a full stop: advice begins small, as it follows a code.
+pub fn sentence(text: &str) -> String {
+    let mut letters = text.chars();
+    let first: String = letters.next().map(|c| c.to_uppercase().collect()).unwrap_or_default();
+    format!("{first}{}.", letters.as_str())
+}
+
+/// Text in lines of at most `width` characters, broken between words where it can be.
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    let mut used = 0;
+    for word in text.split_whitespace() {
+        let long = word.chars().count();
+        if used > 0 && used + 1 + long > width {
+            lines.push(String::new());
+            used = 0;
+        }
+        let line = lines.last_mut().expect("it begins with one");
+        if used > 0 {
+            line.push(' ');
+            used += 1;
+        }
+        line.push_str(word);
+        used += long;
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::status::MemberStatus;
+
+    fn said(writable: bool, phase: &str, leader: Option<&str>, change: impl Fn(&mut Status)) -> String {
+        let mut status = Status { writable, phase: phase.into(), term: 7, ..Status::default() };
+        (status.leader, status.since_ms) = (leader.map(Into::into), 50_602_000);
+        change(&mut status);
+        lead(&status, &Clock::utc(50_614_000))
+    }
+
+    #[test]
+    fn the_first_sentence_says_no_more_than_is_known() {
+        let plain = |_: &mut Status| {};
+        let deaf = |s: &mut Status| {
+            s.members =
+                vec![MemberStatus { name: "n2".into(), state: "unreachable".into(), ..Default::default() }];
+        };
+        let alone = |s: &mut Status| {
+            s.problems = vec![Problem { code: "TAN0626".into(), what: String::new(), advice: String::new() }];
+        };
+        let n2 = Some("n2");
+        assert_eq!(
+            said(true, "open", n2, plain),
+            "Writable. n2 leads since 14:03:22 UTC (term 7), for 12 s."
+        );
+        assert!(said(false, "open", n2, deaf).starts_with("Not known whether writes are taken: n2"));
+        assert!(said(false, "open", n2, alone).ends_with("too few standbys acknowledge its commits."));
+        assert!(said(false, "open", n2, plain).ends_with("its server takes no writes now."));
+        assert!(
+            said(false, "elected", n2, plain)
+                .ends_with("n2 was elected (term 7) and opens its server, for 12 s.")
+        );
+        assert_eq!(
+            said(false, "revoking", None, plain),
+            "Not writable: choosing a leader (term 7), for 12 s."
+        );
+    }
+
+    #[test]
+    fn text_is_broken_between_words() {
+        assert_eq!(wrap("one two three", 8), ["one two", "three"]);
+        assert_eq!(wrap("incomprehensibilities are", 8), ["incomprehensibilities", "are"]);
+        assert_eq!(wrap("", 8), [""]);
+    }
+}
