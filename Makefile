@@ -26,10 +26,13 @@ test: ## all that CI runs: installs what the tests need, then check, then real s
 storm: ## whole clusters by chance, a fixed set of seeds (SEEDS=1..5001)
 	cargo run --locked --release --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## what takes too long for `make test`: storms for HOURS=n, and conformance on PostgreSQL 16, 17 and 18
+soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on PostgreSQL 16, 17 and 18, whole clusters on 17, and the handbook's long pages
 	@tools/soak $(or $(HOURS),1)
 	@tools/install test
 	@tools/conformance
+	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package drill --test e2e -- --test-threads 1 failover:: settings:: upkeep:: slots::
+	@cargo build --locked --quiet --package cli
+	@tools/handbook --soak
 
 bench: ## every figure of docs/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
 	@tools/install bench
@@ -50,4 +53,4 @@ install: release ## put the binary into $(PREFIX)/bin
 	install -D -m 755 $(BINARY) $(DESTDIR)$(PREFIX)/bin/tanist
 
 release:
-	cargo build --locked --release --package cli
+	@tools/release

@@ -31,6 +31,7 @@ class Contender:
     tls = ""  # how a client begins TLS, in the words of `wire.connect`
     writes_only = False  # whether it differs from another contender only in how it treats writes
     pools = False  # whether it needs fewer server connections than it has clients
+    ends_by = signal.SIGKILL  # at once: it has nothing to save, and some would wait for their clients
 
     def __init__(self, place):
         self.place, self.process, self.is_up = place, None, False
@@ -72,9 +73,8 @@ class Contender:
         return processes.family(self.process.pid) if self.process else []
 
     def stop(self):
-        """At once: it has nothing to save, and some would wait for their clients."""
         if self.process:
-            processes.end(self.process, signal.SIGKILL)
+            processes.end(self.process, self.ends_by)
         self.process, self.is_up = None, False
 
     def write(self, name, text):
@@ -211,6 +211,7 @@ size = {size}
 
 class Tanist(Contender):
     name, what, needs, pools = "tanist", "Tanist's proxy", "build the release", True
+    ends_by = signal.SIGTERM  # or tools/profile would get no record of its run
     tls = "asked"
     more = ""  # lines for the table [pool]
 

@@ -67,4 +67,4 @@ async function fails(promise, code) {
   throw new Error(`no error ${code}`);
 }
 
-module.exports = { url, mode, pids, same, elsewhere, run, fails };
+module.exports = { url, option, mode, pids, same, elsewhere, run, fails };

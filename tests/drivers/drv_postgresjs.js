@@ -1,9 +1,13 @@
 // postgres.js: pipelines by default, prepared statements by default, its transactions, cursors, LISTEN, COPY.
+// `--package postgres3` tries its version 3, which is still in wide use.
 "use strict";
-const postgres = require("postgres");
 const { Readable } = require("node:stream");
 const { pipeline } = require("node:stream/promises");
-const { url, pids, same, elsewhere, run, fails } = require("./checks.js");
+const { url, option, pids, same, elsewhere, run, fails } = require("./checks.js");
+
+const name = option("--package", "postgres");
+const loaded = require(name);
+const postgres = loaded.default ?? loaded; // version 4 is a module of the new kind
 
 const connect = (more = {}) => postgres(url, { max: 1, onnotice: () => {}, ...more });
 
@@ -12,7 +16,7 @@ async function pid(sql) {
   pids.add(row.pid);
 }
 
-run("postgres.js", {
+run(name === "postgres" ? "postgres.js" : name, {
   "values and types": async () => {
     const sql = connect();
     const [row] = await sql`select ${1}::int as a, ${"ä'"}::text as b, ${[1, 2]}::int[] as c, ${sql.json({ x: 1 })}::jsonb as d`;

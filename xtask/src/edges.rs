@@ -21,6 +21,8 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("rds", &["cluster"]),
     ("neighbours", &["cluster"]),
     ("store", &["consensus", "peers", "cluster"]),
+    // It thinks, about documents of the API.
+    ("doctor", &["api"]),
     // Programs.
     ("agent", &["failover", "store", "peers", "postgres", "rds", "neighbours", "api", "cluster"]),
     ("proxy", &["route", "wire", "peers", "api", "cluster"]),
@@ -35,6 +37,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
             "agent",
             "proxy",
             "drill",
+            "doctor",
             "sim",
             "store",
             "peers",

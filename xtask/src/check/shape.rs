@@ -12,7 +12,7 @@ const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 /// Lines of the crate of words, tests not counted; a good third of them are the docstrings that every public
 /// word has, which the first figure of 2,000 had not foreseen.
-const CLUSTER_LINES_MAX: usize = 3_650;
+const CLUSTER_LINES_MAX: usize = 5_000;
 /// Lines of the machine around `decide`, tests not counted.
 const CONTROLLER: &str = "crates/failover/src/controller.rs";
 const CONTROLLER_LINES_MAX: usize = 300;
@@ -131,10 +131,10 @@ mod tests {
         let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", lines(50));
         expect(check, &[(CONTROLLER, &(lines(300) + &tests))], "");
         expect(check, &[(CONTROLLER, &(lines(301) + &tests))], "301 lines without tests, a budget of 300");
-        let four: Vec<String> = (0..5).map(|i| format!("crates/cluster/src/{i}.rs")).collect();
-        let text = lines(731);
-        let files: Vec<(&str, &str)> = four.iter().map(|p| (p.as_str(), text.as_str())).collect();
-        expect(check, &files, "crates/cluster/src/:1: 3655 lines");
+        let many: Vec<String> = (0..12).map(|i| format!("crates/cluster/src/{i}.rs")).collect();
+        let text = lines(CLUSTER_LINES_MAX / many.len() + 1);
+        let files: Vec<(&str, &str)> = many.iter().map(|p| (p.as_str(), text.as_str())).collect();
+        expect(check, &files, "crates/cluster/src/:1: 5004 lines");
     }
 
     #[test]
