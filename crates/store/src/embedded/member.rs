@@ -23,6 +23,9 @@ const TICKS_AT_ONCE: u32 = 2;
 /// Voters are compared with members this often.
 const SEATS_EVERY: Duration = Duration::from_millis(200);
 
+/// Longest that opening waits for the log to be applied: a disk that can't be written must not keep an agent from starting.
+const REPLAY_LIMIT: Duration = Duration::from_secs(1);
+
 /// The form of messages between members, which is their first byte.
 const FORM: u8 = 1;
 
@@ -88,7 +91,8 @@ struct Member {
     seats_at: Instant,
 }
 
-/// Starts the thread. It ends when every handle is gone.
+/// Starts the thread, which ends when every handle is gone. Returns once the log is applied: the state of the
+/// last snapshot may be many terms old, and nobody is to act on it.
 pub(super) fn spawn(parts: Parts) -> Wire {
     let (tx, rx) = channel();
     let Parts { identity, scribe, machine, disk, mut asks, state, health, say } = parts;
@@ -117,13 +121,27 @@ pub(super) fn spawn(parts: Parts) -> Wire {
         fold_now: false,
         seats_at: Instant::now(),
     };
-    let spawned = std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx));
+    let (replayed, replaying) = channel();
+    let spawned = std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx, &replayed));
     spawned.expect("a process that can't start a thread can't run an agent");
+    let _ = replaying.recv_timeout(REPLAY_LIMIT);
     Wire(tx)
 }
 
 impl Member {
-    fn run(mut self, inputs: &Receiver<Input>) {
+    fn run(mut self, inputs: &Receiver<Input>, replayed: &Sender<()>) {
+        let ended = self.work().and_then(|()| {
+            let _ = replayed.send(());
+            self.serve(inputs)
+        });
+        if let Err(why) = ended {
+            // Others would take what we say from here on for the word of somebody who agrees.
+            tracing::error!(%why, "the store of this node has stopped");
+            self.health.send_modify(|h| h.unfit = Some(why));
+        }
+    }
+
+    fn serve(&mut self, inputs: &Receiver<Input>) -> Result<(), Unfit> {
         let (mut ticked, mut heard) = (Instant::now(), Instant::now());
         if self.machine.voters().voters == [self.identity.raft_id] {
             self.machine.campaign();
@@ -137,7 +155,7 @@ impl Member {
                     self.take(input);
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             while let Ok(input) = inputs.try_recv() {
                 self.take(input);
@@ -156,14 +174,9 @@ impl Member {
                 self.repeat();
                 self.seats();
             }
-            if let Err(why) = self.work() {
-                // Others would take what we say from here on for the word of somebody who agrees.
-                tracing::error!(%why, "the store of this node has stopped");
-                self.health.send_modify(|h| h.unfit = Some(why));
-                return;
-            }
+            self.work()?;
             if self.state.is_closed() {
-                return;
+                return Ok(());
             }
         }
     }
