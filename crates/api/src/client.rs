@@ -1,5 +1,6 @@
 //! A small client of the HTTP API: one request, one answer, a time limit.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -68,7 +69,8 @@ impl Client {
 
     /// Asks every agent at once and takes the answer that ranks highest: one that
     /// is cut off still answers, with what it knew, and one that is gone does not
-    /// hold up the others.
+    /// hold up the others. Of equals the first in `urls` counts, so that two looks in a row, and the verb
+    /// that follows them, go by the same agent.
     ///
     /// # Errors
     /// As `send`.
@@ -78,12 +80,13 @@ impl Client {
         K: Ord,
     {
         let mut asked = tokio::task::JoinSet::new();
-        for url in &self.urls {
+        for (place, url) in self.urls.iter().enumerate() {
             let one = Client { urls: vec![url.clone()], token: self.token.clone() };
             let path = path.to_string();
-            asked.spawn(async move { one.get::<T>(&path).await });
+            asked.spawn(async move { one.get::<T>(&path).await.map(|answer| (answer, Reverse(place))) });
         }
-        let mut best: Option<T> = None;
+        let rank = |(answer, place): &(T, Reverse<usize>)| (rank(answer), *place);
+        let mut best = None;
         let mut last = ClientError::Unreachable(self.urls.join(", "));
         loop {
             let limit = if best.is_some() { OTHERS_LIMIT } else { ANSWER_LIMIT * 2 };
@@ -95,7 +98,7 @@ impl Client {
                 // Of many that can't be reached all are named.
                 Ok(Some(Ok(Err(ClientError::Unreachable(_))) | Err(_))) => {}
                 Ok(Some(Ok(Err(why)))) => last = why,
-                Ok(None) | Err(_) => return best.ok_or(last),
+                Ok(None) | Err(_) => return best.map(|(answer, _)| answer).ok_or(last),
             }
         }
     }
