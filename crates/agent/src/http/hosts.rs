@@ -22,21 +22,20 @@ use crate::shared::Picture;
 use crate::token::Token;
 use crate::welcome::agents;
 
-/// Others speak several times in so long: what they say of a node is that old at most.
-const ECHO: Duration = Duration::from_millis(500);
+/// So long after its last word nobody counts a node as heard: others speak several times in half a second.
+const ECHO: Duration = Duration::from_millis(HEARD_LATELY_MS + 500);
 /// A token is good for an hour.
 pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 /// Agents that a token names: enough for one to be there, and it stays a line.
 const ASK_MAX: usize = 4;
 
-/// Who has just been shown as unreachable may have been heard by others a moment longer: what they remember
-/// of it is waited for, so that it is not refused as alive.
+/// A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
+/// is waited out, so that only one that goes on speaking is refused.
 async fn wait_for_echoes(desk: &Desk, name: &NodeId) -> Arc<Picture> {
     let began = Instant::now();
     loop {
         let picture = desk.shared.picture();
-        let by_us = picture.reports.get(name).is_some_and(|(_, age)| *age < HEARD_LATELY_MS);
-        if by_us || !is_heard(&picture, name) || began.elapsed() > ECHO {
+        if !is_heard(&picture, name) || began.elapsed() > ECHO {
             return picture;
         }
         sleep(Duration::from_millis(20)).await;
