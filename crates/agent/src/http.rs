@@ -10,6 +10,7 @@ mod events;
 mod figures;
 mod founding;
 mod hosts;
+mod informed;
 mod marks;
 mod origin;
 mod patroni;
@@ -22,6 +23,7 @@ mod upkeep;
 mod verbs;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use api::history::Entry;
 use api::verbs::Problem;
@@ -30,6 +32,7 @@ use axum::Json;
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use peers::Peers;
@@ -85,6 +88,7 @@ pub(crate) struct Desk {
     pub crowd: Arc<events::Crowd>,
     pub meter: Arc<Meter>,
     pub callee: Callee,
+    pub began: Instant,
 }
 
 /// Starts serving; returns once it listens.
@@ -103,7 +107,9 @@ pub(crate) async fn serve(
     let meter = Arc::new(Meter::new(config, hands, shared.clone(), store.clone()));
     let (board, crowd) = (Arc::default(), Arc::default());
     let config_of_desk = Arc::new(config.clone());
-    let desk = Desk { shared, store, config: config_of_desk, guard, board, crowd, meter, callee, peers };
+    let began = Instant::now();
+    let desk =
+        Desk { shared, store, config: config_of_desk, guard, board, crowd, meter, callee, peers, began };
     let (bound, listens) = oneshot::channel();
     let address = config.listen.api.clone();
     let unheard = |why: String| HttpError::Listen { address: address.clone(), why };
@@ -137,10 +143,6 @@ fn router(desk: Desk) -> Router {
         .route("/v1/status", get(status))
         .route("/v1/history", get(history))
         .route("/v1/events", get(events::events))
-        .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
-        .route("/ui/{file}", get(ui::file))
-        .route("/v1/vitals", get(figures::vitals))
-        .route("/metrics", get(figures::metrics))
         .route("/v1/checkup", get(checkup::checkup))
         .route("/v1/certificates", get(certificates::show))
         .route("/v1/certificates/rotate", post(certificates::rotate))
@@ -156,15 +158,22 @@ fn router(desk: Desk) -> Router {
         .route("/v1/plans/{id}", delete(upkeep::unplan))
         .route("/v1/settings", get(settings::show).put(settings::put))
         .route("/v1/reinit/{node}", post(verbs::reinit))
-        .route("/v1/drill", get(drill::notice).put(drill::pin))
-        .route("/v1/drill/fault", post(drill::fault))
-        .route("/v1/drill/faults", get(drill::abilities))
         .route("/v1/members", post(verbs::add_member))
         .route("/v1/members/{node}", delete(verbs::remove_member))
         .route("/v1/members/{node}/tags", post(tags::set))
         .route("/v1/members/{node}/maintenance", post(upkeep::maintenance))
         .route("/v1/members/{node}/token", post(hosts::invite));
-    patroni::routes(router)
+    // The layer holds for what stands before it.
+    let router = patroni::verbs(router)
+        .route_layer(from_fn_with_state(desk.clone(), informed::wait))
+        .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
+        .route("/ui/{file}", get(ui::file))
+        .route("/v1/vitals", get(figures::vitals))
+        .route("/metrics", get(figures::metrics))
+        .route("/v1/drill", get(drill::notice).put(drill::pin))
+        .route("/v1/drill/fault", post(drill::fault))
+        .route("/v1/drill/faults", get(drill::abilities));
+    patroni::health_checks(router)
         .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
         .fallback(|| async {
             problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")

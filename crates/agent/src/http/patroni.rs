@@ -20,16 +20,20 @@ use here::Here;
 
 use super::{Desk, ui};
 
-pub(super) fn routes(mut router: Router<Desk>) -> Router<Desk> {
+/// What balancers ask.
+pub(super) fn health_checks(mut router: Router<Desk>) -> Router<Desk> {
     for (path, check) in checks::PATHS {
         let answer =
             move |State(desk): State<Desk>, RawQuery(query): RawQuery| checks::answer(desk, *check, query);
         // HAProxy asks by OPTIONS unless it is told otherwise; GET answers HEAD as well.
         router = router.route(path, get(answer).options(answer));
     }
+    router.route("/", get(root).options(bare_root)).route("/patroni", get(documents::patroni))
+}
+
+/// What people and their scripts ask.
+pub(super) fn verbs(router: Router<Desk>) -> Router<Desk> {
     router
-        .route("/", get(root).options(bare_root))
-        .route("/patroni", get(documents::patroni))
         .route("/cluster", get(documents::cluster))
         .route("/history", get(documents::history))
         .route("/config", get(config::show).patch(config::patch).put(config::put))

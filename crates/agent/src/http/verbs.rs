@@ -4,7 +4,6 @@
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 use std::borrow::Cow;
-use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::body::Bytes;
@@ -13,13 +12,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cluster::command::{Addresses, Change, Command, Kind, MemberState};
+use cluster::command::{Addresses, Change, Command, MemberState};
 use cluster::{ClusterState, NodeId, Term};
 use failover::forecast::{self, Asked, Scene, Unwise};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use store::SubmitError;
-use tokio::time::sleep;
 
 use api::host_config::check_address;
 use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
@@ -27,9 +25,6 @@ use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
 use super::{Desk, origin, problem, session};
 use crate::clock;
 use crate::shared::Picture;
-
-/// After so long an agent has heard whoever is there.
-const YOUNG: Duration = Duration::from_secs(1);
 
 pub(super) type Answer = Result<Response, Response>;
 
@@ -91,24 +86,6 @@ fn has_seat(desk: &Desk) -> Result<(), Response> {
     Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Ask an agent that is, with --api URL"))
 }
 
-/// An agent that has just begun has not looked at its server nor heard everybody, and would refuse what is well: for its
-/// first second it waits for them before it judges.
-async fn wait_until_grown(desk: &Desk) {
-    let began = Instant::now();
-    while began.elapsed() < YOUNG {
-        let picture = desk.shared.picture();
-        let own = picture.reports.get(&desk.config.name).map_or(0, |(report, _)| report.up_ms);
-        let told = |node| picture.reports.get(node).is_some_and(|(report, _)| report.server.is_some());
-        let mut seated = picture.state.members.iter().filter(|(_, m)| m.has_seat());
-        if Duration::from_millis(own) >= YOUNG
-            || seated.all(|(node, m)| m.kind == Kind::Witness || told(node))
-        {
-            return;
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 pub(super) async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
     has_seat(desk)?;
     let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change };
@@ -155,7 +132,6 @@ pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
 pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
-    wait_until_grown(&desk).await;
     let asked: SwitchoverBody = body(&bytes)?;
     let whom = foresee_switchover(&desk, &asked)?;
     if asked.dry_run {
@@ -204,7 +180,6 @@ pub(super) async fn cancel(State(desk): State<Desk>, headers: HeaderMap) -> Answ
 pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
-    wait_until_grown(&desk).await;
     let asked: FailoverBody = body(&bytes)?;
     let picture = desk.shared.picture();
     let asked_for = Asked {
@@ -225,7 +200,6 @@ pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(no
     authorise(&desk, &headers)?;
     let node = parse_node(&node)?;
     has_seat(&desk)?;
-    wait_until_grown(&desk).await;
     let foreseen =
         forecast::reinit(scene(&desk.shared.picture()), &desk.config.name, &node).map_err(unwise)?;
     let state = submit(&desk, Change::Reinit { node: node.clone() }).await?;

@@ -1,8 +1,9 @@
 //! Agents that die or freeze beside a healthy server.
 
-use api::Status;
+use api::verbs::{Done, SwitchoverBody};
+use api::{Client, ClientError, Status};
 
-use crate::story::{Story, told};
+use crate::story::{PATIENCE, Story, told};
 use drill::fault;
 
 #[test]
@@ -22,8 +23,28 @@ fn an_agent_that_dies_or_freezes_touches_neither_server_nor_term() {
             story.writes_flow().await;
             story.whole().await;
         }
+        the_first_answer_of_a_new_agent_is_true(&story).await;
         assert_eq!(story.stage.pids(&leader).postmaster, postmaster, "PostgreSQL was restarted");
         assert_eq!(story.term().await, term, "a term began");
         story.end().await;
     });
+}
+
+/// It once said that there was no cluster, until it had read its store.
+async fn the_first_answer_of_a_new_agent_is_true(story: &Story) {
+    let standby = story.standby().await;
+    let members = story.stage.status().await.unwrap().members;
+    let api = members.into_iter().find(|m| m.name == standby.name.as_str()).unwrap().api;
+    let client = Client { urls: vec![api], ..story.stage.client() };
+    let asked = SwitchoverBody { dry_run: true, ..SwitchoverBody::default() };
+    assert!(fault::kill_agent(&story.stage, &standby));
+    let first = async {
+        loop {
+            match client.send::<Done>("POST", "/v1/switchover", &asked).await {
+                Err(ClientError::Unreachable(_) | ClientError::Unknown(_)) => tokio::task::yield_now().await,
+                answer => return answer,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, first).await.expect("a new agent").expect("a switchover is possible");
 }

@@ -1,0 +1,64 @@
+//! Holds a request back for a moment, until this agent knows enough to answer it truly.
+//!
+//! Say a script reads from db1 that all is well and then asks db3, whose agent began 20 ms ago or has not
+//! heard of the last change yet: db3 would refuse for a reason that is not so.
+//!
+//! Never refuses: when its time is up, an agent that is cut off answers by what it knows.
+
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use cluster::NodeId;
+use cluster::command::Kind;
+use tokio::time::{sleep, timeout};
+
+use super::Desk;
+use super::verbs::authorise;
+use crate::shared::{Picture, Shared};
+
+/// After so long an agent has heard whoever is there.
+const YOUNG: Duration = Duration::from_millis(1500);
+/// Longest that a verb waits for the newest state: without a majority there is none to be had.
+const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
+/// Between two looks at the picture.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The layer before what people and scripts ask. Health checks and metrics don't pass it: they must not wait.
+pub(super) async fn wait(State(desk): State<Desk>, request: Request, next: Next) -> Response {
+    let young = YOUNG.saturating_sub(desk.began.elapsed());
+    if !young.is_zero() {
+        let _ = timeout(young, until(&desk.shared, |p| has_heard_everybody(p, &desk.config.name))).await;
+    }
+    // Strangers cause no reads of the store.
+    if !request.method().is_safe() && authorise(&desk, request.headers()).is_ok() {
+        let _ = timeout(CATCH_UP_LIMIT, catch_up(&desk)).await;
+    }
+    next.run(request).await
+}
+
+/// Returns when the picture shows all that was agreed before now.
+async fn catch_up(desk: &Desk) {
+    if let Ok(agreed) = desk.store.read().await {
+        until(&desk.shared, |p| p.state.revision >= agreed.revision).await;
+    }
+}
+
+async fn until(shared: &Shared, holds: impl Fn(&Picture) -> bool) {
+    while !holds(&shared.picture()) {
+        sleep(LOOK).await;
+    }
+}
+
+/// Whether every member has told of its server, `me` too, and none knows a newer state.
+fn has_heard_everybody(picture: &Picture, me: &NodeId) -> bool {
+    let mut seated = picture.state.members.iter().filter(|(_, m)| m.has_seat());
+    picture.reports.contains_key(me)
+        && seated.all(|(node, member)| {
+            picture.reports.get(node).is_some_and(|(report, _)| {
+                let told = member.kind == Kind::Witness || report.server.is_some();
+                told && report.revision_seen <= picture.state.revision
+            })
+        })
+}
