@@ -157,6 +157,8 @@ pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<Pat
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");
     fs::copy(&from, &to).map_err(folder(&to))?;
+    // Now, or the kernel writes it out when it likes, before the fsyncs of a running cluster.
+    fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(folder(&to))?;
     fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(folder(&to))?;
     let _ = owner;
     Ok(to)
