@@ -23,12 +23,12 @@ const LOOK_BLIND: Duration = Duration::from_millis(200);
 /// Starts the thread; it ends with the agent.
 pub fn watch(hands: Arc<Hands>, runtime: Handle) {
     let watching = move || {
-        let mut seen = None;
+        let (file, mut seen) = (hands.site().dir.conf("postgresql.auto.conf"), None);
         loop {
             // The watch comes before the look, so nothing falls between the two.
             let pgdata = hands.site().dir.pgdata();
             let watched = Watched::begin(&pgdata);
-            let written = written_at(&hands.site().dir.conf("postgresql.auto.conf"));
+            let written = written_at(&file);
             if written != seen {
                 match runtime.block_on(hands.take_back_overrides()) {
                     // Our own writing is looked at once more, and found to be ours.
@@ -38,7 +38,10 @@ pub fn watch(hands: Arc<Hands>, runtime: Handle) {
                 }
             }
             match watched {
-                Some(watched) if seen == written => watched.wait(),
+                Some(watched) if seen == written => {
+                    // A new watch each second would cost more than all else that this thread does.
+                    while watched.stays_quiet() && written_at(&file) == seen {}
+                }
                 Some(_) | None => std::thread::sleep(LOOK_BLIND),
             }
         }
@@ -64,8 +67,8 @@ impl Watched {
         Some(Watched(fd))
     }
 
-    /// Until a file there is renamed; an interrupted wait is a short one.
-    fn wait(&self) {
-        let _ = poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&LOOK));
+    /// Waits until a file there is renamed, or for `LOOK`; whether none was.
+    fn stays_quiet(&self) -> bool {
+        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&LOOK)) == Ok(0)
     }
 }
