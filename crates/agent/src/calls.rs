@@ -7,16 +7,19 @@ use std::sync::Arc;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
+use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
 use peers::Peers;
 use postgres::perform::Hands;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use store::Store;
 
 use crate::certificates::{Certificates, Print};
-use crate::founding;
 use crate::secrets::{self, Custody};
+use crate::shared::Shared;
+use crate::{founding, settings, slot_copies};
 
 /// A question.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +64,8 @@ pub enum Call {
     },
     /// About its passwords and its token.
     Secrets(secrets::Ask),
+    /// Of the leader: a list of `postgres::perform::LogicalSlot`.
+    LogicalSlots,
 }
 
 /// What a called agent uses.
@@ -69,6 +74,7 @@ pub(crate) struct Callee {
     pub hands: Arc<Hands>,
     pub certificates: Arc<Certificates>,
     pub secrets: Arc<Custody>,
+    pub deeds: tokio::runtime::Handle,
 }
 
 type Answer = Result<Value, String>;
@@ -85,6 +91,22 @@ pub async fn ask<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call)
 }
 
 impl Callee {
+    /// Begins the tasks that keep up what can be asked about: certificates, passwords, settings and slots.
+    pub fn keep(&self, store: &Store, shared: &Arc<Shared>) {
+        self.deeds.spawn(self.certificates.clone().keep());
+        self.deeds.spawn(self.secrets.clone().keep());
+        let host = &self.certificates.config;
+        if host.kind == Kind::Data {
+            self.deeds.spawn(settings::keep(
+                self.hands.clone(),
+                shared.clone(),
+                store.clone(),
+                host.name.clone(),
+            ));
+            self.deeds.spawn(slot_copies::keep(self.clone(), shared.clone(), host.name.clone()));
+        }
+    }
+
     /// The answer to a call of another agent.
     pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
         let answer = match serde_json::from_slice(body) {
@@ -133,6 +155,13 @@ impl Callee {
                 certificates.forget_others(but).await.map(yes)
             }
             Call::Secrets(asked) => self.secrets.answer(from, asked).await,
+            Call::LogicalSlots => {
+                // Not on the thread of the heartbeats: it reads and writes files.
+                let hands = self.hands.clone();
+                let slots = self.deeds.spawn(async move { hands.logical_slots().await }).await;
+                let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                serde_json::to_value(slots).map_err(|e| e.to_string())
+            }
             Call::Settings(settings) => self.judge(settings).await,
             Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),
         }

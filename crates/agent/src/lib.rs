@@ -28,6 +28,7 @@ pub mod seat;
 mod secrets;
 pub mod settings;
 pub mod shared;
+mod slot_copies;
 pub mod source;
 pub mod start;
 pub mod token;

@@ -11,6 +11,7 @@ use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
 use postgres::Error;
 use postgres::perform::{Hands, Judgement};
+use store::Store;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -19,12 +20,15 @@ use crate::shared::Shared;
 
 /// Between two looks whether the server has what is agreed.
 const LOOK: Duration = Duration::from_millis(300);
+/// The same while it has, and nothing new is agreed.
+const LOOK_AT_REST: Duration = Duration::from_secs(3);
 /// Longest that a member may take to judge: before whoever asked us gives up.
 const JUDGE_LIMIT: Duration = Duration::from_millis(4200);
 
 /// Keeps the files of a running server, and what it has read of them, as agreed.
-pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
+pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: NodeId) {
     let (mut done, mut said) = (None, String::new());
+    let mut agreed = store.watch();
     loop {
         tokio::time::sleep(LOOK).await;
         let picture = shared.picture();
@@ -32,6 +36,9 @@ pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
         let now = (hands.config(), picture.state.reloads, pid);
         if !picture.state.exists() || done.as_ref() == Some(&now) && !hands.owes_access() {
+            if agreed.borrow().revision == picture.state.revision {
+                let _ = timeout(LOOK_AT_REST, agreed.changed()).await;
+            }
             continue;
         }
         let reloads = done.as_ref().is_some_and(|(_, reloads, _)| *reloads != now.1);

@@ -24,6 +24,7 @@ use store::embedded::{DiskError, Start, Wire};
 use store::record::Unfit;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::block_in_place;
 
 use crate::address::Addresses;
 use crate::build;
@@ -43,7 +44,6 @@ use crate::routing::Routing;
 use crate::run::{Agent, Wires};
 use crate::seat;
 use crate::secrets::{Custody, Vault};
-use crate::settings;
 use crate::shared::Shared;
 use crate::source::Source;
 use crate::traces;
@@ -152,9 +152,8 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     shared.set_subscribers(subscribers.clone());
     let (store, wire, keeper, incoming) = take_seat(&config, &peers, &hands.site().guard, incoming).await?;
     let source = Source::new(config.name.clone());
-    let callee = callee(&config, (identity, vault), &hands, &peers, &shared);
-    deeds.spawn(callee.certificates.clone().keep());
-    deeds.spawn(callee.secrets.clone().keep());
+    let callee = callee(&config, (identity, vault), &hands, &peers, &shared, &deeds);
+    callee.keep(&store, &shared);
     let (known, asked) = ((store.clone(), shared.clone()), callee.clone());
     tokio::spawn(listen::to_peers(incoming, wire, known, config.clone(), asked, events_tx.clone()));
     if let Some(guests) = peers.guests() {
@@ -218,6 +217,7 @@ fn callee(
     hands: &Arc<Hands>,
     peers: &Peers,
     shared: &Arc<Shared>,
+    deeds: &Handle,
 ) -> Callee {
     let (config, hands, peers, shared) = (config.clone(), hands.clone(), peers.clone(), shared.clone());
     let secrets = Custody {
@@ -229,7 +229,7 @@ fn callee(
     };
     let turn = tokio::sync::Mutex::default();
     let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn };
-    Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets) }
+    Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets), deeds: deeds.clone() }
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.
@@ -261,7 +261,6 @@ fn watch_server(
     let known = (source.clone(), shared.clone());
     deeds.spawn(watchers::probe(hands.clone(), known, events.clone(), again.clone()));
     overrides::watch(hands.clone(), deeds.clone());
-    deeds.spawn(settings::keep(hands.clone(), shared.clone(), config.name.clone()));
     deeds.spawn(watchers::keep_house(hands.clone(), source.clone(), shared.clone()));
     DiskWatch::begin(config.data_dir.clone(), source.clone())
 }
@@ -365,10 +364,11 @@ async fn take_seat(
     incoming: mpsc::Receiver<peers::Incoming>,
 ) -> Result<Seat, StartError> {
     let dir = seat::store_dir(config);
-    founding::settle(&dir).map_err(StartError::Store)?;
+    // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
+    block_in_place(|| founding::settle(&dir)).map_err(StartError::Store)?;
     let (vows, kept) = (dir.join("vows"), Kept::of(&dir));
     let mut told = None;
-    let start = match seat::known_start(config).map_err(StartError::Store)? {
+    let start = match block_in_place(|| seat::known_start(config)).map_err(StartError::Store)? {
         Some(start) => start,
         None if config.agents_to_ask().is_empty() && kept.others.is_empty() => {
             return Err(StartError::NobodyToAsk);
@@ -390,12 +390,12 @@ async fn take_seat(
     if start == Start::Again && !vows.exists() {
         return Err(crate::vows::VowsError::Damaged(vows).into());
     }
-    let keeper = Arc::new(Keeper::open(&vows)?);
-    let (store, wire) = match kept_in::open(config, &dir, &start, told, peers) {
+    let keeper = Arc::new(block_in_place(|| Keeper::open(&vows))?);
+    let (store, wire) = match block_in_place(|| kept_in::open(config, &dir, &start, told, peers)) {
         Ok(opened) => opened,
         Err(why) => return Err(out_of_service(guard, why).await),
     };
-    Kept::forget(&dir);
+    block_in_place(|| Kept::forget(&dir));
     if seat::makes_cluster(config) {
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { seat::claim(&config, &store).await });

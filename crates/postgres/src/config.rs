@@ -97,8 +97,13 @@ impl ServerConfig {
     /// the server has started with this.
     #[must_use]
     pub fn has_copied_slots(&self, differences: &Differences) -> bool {
-        let level = self.parameters.get("wal_level").map(|v| v.trim().to_ascii_lowercase());
-        differences.failover_slots && level.as_deref() == Some("logical")
+        differences.failover_slots && self.is_logical()
+    }
+
+    /// Whether `wal_level` is to be `logical`.
+    #[must_use]
+    pub fn is_logical(&self) -> bool {
+        self.parameters.get("wal_level").is_some_and(|level| level.trim().eq_ignore_ascii_case("logical"))
     }
 
     /// Refuses what PostgreSQL would choke on, or what would undo a promise.

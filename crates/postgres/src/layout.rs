@@ -28,6 +28,8 @@ pub const MAIN_CONF: &str = "tanist.conf";
 pub const SYNC_CONF: &str = "tanist.sync.conf";
 /// `primary_conninfo` and its kin, and nothing else.
 pub const UPSTREAM_CONF: &str = "tanist.upstream.conf";
+/// An empty file in the folder of a logical slot that Tanist keeps on several members. It goes with the slot.
+pub const SHARED_SLOT: &str = "tanist.shared";
 
 /// Paths of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +136,19 @@ impl NodeDir {
     #[must_use]
     pub fn conf(&self, name: &str) -> PathBuf {
         self.pgdata().join(name)
+    }
+
+    /// The folder of a replication slot.
+    #[must_use]
+    pub fn slot(&self, name: &str) -> PathBuf {
+        self.pgdata().join("pg_replslot").join(name)
+    }
+
+    /// The folders of those that are marked with `SHARED_SLOT`; none where they can't be read.
+    pub fn shared_slots(&self) -> impl Iterator<Item = PathBuf> {
+        let all = std::fs::read_dir(self.slot("")).into_iter().flatten().flatten();
+        all.map(|slot| slot.path())
+            .filter(|slot| slot.extension().is_none() && slot.join(SHARED_SLOT).exists())
     }
 }
 

@@ -54,7 +54,7 @@ pub fn at_risk(facts: &Facts) -> Vec<Finding> {
 /// Slots of others that keep WAL and that nobody reads from.
 pub fn unused(facts: &Facts) -> Vec<Finding> {
     let each = facts.members().flat_map(|m| m.server.slots.iter().map(move |s| (m, s)));
-    // A standby's logical slots may be copies that PostgreSQL itself keeps.
+    // A standby's logical slots may be copies of the leader's.
     let idle = |(m, s): &(Member<'_>, &Slot)| {
         let keeps = s.wal_status != "lost" && s.retained_bytes > 0;
         !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name))
@@ -77,13 +77,24 @@ pub fn unused(facts: &Facts) -> Vec<Finding> {
     each.filter(idle).map(finding).collect()
 }
 
+/// From this `server_version_num` on PostgreSQL itself copies logical slots.
+const FAILOVER_SLOTS_SINCE: u32 = 170_000;
+
 /// Logical slots that some standby has no copy of.
 pub fn logical(facts: &Facts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
-    let copied = |s: &Slot| {
-        let mut standbys = facts.standbys().peekable();
-        standbys.peek().is_some()
-            && standbys.all(|m| m.server.slots.iter().any(|o| o.logical && o.name == s.name))
+    let lacking = |s: &Slot| -> Vec<&str> {
+        let has_copy = |m: &Member<'_>| m.server.slots.iter().any(|o| o.logical && o.name == s.name);
+        let is_delayed =
+            |m: &Member<'_>| facts.followers().any(|f| f.name == m.name && f.tags.contains_key("delay_s"));
+        facts.standbys().filter(|m| !has_copy(m) && !is_delayed(m)).map(|m| m.name).collect()
+    };
+    let copied = |s: &Slot| facts.standbys().next().is_some() && lacking(s).is_empty();
+    let by_restart = leader.server.version < FAILOVER_SLOTS_SINCE;
+    let fix = if by_restart {
+        "restart the standbys, which then keep a copy of it; drop it if nobody needs it"
+    } else {
+        "have it made with failover = true, so that the standbys keep a copy of it; drop it if nobody needs it"
     };
     let finding = |s: &Slot| {
         let found = Finding::new(
@@ -91,8 +102,11 @@ pub fn logical(facts: &Facts) -> Vec<Finding> {
             Level::Harm,
             format!("logical slot {} is on {} alone", s.name, leader.name),
             "The next leader has no such slot: its subscriber stops, and what is written until it is made anew is missed.",
-            "plan for it: after a failover make the slot on the new leader and copy the subscriber's tables anew; drop it if nobody needs it",
+            fix,
         );
+        if by_restart && !lacking(s).is_empty() {
+            return found.run(leader.name, format!("tanist restart {}", lacking(s).join(" ")));
+        }
         // One that is read from is needed.
         if s.active { found } else { found.run(leader.name, drop_it(&leader, s)) }
     };

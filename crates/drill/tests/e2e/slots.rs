@@ -1,4 +1,4 @@
-//! Logical slots across a failover, as PostgreSQL 17 and newer can have them.
+//! Logical slots across a failover: copied by PostgreSQL from 17 on, by the agents before.
 
 use std::collections::BTreeSet;
 
@@ -43,22 +43,62 @@ fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
             standbys.iter().all(|n| has_copy(&story, n))
         };
         wait_until(copied, "copies of the slot").await;
-        ask("INSERT INTO sold SELECT generate_series(51, 100)");
-        let term = story.term().await;
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        let next = story.leader().await;
-        sql_beside(&story, &next, "INSERT INTO sold SELECT generate_series(101, 150)").unwrap();
-        wait_until(
-            || {
-                seen.extend(sql_beside(&story, &next, READ).map(|text| rows(&text)).unwrap_or_default());
-                seen.len() == 150
-            },
-            "every row to arrive",
-        )
-        .await;
-        story.stage.start(&leader).unwrap();
+        reads_on_after_a_failover(&story, &leader, seen).await;
         story.whole().await;
         story.end().await;
     });
+}
+
+#[test]
+fn before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
+    told(async {
+        let story = Story::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
+        tanist(&story, &["settings", "set", "wal_level=logical"]);
+        tanist(&story, &["restart"]);
+        let leader = story.leader().await;
+        let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
+        ask("CREATE TABLE sold (id integer PRIMARY KEY)");
+        ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')");
+        for standby in
+            story.stage.plan.data_nodes().filter(|n| n.name != leader.name).map(|n| n.name.as_str())
+        {
+            story.whole().await;
+            let waits =
+                |m: &api::status::MemberStatus| m.name == standby && m.note.contains("logical slot cdc");
+            story.wait_until("a slot to wait for a restart", |s| s.members.iter().any(waits)).await;
+            tanist(&story, &["restart", standby]);
+        }
+        ask("INSERT INTO sold SELECT generate_series(1, 50)");
+        let seen = rows(&ask(READ));
+        let position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'";
+        let all_are_at = |lsn: &str| {
+            story.stage.plan.data_nodes().all(|n| sql_beside(&story, n, position).is_ok_and(|at| at == lsn))
+        };
+        let confirmed = ask(position);
+        wait_until(|| all_are_at(&confirmed), "the copies to follow").await;
+        story.whole().await;
+        reads_on_after_a_failover(&story, &leader, seen).await;
+        sql_beside(&story, &story.leader().await, "SELECT pg_drop_replication_slot('cdc')").unwrap();
+        wait_until(|| all_are_at(""), "the copies to go").await;
+        story.end().await;
+    });
+}
+
+/// Rows 1 to 50 were `seen`; 50 more are written before the leader is lost and 50 after, and all arrive.
+async fn reads_on_after_a_failover(story: &Story, leader: &PlannedNode, mut seen: BTreeSet<u32>) {
+    sql_beside(story, leader, "INSERT INTO sold SELECT generate_series(51, 100)").unwrap();
+    let term = story.term().await;
+    fault::kill_node(&story.stage, leader);
+    story.next_term(term).await;
+    let next = story.leader().await;
+    sql_beside(story, &next, "INSERT INTO sold SELECT generate_series(101, 150)").unwrap();
+    wait_until(
+        || {
+            seen.extend(sql_beside(story, &next, READ).map(|text| rows(&text)).unwrap_or_default());
+            seen.len() == 150
+        },
+        "every row to arrive",
+    )
+    .await;
+    story.stage.start(leader).unwrap();
 }

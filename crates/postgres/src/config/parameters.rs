@@ -127,7 +127,7 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
     if differences.allow_alter_system {
         set("allow_alter_system", "off".to_string());
     }
-    if config.has_copied_slots(differences) {
+    if config.has_copied_slots(differences) || dir.shared_slots().next().is_some() {
         // Or the leader would clean away what the copies on its standbys still read.
         set("hot_standby_feedback", "on".to_string());
     }

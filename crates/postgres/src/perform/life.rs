@@ -231,7 +231,12 @@ impl Hands {
         if let Err(why) = self.prepare().await {
             tracing::info!(%why, "it is stopped without a checkpoint before");
         }
-        self.stop().await
+        let uncopied = self.uncopied().clone();
+        self.stop().await?;
+        if let Err(why) = self.place_slot_copies(&uncopied).await {
+            tracing::warn!(%why, "it is started without new copies of logical slots");
+        }
+        Ok(())
     }
 
     /// P1 of a switchover: a fast shutdown, watched by the control file and not

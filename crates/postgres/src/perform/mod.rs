@@ -14,6 +14,7 @@ mod pending;
 mod probe;
 mod rebuild;
 mod rule;
+mod slot_copies;
 mod slots;
 mod stream;
 pub mod vitals;
@@ -39,6 +40,7 @@ pub use judge::{Judgement, Waits};
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
+pub use slot_copies::LogicalSlot;
 pub use slots::SlotNeed;
 
 /// What a host's server is made of.
@@ -86,6 +88,8 @@ pub struct Hands {
     access_owed: AtomicBool,
     /// What waits for a restart, as last seen.
     pending: Mutex<Pending>,
+    /// The leader's logical slots of which the next restart makes copies.
+    uncopied: Mutex<Vec<LogicalSlot>>,
     /// Which programs the next start takes.
     installed: Installed,
 }
@@ -121,6 +125,7 @@ impl Hands {
             minding_roles: tokio::sync::Mutex::default(),
             access_owed: AtomicBool::new(false),
             pending: Mutex::default(),
+            uncopied: Mutex::default(),
             installed: Installed::default(),
         }
     }

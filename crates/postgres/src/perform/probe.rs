@@ -128,6 +128,7 @@ impl Hands {
         };
         let mut probe = asked?;
         probe.server.pending_restart = self.pending_restart(sql).await?;
+        probe.server.pending_restart.extend(self.uncopied_slots());
         Ok(probe)
     }
 

@@ -1,0 +1,44 @@
+//! Asks the leader for its logical slots, so that a standby of PostgreSQL 11 to 16 keeps copies of them.
+//!
+//! Asks nobody unless `wal_level` is `logical`, and never restarts a server: what waits for that is told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::NodeId;
+use cluster::state::Phase;
+
+use crate::calls::{Call, Callee};
+use crate::shared::{Picture, Shared};
+
+/// Between two questions: about so much of what a subscriber has confirmed comes again after a failover.
+const ASK: Duration = Duration::from_secs(2);
+
+/// Runs as long as the agent does.
+pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
+    let mut said = None;
+    while !callee.hands.site().programs.differences.failover_slots {
+        tokio::time::sleep(ASK).await;
+        let trouble = follow(&callee, &shared.picture(), &me).await.err();
+        if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
+            tracing::warn!(%why, "the copies of logical slots stay as they are for now");
+        }
+        said = trouble;
+    }
+}
+
+async fn follow(callee: &Callee, picture: &Picture, me: &NodeId) -> Result<(), String> {
+    let (hands, state) = (&callee.hands, &picture.state);
+    let streams = picture.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
+    let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
+    let Some(leader) = state.ctl.leader.as_ref().filter(|_| follows && hands.config().is_logical()) else {
+        hands.forget_uncopied_slots();
+        return Ok(());
+    };
+    // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
+    let originals = match hands.config().delay_s {
+        0 => callee.ask_member(state, &leader.node, &Call::LogicalSlots).await?,
+        _ => Vec::new(),
+    };
+    hands.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
+}

@@ -1,0 +1,189 @@
+//! Copies of the leader's logical slots on a standby, for PostgreSQL 11 to 16, which keep none themselves.
+//!
+//! ```text
+//!   the leader tells of a slot ▶ it waits for a restart ▶ its state file is put in place ▶ it is moved along
+//! ```
+//! A server reads `pg_replslot` only when it starts (`StartupReplicationSlots` in slot.c), hence the restart.
+//! The method is that of Patroni's permanent slots. What it can't promise: docs/handbook/logical-replication.md.
+//!
+//! Never moves a copy past what its subscriber has confirmed, and never touches a slot that no leader had.
+
+use std::path::PathBuf;
+use std::sync::{MutexGuard, PoisonError};
+
+use cluster::Lsn;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::SimpleQueryRow;
+
+use crate::durable;
+use crate::error::{Error, Result};
+use crate::layout::SHARED_SLOT;
+use crate::perform::Hands;
+use crate::perform::life::remove_tree;
+use crate::sql::{Sql, read, text};
+
+/// Those that are whole: one that is being made has confirmed nothing yet.
+const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn \
+    FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
+const STANDBY: &str = "SELECT pg_last_wal_replay_lsn() AS replay, \
+    current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS room \
+    WHERE pg_is_in_recovery()";
+/// `undefined_file`: WAL that the slot needs is not here.
+const WAL_IS_GONE: &str = "58P01";
+
+/// A logical slot of the leader's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogicalSlot {
+    name: String,
+    database: String,
+    plugin: String,
+    confirmed: Lsn,
+    /// Its file `state`, which PostgreSQL replaces whole.
+    state: Vec<u8>,
+}
+
+impl LogicalSlot {
+    fn is_original_of(&self, row: &SimpleQueryRow) -> bool {
+        let own = [("slot_name", &self.name), ("database", &self.database), ("plugin", &self.plugin)];
+        own.iter().all(|(column, value)| text(row, column) == Some(value))
+    }
+
+    /// By PostgreSQL's own rule (`ReplicationSlotValidateName`): it comes from another host and becomes a path.
+    fn has_valid_name(&self) -> bool {
+        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+        (1..64).contains(&self.name.len()) && self.name.bytes().all(allowed)
+    }
+}
+
+impl Hands {
+    /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
+    ///
+    /// # Errors
+    /// `Sql` and its kin, `File`; `NotReady` on a standby, whose word would have good copies dropped.
+    pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
+        let sql = self.sql().await?;
+        if !sql.rows("tell its role", STANDBY).await?.is_empty() {
+            return Err(Error::NotReady("it does not lead".to_string()));
+        }
+        let rows = sql.rows("list its logical slots", SLOTS).await?;
+        let original = |row: &SimpleQueryRow| {
+            let [name, database, plugin] =
+                ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
+            let folder = self.site.dir.slot(&name);
+            let state = std::fs::read(folder.join("state")).map_err(Error::file("read", &folder))?;
+            durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.site.run_as)?;
+            let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
+            Ok(LogicalSlot { name, database, plugin, confirmed, state })
+        };
+        rows.iter().filter(|row| !is_lost(row)).map(original).collect()
+    }
+
+    /// On a standby: moves copies along behind their `originals`, drops those that have none, and notes
+    /// which are to be made at the next restart.
+    ///
+    /// # Errors
+    /// `Sql` and its kin, of one copy; the others were seen to.
+    pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
+        let sql = self.sql().await?;
+        let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
+        let replay = read(&standby, "replay").unwrap_or(Lsn::ZERO);
+        let rows = sql.rows("list its logical slots", SLOTS).await?;
+        let is_here = |slot: &LogicalSlot| self.site.dir.slot(&slot.name).exists();
+        let lacking = originals.iter().filter(|s| s.has_valid_name() && !is_here(s) && s.confirmed <= replay);
+        // With more slots on disk than it has room for, a server does not start.
+        *self.uncopied() = lacking.take(read(&standby, "room").unwrap_or(0)).cloned().collect();
+        let mut outcome = Ok(());
+        for row in rows.iter().filter(|row| text(row, "active") == Some("f")) {
+            let original = originals.iter().find(|slot| slot.is_original_of(row));
+            outcome = outcome.and(self.keep_copy(&sql, row, original, replay).await);
+        }
+        outcome
+    }
+
+    async fn keep_copy(
+        &self,
+        sql: &Sql,
+        row: &SimpleQueryRow,
+        original: Option<&LogicalSlot>,
+        replay: Lsn,
+    ) -> Result<()> {
+        let name = text(row, "slot_name").unwrap_or_default();
+        let mark = self.site.dir.slot(name).join(SHARED_SLOT);
+        if !mark.exists() {
+            return Ok(());
+        }
+        let why = match original {
+            None => "the leader has no such slot",
+            Some(_) if is_lost(row) => "it has lost WAL that it needs",
+            Some(original) => match self.advance(row, original, replay).await {
+                Err(Error::Sql { sqlstate, .. }) if sqlstate == WAL_IS_GONE => {
+                    "WAL that it needs is not here"
+                }
+                advanced => return advanced,
+            },
+        };
+        tracing::warn!(slot = name, why, "the copy of a logical slot is dropped");
+        let drop_it = format!("SELECT pg_drop_replication_slot('{name}') WHERE pg_is_in_recovery()");
+        sql.rows("drop a slot", &drop_it).await.map(drop)
+    }
+
+    async fn advance(&self, copy: &SimpleQueryRow, original: &LogicalSlot, replay: Lsn) -> Result<()> {
+        let (name, to) = (&original.name, original.confirmed.min(replay));
+        if read(copy, "confirmed_flush_lsn").is_some_and(|at: Lsn| at >= to) {
+            return Ok(());
+        }
+        // Not kept open: it would be in the way of a DROP DATABASE.
+        let sql = Sql::connect_to(&self.site.dir, self.port(), &original.database).await?;
+        let advance =
+            format!("SELECT pg_replication_slot_advance('{name}', '{to}') WHERE pg_is_in_recovery()");
+        sql.rows("advance a slot", &advance).await.map(drop)
+    }
+
+    /// Forgets what waits for a restart: it was the word of a leader that we don't follow now.
+    pub fn forget_uncopied_slots(&self) {
+        self.uncopied().clear();
+    }
+
+    /// What waits for a restart, in words.
+    pub(super) fn uncopied_slots(&self) -> Vec<String> {
+        self.uncopied().iter().map(|slot| format!("logical slot {}", slot.name)).collect()
+    }
+
+    pub(super) fn uncopied(&self) -> MutexGuard<'_, Vec<LogicalSlot>> {
+        self.uncopied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Puts copies of `slots` in place, between the stop of a standby and its start.
+    pub(super) async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
+        let _no_start = self.configuring.lock().await;
+        if self.site.guard.status().await?.postmaster.is_some() {
+            return Ok(());
+        }
+        self.forget_uncopied_slots();
+        if self.config().is_logical() {
+            return slots.iter().try_for_each(|slot| self.place(slot));
+        }
+        // With a logical slot and a lower `wal_level` a server does not start.
+        self.site.dir.shared_slots().try_for_each(|slot| rename(slot.clone(), slot.with_extension("tmp")))
+    }
+
+    fn place(&self, slot: &LogicalSlot) -> Result<()> {
+        let (folder, owner) = (self.site.dir.slot(&slot.name), self.site.run_as);
+        let making = folder.with_extension("tmp");
+        remove_tree(&making)?;
+        durable::make_dir(&making, 0o700, owner)?;
+        durable::replace(&making.join("state"), &slot.state, owner)?;
+        durable::replace(&making.join(SHARED_SLOT), b"", owner)?;
+        rename(making, folder)
+    }
+}
+
+/// A slot is there whole or not at all: PostgreSQL removes folders named `*.tmp` when it starts.
+fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
+    std::fs::rename(&from, &to).map_err(Error::file("rename", from))?;
+    to.parent().map_or(Ok(()), durable::sync_dir)
+}
+
+fn is_lost(row: &SimpleQueryRow) -> bool {
+    text(row, "restart_lsn").is_none()
+}
