@@ -2,7 +2,7 @@
 # The longer scripts are in tools/.
 
 .DEFAULT_GOAL := help
-.PHONY: help demo check test storm soak faults bench bench-proxy install release
+.PHONY: help demo check test storm soak faults bench bench-proxy install deb release
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -51,6 +51,9 @@ faults: ## every fault on a real cluster, written to docs/fault-matrix.md; goes 
 
 install: release ## put the binary into $(PREFIX)/bin
 	install -D -m 755 $(BINARY) $(DESTDIR)$(PREFIX)/bin/tanist
+
+deb: release ## a package for Debian and Ubuntu, beside the binary
+	@tools/deb $(BINARY) $(dir $(BINARY))
 
 release:
 	@tools/release
