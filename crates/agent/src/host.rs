@@ -12,6 +12,7 @@ pub mod adopt;
 pub(crate) mod etcd;
 mod join;
 mod place;
+pub mod release;
 pub mod unit;
 
 use std::net::TcpListener;
@@ -94,6 +95,20 @@ pub enum HostError {
         to: PathBuf,
         /// What went wrong.
         why: String,
+    },
+    /// A unit of systemd's can't be written or used.
+    #[error("TAN0842: {0}. Nothing was changed")]
+    Unit(String),
+    /// It stays a member.
+    #[error("TAN0843: this host is not released: {0}")]
+    NotToRelease(String),
+    /// It was on its way out.
+    #[error("TAN0844: Tanist has ended here, and PostgreSQL is not at work yet: {why}. Its data is whole, in '{}'; see its log, and this code's page", .pgdata.display())]
+    HalfReleased {
+        /// What went wrong.
+        why: String,
+        /// Its data directory now.
+        pgdata: PathBuf,
     },
     /// Certificates.
     #[error(transparent)]
@@ -204,6 +219,7 @@ mod tests {
             dir: at.join("etc"),
             data_dir: at.join("var"),
             pg_bin: Some("/usr/bin".into()),
+            unit: None,
             listen: Vec::new(),
             ports,
             proxy: true,

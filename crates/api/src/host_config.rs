@@ -114,6 +114,9 @@ pub struct Postgres {
     /// Folder for its unix socket, where the data folder's path is too long.
     #[serde(default)]
     pub socket_dir: Option<PathBuf>,
+    /// The unit of systemd's in which it runs, such as `postgresql@15-main`; without one it is the guard's child.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit: Option<String>,
 }
 
 /// A proxy beside the server.
@@ -173,6 +176,17 @@ impl Hooks {
         let limits = 1..=3600;
         limits.contains(&self.limit_s).then_some(()).ok_or("hooks.limit_s must be from 1 to 3600".to_string())
     }
+}
+
+/// Whether `name` may name the unit that a server runs in.
+///
+/// # Errors
+/// Why not.
+pub fn check_unit(name: &str) -> Result<(), &'static str> {
+    let plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "@-_.".contains(c));
+    let fits =
+        plain && name.starts_with(char::is_alphanumeric) && !name.ends_with(".service") && name != "tanist";
+    fits.then_some(()).ok_or("name a service of PostgreSQL's, without '.service', such as postgresql@15-main")
 }
 
 fn hook_limit_s() -> u64 {
@@ -283,6 +297,9 @@ impl HostConfig {
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
+        if let Some(unit) = self.postgres.as_ref().and_then(|p| p.unit.as_ref()) {
+            check_unit(unit).map_err(|why| format!("postgres.unit = \"{unit}\": {why}"))?;
+        }
         if let Some(virtual_ip) = &self.virtual_ip {
             let Some(postgres) = &self.postgres else {
                 return Err("a witness never leads: take [virtual_ip] out".into());

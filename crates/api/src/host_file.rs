@@ -6,7 +6,7 @@ use cluster::Durability;
 use cluster::command::Kind;
 
 use crate::HostConfig;
-use crate::host_config::ProxyPorts;
+use crate::host_config::{Postgres, ProxyPorts};
 use crate::store_config::Store;
 
 /// A string, a list, a path or a number as TOML has it.
@@ -72,8 +72,7 @@ pub fn text(config: &HostConfig) -> String {
         section("What the members agree on is kept in this etcd, for all hosts alike.", "store", &of_etcd(s));
     }
     if let Some(p) = &config.postgres {
-        let keys = [("bin_dir", value(&p.bin_dir)), ("port", value(p.port)), ("listen", value(&p.listen))];
-        section("The server, which is run and configured by the agent.", "postgres", &keys);
+        section("The server, which is run and configured by the agent.", "postgres", &of_postgres(p));
     }
     if let Some(p) = &config.proxy {
         section("Clients come here, on any host: the proxy knows who leads.", "proxy", &of_proxy(p));
@@ -83,6 +82,13 @@ pub fn text(config: &HostConfig) -> String {
         section("This host has these addresses while its server leads.", "virtual_ip", &keys);
     }
     out
+}
+
+fn of_postgres(p: &Postgres) -> Vec<(&'static str, String)> {
+    let mut keys =
+        vec![("bin_dir", value(&p.bin_dir)), ("port", value(p.port)), ("listen", value(&p.listen))];
+    keys.extend(p.unit.as_ref().map(|unit| ("unit", value(unit))));
+    keys
 }
 
 fn of_proxy(p: &ProxyPorts) -> Vec<(&'static str, String)> {
@@ -145,6 +151,7 @@ mod tests {
                 port: 5432,
                 listen: vec!["fd00::1".into()],
                 socket_dir: None,
+                unit: None,
             }),
             proxy: Some(ProxyPorts {
                 enabled: true,

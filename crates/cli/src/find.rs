@@ -41,7 +41,7 @@ pub fn client(api: Option<&str>, token_file: Option<&Path>) -> Result<Client> {
 
 /// Its own agent, then those of the others, should that one be down: as they are now, and as they were
 /// when the host was set up.
-fn of_host(host: &HostConfig) -> Vec<String> {
+pub fn of_host(host: &HostConfig) -> Vec<String> {
     let known = host.address_book().into_values().map(|a| a.api).filter(|a| !a.is_empty());
     let port = host.listen.api.rsplit_once(':').map_or("8008", |(_, port)| port);
     let others = host.join.iter().filter_map(|a| a.rsplit_once(':')).map(|(h, _)| format!("{h}:{port}"));

@@ -1,6 +1,7 @@
 //! One binary, every verb. Parses, calls, prints; decides nothing.
 
 mod find;
+mod journal;
 mod say;
 mod top;
 mod verb;
@@ -40,12 +41,16 @@ enum Verb {
     Adopt(verb::host::AdoptArgs),
     /// This host joins a cluster, with a token of 'member add'.
     Join(verb::host::JoinArgs),
+    /// This host leaves Tanist, and its PostgreSQL runs on; the leader first.
+    Release(verb::release::Args),
     /// Everything on a database host: guard, PostgreSQL and agent.
     Run(verb::run::Args),
     /// A voter with no PostgreSQL.
     Witness(verb::run::Args),
     #[command(hide = true)]
     Agent(verb::run::Args),
+    #[command(hide = true)]
+    Postmaster(verb::run::Args),
     /// The proxy alone: one address for clients, wherever the leader is.
     Proxy(verb::proxy::Args),
     /// What a neighbour, such as Prometheus, must know of the cluster.
@@ -112,6 +117,7 @@ fn main() -> ExitCode {
         // The guard must be alone in its process: no runtime, no thread but its log's.
         Verb::Run(args) | Verb::Witness(args) => verb::run::guard(args),
         Verb::Agent(args) => verb::run::agent(args),
+        Verb::Postmaster(args) => verb::run::postmaster(args),
         Verb::Proxy(args) => verb::proxy::run(args),
         Verb::Import(args) => verb::import::run(args),
         Verb::Init(args) => verb::host::init(args, cli.json),
@@ -138,7 +144,10 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
                 Ok(ExitCode::SUCCESS)
             }
             Verb::Adopt(args) => verb::host::adopt(args, cli.yes, cli.json).await,
-            Verb::Init(_) | Verb::Completions(_) | Verb::Man(_) => Ok(ExitCode::SUCCESS),
+            Verb::Release(args) => verb::release::run(args, cli.yes, cli.json).await,
+            Verb::Init(_) | Verb::Postmaster(_) | Verb::Completions(_) | Verb::Man(_) => {
+                Ok(ExitCode::SUCCESS)
+            }
             Verb::Join(args) => verb::host::join(args, cli.yes, cli.json).await,
             Verb::Playground(args) => verb::playground::run(args, cli.json).await,
             Verb::Export(args) => verb::export::run(&client()?, args, cli.json).await,

@@ -87,6 +87,7 @@ impl Stage {
             port: node.postgres,
             listen: vec![node.address.clone()],
             socket_dir: None,
+            unit: None,
         };
         HostConfig {
             cluster: "playground".to_string(),

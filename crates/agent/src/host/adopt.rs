@@ -36,7 +36,7 @@ fn no(pgdata: &Path, why: impl Into<String>) -> HostError {
 }
 
 /// Runs a program to its end as the server's user; what it printed, or complained of.
-fn run(program: &Path, args: &[&str]) -> Result<String, String> {
+pub(super) fn run(program: &Path, args: &[&str]) -> Result<String, String> {
     let args: Vec<String> = args.iter().map(|a| (*a).to_string()).collect();
     let server = RunAs::for_server().map_err(|e| e.to_string())?;
     let mut command = postgres::command::command(program, &args, server, Path::new("/"));
@@ -62,6 +62,24 @@ fn manager() -> Option<&'static str> {
         MANAGERS.iter().find(|name| **name == program).copied()
     };
     words.filter_map(named).next()
+}
+
+/// Moves an empty folder the same way.
+pub(super) fn can_move(pgdata: &Path, to: &Path) -> Result<(), String> {
+    let text = |e: std::io::Error| e.to_string();
+    let parent = pgdata.parent().ok_or("it has no parent")?;
+    if fs::metadata(pgdata).map_err(text)?.dev() != fs::metadata(parent).map_err(text)?.dev() {
+        return Err("it is a disk of its own: mount that one level higher".to_string());
+    }
+    if to.starts_with(pgdata) {
+        return Err("that is inside of it".to_string());
+    }
+    let to = to.ancestors().find(|p| p.is_dir()).ok_or("there is no such folder")?;
+    let (from, to) = (parent.join(".tanist-moves"), to.join(".tanist-moved"));
+    fs::create_dir(&from).map_err(text)?;
+    let moved = fs::rename(&from, &to).map_err(text);
+    let _ = fs::remove_dir(if moved.is_ok() { &to } else { &from });
+    moved
 }
 
 impl Running {
@@ -92,7 +110,7 @@ impl Running {
                 "{name} runs here and would start or replace it: pause it and end it first"
             )));
         }
-        self.can_move(place).map_err(|why| {
+        can_move(&self.pgdata, &place.data_dir).map_err(|why| {
             let beside = self.pgdata.with_file_name("tanist");
             no(format!(
                 "its data can't be moved to '{}' ({why}), and nothing is copied; give a folder beside it, such as --data-dir {}",
@@ -100,24 +118,6 @@ impl Running {
                 beside.display()
             ))
         })
-    }
-
-    /// Moves an empty folder the same way.
-    fn can_move(&self, place: &Place) -> Result<(), String> {
-        let text = |e: std::io::Error| e.to_string();
-        let parent = self.pgdata.parent().ok_or("it has no parent")?;
-        if fs::metadata(&self.pgdata).map_err(text)?.dev() != fs::metadata(parent).map_err(text)?.dev() {
-            return Err("it is a disk of its own: mount that one level higher".to_string());
-        }
-        if place.data_dir.starts_with(&self.pgdata) {
-            return Err("that is inside of it".to_string());
-        }
-        let to = place.data_dir.ancestors().find(|p| p.is_dir()).ok_or("there is no such folder")?;
-        let (from, to) = (parent.join(".tanist-moves"), to.join(".tanist-moved"));
-        fs::create_dir(&from).map_err(text)?;
-        let moved = fs::rename(&from, &to).map_err(text);
-        let _ = fs::remove_dir(if moved.is_ok() { &to } else { &from });
-        moved
     }
 
     fn place(&self, place: &Place) -> Place {

@@ -43,6 +43,8 @@ pub struct Place {
     pub data_dir: PathBuf,
     /// Where PostgreSQL's programs are; `None` where there are none.
     pub pg_bin: Option<PathBuf>,
+    /// The unit in which PostgreSQL is to run.
+    pub unit: Option<String>,
     /// Addresses to listen on; empty: what follows from `address`.
     pub listen: Vec<String>,
     /// Its ports.
@@ -109,6 +111,7 @@ impl Place {
             port: self.ports.postgres,
             listen: near.iter().map(|h| if is_everywhere(h) { "*".to_string() } else { h.clone() }).collect(),
             socket_dir: None,
+            unit: self.unit.clone(),
         };
         let proxy = ProxyPorts {
             enabled: true,

@@ -1,36 +1,114 @@
-//! A unit for systemd, where it runs: so that the host's next start is Tanist's as well.
+//! Units for systemd, where it runs: so that the host's next start is Tanist's as well.
+//!
+//! Their texts are the package's, with this host's paths.
 
 use std::path::Path;
+use std::process::Command;
+
+use api::HostConfig;
+use postgres::guard::unit::drop_in;
+
+use super::HostError;
 
 /// Its name, for `systemctl`.
 pub const UNIT: &str = "tanist";
+/// The unit of a member.
+pub const MEMBER: &str = include_str!("../../../../packaging/systemd/tanist.service");
+/// The unit of a proxy on a host of its own.
+pub const PROXY: &str = include_str!("../../../../packaging/systemd/tanist-proxy.service");
+/// The unit of `tanist steer`.
+pub const STEER: &str = include_str!("../../../../packaging/systemd/tanist-steer.service");
+/// The drop-in for a unit in which PostgreSQL stays.
+pub const POSTGRES: &str = include_str!("../../../../packaging/systemd/postgres.conf");
 /// Folders in which an operator's or a package's unit may be, the first is ours to write to.
 const FOLDERS: [&str; 3] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];
 
+/// Whether systemd runs here; see `sd_booted(3)`.
+#[must_use]
+pub fn is_booted() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
 /// Sees to a unit that starts the host with the configuration at `config`, and says whether there
-/// is one: not where systemd does not run (its own sign for that is a folder, see `sd_booted(3)`),
-/// or where we may not write it. One that is there, as of a package, is left as it is.
+/// is one: not where systemd does not run, or where we may not write it. One that is there, as of
+/// a package, is left as it is.
 #[must_use]
 pub fn install(config: &Path) -> bool {
-    if !Path::new("/run/systemd/system").is_dir() {
+    if !is_booted() {
         return false;
     }
     let file = |folder: &str| Path::new(folder).join(format!("{UNIT}.service"));
     if FOLDERS.iter().any(|f| file(f).exists()) {
         return true;
     }
-    let (own, Ok(program)) = (file(FOLDERS[0]), std::env::current_exe()) else { return false };
-    std::fs::write(own, text(&program, config)).is_ok()
+    text(MEMBER, Some(config)).is_ok_and(|text| std::fs::write(file(FOLDERS[0]), text).is_ok())
 }
 
-/// PostgreSQL stays when the agent is restarted, and ends with the unit: only the guard is told.
-fn text(program: &Path, config: &Path) -> String {
-    let (program, config) = (program.display(), config.display());
-    format!(
-        "[Unit]\nDescription=Tanist keeps PostgreSQL up\nWants=network-online.target\nAfter=network-online.target\n\n\
-         [Service]\nExecStart={program} run --config {config}\nExecReload={program} --version\nExecReload=/bin/kill -USR2 $MAINPID\nKillMode=mixed\nTimeoutStopSec=5min\n\
-         Restart=always\nRestartSec=1\nLimitNOFILE=65536\nTasksMax=infinity\n\n\
-         [Install]\nWantedBy=multi-user.target\n"
-    )
+/// One of the texts above, for this program, and for `config` where that is not at its usual place.
+///
+/// # Errors
+/// `Unit`, for a path in which systemd would read more than a path.
+pub fn text(packaged: &str, config: Option<&Path>) -> Result<String, HostError> {
+    let program = std::env::current_exe().map_err(|e| HostError::Unit(e.to_string()))?;
+    let mut text = packaged.to_string();
+    if let Some(config) = config {
+        if let Ok(host) = HostConfig::load(config) {
+            text = text.replace("=/var/lib/tanist", &format!("={}", plain(&host.data_dir)?));
+        }
+        let usual = packaged.lines().find_map(|line| line.split_once("--config "));
+        text = text.replace(usual.expect("each unit names a configuration").1, plain(config)?);
+    }
+    Ok(text.replace("=/usr/bin/tanist ", &format!("={} ", plain(&program)?)))
+}
+
+fn plain(path: &Path) -> Result<&str, HostError> {
+    let special = |c: char| c.is_whitespace() || c.is_control() || "%$\"'\\".contains(c);
+    let why = || format!("the path '{}' holds a blank, a quote, %, $ or a backslash", path.display());
+    path.to_str().filter(|p| !p.contains(special)).ok_or_else(|| HostError::Unit(why()))
+}
+
+/// Refuses a unit that PostgreSQL can't stay in. `pgdata`: of the only server that may run in it now.
+///
+/// # Errors
+/// `Unit`.
+pub fn check(name: &str, pgdata: Option<&Path>) -> Result<(), HostError> {
+    let no = |why: &str| HostError::Unit(format!("PostgreSQL can't run in '{name}': {why}"));
+    api::host_config::check_unit(name).map_err(no)?;
+    if !is_booted() || postgres::RunAs::current().uid != 0 {
+        return Err(no("that takes systemd, and root"));
+    }
+    let show = |what| systemctl(&["show", "--value", "-p", what, name]).map_err(|why| no(&why));
+    if show("LoadState")? != "loaded" {
+        return Err(no("there is no such unit, or it is masked"));
+    }
+    if show("Type")? == "oneshot" {
+        return Err(no("it runs no server itself; name one such as postgresql@15-main"));
+    }
+    let runs_in = std::fs::read_link(format!("/proc/{}/cwd", show("MainPID")?)).ok();
+    if runs_in.is_some() && runs_in != pgdata.and_then(|p| p.canonicalize().ok()) {
+        return Err(no("something else runs in it, which would be stopped"));
+    }
+    text(POSTGRES, None).map(drop)
+}
+
+/// From now on the unit `name` runs what the guard of the host with `config` asks for.
+///
+/// # Errors
+/// In words.
+pub fn drive(name: &str, config: &Path) -> Result<(), String> {
+    let (file, text) = (drop_in(name), text(POSTGRES, Some(config)).map_err(|e| e.to_string())?);
+    let made = file.parent().map_or(Ok(()), std::fs::create_dir_all);
+    made.and_then(|()| std::fs::write(&file, text)).map_err(|e| format!("{}: {e}", file.display()))?;
+    // The guard starts it, not the boot. This also has systemd read the file.
+    systemctl(&["disable", name]).map(drop)
+}
+
+/// What it printed, or complained of. systemd itself bounds the wait.
+pub(super) fn systemctl(args: &[&str]) -> Result<String, String> {
+    let output = Command::new("systemctl").args(args).output().map_err(|e| format!("systemctl: {e}"))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim().to_string());
+    }
+    Err(format!("systemctl {}: {}", args.join(" "), postgres::command::last_words(&output)))
 }

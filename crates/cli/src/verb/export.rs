@@ -4,6 +4,7 @@
 
 mod prometheus;
 mod routers;
+mod systemd;
 
 use std::process::ExitCode;
 
@@ -28,6 +29,8 @@ enum Neighbour {
     Pgbouncer(routers::PgbouncerArgs),
     /// Connection strings that name every server: for psql, JDBC, .NET and Go.
     Libpq(routers::LibpqArgs),
+    /// A unit for systemd, as the package has it.
+    Systemd(systemd::Args),
 }
 
 pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
@@ -36,6 +39,7 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
         Neighbour::Haproxy(args) => routers::haproxy(client, args, json).await?,
         Neighbour::Pgbouncer(args) => routers::pgbouncer(client, args, json).await?,
         Neighbour::Libpq(args) => routers::libpq(client, args, json).await?,
+        Neighbour::Systemd(args) => systemd::text(args, json)?,
     };
     say::out(text.trim_end());
     Ok(ExitCode::SUCCESS)

@@ -106,7 +106,7 @@ pub struct JoinArgs {
     #[arg(long)]
     token: String,
     /// Only a new certificate for this host, which is a member.
-    #[arg(long, conflicts_with_all = ["data_dir", "pg_bin", "listen", "zone", "no_proxy"])]
+    #[arg(long, conflicts_with_all = ["data_dir", "pg_bin", "listen", "zone", "no_proxy", "unit"])]
     renew: bool,
     /// A standby of this cluster's database runs here already, in this data directory: nothing is copied.
     #[arg(long, value_name = "DIR")]
@@ -129,6 +129,9 @@ struct PlaceArgs {
     /// Folder of PostgreSQL's programs; without it the newest that is installed.
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
+    /// PostgreSQL runs in this unit of systemd's, such as postgresql@15-main, and not in Tanist's.
+    #[arg(long, value_name = "NAME")]
+    unit: Option<String>,
     /// Addresses to listen on, separated by commas; without it those that --address means.
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     listen: Vec<String>,
@@ -153,7 +156,10 @@ struct PlaceArgs {
 }
 
 impl PlaceArgs {
-    fn place(&self) -> Result<Place> {
+    /// `pgdata`: of the server that is taken over.
+    fn place(&self, pgdata: Option<&Path>) -> Result<Place> {
+        let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
+        unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
         let absolute = |path: &Path| std::path::absolute(path).context("TAN0046: the folder has no name");
         let ports = Ports {
             api: self.api_port,
@@ -169,6 +175,7 @@ impl PlaceArgs {
             dir: absolute(&self.dir)?,
             data_dir: absolute(&self.data_dir)?,
             pg_bin: self.pg_bin.clone().or_else(drill::layout::find_postgres),
+            unit: unit.map(String::from),
             listen: self.listen.clone(),
             ports,
             proxy: !self.no_proxy,
@@ -176,6 +183,14 @@ impl PlaceArgs {
             store: None,
         })
     }
+}
+
+/// Hands the unit that the new configuration at `path` names, if any, to the guard.
+fn drive(path: &Path) -> Result<()> {
+    let Some(name) = api::HostConfig::load(path)?.postgres.and_then(|p| p.unit) else { return Ok(()) };
+    unit::drive(&name, path).map_err(|why| {
+        anyhow!("TAN0840: this host is a member, but {name} has no drop-in: {why}. 'tanist export systemd postgres' prints it; then start Tanist")
+    })
 }
 
 /// How to start a host whose configuration is at `path`; with systemd, if it runs here.
@@ -190,8 +205,9 @@ fn start(path: &Path) -> String {
 }
 
 pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
-    let place = Place { store: args.store.store()?, ..args.place.place()? };
+    let place = Place { store: args.store.store()?, ..args.place.place(None)? };
     let path = host::init(&place, &args.cluster, &args.name)?;
+    drive(&path)?;
     if json {
         say::out(&json!({ "config": path, "start": start(&path) }).to_string());
         return Ok(ExitCode::SUCCESS);
@@ -219,7 +235,7 @@ pub async fn join(args: &JoinArgs, yes: bool, json: bool) -> Result<ExitCode> {
         say::out(&if json { json!({ "said": said }).to_string() } else { format!("{said}.") });
         return Ok(ExitCode::SUCCESS);
     }
-    let place = args.place.place()?;
+    let place = args.place.place(args.pgdata.as_deref())?;
     let (config, path) = match &args.pgdata {
         Some(pgdata) => {
             let running = Running::look(pgdata)?;
@@ -233,6 +249,7 @@ pub async fn join(args: &JoinArgs, yes: bool, json: bool) -> Result<ExitCode> {
         }
         None => host::join(&place, &token).await?,
     };
+    drive(&path)?;
     if json {
         say::out(&json!({ "config": path, "start": start(&path) }).to_string());
         return Ok(ExitCode::SUCCESS);
@@ -255,8 +272,8 @@ fn plan(running: &Running, place: &Place) -> Vec<String> {
 
 /// Clients are away from when the server stops until somebody has started Tanist, so with systemd we do.
 pub async fn adopt(args: &AdoptArgs, yes: bool, json: bool) -> Result<ExitCode> {
-    let place = Place { store: args.store.store()?, ..args.place.place()? };
     let pgdata = args.pgdata.clone().map_or_else(adopt::find, Ok)?;
+    let place = Place { store: args.store.store()?, ..args.place.place(Some(&pgdata))? };
     let running = Running::look(&pgdata)?;
     running.check(&place)?;
     let (first, left) = running.first_settings()?;
@@ -282,6 +299,7 @@ pub async fn adopt(args: &AdoptArgs, yes: bool, json: bool) -> Result<ExitCode> 
     }
     // While somebody read that, another may have taken over.
     let path = adopt::adopt(&Running::look(&pgdata)?, &place, &args.cluster, &args.name, &first)?;
+    drive(&path)?;
     let start = start(&path);
     let started = start.starts_with("systemctl") && run(&start) && takes_writes().await;
     if json {

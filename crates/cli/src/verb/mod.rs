@@ -16,6 +16,7 @@ pub mod moment;
 pub mod paper;
 pub mod playground;
 pub mod proxy;
+pub mod release;
 pub mod run;
 pub mod settings;
 mod settings_text;

@@ -3,13 +3,16 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use api::HostConfig;
 use postgres::guard::address::{Floating, Net};
+use postgres::guard::unit::Unit;
 use postgres::guard::{self, GuardConfig};
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
+
+use crate::journal::Lines;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -46,9 +49,23 @@ pub fn guard(args: &Args) -> Result<ExitCode> {
         interface: v.interface.clone(),
         addresses: v.addresses.iter().map(net).collect(),
     });
+    let unit = unit(&config);
     let HostConfig { data_dir: dir, allow_drills, .. } = config;
-    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, allow_drills, floating })?;
+    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, allow_drills, floating, unit })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The program of a unit in which PostgreSQL stays.
+pub fn postmaster(args: &Args) -> Result<ExitCode> {
+    let config = HostConfig::load(&args.config)?;
+    let refused = "TAN0841: this unit runs PostgreSQL only when Tanist asks for it ('systemctl start tanist', 'tanist restart')";
+    let in_order = unit(&config).context(refused)?.serve(&agent::start::pgdata(&config)).context(refused)?;
+    Ok(if in_order { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn unit(config: &HostConfig) -> Option<Unit> {
+    let name = config.postgres.as_ref()?.unit.clone()?;
+    Some(Unit { name, socket: agent::start::guard_socket(config).with_file_name("unit.sock") })
 }
 
 /// What the agent is started from: the name that we were started by, so that
@@ -68,14 +85,14 @@ fn log_filter() -> Targets {
 /// The log of what runs beside agents, for whoever started it.
 pub(super) fn log_to_stderr() {
     let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
-    tracing_subscriber::registry().with(log.with_filter(log_filter())).init();
+    tracing_subscriber::registry().with(log.event_format(Lines).with_filter(log_filter())).init();
 }
 
 /// The agent, as the guard starts it.
 pub fn agent(args: &Args) -> Result<ExitCode> {
     // A log that takes nothing must not end the agent, nor keep it waiting.
     let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::Lossy).with_ansi(false);
-    let log = log.log_internal_errors(false).with_filter(log_filter());
+    let log = log.log_internal_errors(false).event_format(Lines).with_filter(log_filter());
     tracing_subscriber::registry().with(log).init();
     let config = HostConfig::load(&args.config)?;
     // Heartbeats keep to one thread, which costs least at rest; what may wait

@@ -40,8 +40,20 @@ macro_rules! say {
 pub(super) use say;
 
 pub(super) fn write(words: &str) {
+    // The guard says little, and all of it is worth a notice.
+    let priority = if is_journal() { "<5>" } else { "" };
     // What can't be written is lost; there is nobody to tell.
-    let _ = Lossy.write(format!("guard: {words}\n").as_bytes());
+    let _ = Lossy.write(format!("{priority}guard: {words}\n").as_bytes());
+}
+
+/// Whether stderr is the journal: systemd names its device and inode, as the variable outlives a redirection.
+#[must_use]
+pub fn is_journal() -> bool {
+    static IS: OnceLock<bool> = OnceLock::new();
+    let is_stderr = |named| {
+        rustix::fs::fstat(std::io::stderr()).is_ok_and(|s| format!("{}:{}", s.st_dev, s.st_ino) == named)
+    };
+    *IS.get_or_init(|| std::env::var("JOURNAL_STREAM").is_ok_and(is_stderr))
 }
 
 /// Stderr, for whoever must not stand still because a log does: what it does not

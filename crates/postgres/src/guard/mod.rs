@@ -25,6 +25,7 @@ pub mod fault;
 mod line;
 mod lock;
 pub mod log;
+mod notify;
 pub mod protocol;
 mod proxy;
 mod renew;
@@ -32,6 +33,7 @@ pub mod second_hand;
 mod server;
 pub mod sys;
 pub mod tree;
+pub mod unit;
 
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -54,6 +56,7 @@ use renew::Held;
 use server::Server;
 
 pub use agent::{FIRST_WORD, SILENCE};
+pub use lock::LOCK_FILE;
 
 /// The loop looks at everything at least this often.
 const TURN: Duration = Duration::from_millis(100);
@@ -81,6 +84,8 @@ pub struct GuardConfig {
     pub allow_drills: bool,
     /// Addresses that this host has while its server leads.
     pub floating: Option<Floating>,
+    /// The unit in which the server runs; without one it is our child.
+    pub unit: Option<unit::Unit>,
 }
 
 /// Why there is no guard.
@@ -147,7 +152,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let addresses =
         Addresses::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
     let line = Line::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
-    let mut server = Server::new(&config.pgdata, &config.dir);
+    let mut server = Server::new(&config.pgdata, &config.dir, config.unit);
     server.adopt(held.postmaster);
     let mut guard = Guard {
         line,
@@ -170,7 +175,16 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         // A server of a guard that was killed may have outlived it.
         let _ = guard.kill_server();
     }
-    while !guard.turn() {}
+    let mut notify = notify::Notify::from_environment();
+    while !guard.turn() {
+        if let Some(notify) = &mut notify {
+            notify.turn(
+                guard.ending.is_some(),
+                guard.agent.pid().is_some(),
+                guard.server.postmaster().is_some(),
+            );
+        }
+    }
     guard.faults.end();
     guard.addresses.end();
     guard.server.leave();
@@ -200,7 +214,7 @@ impl Guard {
 
     /// Until something happens, the deadline, or the end of the turn.
     fn sleep(&self) {
-        let fds = std::iter::once(self.signals.as_fd()).chain(self.line.fds());
+        let fds = std::iter::once(self.signals.as_fd()).chain(self.line.fds()).chain(self.server.fd());
         let mut fds: Vec<PollFd<'_>> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let left = self.deadline_ms.map_or(u64::MAX, |at| at.saturating_sub(sys::boottime_ms()));
         let turn = Duration::from_millis(left).min(TURN);
@@ -260,6 +274,9 @@ impl Guard {
     }
 
     fn reap(&mut self) {
+        if let Some(pid) = self.server.ended_in_unit() {
+            self.ended(Pid::from_raw(pid), "ended in its unit".to_string());
+        }
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => self.ended(pid, format!("exited with {code}")),

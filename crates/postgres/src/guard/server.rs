@@ -7,8 +7,11 @@
 //! | working directory | orphaned backends, also an earlier guard's | a directory that was moved since |
 //! | child of ours | the postmaster itself | the rest |
 //!
+//! One that runs in a `unit` is known by the second sign and by its pid; systemd kills what is left then.
+//!
 //! Never decides whether the server should run.
 
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,6 +22,7 @@ use super::cgroup::Cgroup;
 use super::fault::disk;
 use super::log::say;
 use super::protocol::Start;
+use super::unit::{self, Unit};
 use super::{sys, tree};
 
 /// Longest that dying may take; a process in uninterruptible sleep takes longer.
@@ -31,12 +35,16 @@ pub(super) struct Server {
     pgdata: PathBuf,
     cgroup: Option<Cgroup>,
     postmaster: Option<i32>,
+    unit: Option<Unit>,
+    /// For a postmaster that is not our child, whose end no signal tells; an error if it had ended before.
+    watched: Option<std::io::Result<OwnedFd>>,
 }
 
 impl Server {
     /// With a cgroup in which the host lets us put it.
-    pub fn new(pgdata: &Path, dir: &Path) -> Server {
-        let cgroup = Cgroup::make(dir);
+    pub fn new(pgdata: &Path, dir: &Path, unit: Option<Unit>) -> Server {
+        let cgroup =
+            unit.as_ref().map_or_else(|| Cgroup::make(dir), |u| Err(format!("it runs in {}", u.name)));
         match &cgroup {
             Ok(c) => {
                 // A guard that was killed in a drill had no time to end what it had done.
@@ -45,12 +53,23 @@ impl Server {
             }
             Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
         }
-        Server { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None }
+        Server { pgdata: pgdata.to_owned(), cgroup: cgroup.ok(), postmaster: None, unit, watched: None }
     }
 
-    /// Takes over the postmaster of the version before, which is our child as it was its.
+    /// Takes over the postmaster of the version before, or of a unit.
     pub fn adopt(&mut self, postmaster: Option<i32>) {
         self.postmaster = postmaster;
+        self.watched = postmaster.filter(|pid| !tree::is_child(*pid)).map(unit::watch);
+    }
+
+    /// What becomes readable when a postmaster in a unit ends.
+    pub fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.watched.as_ref()?.as_ref().ok().map(AsFd::as_fd)
+    }
+
+    /// The postmaster, once, if it ran in a unit and has ended.
+    pub fn ended_in_unit(&mut self) -> Option<i32> {
+        self.watched.take_if(|w| w.as_ref().map_or(true, unit::has_ended)).and(self.postmaster)
     }
 
     pub fn postmaster(&self) -> Option<i32> {
@@ -131,6 +150,11 @@ impl Server {
         }
         self.kill()?;
         tree::remove_stale_pid_file(&self.pgdata);
+        if let Some(unit) = &self.unit {
+            let pid = unit.start(start).or_else(|why| self.kill().and(Err(why)))?;
+            self.adopt(Some(pid));
+            return Ok(pid);
+        }
         let door = self.cgroup.as_ref().and_then(|c| c.door().ok());
         let pid = sys::spawn_postmaster(start, door).map_err(|e| e.to_string())?;
         self.postmaster = Some(pid);

@@ -149,11 +149,14 @@ pub fn spawn_postmaster(start: &Start, door: Option<File>) -> std::io::Result<i3
     spawn(&mut command, "0")
 }
 
-fn program(argv: &[String]) -> std::io::Result<Command> {
+pub(super) fn program(argv: &[String]) -> std::io::Result<Command> {
     let nothing = || std::io::Error::new(std::io::ErrorKind::InvalidInput, "no program to start");
     let (program, arguments) = argv.split_first().ok_or_else(nothing)?;
     let mut command = Command::new(program);
     command.args(arguments);
+    for name in super::notify::VARIABLES {
+        command.env_remove(name);
+    }
     Ok(command)
 }
 

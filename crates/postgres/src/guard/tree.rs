@@ -62,6 +62,11 @@ pub fn children() -> Vec<i32> {
     everybody().filter(|p| parent_of(*p) == Some(me) && !is_zombie(*p)).collect()
 }
 
+/// Whether `pid` is our own child, alive or not yet reaped.
+pub(super) fn is_child(pid: i32) -> bool {
+    parent_of(pid) == Some(Pid::this().as_raw())
+}
+
 /// Whether /proc shows processes at all, without which nothing here means anything.
 #[must_use]
 pub fn can_see() -> bool {

@@ -129,6 +129,7 @@ fn play_guard(dir: &Path) -> ! {
         proxy: std::env::var("TANIST_TEST_PROXY").map(|program| vec![program]).unwrap_or_default(),
         allow_drills: std::env::var("TANIST_TEST_DRILLS").is_ok(),
         floating: std::env::var("TANIST_TEST_FLOATING").ok().map(|_| make_floating()),
+        unit: None,
     };
     let ended = guard::run(config);
     if let Err(why) = &ended {

@@ -1,0 +1,106 @@
+//! A member's server becomes a plain PostgreSQL: restarted once, moved out of Tanist's folder, nothing copied.
+//!
+//! ```text
+//!   look ─▶ stop Tanist ─▶ is it still what it was? ─▶ write files, move ─▶ start
+//!                                 └─ no: Tanist is started again
+//! ```
+//! It keeps its role, slots and commit rule, so released servers and those of Tanist stream from each other.
+//!
+//! Never promotes, and never asks the cluster: whether this host may go is for the caller to judge.
+
+mod plain;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use api::HostConfig;
+use postgres::durable;
+use postgres::guard::LOCK_FILE;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::HostError;
+use super::unit::{self, UNIT, systemctl};
+pub use plain::Plain;
+
+/// Longest that a guard may take to end; it gives its server 10 s.
+const END_LIMIT: Duration = Duration::from_secs(60);
+
+/// A host that is about to leave.
+pub struct Release {
+    /// What its server becomes; a witness has none.
+    pub server: Option<Plain>,
+    config: PathBuf,
+    lock: PathBuf,
+    guard: Pid,
+    /// The guard is the main process of our unit.
+    under_systemd: bool,
+}
+
+impl Release {
+    /// Finds out all that is needed, and changes nothing. `config` is the file that `host` is from.
+    ///
+    /// # Errors
+    /// `NotToRelease`.
+    pub async fn look(host: &HostConfig, config: &Path, to: Option<&Path>) -> Result<Release, HostError> {
+        let lock = host.data_dir.join(LOCK_FILE);
+        let pid = fs::read_to_string(&lock).unwrap_or_default();
+        let guard = pid.trim().parse().ok().and_then(Pid::from_raw).filter(|_| is_held(&lock));
+        let guard = guard.ok_or(HostError::NotToRelease("Tanist does not run here: start it".into()))?;
+        let main = || systemctl(&["show", "--value", "-p", "MainPID", UNIT]);
+        let under_systemd = unit::is_booted() && main().is_ok_and(|main| main == pid.trim());
+        let server = match &host.postgres {
+            Some(server) => Some(Plain::look(host, server, to, under_systemd).await?),
+            None => None,
+        };
+        Ok(Release { server, config: config.to_owned(), lock, guard, under_systemd })
+    }
+
+    /// Ends Tanist here. Its configuration goes first, so that no supervisor brings it back.
+    ///
+    /// # Errors
+    /// In words; `undo` is due.
+    pub async fn stop(&self) -> Result<(), String> {
+        if let Some(server) = &self.server {
+            server.checkpoint().await;
+        }
+        rename(&self.config, &self.set_aside())?;
+        if self.under_systemd {
+            systemctl(&["disable", "--now", UNIT])?;
+        } else {
+            kill_process(self.guard, Signal::TERM).map_err(|e| e.to_string())?;
+        }
+        let began = Instant::now();
+        while is_held(&self.lock) {
+            if began.elapsed() > END_LIMIT {
+                return Err(format!("its guard has not ended after {END_LIMIT:?}"));
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        self.server.as_ref().map_or(Ok(()), Plain::is_as_seen)
+    }
+
+    /// After `stop`: the host stays a member, because of `why`.
+    #[must_use]
+    pub fn undo(&self, why: &str) -> HostError {
+        let _ = rename(&self.set_aside(), &self.config);
+        let runs = self.under_systemd && systemctl(&["enable", "--now", UNIT]).is_ok();
+        let next = if runs { "Tanist runs here again" } else { "Start Tanist here again" };
+        HostError::NotToRelease(format!("{why}. {next}; the cluster is still paused"))
+    }
+
+    fn set_aside(&self) -> PathBuf {
+        self.config.with_extension("toml.released")
+    }
+}
+
+fn is_held(lock: &Path) -> bool {
+    File::open(lock).is_ok_and(|file| file.try_lock_shared().is_err())
+}
+
+/// Durably.
+fn rename(from: &Path, to: &Path) -> Result<(), String> {
+    fs::rename(from, to)
+        .map_err(|e| format!("'{}' can't be moved to '{}': {e}", from.display(), to.display()))?;
+    [from, to].iter().filter_map(|p| p.parent()).try_for_each(durable::sync_dir).map_err(|e| e.to_string())
+}

@@ -1,0 +1,296 @@
+//! The configuration with which a server stands without Tanist, and its first start with it.
+//!
+//! No setting of Tanist's names a file in Tanist's folders afterwards: they may be removed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use api::HostConfig;
+use api::host_config::Postgres;
+use postgres::config::quote::{conninfo, literal, setting_line};
+use postgres::guard::{tree, unit::drop_in};
+use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
+use postgres::sql::Sql;
+use postgres::{NodeDir, Programs, RunAs, durable};
+use serde::Deserialize;
+
+use super::rename;
+use crate::host::adopt::{can_move, run};
+use crate::host::{HostError, unit::systemctl};
+
+/// Longest that a checkpoint may take, and a start.
+const DISK_LIMIT: Duration = Duration::from_secs(300);
+/// Longest that a server which has started may take to do its work again.
+const WORK_LIMIT: Duration = Duration::from_secs(60);
+/// What ALTER SYSTEM has set stays in its own file. The idle slots of a standby are kept for the day
+/// that it leads, and only an agent advances them.
+const QUESTION: &str = "SELECT json_build_object(
+    'standby', pg_is_in_recovery(),
+    'streams', EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
+    'unapplied', EXISTS (SELECT FROM pg_settings WHERE pending_restart),
+    'idle_slots', ARRAY (SELECT slot_name FROM pg_replication_slots
+        WHERE pg_is_in_recovery() AND NOT active AND slot_type = 'physical' AND slot_name ~ '^tanist_'),
+    'settings', (SELECT json_object_agg(lower(name), setting ORDER BY seqno) FROM pg_file_settings
+        WHERE name IS NOT NULL AND sourcefile NOT LIKE '%/postgresql.auto.conf'))";
+const WORKS: &str =
+    "SELECT NOT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
+/// Right only with an agent beside the server: PostgreSQL's defaults hold again.
+const FOR_AN_AGENT: [&str; 7] = [
+    "allow_alter_system",
+    "restart_after_crash",
+    "tcp_user_timeout",
+    "unix_socket_directories",
+    "wal_receiver_timeout",
+    "wal_retrieve_retry_interval",
+    "wal_sender_timeout",
+];
+/// Files that say which role a server has.
+const ROLE: [&str; 3] = ["standby.signal", SYNC_CONF, UPSTREAM_CONF];
+const ACCESS: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
+
+#[derive(Deserialize)]
+struct Said {
+    standby: bool,
+    streams: bool,
+    unapplied: bool,
+    idle_slots: Vec<String>,
+    settings: BTreeMap<String, String>,
+}
+
+/// A server as it will be.
+pub struct Plain {
+    /// Its data directory.
+    pub pgdata: PathBuf,
+    /// The folder of its configuration.
+    pub conf: PathBuf,
+    /// `15-main`, where it becomes one of Debian's clusters.
+    instance: Option<String>,
+    home: NodeDir,
+    server: Postgres,
+    owner: RunAs,
+    said: Said,
+    role: [Option<Vec<u8>>; 3],
+}
+
+impl Plain {
+    pub(super) async fn look(
+        host: &HostConfig,
+        server: &Postgres,
+        to: Option<&Path>,
+        under_systemd: bool,
+    ) -> Result<Plain, HostError> {
+        let no = HostError::NotToRelease;
+        let home = crate::start::server_dir(host)?;
+        let role = role(&home);
+        let asked = async { Sql::connect(&home, server.port).await?.value("its settings", QUESTION).await };
+        let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
+        let said: Said = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
+        let major = Programs::find(&server.bin_dir)?.differences.major;
+        let before = fs::read_to_string(host.data_dir.join("before/pgdata"));
+        // Debian's unit takes a dash for a slash.
+        let usual = format!("/var/lib/postgresql/{major}/{}", host.cluster.replace('-', "_"));
+        let pgdata = to.map_or_else(|| before.unwrap_or(usual).into(), Path::to_owned);
+        let name = pgdata.file_name().unwrap_or_default().to_string_lossy();
+        let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        let debian =
+            under_systemd && server.bin_dir == Path::new(&format!("/usr/lib/postgresql/{major}/bin"));
+        let conf = if debian { format!("/etc/postgresql/{major}/{name}").into() } else { pgdata.clone() };
+        let instance = debian.then(|| format!("{major}-{name}"));
+        let (server, owner) = (server.clone(), RunAs::for_server()?);
+        let plain = Plain { pgdata, conf, instance, home, server, owner, said, role };
+        plain.check().map_err(no)?;
+        plain.files()?;
+        Ok(plain)
+    }
+
+    /// Refuses what would otherwise be found out with the server stopped.
+    fn check(&self) -> Result<(), String> {
+        if self.said.standby && !self.said.streams {
+            return Err("its server does not stream: wait until it does".into());
+        }
+        if self.said.unapplied {
+            return Err("a setting waits for a restart: 'tanist restart' first".into());
+        }
+        let other = |why: &str| {
+            format!("its data can't go to '{}': {why}; name another folder with --to", self.pgdata.display())
+        };
+        if self.pgdata.symlink_metadata().is_ok() || self.pgdata.starts_with(self.home.dir()) {
+            return Err(other("that exists, or is in Tanist's folder"));
+        }
+        let adopted = fs::read_to_string(self.conf.join("start.conf")).is_ok_and(|t| t.contains("Tanist"));
+        if self.conf.exists() && !adopted {
+            return Err(other(&format!("{} is another server's", self.conf.display())));
+        }
+        let above = self.pgdata.ancestors().find(|p| p.exists()).unwrap_or(&self.pgdata).to_string_lossy();
+        let reached = run(Path::new("test"), &["-x", &format!("{above}/.")]);
+        reached.map_err(|_| other(&format!("PostgreSQL's user can't enter {above}")))?;
+        can_move(&self.home.pgdata(), &self.pgdata).map_err(|why| other(&why))
+    }
+
+    /// Whether it follows another.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.said.standby
+    }
+
+    /// The unit that starts it at a boot, if there is one.
+    #[must_use]
+    pub fn unit(&self) -> Option<String> {
+        self.instance.as_ref().map(|instance| format!("postgresql@{instance}"))
+    }
+
+    /// The stop is shorter by what is written before it.
+    pub(super) async fn checkpoint(&self) {
+        if let Ok(sql) = Sql::connect(&self.home, self.server.port).await {
+            let _ = sql.rows_within("a checkpoint", "CHECKPOINT", DISK_LIMIT).await;
+        }
+    }
+
+    /// Of a server that was stopped: a leader that was demoted since the look must not open for writes.
+    pub(super) fn is_as_seen(&self) -> Result<(), String> {
+        if tree::is_alive(&self.home.pgdata()) {
+            return Err("something of its server still runs".into());
+        }
+        (role(&self.home) == self.role)
+            .then_some(())
+            .ok_or("its role or commit rule changed meanwhile".into())
+    }
+
+    /// What goes into the folder of its configuration, by name.
+    fn files(&self) -> postgres::Result<Vec<(&'static str, String)>> {
+        let read = |path: &Path| fs::read_to_string(path).map_err(postgres::Error::file("read", path));
+        let at = |name: &str| self.conf.join(name).display().to_string();
+        let (mut settings, mut files) = (self.said.settings.clone(), Vec::new());
+        settings.retain(|name, _| !FOR_AN_AGENT.contains(&name.as_str()));
+        let tls =
+            [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key"), ("ssl_ca_file", "root.crt")];
+        for (setting, name) in tls {
+            if let Some(path) = settings.get_mut(setting) {
+                files.push((name, read(Path::new(path))?));
+                *path = at(name);
+            }
+        }
+        if !self.said.standby {
+            settings.retain(|name, _| !name.starts_with("primary_"));
+        }
+        if let Some(upstream) = settings.get_mut("primary_conninfo") {
+            let term = upstream.split('\'').find_map(postgres::layout::term_of_passfile).unwrap_or_default();
+            let passfile = self.home.passfile(term);
+            files.push(("replication.pass", read(&passfile)?));
+            let named = |key, path: &Path| conninfo(&[(key, path.display().to_string())]);
+            // Nobody renews certificates from now on, and replication must outlive them:
+            // the password, bound to the channel, proves who the primary is.
+            *upstream = upstream
+                .replace(&named("passfile", &passfile), &conninfo(&[("passfile", at("replication.pass"))]))
+                .replace("sslmode='verify-ca'", "sslmode='require'")
+                .replace(
+                    &named("sslrootcert", &self.home.secrets().join("server-ca.crt")),
+                    "channel_binding='require'",
+                );
+        }
+        for (_, name) in ACCESS {
+            files.push((name, read(&self.home.conf(name))?.replacen(": edits are lost", "", 1)));
+        }
+        if let Some(instance) = &self.instance {
+            settings.extend(ACCESS.map(|(setting, name)| (setting.to_string(), at(name))));
+            settings.insert("data_directory".into(), self.pgdata.display().to_string());
+            settings.insert("external_pid_file".into(), format!("/run/postgresql/{instance}.pid"));
+            files.push(("start.conf", "auto\n".to_string()));
+        }
+        settings.insert("unix_socket_directories".into(), sockets().into());
+        let lines: String = settings.iter().map(|(name, value)| setting_line(name, value)).collect();
+        files.push((
+            "postgresql.conf",
+            format!("# What the server ran with until 'tanist release'. Yours to edit.\n{lines}"),
+        ));
+        Ok(files)
+    }
+
+    /// Moves the stopped server and starts it; returns when it takes connections and, as a standby, streams.
+    ///
+    /// # Errors
+    /// `HalfReleased`.
+    pub async fn begin(&self) -> Result<(), HostError> {
+        let begun = async {
+            self.settle().map_err(|e| e.to_string())?;
+            self.start()?;
+            self.see_it_work().await
+        };
+        begun.await.map_err(|why| {
+            let pgdata = if self.pgdata.exists() { self.pgdata.clone() } else { self.home.pgdata() };
+            HostError::HalfReleased { why, pgdata }
+        })
+    }
+
+    /// At each step the directory holds a configuration that it can be started with.
+    fn settle(&self) -> Result<(), Box<dyn std::error::Error>> {
+        let files = self.files()?;
+        if let Some(above) = self.pgdata.parent().filter(|p| !p.exists()) {
+            durable::make_dir(above, 0o755, self.owner)?;
+        }
+        rename(&self.home.pgdata(), &self.pgdata)?;
+        if !self.conf.exists() {
+            durable::make_dir(&self.conf, 0o755, self.owner)?;
+        }
+        for (name, text) in files {
+            durable::replace(&self.conf.join(name), text.as_bytes(), self.owner)?;
+        }
+        let mut stale = vec![MAIN_CONF, SYNC_CONF, UPSTREAM_CONF];
+        if self.instance.is_some() {
+            // Debian's psql reads the port there, for any user.
+            for name in ["postgresql.conf", "start.conf"] {
+                fs::set_permissions(self.conf.join(name), fs::Permissions::from_mode(0o644))?;
+            }
+            stale.extend(["postgresql.conf", "pg_hba.conf", "pg_ident.conf"]);
+        }
+        stale.extend((!self.said.standby).then_some("standby.signal"));
+        for file in
+            stale.iter().map(|name| self.pgdata.join(name)).chain(self.server.unit.as_deref().map(drop_in))
+        {
+            durable::remove(&file)?;
+        }
+        Ok(())
+    }
+
+    fn start(&self) -> Result<(), String> {
+        if let Some(unit) = self.unit() {
+            return systemctl(&["enable", "--now", &unit]).map(drop);
+        }
+        let (pgdata, limit) = (self.pgdata.display().to_string(), DISK_LIMIT.as_secs().to_string());
+        let args =
+            ["start", "-s", "-w", "-t", &limit, "-D", &pgdata, "-l", &format!("{pgdata}/postgres.log")];
+        run(&self.server.bin_dir.join("pg_ctl"), &args).map(drop)
+    }
+
+    async fn see_it_work(&self) -> Result<(), String> {
+        let (psql, port) = (self.server.bin_dir.join("psql"), self.server.port.to_string());
+        let sockets = sockets();
+        let ask =
+            |sql: &str| run(&psql, &["-XqAtw", "-U", "postgres", "-h", sockets, "-p", &port, "-c", sql]);
+        let began = Instant::now();
+        loop {
+            match ask(WORKS) {
+                Ok(works) if works.trim() == "t" => break,
+                _ if began.elapsed() < WORK_LIMIT => tokio::time::sleep(Duration::from_millis(100)).await,
+                Ok(_) => return Err(format!("it runs, and does not stream after {WORK_LIMIT:?}")),
+                Err(why) => return Err(why),
+            }
+        }
+        let drop_slot =
+            |name: &String| ask(&format!("SELECT pg_drop_replication_slot({})", literal(name))).map(drop);
+        self.said.idle_slots.iter().try_for_each(drop_slot)
+    }
+}
+
+fn role(home: &NodeDir) -> [Option<Vec<u8>>; 3] {
+    ROLE.map(|name| fs::read(home.conf(name)).ok())
+}
+
+/// Where distributions have the socket, if the server may write there; else where PostgreSQL has it.
+fn sockets() -> &'static str {
+    const USUAL: &str = "/var/run/postgresql";
+    if run(Path::new("test"), &["-w", USUAL]).is_ok() { USUAL } else { "/tmp" }
+}

@@ -1,0 +1,143 @@
+//! `release`: this host leaves Tanist, and its PostgreSQL runs on.
+//!
+//! The leader goes first, while there is a majority to agree that nobody takes its place: the cluster is
+//! paused, and every standby tagged `no_failover`. Nothing can fence a released primary.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use agent::host::HostError::NotToRelease;
+use agent::host::release::{Plain, Release};
+use anyhow::Result;
+use api::status::Status;
+use api::upkeep::WhenBody;
+use api::verbs::{Done, TagsBody};
+use api::{Client, HostConfig};
+use serde_json::json;
+
+use crate::say;
+use crate::verb::change::{confirm, current};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Where the data directory goes, on the same disk; without it where it was adopted from, or
+    /// /var/lib/postgresql/VERSION/CLUSTER.
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// The host's configuration.
+    #[arg(long, value_name = "FILE", default_value = super::host::CONFIG)]
+    config: PathBuf,
+}
+
+pub async fn run(args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
+    let config = std::path::absolute(&args.config)?;
+    let host = HostConfig::load(&config)?;
+    let to = args.to.as_ref().map(std::path::absolute).transpose()?;
+    let client = crate::find::client(Some(&crate::find::of_host(&host).join(",")), Some(&host.token_file))?;
+    let look = async || -> Result<(Release, Status, bool)> {
+        let release = Release::look(&host, &config, to.as_deref()).await?;
+        let status = current(&client).await?;
+        let primary = release.server.as_ref().is_some_and(|s| !s.is_standby());
+        may_go(&status, host.name.as_str(), primary).map_err(NotToRelease)?;
+        Ok((release, status, primary))
+    };
+    let (release, status, _) = look().await?;
+    let plan = plan(release.server.as_ref(), &status);
+    if !json {
+        say::out(&plan.join("\n"));
+    }
+    if !args.dry_run {
+        if !yes {
+            confirm("Tanist ends on this host now")?;
+        }
+        // While somebody read that, another may have taken over.
+        let (release, status, primary) = look().await?;
+        if primary {
+            forbid_failover(&client, &status).await?;
+        }
+        release.stop().await.map_err(|why| release.undo(&why))?;
+        let holds = |now: Status| now.term == status.term && now.paused;
+        if primary && status.members.len() > 1 && !current(&client).await.is_ok_and(holds) {
+            return Err(release.undo("no other member confirms that it still leads").into());
+        }
+        if let Some(server) = &release.server {
+            server.begin().await?;
+        }
+    }
+    let server = release.server.as_ref();
+    if json {
+        let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(Plain::unit));
+        say::out(
+            &json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit }).to_string(),
+        );
+    } else if !args.dry_run {
+        say::out(&format!(
+            "\n{} is released. {}",
+            host.name,
+            match server.map(Plain::is_standby) {
+                Some(false) =>
+                    "Its PostgreSQL runs as the primary. Now 'tanist release' on every other host.",
+                Some(true) => "Its PostgreSQL streams.",
+                None => "It had no PostgreSQL.",
+            }
+        ));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether it is the turn of `me`, whose server says whether it is a `primary`.
+fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
+    let leader =
+        status.members.iter().find(|m| m.role == "leader").ok_or("nobody leads: see 'tanist status'")?;
+    if !primary {
+        let gone = status.paused && leader.state == "unreachable";
+        return gone
+            .then_some(())
+            .ok_or(format!("the leader goes first: 'tanist release' on {}", leader.name));
+    }
+    if leader.name != me || !status.writable {
+        return Err("it does not take writes: see 'tanist status'".into());
+    }
+    if status.switchover.is_some() || !status.restarts.is_empty() || !status.plans.is_empty() {
+        return Err("something is under way or planned: wait, or call it off ('tanist schedule')".into());
+    }
+    status.members.iter().try_for_each(|m| match (m.role.as_str(), m.state.as_str()) {
+        ("wal-witness", _) => Err(format!(
+            "commits may wait for {0}, which has no PostgreSQL: 'tanist member remove {0}'",
+            m.name
+        )),
+        (_, "running" | "streaming") => Ok(()),
+        (_, state) => Err(format!("{0} is {state}: wait for it, or 'tanist member remove {0}'", m.name)),
+    })
+}
+
+/// The pause keeps the streams as they are; the tags hold even if somebody ends it.
+async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
+    let _: Done = client.send("POST", "/v1/pause", &WhenBody { at_ms: None, for_ms: None }).await?;
+    let tags = TagsBody { no_failover: Some(true), ..TagsBody::default() };
+    for standby in status.members.iter().filter(|m| m.role == "standby") {
+        let _: Done = client.send("POST", &format!("/v1/members/{}/tags", standby.name), &tags).await?;
+    }
+    Ok(())
+}
+
+fn plan(server: Option<&Plain>, status: &Status) -> Vec<String> {
+    let Some(server) = server else { return vec!["This witness ends.".into()] };
+    let mut plan = vec![
+        format!("PostgreSQL is restarted once, on the same port. Its data is moved to {}.", server.pgdata.display()),
+        format!("Its settings, rules and certificate are in {} then. Nobody renews that certificate.", server.conf.display()),
+        server.unit().map_or("It is started by pg_ctl: see to its start at the next boot.".into(), |u| format!("It runs as {u}, also after a boot.")),
+        "This host's proxy, virtual address and health checks end: clients must connect to PostgreSQL itself.".into(),
+    ];
+    if !server.is_standby() {
+        plan.push("There is no failover from now on.".into());
+        let (acks, names) = (status.sync.acks, status.sync.names.join(", "));
+        plan.extend((acks > 0).then(|| {
+            format!("Commits wait for any {acks} of {names}, until you change synchronous_standby_names.")
+        }));
+    }
+    plan
+}

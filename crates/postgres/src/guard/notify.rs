@@ -1,0 +1,51 @@
+//! Tells systemd that the guard is ready, alive, or ending: `sd_notify(3)`.
+//!
+//! Never waits, as the libraries for this do: a systemd that does not read must not delay a deadline.
+
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::{Duration, Instant};
+
+/// What systemd puts into the environment for the guard alone.
+pub(super) const VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];
+/// So many signs of life in one period of the watchdog: some may be dropped.
+const BEATS: u32 = 4;
+
+pub(super) struct Notify {
+    socket: UnixDatagram,
+    to: SocketAddr,
+    every: Option<Duration>,
+    /// What was sent last, and when.
+    told: (&'static str, Instant),
+}
+
+impl Notify {
+    /// `None` where nobody asks to be told.
+    pub fn from_environment() -> Option<Notify> {
+        let [name, period, _] = VARIABLES.map(|v| std::env::var(v).ok());
+        let name = name?;
+        let to = match name.strip_prefix('@') {
+            Some(name) => SocketAddr::from_abstract_name(name),
+            None => SocketAddr::from_pathname(&name),
+        };
+        let socket = UnixDatagram::unbound().ok()?;
+        socket.set_nonblocking(true).ok()?;
+        let every = period.and_then(|p| p.parse().ok()).map(|p| Duration::from_micros(p) / BEATS);
+        Some(Notify { socket, to: to.ok()?, every, told: ("", Instant::now()) })
+    }
+
+    /// For each turn of the loop that keeps the deadline: that loop is what the watchdog watches.
+    /// Ready does not wait for the server, which may need hours for its copy, or other hosts that are off.
+    pub fn turn(&mut self, ending: bool, agent_runs: bool, server_runs: bool) {
+        let state = match (ending, agent_runs, server_runs) {
+            (true, _, _) => "STOPPING=1\nSTATUS=Stopping PostgreSQL",
+            (false, true, true) => "READY=1\nSTATUS=Agent and PostgreSQL run",
+            (false, true, false) => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
+            (false, false, _) => "READY=1\nSTATUS=The agent has ended and is started again",
+        };
+        let due = state != self.told.0 || self.every.is_some_and(|every| self.told.1.elapsed() >= every);
+        if due && self.socket.send_to_addr(format!("{state}\nWATCHDOG=1").as_bytes(), &self.to).is_ok() {
+            self.told = (state, Instant::now());
+        }
+    }
+}
