@@ -31,7 +31,8 @@ async fn follow(callee: &Callee, picture: &Picture, me: &NodeId) -> Result<(), S
     let (hands, state) = (&callee.hands, &picture.state);
     let streams = picture.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
-    let Some(leader) = state.ctl.leader.as_ref().filter(|_| follows && hands.config().is_logical()) else {
+    let has_slots = hands.config().is_logical() || hands.site().dir.shared_slots().next().is_some();
+    let Some(leader) = state.ctl.leader.as_ref().filter(|_| follows && has_slots) else {
         hands.forget_uncopied_slots();
         return Ok(());
     };

@@ -115,6 +115,7 @@ impl Hands {
         let _held = self.configuring.lock().await;
         if self.site.guard.status().await?.postmaster.is_none() {
             self.check_version()?;
+            self.remove_slots_unless_logical()?;
             self.prepare_directory()?;
             let pgdata = self.site.dir.pgdata();
             let cleared = durable::off_loop(move || {

@@ -11,6 +11,7 @@
 use std::path::PathBuf;
 use std::sync::{MutexGuard, PoisonError};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryRow;
@@ -22,14 +23,18 @@ use crate::perform::Hands;
 use crate::perform::life::remove_tree;
 use crate::sql::{Sql, read, text};
 
-/// Those that are whole: one that is being made has confirmed nothing yet.
-const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn \
+/// Those that are whole: one that is being made has confirmed nothing yet. The server reads the file, so
+/// that no link there can lead us to one that only root may read.
+const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn, \
+    encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'base64') AS state \
     FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
 const STANDBY: &str = "SELECT pg_last_wal_replay_lsn() AS replay, \
     current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS room \
     WHERE pg_is_in_recovery()";
-/// `undefined_file`: WAL that the slot needs is not here.
-const WAL_IS_GONE: &str = "58P01";
+/// Where the oldest segment in `pg_wal` begins (`XLogFileName` in xlog_internal.h).
+const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 9))::bit(32)::int8 \
+    * pg_size_bytes(current_setting('wal_segment_size'))) AS oldest \
+    FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS f FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') w";
 
 /// A logical slot of the leader's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +75,8 @@ impl Hands {
             let [name, database, plugin] =
                 ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
             let folder = self.site.dir.slot(&name);
-            let state = std::fs::read(folder.join("state")).map_err(Error::file("read", &folder))?;
+            let state = BASE64_STANDARD.decode(text(row, "state").unwrap_or_default().replace('\n', ""));
+            let state = state.map_err(|e| Error::BadAnswer(format!("the state of slot {name}: {e}")))?;
             durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.site.run_as)?;
             let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
             Ok(LogicalSlot { name, database, plugin, confirmed, state })
@@ -88,16 +94,26 @@ impl Hands {
         let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
         let replay = read(&standby, "replay").unwrap_or(Lsn::ZERO);
         let rows = sql.rows("list its logical slots", SLOTS).await?;
-        let is_here = |slot: &LogicalSlot| self.site.dir.slot(&slot.name).exists();
-        let lacking = originals.iter().filter(|s| s.has_valid_name() && !is_here(s) && s.confirmed <= replay);
-        // With more slots on disk than it has room for, a server does not start.
-        *self.uncopied() = lacking.take(read(&standby, "room").unwrap_or(0)).cloned().collect();
+        self.note_uncopied(originals, replay, read(&standby, "room").unwrap_or(0));
         let mut outcome = Ok(());
         for row in rows.iter().filter(|row| text(row, "active") == Some("f")) {
             let original = originals.iter().find(|slot| slot.is_original_of(row));
             outcome = outcome.and(self.keep_copy(&sql, row, original, replay).await);
         }
         outcome
+    }
+
+    /// No more than there is `room` for: with more slots on disk a server does not start.
+    fn note_uncopied(&self, originals: &[LogicalSlot], replay: Lsn, room: usize) {
+        let mut uncopied = self.uncopied();
+        let lacking =
+            originals.iter().filter(|s| s.has_valid_name() && !self.site.dir.slot(&s.name).exists());
+        // A busy subscriber is often a little ahead of our replay: then what was told before will do.
+        let replayed = |slot: &LogicalSlot| {
+            let before = uncopied.iter().find(|s| s.name == slot.name);
+            Some(slot).filter(|s| s.confirmed <= replay).or(before).cloned()
+        };
+        *uncopied = lacking.filter_map(replayed).take(room).collect();
     }
 
     async fn keep_copy(
@@ -114,13 +130,11 @@ impl Hands {
         }
         let why = match original {
             None => "the leader has no such slot",
-            Some(_) if is_lost(row) => "it has lost WAL that it needs",
-            Some(original) => match self.advance(row, original, replay).await {
-                Err(Error::Sql { sqlstate, .. }) if sqlstate == WAL_IS_GONE => {
-                    "WAL that it needs is not here"
-                }
-                advanced => return advanced,
-            },
+            // PostgreSQL would notice only when the subscriber comes.
+            Some(_) if read(row, "restart_lsn") < Some(oldest_wal(sql).await?) => {
+                "WAL that it needs is not here"
+            }
+            Some(original) => return self.advance(row, original, replay).await,
         };
         tracing::warn!(slot = name, why, "the copy of a logical slot is dropped");
         let drop_it = format!("SELECT pg_drop_replication_slot('{name}') WHERE pg_is_in_recovery()");
@@ -160,11 +174,18 @@ impl Hands {
             return Ok(());
         }
         self.forget_uncopied_slots();
+        slots.iter().try_for_each(|slot| self.place(slot))
+    }
+
+    /// Before a start: with a logical slot and a lower `wal_level` the server would refuse it.
+    pub(super) fn remove_slots_unless_logical(&self) -> Result<()> {
         if self.config().is_logical() {
-            return slots.iter().try_for_each(|slot| self.place(slot));
+            return Ok(());
         }
-        // With a logical slot and a lower `wal_level` a server does not start.
-        self.site.dir.shared_slots().try_for_each(|slot| rename(slot.clone(), slot.with_extension("tmp")))
+        self.site.dir.shared_slots().try_for_each(|slot| {
+            tracing::warn!(slot = %slot.display(), "a logical slot is dropped, as wal_level was lowered");
+            rename(slot.clone(), slot.with_extension("tmp"))
+        })
     }
 
     fn place(&self, slot: &LogicalSlot) -> Result<()> {
@@ -182,6 +203,13 @@ impl Hands {
 fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
     std::fs::rename(&from, &to).map_err(Error::file("rename", from))?;
     to.parent().map_or(Ok(()), durable::sync_dir)
+}
+
+async fn oldest_wal(sql: &Sql) -> Result<Lsn> {
+    let rows = sql.rows("tell its oldest WAL", OLDEST).await?;
+    rows.first()
+        .and_then(|row| read(row, "oldest"))
+        .ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))
 }
 
 fn is_lost(row: &SimpleQueryRow) -> bool {
