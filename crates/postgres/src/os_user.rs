@@ -71,6 +71,21 @@ impl RunAs {
         *self == RunAs::current()
     }
 
+    /// Does `work` on files with the rights of this user (`setfsuid(2)`, for this thread alone): a link that
+    /// it has put into one of its folders then leads nowhere that it could not go itself.
+    pub fn with_its_rights<T>(&self, work: impl FnOnce() -> T) -> T {
+        use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
+        struct Before(Gid, Uid);
+        impl Drop for Before {
+            fn drop(&mut self) {
+                setfsuid(self.1);
+                setfsgid(self.0);
+            }
+        }
+        let _before = Before(setfsgid(Gid::from_raw(self.gid)), setfsuid(Uid::from_raw(self.uid)));
+        work()
+    }
+
     /// Makes `command` run as this user.
     pub fn apply(&self, command: &mut Command) {
         if !self.is_current() {

@@ -86,7 +86,9 @@ impl Release {
         let _ = rename(&self.set_aside(), &self.config);
         let runs = self.under_systemd && systemctl(&["enable", "--now", UNIT]).is_ok();
         let next = if runs { "Tanist runs here again" } else { "Start Tanist here again" };
-        HostError::NotToRelease(format!("{why}. {next}; the cluster is still paused"))
+        HostError::NotToRelease(format!(
+            "{why}. {next}; failover stays off until 'tanist resume', and until 'tanist member set' takes no_failover off the standbys"
+        ))
     }
 
     fn set_aside(&self) -> PathBuf {

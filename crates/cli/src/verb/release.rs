@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use agent::host::HostError::NotToRelease;
 use agent::host::release::{Plain, Release};
 use anyhow::Result;
-use api::status::Status;
+use api::status::{MemberStatus, Status};
 use api::upkeep::WhenBody;
 use api::verbs::{Done, TagsBody};
 use api::{Client, HostConfig};
@@ -93,7 +93,8 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
     let leader =
         status.members.iter().find(|m| m.role == "leader").ok_or("nobody leads: see 'tanist status'")?;
     if !primary {
-        let gone = status.paused && leader.state == "unreachable";
+        // One that has only died in a pause has not had its standbys tagged.
+        let gone = status.paused && leader.state == "unreachable" && successors(status).next().is_none();
         return gone
             .then_some(())
             .ok_or(format!("the leader goes first: 'tanist release' on {}", leader.name));
@@ -116,12 +117,18 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
 
 /// The pause keeps the streams as they are; the tags hold even if somebody ends it.
 async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
-    let _: Done = client.send("POST", "/v1/pause", &WhenBody { at_ms: None, for_ms: None }).await?;
+    if !status.paused {
+        let _: Done = client.send("POST", "/v1/pause", &WhenBody { at_ms: None, for_ms: None }).await?;
+    }
     let tags = TagsBody { no_failover: Some(true), ..TagsBody::default() };
-    for standby in status.members.iter().filter(|m| m.role == "standby") {
+    for standby in successors(status) {
         let _: Done = client.send("POST", &format!("/v1/members/{}/tags", standby.name), &tags).await?;
     }
     Ok(())
+}
+
+fn successors(status: &Status) -> impl Iterator<Item = &MemberStatus> {
+    status.members.iter().filter(|m| m.role == "standby" && !m.tags.contains_key("no_failover"))
 }
 
 fn plan(server: Option<&Plain>, status: &Status) -> Vec<String> {

@@ -25,6 +25,8 @@ use crate::host::{HostError, unit::systemctl};
 const DISK_LIMIT: Duration = Duration::from_secs(300);
 /// Longest that a server which has started may take to do its work again.
 const WORK_LIMIT: Duration = Duration::from_secs(60);
+/// The first whose libpq has `channel_binding`, which stands in for the certificates afterwards.
+const OLDEST_MAJOR: u32 = 13;
 /// What ALTER SYSTEM has set stays in its own file. The idle slots of a standby are kept for the day
 /// that it leads, and only an agent advances them.
 const QUESTION: &str = "SELECT json_build_object(
@@ -87,8 +89,17 @@ impl Plain {
         let role = role(&home);
         let asked = async { Sql::connect(&home, server.port).await?.value("its settings", QUESTION).await };
         let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
-        let said: Said = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
+        let mut said: Said = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
         let major = Programs::find(&server.bin_dir)?.differences.major;
+        if major < OLDEST_MAJOR {
+            return Err(no(format!(
+                "it has PostgreSQL {major}, and a release needs {OLDEST_MAJOR} or newer"
+            )));
+        }
+        if said.standby {
+            said.idle_slots
+                .extend(home.shared_slots().filter_map(|s| Some(s.file_name()?.to_str()?.to_string())));
+        }
         let before = fs::read_to_string(host.data_dir.join("before/pgdata"));
         // Debian's unit takes a dash for a slash.
         let usual = format!("/var/lib/postgresql/{major}/{}", host.cluster.replace('-', "_"));
@@ -101,13 +112,13 @@ impl Plain {
         let instance = debian.then(|| format!("{major}-{name}"));
         let (server, owner) = (server.clone(), RunAs::for_server()?);
         let plain = Plain { pgdata, conf, instance, home, server, owner, said, role };
-        plain.check().map_err(no)?;
+        plain.check(to.is_some()).map_err(no)?;
         plain.files()?;
         Ok(plain)
     }
 
     /// Refuses what would otherwise be found out with the server stopped.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self, is_named: bool) -> Result<(), String> {
         if self.said.standby && !self.said.streams {
             return Err("its server does not stream: wait until it does".into());
         }
@@ -127,6 +138,10 @@ impl Plain {
         let above = self.pgdata.ancestors().find(|p| p.exists()).unwrap_or(&self.pgdata).to_string_lossy();
         let reached = run(Path::new("test"), &["-x", &format!("{above}/.")]);
         reached.map_err(|_| other(&format!("PostgreSQL's user can't enter {above}")))?;
+        // That user can change where it is remembered to be from, and must not gain a folder among root's by it.
+        if !is_named && run(Path::new("test"), &["-w", &above]).is_err() {
+            return Err(other(&format!("{above} is not PostgreSQL's, so it is taken only when it is named")));
+        }
         can_move(&self.home.pgdata(), &self.pgdata).map_err(|why| other(&why))
     }
 
@@ -161,7 +176,11 @@ impl Plain {
 
     /// What goes into the folder of its configuration, by name.
     fn files(&self) -> postgres::Result<Vec<(&'static str, String)>> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(postgres::Error::file("read", path));
+        let read = |path: &Path| {
+            self.owner
+                .with_its_rights(|| fs::read_to_string(path))
+                .map_err(postgres::Error::file("read", path))
+        };
         let at = |name: &str| self.conf.join(name).display().to_string();
         let (mut settings, mut files) = (self.said.settings.clone(), Vec::new());
         settings.retain(|name, _| !FOR_AN_AGENT.contains(&name.as_str()));
@@ -242,7 +261,9 @@ impl Plain {
         if self.instance.is_some() {
             // Debian's psql reads the port there, for any user.
             for name in ["postgresql.conf", "start.conf"] {
-                fs::set_permissions(self.conf.join(name), fs::Permissions::from_mode(0o644))?;
+                self.owner.with_its_rights(|| {
+                    fs::set_permissions(self.conf.join(name), fs::Permissions::from_mode(0o644))
+                })?;
             }
             stale.extend(["postgresql.conf", "pg_hba.conf", "pg_ident.conf"]);
         }
