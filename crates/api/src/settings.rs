@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use cluster::state::OldSettings;
-use cluster::{Durability, Settings, Timing};
+use cluster::{Durability, Promotion, Settings, Timing};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -103,6 +103,7 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
     let mut add = |line: String| text.push_str(&(line + "\n"));
     add(format!("durability = \"{}\" # quorum, quorum-relaxed or async", settings.durability));
     add(format!("acks = {} # standbys that acknowledge each commit", settings.acks));
+    add(format!("promotion = \"{}\" # auto, pg_promote, pg_ctl or trigger_file", settings.promotion));
     add(format!(
         "across_zones = {} # commits wait for another zone than the leader's",
         settings.across_zones
@@ -145,8 +146,17 @@ pub fn revision_of(text: &str) -> Option<u64> {
 /// What is wrong with it, in words.
 pub fn from_text(text: &str) -> Result<Settings, String> {
     let mut table: Table = text.parse().map_err(|e: toml::de::Error| e.to_string().trim_end().to_string())?;
-    let known =
-        ["durability", "acks", "across_zones", "clone_rate_mb", "hba", "ident", "parameters", "timing"];
+    let known = [
+        "durability",
+        "acks",
+        "promotion",
+        "across_zones",
+        "clone_rate_mb",
+        "hba",
+        "ident",
+        "parameters",
+        "timing",
+    ];
     if let Some(other) = table.keys().find(|key| !known.contains(&key.as_str())) {
         return Err(format!("there is no setting '{other}'; PostgreSQL's own stand under [parameters]"));
     }
@@ -205,6 +215,11 @@ pub fn set(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
             let found = all.into_iter().find(|d| d.to_string() == value || value.is_empty());
             settings.durability = found.ok_or_else(|| wrong("quorum, quorum-relaxed or async"))?;
         }
+        "promotion" => {
+            let all = [Promotion::Auto, Promotion::PgPromote, Promotion::PgCtl, Promotion::TriggerFile];
+            let found = all.into_iter().find(|p| p.to_string() == value || value.is_empty());
+            settings.promotion = found.ok_or_else(|| wrong("auto, pg_promote, pg_ctl or trigger_file"))?;
+        }
         "acks" if value.is_empty() => settings.acks = usual.acks,
         "acks" => settings.acks = value.parse().map_err(|_| wrong("a whole number"))?,
         "timing" => {
@@ -257,6 +272,7 @@ mod tests {
         let mut settings = Settings { acks: 2, across_zones: true, ..Settings::default() };
         settings.hba.push(r#"host all "a b" 10.0.0.0/8 cert"#.into());
         settings.timing.shrink_ms = 3000;
+        settings.promotion = Promotion::TriggerFile;
         settings.parameters.insert("archive_command".into(), r#"cp "%p" 'x\y'"#.into());
         settings.parameters.insert("pg_stat_statements.max".into(), "100".into());
         let text = to_text(&settings, 41);

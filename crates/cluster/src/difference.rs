@@ -23,6 +23,7 @@ impl Settings {
         };
         tell("durability", self.durability.to_string(), new.durability.to_string());
         tell("acks", self.acks.to_string(), new.acks.to_string());
+        tell("promotion", self.promotion.to_string(), new.promotion.to_string());
         tell("across_zones", self.across_zones.to_string(), new.across_zones.to_string());
         tell("clone_rate_mb", self.clone_rate_mb.to_string(), new.clone_rate_mb.to_string());
         for ((name, old), (_, new)) in self.timing.named().into_iter().zip(new.timing.named()) {

@@ -40,7 +40,7 @@ pub use lineage::Lineage;
 pub use local::Vows;
 pub use lsn::{Lsn, Position, Timeline};
 pub use node::{MemberId, NodeId};
-pub use policy::{Durability, Settings, Timing};
+pub use policy::{Durability, Promotion, Settings, Timing};
 pub use reason::Reason;
 pub use refused::Refused;
 pub use report::Report;

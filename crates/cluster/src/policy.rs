@@ -33,6 +33,32 @@ impl fmt::Display for Durability {
     }
 }
 
+/// How an elected standby is told to leave recovery. The outcome is the same with each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Promotion {
+    /// The first of the following that the host has.
+    #[default]
+    Auto,
+    /// `SELECT pg_promote()`: PostgreSQL 12 and newer.
+    PgPromote,
+    /// `pg_ctl promote`.
+    PgCtl,
+    /// A file that the server watches for: PostgreSQL 11 to 15.
+    TriggerFile,
+}
+
+impl fmt::Display for Promotion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Promotion::Auto => "auto",
+            Promotion::PgPromote => "pg_promote",
+            Promotion::PgCtl => "pg_ctl",
+            Promotion::TriggerFile => "trigger_file",
+        })
+    }
+}
+
 /// Cluster-wide settings; part of the agreed state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -41,6 +67,8 @@ pub struct Settings {
     pub durability: Durability,
     /// k: how many standbys must acknowledge a commit. At least 1.
     pub acks: u32,
+    /// How a server is promoted.
+    pub promotion: Promotion,
     /// Patience and deadlines.
     pub timing: Timing,
     /// PostgreSQL settings for every member, below the ones Tanist owns.
@@ -61,6 +89,7 @@ impl Default for Settings {
         Settings {
             durability: Durability::Quorum,
             acks: 1,
+            promotion: Promotion::Auto,
             timing: Timing::default(),
             parameters: BTreeMap::new(),
             hba: Vec::new(),

@@ -66,7 +66,7 @@ pub(in crate::http) async fn put(State(desk): State<Desk>, headers: HeaderMap, b
         &headers,
         &bytes,
         &state,
-        Settings { timing, across_zones, clone_rate_mb, ..Settings::default() },
+        Settings { timing, across_zones, clone_rate_mb, promotion: now.promotion, ..Settings::default() },
     )
     .await
 }
