@@ -171,6 +171,7 @@ impl Callee {
         let (hands, mut asked) = (self.hands.clone(), self.hands.config());
         asked.parameters = settings.parameters.clone();
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
+        asked.promotion = settings.promotion;
         // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
         let judged = tokio::spawn(async move { hands.judge(asked).await }).await;
         let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;

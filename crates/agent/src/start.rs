@@ -328,6 +328,7 @@ fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, 
         parameters: BTreeMap::new(),
         hba: Vec::new(),
         ident: Vec::new(),
+        promotion: cluster::Promotion::Auto,
         floor: Floor::default(),
     };
     let tls = if server.listens_beyond_loopback() { Some(server_tls(config, &dir, run_as)?) } else { None };
@@ -455,6 +456,7 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
             (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
+            server.promotion = now.settings.promotion;
             // Whoever is elected replays at once all that it has, whatever it is tagged with.
             let leads = now.is_led_by(&config.name);
             let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);

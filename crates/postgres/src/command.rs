@@ -78,7 +78,9 @@ pub fn plain_words(output: &Output) -> String {
 #[must_use]
 pub fn last_words(output: &Output) -> String {
     const LINES: usize = 4;
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    // `pg_rewind` of 11 complains on stdout.
+    let said = if output.stderr.is_empty() { &output.stdout } else { &output.stderr };
+    let text = String::from_utf8_lossy(said).into_owned();
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
     let tail = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("; ");
     if tail.is_empty() { format!("it ended with {}", output.status) } else { tail }

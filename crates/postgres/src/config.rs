@@ -4,7 +4,7 @@
 //! postgresql.conf          the distribution's and the operator's text, and as its LAST line:
 //!   tanist.conf            defaults, cluster-wide parameters, then what Tanist insists on
 //!     tanist.sync.conf     synchronous_standby_names, and whom logical slots wait for
-//!     tanist.upstream.conf primary_conninfo and its kin (PostgreSQL 12 and newer)
+//!     tanist.upstream.conf primary_conninfo and its kin (on PostgreSQL 11: recovery.conf)
 //! postgresql.auto.conf     ALTER SYSTEM; read after all that, so our names are taken out of it
 //! ```
 //!
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use cluster::{MemberId, Rule};
+use cluster::{MemberId, Promotion, Rule};
 
 use crate::durable;
 use crate::error::{Error, Result};
@@ -67,6 +67,8 @@ pub struct ServerConfig {
     pub tls: Option<Tls>,
     /// So many seconds after they were made it replays commits; 0: at once.
     pub delay_s: u32,
+    /// How it is told to leave recovery.
+    pub promotion: Promotion,
     /// How many members the cluster has, to size walsenders and slots.
     pub members: usize,
     /// Cluster-wide parameters; ours win over them.
@@ -234,6 +236,7 @@ pub(crate) mod tests {
             port: 5501,
             tls: None,
             delay_s: 0,
+            promotion: Promotion::Auto,
             members: 3,
             parameters: BTreeMap::new(),
             hba: Vec::new(),

@@ -30,6 +30,8 @@ pub const SYNC_CONF: &str = "tanist.sync.conf";
 pub const UPSTREAM_CONF: &str = "tanist.upstream.conf";
 /// An empty file in the folder of a logical slot that Tanist keeps on several members. It goes with the slot.
 pub const SHARED_SLOT: &str = "tanist.shared";
+/// The file whose appearance promotes, where a version has that. Servers look for it in their data directory.
+pub const TRIGGER_FILE: &str = "tanist.promote";
 
 /// Paths of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]

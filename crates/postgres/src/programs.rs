@@ -57,6 +57,25 @@ impl Programs {
         self.bin_dir.join(program)
     }
 
+    /// The path of a `pg_rewind` that can be used.
+    ///
+    /// # Errors
+    /// `ProgramFailed` where there is none, which has the directory cloned instead.
+    pub fn rewind(&self) -> Result<PathBuf> {
+        let (path, row) = (self.path("pg_rewind"), self.differences);
+        let why = if !path.is_file() {
+            "it is not installed".to_string()
+        } else if !self.version.rewinds_standbys() {
+            format!(
+                "before PostgreSQL {}.{} it overlooks a standby's last changes",
+                row.major, row.rewind_from_minor
+            )
+        } else {
+            return Ok(path);
+        };
+        Err(Error::ProgramFailed { program: "pg_rewind", why: format!("{why}; the database is copied anew") })
+    }
+
     /// The value of a parameter as `pg_settings` would show it: judged by PostgreSQL itself, without
     /// a server.
     ///

@@ -1,8 +1,8 @@
 //! What differs between PostgreSQL 11 and 18, in one table.
 //!
 //! Nothing else in this crate compares version numbers: a difference that is
-//! not a column here does not exist for us. Tested on 15; a column about
-//! another version is what its release notes say until a test runs on it.
+//! not a column here does not exist for us. `tools/versions` runs whole clusters
+//! on every row (docs/postgresql-versions.md).
 //!
 //! Never guesses: a version outside the table is refused.
 
@@ -15,8 +15,15 @@ pub struct Differences {
     pub major: u32,
     /// `standby.signal` and recovery settings in `postgresql.conf` (12); before, `recovery.conf`.
     pub standby_signal: bool,
-    /// `pg_promote()` (12); before, a trigger file and SIGUSR1.
+    /// `pg_promote()` (12); before, `pg_ctl promote` or a trigger file.
     pub pg_promote: bool,
+    /// A file whose appearance promotes: `trigger_file` on 11, `promote_trigger_file` on 12 to 15.
+    pub trigger_file: bool,
+    /// Walsenders have connection slots of their own (12); before, they are part of `max_connections`.
+    pub senders_apart: bool,
+    /// The first minor release whose `pg_rewind` reads all WAL of a target that was last a standby,
+    /// as ours always are. Earlier ones stop at its last checkpoint, and leave later changes in place.
+    pub rewind_from_minor: u32,
     /// `pg_stat_replication.reply_time` (12).
     pub reply_time: bool,
     /// `wal_init_zero`, `wal_recycle`, `tcp_user_timeout`, `ssl_min_protocol_version` (12); in
@@ -55,6 +62,9 @@ const V11: Differences = Differences {
     major: 11,
     standby_signal: false,
     pg_promote: false,
+    trigger_file: true,
+    senders_apart: false,
+    rewind_from_minor: 11,
     reply_time: false,
     settings_of_12: false,
     upstream_reloads: false,
@@ -75,12 +85,15 @@ const V12: Differences = Differences {
     major: 12,
     standby_signal: true,
     pg_promote: true,
+    senders_apart: true,
+    rewind_from_minor: 6,
     reply_time: true,
     settings_of_12: true,
     ..V11
 };
 const V13: Differences = Differences {
     major: 13,
+    rewind_from_minor: 2,
     upstream_reloads: true,
     xid8: true,
     wal_limits: true,
@@ -89,6 +102,7 @@ const V13: Differences = Differences {
 };
 const V14: Differences = Differences {
     major: 14,
+    rewind_from_minor: 0,
     restore_command_reloads: true,
     pauses_on_small_settings: true,
     init_sync_method: true,
@@ -96,7 +110,7 @@ const V14: Differences = Differences {
     ..V13
 };
 const V15: Differences = Differences { major: 15, database_collation: true, tries_settings: true, ..V14 };
-const V16: Differences = Differences { major: 16, ..V15 };
+const V16: Differences = Differences { major: 16, trigger_file: false, ..V15 };
 const V17: Differences =
     Differences { major: 17, builtin_locale: true, allow_alter_system: true, failover_slots: true, ..V16 };
 const V18: Differences = Differences { major: 18, ..V17 };
@@ -113,6 +127,12 @@ impl Version {
     #[must_use]
     pub fn major(self) -> u32 {
         self.0 / 10_000
+    }
+
+    /// Whether this release's `pg_rewind` can be trusted with a directory of ours.
+    #[must_use]
+    pub fn rewinds_standbys(self) -> bool {
+        self.differences().is_ok_and(|row| self.0 % 10_000 >= row.rewind_from_minor)
     }
 
     /// Its row of the table.
@@ -156,7 +176,15 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_every_version_once_and_only_gains() {
+    fn early_minor_releases_are_not_trusted_to_rewind() {
+        for fixed in [110_011, 120_006, 130_002] {
+            assert!(Version(fixed).rewinds_standbys() && !Version(fixed - 1).rewinds_standbys(), "{fixed}");
+        }
+        assert!(Version(140_000).rewinds_standbys());
+    }
+
+    #[test]
+    fn the_table_has_every_version_once() {
         for (i, row) in TABLE.iter().enumerate() {
             assert_eq!(row.major as usize, 11 + i);
             assert_eq!(Version(row.major * 10_000).differences().unwrap(), row);

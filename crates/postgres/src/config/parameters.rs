@@ -3,10 +3,12 @@
 //!
 //! Never touches a file.
 
+use cluster::Promotion;
+
 use crate::config::ServerConfig;
 use crate::config::host::Host;
 use crate::error::{Error, Result};
-use crate::layout::NodeDir;
+use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::version::Differences;
 
 /// What a standby must have at least, as the primary's WAL says (its control
@@ -120,6 +122,9 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
     if differences.standby_signal {
         set("recovery_target_timeline", "latest".to_string());
         set("recovery_min_apply_delay", format!("{}s", config.delay_s));
+        if differences.trigger_file && config.promotion == Promotion::TriggerFile {
+            set("promote_trigger_file", TRIGGER_FILE.to_string());
+        }
     }
     if differences.settings_of_12 {
         set("tcp_user_timeout", STREAM_TIMEOUT.to_string());

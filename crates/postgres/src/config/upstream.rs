@@ -13,7 +13,7 @@ use cluster::{MemberId, Term};
 use crate::config::quote::{conninfo, setting_line};
 use crate::durable;
 use crate::error::Result;
-use crate::layout::{NodeDir, UPSTREAM_CONF, term_of_passfile};
+use crate::layout::{NodeDir, TRIGGER_FILE, UPSTREAM_CONF, term_of_passfile};
 use crate::os_user::RunAs;
 use crate::roles::REPLICATION;
 use crate::version::Differences;
@@ -51,6 +51,8 @@ pub struct Upstream {
     /// The server keeps copies of the leader's logical slots (PostgreSQL 17 and newer, with
     /// `wal_level = logical`).
     pub syncs_slots: bool,
+    /// Seconds by which replay is delayed. Only 11 reads it from here, newer ones from `tanist.conf`.
+    pub delay_s: u32,
 }
 
 impl Upstream {
@@ -115,12 +117,44 @@ pub fn write(
     differences: &Differences,
     owner: RunAs,
 ) -> Result<bool> {
-    let text = if differences.standby_signal {
-        render(dir, upstream, differences)
-    } else {
-        render_recovery_conf(dir, upstream, differences)
-    };
+    let text = text_for(dir, upstream, differences);
     durable::replace_if_other(&dir.conf(file_name(differences)), text.as_bytes(), owner)
+}
+
+/// Whether `write` would change nothing.
+///
+/// # Errors
+/// `File`.
+pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> Result<bool> {
+    Ok(durable::text_if_there(&dir.conf(file_name(differences)))? == text_for(dir, upstream, differences))
+}
+
+/// Whether `recovery.conf` delays replay by `delay_s`: 11 shows none of that file in `pg_settings`.
+///
+/// # Errors
+/// `File`.
+pub fn has_delay(dir: &NodeDir, delay_s: u32) -> Result<bool> {
+    Ok(durable::text_if_there(&dir.conf(RECOVERY_CONF))?.contains(&delay_line(delay_s)))
+}
+
+/// The file that makes a server start as a standby, and that its promotion takes away.
+#[must_use]
+pub fn standby_file(differences: &Differences) -> &'static str {
+    if differences.standby_signal { "standby.signal" } else { RECOVERY_CONF }
+}
+
+/// Has the next start be one of a standby. An upstream that is on disk stays.
+///
+/// # Errors
+/// `File`.
+pub fn make_standby(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
+    if differences.standby_signal {
+        durable::replace_if_other(&dir.conf(standby_file(differences)), b"", owner)?;
+    }
+    if !dir.conf(file_name(differences)).exists() {
+        write(dir, None, differences, owner)?;
+    }
+    Ok(())
 }
 
 /// The term of the leader that the settings on disk name; `None`: cut.
@@ -139,6 +173,18 @@ fn file_name(differences: &Differences) -> &'static str {
 
 /// PostgreSQL 11's file.
 pub const RECOVERY_CONF: &str = "recovery.conf";
+
+fn text_for(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
+    if differences.standby_signal {
+        render(dir, upstream, differences)
+    } else {
+        render_recovery_conf(dir, upstream, differences)
+    }
+}
+
+fn delay_line(delay_s: u32) -> String {
+    setting_line("recovery_min_apply_delay", &format!("{delay_s}s"))
+}
 
 fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
     let mut text = setting_line("primary_conninfo", &primary_conninfo(dir, upstream, differences));
@@ -165,7 +211,10 @@ pub fn primary_conninfo(dir: &NodeDir, upstream: Option<&Upstream>, differences:
 fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
     let mut text = setting_line("standby_mode", "on");
     text.push_str(&setting_line("recovery_target_timeline", "latest"));
+    // Whichever way of promotion is chosen: naming it later would take a restart.
+    text.push_str(&setting_line("trigger_file", TRIGGER_FILE));
     if let Some(upstream) = upstream {
+        text.push_str(&delay_line(upstream.delay_s));
         text.push_str(&setting_line("primary_conninfo", &upstream.conninfo(dir, differences)));
         text.push_str(&setting_line("primary_slot_name", &upstream.me.slot_name()));
     }
@@ -189,11 +238,15 @@ mod tests {
             me: "n2_1".parse().unwrap(),
             transport: Transport::Plain,
             syncs_slots: true,
+            delay_s: 60,
         };
         let owner = RunAs::current();
         for row in &TABLE {
             assert_eq!(term_on_disk(&dir, row).unwrap(), None);
             write(&dir, Some(&upstream), row, owner).unwrap();
+            make_standby(&dir, row, owner).unwrap();
+            assert!(is_on_disk(&dir, Some(&upstream), row).unwrap() && !is_on_disk(&dir, None, row).unwrap());
+            assert_eq!(has_delay(&dir, 60).unwrap(), row.major == 11);
             assert_eq!(term_on_disk(&dir, row).unwrap(), Some(Term(12)), "{}", row.major);
             write(&dir, None, row, owner).unwrap();
             assert_eq!(term_on_disk(&dir, row).unwrap(), None);
@@ -210,6 +263,7 @@ mod tests {
             me: "n-2_1".parse().unwrap(),
             transport: Transport::Tls { ca: "/it's/ca.pem".into() },
             syncs_slots: true,
+            delay_s: 60,
         };
         let text = upstream.conninfo(&dir, &TABLE[7]);
         assert!(text.contains("passfile='/n2/secrets/repl-t7.pass'") && !text.contains("password"));

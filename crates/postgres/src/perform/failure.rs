@@ -13,8 +13,8 @@ use crate::perform::Hands;
 
 /// Bytes at the end of a server's log that are looked through.
 const TAIL: u64 = 8192;
-/// What the last start of a server begins with in its log.
-const BEGINS: &str = "starting PostgreSQL";
+/// What the last start of a server begins with in its log; 11 says only the second.
+const BEGINS: [&str; 2] = ["starting PostgreSQL", "listening on Unix socket"];
 
 impl Hands {
     /// Why a start failed.
@@ -81,7 +81,7 @@ fn tail(log: &Path) -> String {
 /// The last PANIC since the last start. Whatever else a server says when it ends, it also says
 /// when it is told to.
 fn panic_in(tail: &str) -> Option<String> {
-    let since = tail.rfind(BEGINS).map_or(tail, |at| &tail[at..]);
+    let since = BEGINS.iter().filter_map(|words| tail.rfind(words)).max().map_or(tail, |at| &tail[at..]);
     let said = since.lines().rev().find_map(|l| l.split_once("PANIC:"))?.1.trim();
     Some(format!("it ended: {said}"))
 }

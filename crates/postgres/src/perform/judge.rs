@@ -19,9 +19,10 @@ use crate::config::quote::{literal, setting_line};
 use crate::config::{Floor, ServerConfig};
 use crate::durable::{self, off_loop};
 use crate::error::{Error, Result};
-use crate::perform::Hands;
 use crate::perform::life::remove_tree;
+use crate::perform::{Hands, promotion};
 use crate::sql::{Sql, read, text};
+use crate::version::Differences;
 
 /// What a server says of settings that it may get.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,7 +61,8 @@ impl Hands {
     /// Why it could not be asked.
     pub async fn judge(&self, asked: ServerConfig) -> Result<Judgement> {
         let one = |why: Error| Judgement { refused: vec![why.to_string()], ..Judgement::default() };
-        if let Err(why) = asked.check() {
+        if let Err(why) = asked.check().and_then(|()| promotion::check(asked.promotion, &self.site.programs))
+        {
             return Ok(one(why));
         }
         let asked = ServerConfig { floor: Floor::default(), ..asked };
@@ -118,7 +120,7 @@ impl Hands {
     /// Whether a server could be started with all of it, in a folder that holds nothing else.
     async fn try_together(&self, asked: &ServerConfig) -> Result<Option<String>> {
         let all = asked.in_force(&self.site.dir, self.site.programs.differences);
-        if let Some(why) = no_room(&all) {
+        if let Some(why) = no_room(&all, self.site.programs.differences) {
             return Ok(Some(why));
         }
         let (folder, owner) = (self.site.dir.dir().join("tried"), self.site.run_as);
@@ -253,9 +255,10 @@ fn changed(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Ve
 }
 
 /// PostgreSQL looks at this only when it really starts.
-fn no_room(all: &BTreeMap<String, String>) -> Option<String> {
+fn no_room(all: &BTreeMap<String, String>, differences: &Differences) -> Option<String> {
     let number = |name: &str, built: u64| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(built);
-    let kept = number("superuser_reserved_connections", 3) + number("reserved_connections", 0);
+    let senders = if differences.senders_apart { 0 } else { number("max_wal_senders", 10) };
+    let kept = senders + number("superuser_reserved_connections", 3) + number("reserved_connections", 0);
     let most = number("max_connections", 100);
     (kept >= most).then(|| {
         format!("TAN0409: max_connections ({most}) must be more than what is reserved for superusers and others ({kept})")
@@ -265,6 +268,7 @@ fn no_room(all: &BTreeMap<String, String>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::version::TABLE;
 
     #[test]
     fn only_what_differs_is_asked_for_and_superusers_keep_their_room() {
@@ -272,8 +276,9 @@ mod tests {
             |pairs: &[(&str, &str)]| pairs.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
         let old = map(&[("a", "1"), ("b", "1"), ("c", "1")]);
         assert_eq!(changed(&old, &map(&[("b", "2"), ("c", "1"), ("d", "1")])), ["a", "b", "d"]);
-        assert!(no_room(&map(&[("max_connections", "3")])).is_some());
-        assert!(no_room(&map(&[("max_connections", "4")])).is_none());
+        assert!(no_room(&map(&[("max_connections", "3")]), &TABLE[1]).is_some());
+        assert!(no_room(&map(&[("max_connections", "4")]), &TABLE[1]).is_none());
+        assert!(no_room(&map(&[("max_connections", "13")]), &TABLE[0]).is_some(), "walsenders count on 11");
         assert_eq!(line("one\ntwo\n", 2), "two");
     }
 }

@@ -16,7 +16,7 @@ use crate::durable;
 use crate::error::{Error, Result};
 use crate::guard::protocol::Start;
 use crate::guard::tree;
-use crate::layout::NodeDir;
+use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::perform::stream::forget_strays;
 use crate::perform::{Hands, WalEnd};
 use crate::secrets::SUPERUSER_FILE;
@@ -80,11 +80,10 @@ impl Hands {
 
     fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
         let owner = self.site.run_as;
-        durable::replace_if_other(&dir.conf("standby.signal"), b"", owner)?;
+        upstream::make_standby(dir, self.site.programs.differences, owner)?;
+        // One that a killed server never saw would open the next without a term.
+        durable::remove(&dir.conf(TRIGGER_FILE))?;
         write_nobody(dir, owner)?;
-        if !dir.conf(crate::layout::UPSTREAM_CONF).exists() {
-            upstream::write(dir, None, self.site.programs.differences, owner)?;
-        }
         // What its WAL was written with binds a standby, whatever is agreed.
         let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
         let config = ServerConfig { floor, ..self.config() };
@@ -98,7 +97,7 @@ impl Hands {
     /// `StartFailed`, `PortTaken`, `Guard`, `File`.
     pub async fn start_cut(&self) -> Result<()> {
         self.remove_credentials(None)?;
-        upstream::write(&self.site.dir, None, self.site.programs.differences, self.site.run_as)?;
+        self.set_upstream(None).await?;
         self.start().await
     }
 
@@ -184,8 +183,9 @@ impl Hands {
             Ok(killed) => killed?,
             Err(_) => self.kill_without_guard().await?,
         }
-        if self.has_data() {
-            durable::replace_if_other(&self.site.dir.conf("standby.signal"), b"", self.site.run_as)?;
+        // A directory of another major is left alone: 12 would not start with the file of 11.
+        if self.has_data() && self.check_version().is_ok() {
+            upstream::make_standby(&self.site.dir, self.site.programs.differences, self.site.run_as)?;
         }
         Ok(())
     }

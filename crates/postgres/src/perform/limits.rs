@@ -15,7 +15,7 @@
 
 use crate::command::{command, run};
 use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{Floor, ServerConfig};
+use crate::config::{Floor, ServerConfig, upstream};
 use crate::control_file::{ControlFile, DbState};
 use crate::durable;
 use crate::error::Result;
@@ -44,18 +44,18 @@ impl Hands {
         }
         let _held = self.configuring.lock().await;
         drop(self.cutting.lock().await);
-        let (owner, signal) = (self.site.run_as, self.site.dir.conf("standby.signal"));
-        config.install(&self.site.dir, self.site.programs.differences, owner)?;
+        let (owner, differences) = (self.site.run_as, self.site.programs.differences);
+        config.install(&self.site.dir, differences, owner)?;
         self.forget_still();
         // PostgreSQL has no standby in single-user mode. Every start of ours puts the file back first.
-        durable::remove(&signal)?;
+        durable::remove(&self.site.dir.conf(upstream::standby_file(differences)))?;
         let mut args = vec!["--single".to_string(), "-D".into(), pgdata.display().to_string()];
         let always = ON_COMMAND_LINE.iter().chain(&ALONE);
         args.extend(always.flat_map(|(name, value)| ["-c".to_string(), format!("{name}={value}")]));
         args.push("postgres".to_string());
         let program = self.site.programs.path("postgres");
         let ran = run("postgres", command(&program, &args, owner, self.site.dir.dir())).await;
-        durable::replace_if_other(&signal, b"", owner)?;
+        upstream::make_standby(&self.site.dir, differences, owner)?;
         ran?;
         tracing::info!(from = ?control.limits, to = ?wished, "limits were lowered in the log");
         Ok(true)

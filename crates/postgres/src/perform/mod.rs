@@ -12,7 +12,9 @@ mod opening;
 mod passwords;
 mod pending;
 mod probe;
+mod promotion;
 mod rebuild;
+mod replies;
 mod rule;
 mod slot_copies;
 mod slots;
@@ -90,6 +92,8 @@ pub struct Hands {
     pending: Mutex<Pending>,
     /// The leader's logical slots of which the next restart makes copies.
     uncopied: Mutex<Vec<LogicalSlot>>,
+    /// When standbys last replied, where the server does not tell.
+    replies: Mutex<replies::Replies>,
     /// Which programs the next start takes.
     installed: Installed,
 }
@@ -126,6 +130,7 @@ impl Hands {
             access_owed: AtomicBool::new(false),
             pending: Mutex::default(),
             uncopied: Mutex::default(),
+            replies: Mutex::default(),
             installed: Installed::default(),
         }
     }

@@ -44,9 +44,13 @@ impl Hands {
     {
         let (base, switch) = self.replay_on_our_timeline().await?;
         let sql = self.sql().await?;
-        let xid = sql
-            .value("tell its next transaction id", "SELECT pg_snapshot_xmax(pg_current_snapshot())")
-            .await?;
+        let next_xid = if self.site.programs.differences.xid8 {
+            "SELECT pg_snapshot_xmax(pg_current_snapshot())"
+        } else {
+            "SELECT txid_snapshot_xmax(txid_current_snapshot())"
+        };
+        let xid = sql.value("tell its next transaction id", next_xid).await?;
+        let way = self.way_of_promotion().await?;
         let pg_wal = self.site.dir.pgdata().join("pg_wal");
         let parent = base.timeline;
         let parent_text = history::read(&pg_wal, parent)?;
@@ -59,7 +63,7 @@ impl Hands {
             write_nobody(&self.site.dir, self.site.run_as)?;
             return Err(why);
         }
-        sql.rows("be promoted", "SELECT pg_promote(false)").await?;
+        self.ask_for_promotion(way, &sql).await?;
         self.wait_promoted(&sql).await?;
         let growth = Growth { parent, parent_text: parent_text.as_deref(), switch, placeholder };
         let verified = self.verify(&sql, order.timeline, &growth).await;

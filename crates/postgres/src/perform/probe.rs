@@ -1,11 +1,13 @@
 //! What our server is like right now.
 
 use std::sync::PoisonError;
+use std::time::Instant;
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
 use tokio_postgres::SimpleQueryRow;
 
+use crate::config::upstream;
 use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
@@ -54,7 +56,7 @@ const BEFORE_THE_STREAM: [&str; 3] =
     ["WalReceiverUpstreamCatchup", "LibPQWalReceiverReceive", "LibPQWalReceiverConnect"];
 
 const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
-    (extract(epoch FROM clock_timestamp() - r.reply_time) * 1000)::int8 AS reply_age, \
+    (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag, \
     (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep') AS waiters \
     FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
@@ -99,7 +101,7 @@ impl Hands {
     /// It lives and does not answer: what it was is all we know.
     fn unanswered(&self, pid: u32, why: &Error) -> Probe {
         let lineage = self.newest_lineage(Timeline(0)).unwrap_or_default();
-        let standby = self.site.dir.conf("standby.signal").exists();
+        let standby = self.site.dir.conf(upstream::standby_file(self.site.programs.differences)).exists();
         let state = if standby { ServerState::Standby } else { ServerState::Primary };
         let mut probe = trouble(state, pid, why.to_string());
         probe.server.lineage = lineage;
@@ -107,12 +109,14 @@ impl Hands {
     }
 
     async fn ask(&self, kept: &mut Option<Sql>) -> Result<Probe> {
+        let differences = self.site.programs.differences;
         kept.take_if(|sql| sql.is_closed());
         if kept.is_none() {
             let sql = self.sql().await?;
             // Planned once: views as these take ten times as long to plan as to read.
             sql.prepare("tanist_one", ONE).await?;
-            sql.prepare("tanist_standbys", STANDBYS).await?;
+            let reply_time = if differences.reply_time { "r.reply_time" } else { "NULL::timestamptz" };
+            sql.prepare("tanist_standbys", &STANDBYS.replace("{reply_time}", reply_time)).await?;
             sql.prepare("tanist_pending", PENDING).await?;
             self.look_for_pending();
             *kept = Some(sql);
@@ -129,6 +133,12 @@ impl Hands {
         let mut probe = asked?;
         probe.server.pending_restart = self.pending_restart(sql).await?;
         probe.server.pending_restart.extend(self.uncopied_slots());
+        let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
+        if by_recovery_conf
+            && upstream::has_delay(&self.site.dir, self.config().delay_s).is_ok_and(|has| !has)
+        {
+            probe.server.pending_restart.push("recovery_min_apply_delay".to_string());
+        }
         Ok(probe)
     }
 
@@ -178,7 +188,13 @@ impl Hands {
             ..ServerReport::default()
         };
         let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
-        let standbys = rows.iter().filter_map(progress).collect();
+        let mut standbys: Vec<StandbyProgress> = rows.iter().filter_map(progress).collect();
+        if !self.site.programs.differences.reply_time {
+            self.replies
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .estimate(&mut standbys, Instant::now());
+        }
         let leading = Leading { end, standbys, waiters, ..Leading::default() };
         Ok(Probe { server, leading: Some(leading), ..Probe::default() })
     }

@@ -49,6 +49,7 @@ impl Hands {
             // It is for an audit only, and a full disk is no reason to stay away.
             tracing::warn!(%why, "WAL that nobody else has could not be kept aside whole");
         }
+        let program = self.site.programs.rewind()?;
         tell(progress("rewind", None, "pg_rewind runs"));
         let pgdata = self.site.dir.pgdata();
         let source = self.source(address, REWIND, &self.site.secrets.shown().rewind.passfile_line(REWIND))?;
@@ -57,7 +58,6 @@ impl Hands {
         if self.site.programs.differences.rewind_recovers {
             args.push("--no-ensure-shutdown".to_string());
         }
-        let program = self.site.programs.path("pg_rewind");
         let running = run("pg_rewind", command(&program, &args, self.site.run_as, self.site.dir.dir()));
         let ended = tokio::time::timeout(REWIND_LIMIT, running).await;
         ended.map_err(|_| Error::Hung { what: "be rewound", limit: REWIND_LIMIT })??;
@@ -87,7 +87,11 @@ impl Hands {
             remove_tree(&fresh)?;
             return Err(Error::WrongSystem { pgdata: fresh, found, expected: sysid });
         }
-        durable::replace_if_other(&fresh.join("standby.signal"), b"", self.site.run_as)?;
+        upstream::make_standby(
+            &self.site.dir.being_made(),
+            self.site.programs.differences,
+            self.site.run_as,
+        )?;
         let pgdata = self.site.dir.pgdata();
         let old = self.site.dir.dir().join("pgdata.old");
         remove_tree(&old)?;

@@ -27,7 +27,8 @@ const SIGHUP: i32 = 1;
 impl Hands {
     /// C-5: cuts the ack path for good. The credential goes first, so that a
     /// walreceiver which starts from an older reading of the configuration can't
-    /// authenticate; then the settings; then every walreceiver process.
+    /// authenticate; then the settings; then every walreceiver process. On 11 and 12
+    /// a standby that had an upstream is stopped for it.
     ///
     /// # Errors
     /// `AckPathStays`, `File`, `Guard`.
@@ -36,7 +37,7 @@ impl Hands {
             return self.remove_credentials(None);
         }
         self.remove_credentials(None)?;
-        upstream::write(&self.site.dir, None, self.site.programs.differences, self.site.run_as)?;
+        self.set_upstream(None).await?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
         write_nobody(&self.site.dir, self.site.run_as)?;
         if self.site.guard.status().await?.postmaster.is_none() {
@@ -64,6 +65,17 @@ impl Hands {
             }
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// Puts an upstream (`None`: cut) on disk. A server that reads it only when it starts is stopped
+    /// *before* the file changes: so the file always tells what a running one streams from, also
+    /// to the successor of an agent that died in between, and asking twice stops nothing.
+    pub(super) async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
+        let (dir, differences) = (&self.site.dir, self.site.programs.differences);
+        if !differences.upstream_reloads && !upstream::is_on_disk(dir, to, differences)? {
+            self.stop().await?;
+        }
+        upstream::write(dir, to, differences, self.site.run_as).map(drop)
     }
 
     /// Walreceiver processes of our server, by process title: the view is empty
@@ -111,8 +123,8 @@ impl Hands {
         self.remove_credentials(Some(term))?;
         let (me, transport, syncs_slots) =
             (self.me()?, self.site.transport.clone(), self.copies_slots().await);
-        let up = Upstream { term, host, port, me, transport, syncs_slots };
-        upstream::write(dir, Some(&up), self.site.programs.differences, owner)?;
+        let up = Upstream { term, host, port, me, transport, syncs_slots, delay_s: self.config().delay_s };
+        self.set_upstream(Some(&up)).await?;
         if self.site.guard.status().await?.postmaster.is_none() {
             return self.start().await;
         }

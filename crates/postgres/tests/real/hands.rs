@@ -87,6 +87,7 @@ async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
         parameters: BTreeMap::new(),
         hba: Vec::new(),
         ident: Vec::new(),
+        promotion: cluster::Promotion::Auto,
         floor: postgres::config::Floor::default(),
     };
     let site = Site {
