@@ -53,6 +53,8 @@ pub struct Facts {
     pub following: Option<(Term, MemberId, Time)>,
     /// The newest term in which our server was restarted to follow its leader.
     pub restarted: Term,
+    /// The newest term in which it took its turn in a rolling restart.
+    pub took_turn: Term,
     /// The directory was just rewound or cloned towards this term's leader.
     pub rebuilt: Term,
     /// Last failures by kind of action.
@@ -96,6 +98,7 @@ impl Facts {
             not_streaming_since: None,
             following: None,
             restarted: Term(0),
+            took_turn: Term(0),
             rebuilt: Term(0),
             failures: BTreeMap::new(),
             progress: None,
@@ -144,6 +147,7 @@ impl Facts {
             }
             (Action::Checkpoint { term }, _) => self.checkpointed = term,
             (Action::Prepare { term }, _) => self.prepared = term,
+            (Action::Restart { term, .. }, _) => self.took_turn = term,
             (Action::Follow { term, leader, afresh }, _) => {
                 self.restarted = if afresh { term } else { self.restarted };
                 // How long it got nothing from another server says nothing of this one.
@@ -161,7 +165,6 @@ impl Facts {
             (
                 Action::Initdb
                 | Action::StartCut
-                | Action::Restart { .. }
                 | Action::Recruit { .. }
                 | Action::HandOver { .. }
                 | Action::FastForward { .. }

@@ -11,10 +11,11 @@
 //! better alone with that.
 
 use alloc::string::String;
+use core::ops::Range;
 use core::time::Duration;
 
 use cluster::command::{Change, Member, MemberState};
-use cluster::report::{Leading, ServerState};
+use cluster::report::{Leading, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
 
@@ -27,6 +28,9 @@ use crate::waiting::Waiting;
 /// Longest that one turn may last while the server does not even start.
 pub const TURN_LIMIT: Duration = Duration::from_secs(90);
 
+/// PostgreSQL 11 and 12, as `server_version_num`: their standbys restart to follow in a new term.
+const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
+
 /// A standby's part.
 #[must_use]
 pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
@@ -37,7 +41,7 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     if !streams {
         return None; // It rejoins first, or does so again.
     }
-    if server.postmaster_pid != old {
+    if server.postmaster_pid != old && !began_too_early(view, server) {
         let end = view.leader_leading()?.end;
         let back = end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
         return back.then(|| Verdict::ask(Change::Restarted { member: me }));
@@ -54,8 +58,16 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     if enough && view.state.is_in_rules(&me) && !view.state.ctl.paused {
         return Some(Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) });
     }
-    let restart = Action::Restart { pid: old, term: view.term(), leader: leader.clone() };
+    let restart = Action::Restart { pid: server.postmaster_pid, term: view.term(), leader: leader.clone() };
     Some(Verdict { wants_out: enough, ..Verdict::act(view, restart) })
+}
+
+/// Where a limit falls, a standby must replay the leader's change before it starts with less. A start
+/// that only served to follow the restarted leader came before that, and does not count.
+fn began_too_early(view: &View<'_>, server: &ServerReport) -> bool {
+    view.state.restart_leader_first
+        && RESTARTS_TO_FOLLOW.contains(&server.version)
+        && view.me.took_turn < view.term()
 }
 
 /// The leader's part: its own turn, and whoever gets nowhere.
