@@ -34,6 +34,14 @@ fn outgrown(m: &Member<'_>) -> Option<Finding> {
                 bytes(interval)
             ),
         ),
+        // Nothing mends it, so it must not keep the doctor from ever being content.
+        None if m.setting(KEEP).is_none() => (
+            Level::Remark,
+            format!(
+                "before PostgreSQL 13 nothing bounds the WAL that {} keeps for a member that is away",
+                m.name
+            ),
+        ),
         None => (
             Level::Harm,
             format!("nothing bounds the WAL that {} keeps for a member that is away ({KEEP} = -1)", m.name),
@@ -50,12 +58,18 @@ fn outgrown(m: &Member<'_>) -> Option<Finding> {
         ),
         Some(_) => return None,
     };
+    let fix = match m.setting(KEEP) {
+        Some(_) => {
+            format!("make room there, or bound what is kept for others: beyond {KEEP} they are copied anew")
+        }
+        None => "make room there, and take out a member that stays away: 'tanist member remove'".to_string(),
+    };
     let found = Finding::new(
         "TAN0763",
         level,
         what,
         format!("While another member is away, the disk of {} fills and its server stops.", m.name),
-        format!("make room there, or bound what is kept for others: beyond {KEEP} they are copied anew"),
+        fix,
     );
     let fits = ((free + now) / 2).saturating_sub(interval) / MB;
     let can = m.setting(KEEP).is_some() && fits >= KEEP_MB_MIN && level != Level::Danger;
@@ -69,6 +83,14 @@ mod tests {
 
     fn keep(facts: &mut Facts, mb: &str) {
         facts.server("n1").settings.get_mut(KEEP).unwrap().running = mb.to_string();
+    }
+
+    #[test]
+    fn a_setting_that_the_server_lacks_is_not_advised() {
+        let mut facts = crate::sample::healthy();
+        facts.server("n1").settings.remove(KEEP);
+        let found = room(&facts);
+        assert!(found[0].level == Level::Remark && !format!("{found:?}").contains(KEEP), "{found:?}");
     }
 
     #[test]
