@@ -28,7 +28,7 @@ fn findings(said: &Value, code: &str, about: &str) -> Vec<Value> {
 }
 
 /// Asks until it holds: what was changed takes a moment to reach the standbys.
-async fn wait_until_said<T>(story: &Story, what: &str, look: impl Fn(&Value) -> Option<T>) -> T {
+pub async fn wait_until_said<T>(story: &Story, what: &str, look: impl Fn(&Value) -> Option<T>) -> T {
     let began = Instant::now();
     loop {
         let (said, _) = doctor(story);
@@ -71,7 +71,7 @@ fn append(story: &Story, node: &PlannedNode, file: &str, line: &str) {
 }
 
 /// Nothing that would hurt; but a small disk is one wherever the tests run.
-fn is_well(said: &Value) -> Option<()> {
+pub fn is_well(said: &Value) -> Option<()> {
     let hurts = |f: &&Value| f["level"] != "remark" && f["code"] != "TAN0763";
     said["findings"].as_array().unwrap().iter().find(hurts).is_none().then_some(())
 }

@@ -17,6 +17,7 @@ mod etcd;
 mod failover;
 mod faults;
 mod guard;
+mod majors;
 mod members;
 mod metrics;
 mod neighbours;

@@ -7,13 +7,13 @@ use tokio_postgres::{Client, NoTls};
 use crate::story::{Story, all_went_well, told, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
-async fn client(url: &str) -> Client {
+pub async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
     tokio::spawn(connection);
     client
 }
 
-async fn rows(client: &Client) -> i64 {
+pub async fn rows(client: &Client) -> i64 {
     client.query_one("SELECT count(*) FROM kept", &[]).await.unwrap().get(0)
 }
 

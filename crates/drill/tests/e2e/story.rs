@@ -32,7 +32,7 @@ pub fn binary() -> PathBuf {
     profile.join("tanist")
 }
 
-/// PostgreSQL's programs, where a run of all stories is to be on another release: `tools/soak`.
+/// PostgreSQL's programs, where a run of all stories is to be on another release: `tools/versions`.
 const PG_BIN: &str = "TANIST_E2E_PG_BIN";
 
 /// A cluster of the usual size, on free ports and in a folder of its own.

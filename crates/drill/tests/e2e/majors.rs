@@ -1,0 +1,154 @@
+//! What differs between PostgreSQL's majors, on whichever one runs. `tools/versions` tells these
+//! stories on each, in `make soak`; `make test` leaves them out.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::path::PathBuf;
+
+use drill::fault;
+use drill::layout::PlannedNode;
+use postgres::layout::TRIGGER_FILE;
+use postgres::programs::Programs;
+use postgres::version::Version;
+use serde_json::Value;
+
+use crate::doctor::{is_well, wait_until_said};
+use crate::proxy::{client, rows};
+use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+
+fn version(story: &Story) -> Version {
+    Programs::find(&story.stage.plan.pg_bin).unwrap().version
+}
+
+fn others<'a>(story: &'a Story, node: &PlannedNode) -> Vec<&'a PlannedNode> {
+    story.stage.plan.data_nodes().filter(|n| n.name != node.name).collect()
+}
+
+/// How often that log of all nodes has these words.
+fn logged(story: &Story, file: &str, words: &str) -> usize {
+    let log = |node| fs::read_to_string(story.stage.plan.node_dir(node).join(file)).unwrap();
+    story.stage.plan.data_nodes().map(|node| log(node).matches(words).count()).sum()
+}
+
+async fn wait_until_true(story: &Story, node: &PlannedNode, question: &str) {
+    wait_until(|| sql_beside(story, node, question).as_deref() == Ok("t"), question).await;
+}
+
+#[test]
+fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content() {
+    told(async {
+        let story = Story::begin_behind_proxy("promotion").await;
+        let major = version(&story).major();
+        for (way, offered, agent_says, server_says) in [
+            ("pg_promote", major >= 12, "Function", "received promote request"),
+            ("pg_ctl", true, "PgCtl", "received promote request"),
+            ("trigger_file", major <= 15, "TriggerFile", "trigger file found"),
+        ] {
+            let set = try_tanist(&story, &["settings", "set", &format!("promotion={way}")]);
+            assert_eq!(
+                tanist(&story, &["settings", "show"]).contains(&format!("\"{way}\"")),
+                offered,
+                "{set:?}"
+            );
+            if !offered {
+                assert!(set.unwrap_err().contains(&format!("has no {way}")));
+                continue;
+            }
+            let said = || {
+                (logged(&story, "tanist.log", agent_says), logged(&story, "log/postgres.log", server_says))
+            };
+            let before = said();
+            story.hand_over().await;
+            wait_until(|| said().0 > before.0 && said().1 > before.1, way).await;
+            story.writes_flow().await;
+            story.whole().await;
+        }
+        wait_until(|| tanist(&story, &["status"]).contains("Nothing is wrong"), "a good status").await;
+        let is_named = |text: String| story.stage.plan.data_nodes().any(|n| text.contains(n.name.as_str()));
+        let all_checked = |said: &Value| is_well(said).filter(|()| !is_named(said["unchecked"].to_string()));
+        wait_until_said(&story, "a healthy cluster, with every question answered", all_checked).await;
+        all_went_well(story).await;
+    });
+}
+
+#[test]
+fn a_commit_in_flight_is_resolved_by_the_next_leader() {
+    told(async {
+        let story = Story::begin_behind_proxy("in-flight").await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        let writer = client(&story.stage.document().write_url).await;
+        writer.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
+        // Standbys get the commit and never replay it, so the leader never answers it.
+        for node in others(&story, &leader) {
+            sql_beside(&story, node, "SELECT pg_wal_replay_pause()").unwrap();
+        }
+        story.writes_flow().await;
+        for statement in
+            ["BEGIN", "SET LOCAL synchronous_commit = remote_apply", "INSERT INTO kept VALUES (1)"]
+        {
+            writer.batch_execute(statement).await.unwrap();
+        }
+        let pid: i32 = writer.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+        let commit = tokio::spawn(async move { writer.batch_execute("COMMIT").await.map(|()| writer) });
+        let waits = format!("SELECT wait_event = 'SyncRep' FROM pg_stat_activity WHERE pid = {pid}");
+        wait_until_true(&story, &leader, &waits).await;
+        story.writes_flow().await;
+        assert!(!commit.is_finished());
+        fault::kill_node(&story.stage, &leader);
+        story.next_term(term).await;
+        assert_eq!(rows(&commit.await.unwrap().unwrap()).await, 1);
+        story.stage.start(&leader).unwrap();
+        story.whole().await;
+
+        let (leader, term) = (story.leader().await, story.term().await);
+        assert!(fault::kill_postmaster(&story.stage, &leader));
+        story.next_term(term).await;
+        all_went_well(story).await;
+    });
+}
+
+/// Has the leader commit what nobody gets, be replaced, and come back. Whether it was cloned for that.
+async fn is_cloned_after_diverging(story: &Story) -> bool {
+    let (old, term) = (story.leader().await, story.term().await);
+    let pgdata = story.stage.plan.node_dir(&old).join("pgdata");
+    // Held open, so that no new directory gets its number.
+    let directory = fs::File::open(&pgdata).unwrap();
+    sql_beside(story, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").unwrap();
+    for node in others(story, &old) {
+        fault::kill_node(&story.stage, node);
+    }
+    sql_beside(story, &old, "SET synchronous_commit = local; INSERT INTO astray VALUES (1)").unwrap();
+    fault::kill_node(&story.stage, &old);
+    for node in others(story, &old) {
+        // As a promotion leaves it that was killed half way.
+        fs::write(story.stage.plan.node_dir(node).join("pgdata").join(TRIGGER_FILE), "").unwrap();
+        story.stage.start(node).unwrap();
+    }
+    story.next_term(term).await;
+    story.stage.start(&old).unwrap();
+    story.whole().await;
+    wait_until_true(story, &old, "SELECT count(*) = 1 FROM astray").await;
+    assert_eq!(logged(story, "log/postgres.log", "trigger file found"), 0);
+    fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino()
+}
+
+#[test]
+fn a_diverged_leader_is_rewound_and_cloned_where_no_pg_rewind_will_do() {
+    told(async {
+        let programs = PathBuf::from(format!("/var/tmp/tanist-e2e-links-{}", std::process::id()));
+        let story = Story::begin_with("diverged", |options| {
+            let real =
+                options.pg_bin.replace(programs.clone()).unwrap_or("/usr/lib/postgresql/15/bin".into());
+            fs::create_dir(&programs).unwrap();
+            for program in fs::read_dir(real).unwrap().flatten() {
+                symlink(program.path(), programs.join(program.file_name())).unwrap();
+            }
+        });
+        let story = story.await;
+        assert_eq!(is_cloned_after_diverging(&story).await, !version(&story).rewinds_standbys());
+        fs::remove_file(programs.join("pg_rewind")).unwrap();
+        assert!(is_cloned_after_diverging(&story).await);
+        story.end().await;
+        fs::remove_dir_all(programs).unwrap();
+    });
+}
