@@ -20,7 +20,7 @@ pub struct HaproxyArgs {
     /// A whole configuration, with HAProxy's Runtime API there; without it, sections for the one that you have.
     #[arg(long, value_name = "PATH")]
     socket: Option<String>,
-    /// It can't reach the agents: it logs in at the servers as this role, without a password.
+    /// It can't reach the agents: it logs in at the servers as this role, without a password (PostgreSQL 14 and newer).
     #[arg(long, value_name = "ROLE", value_parser = plain)]
     login: Option<String>,
 }
