@@ -34,6 +34,11 @@ async fn wait_until_true(story: &Story, node: &PlannedNode, question: &str) {
     wait_until(|| sql_beside(story, node, question).as_deref() == Ok("t"), question).await;
 }
 
+/// For statements that may be repeated: on a busy machine one try may run out of time.
+async fn wait_until_done(story: &Story, node: &PlannedNode, statement: &str) {
+    wait_until(|| sql_beside(story, node, statement).is_ok(), statement).await;
+}
+
 #[test]
 fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content() {
     told(async {
@@ -80,7 +85,7 @@ fn a_commit_in_flight_is_resolved_by_the_next_leader() {
         writer.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         // Standbys get the commit and never replay it, so the leader never answers it.
         for node in others(&story, &leader) {
-            sql_beside(&story, node, "SELECT pg_wal_replay_pause()").unwrap();
+            wait_until_done(&story, node, "SELECT pg_wal_replay_pause()").await;
         }
         story.writes_flow().await;
         for statement in
@@ -113,11 +118,11 @@ async fn is_cloned_after_diverging(story: &Story) -> bool {
     let pgdata = story.stage.plan.node_dir(&old).join("pgdata");
     // Held open, so that no new directory gets its number.
     let directory = fs::File::open(&pgdata).unwrap();
-    sql_beside(story, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").unwrap();
+    wait_until_done(story, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").await;
     for node in others(story, &old) {
         fault::kill_node(&story.stage, node);
     }
-    sql_beside(story, &old, "SET synchronous_commit = local; INSERT INTO astray VALUES (1)").unwrap();
+    wait_until_done(story, &old, "SET synchronous_commit = local; INSERT INTO astray VALUES (1)").await;
     fault::kill_node(&story.stage, &old);
     for node in others(story, &old) {
         // As a promotion leaves it that was killed half way.
