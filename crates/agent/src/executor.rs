@@ -32,7 +32,7 @@ use crate::wal_over_peers::{Stretch, fetch};
 use crate::wal_witness::WalHands;
 use peers::Peers;
 use postgres::Error as HandsError;
-use postgres::perform::{Hands, PromoteOrder};
+use postgres::perform::{Hands, Means, PromoteOrder};
 use store::Store;
 
 /// Longest that a barrier waits before it is judged again.
@@ -64,6 +64,8 @@ pub struct Tools {
     pub disk: Arc<DiskWatch>,
     /// Commands of the operator's.
     pub hooks: Hooks,
+    /// How copies are made here, and how the WAL archive is read.
+    pub replica: Arc<Means>,
     /// Addresses that this host has while it leads.
     pub addresses: Addresses,
     /// The store, to validate a promotion.
@@ -172,6 +174,7 @@ impl Tools {
                 self.hands.ensure_roles().await?;
                 self.hands.keep_slots(&self.source.slots()).await?;
                 self.hands.checkpoint().await?;
+                self.close_archive_gaps();
             }
             Action::Stop => self.hands.stop().await?,
         }
@@ -358,7 +361,13 @@ impl Tools {
     async fn follow(&self, term: Term, leader: &MemberId) -> Result<(), HandsError> {
         self.vow_to_follow(term)?;
         let address = self.source.postgres_address(leader)?;
-        self.hands.follow(term, &address).await
+        // The first time in a term the stream has not been tried, and a failover waits for us.
+        let again = self.replica.has_archive() && self.hands.follows_in(term);
+        self.hands.follow(term, &address).await?;
+        if again {
+            self.catch_up(term, &address).await;
+        }
+        Ok(())
     }
 
     /// The mark stands on disk before the first byte is changed: a directory
@@ -373,10 +382,7 @@ impl Tools {
         };
         let sysid = match how {
             Rebuild::Rewind => self.hands.rewind(&address, self.source.switch_lsn(), progress).await?,
-            Rebuild::Clone => {
-                let rate_mb = self.source.state().settings.clone_rate_mb;
-                self.hands.copy_from(&address, self.source.sysid(), rate_mb, progress).await?
-            }
+            Rebuild::Clone => self.hands.copy_from(self.copy_order(&address), progress).await?,
         };
         self.vow(|v| {
             v.rebuilding = None;

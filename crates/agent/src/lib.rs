@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+mod archive;
 pub mod build;
 pub mod calls;
 mod certificates;

@@ -175,7 +175,6 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
         deeds.spawn(wal_house::probe(wal, source, shared, events_tx.clone(), again.clone()));
     }
     http::serve(&config, shared.clone(), store.clone(), callee, peers.clone()).await?;
-    let facts = facts(&config, &keeper);
     let (guard, own, of_store) = (hands.site().guard.clone(), store.clone(), config.clone());
     let tools = Tools {
         hands,
@@ -185,6 +184,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
         routing: Arc::new(Routing::new(source.clone(), shared.clone(), subscribers)),
         keeper,
         hooks: Hooks::begin(&config, &store),
+        replica: Arc::new(crate::archive::means(&config.replica)),
         disk,
         addresses: Addresses::begin(&of_store, &guard),
         store: store.clone(),
@@ -192,7 +192,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
         events: events_tx.clone(),
         runtime: deeds,
     };
-    let agent = Agent::new(Controller::new(facts), tools, shared);
+    let agent = Agent::new(Controller::new(facts(&config, &tools.keeper)), tools, shared);
     let mut state = store.watch();
     // What is agreed at the start is news as well: nothing may follow it, as where a store was
     // founded anew or its log is folded.

@@ -10,6 +10,7 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::replica::Replica;
 use crate::store_config::{self, Store};
 use crate::virtual_ip::VirtualIp;
 
@@ -70,6 +71,9 @@ pub struct HostConfig {
     /// Commands that run when our role changes.
     #[serde(default)]
     pub hooks: Hooks,
+    /// How our copy of the database is made, and how the WAL archive is read.
+    #[serde(default, skip_serializing_if = "Replica::is_default")]
+    pub replica: Replica,
     /// Addresses that this host has while its server leads; none without it.
     #[serde(default)]
     pub virtual_ip: Option<VirtualIp>,
@@ -282,7 +286,11 @@ impl HostConfig {
         Ok(config)
     }
 
-    fn check(&self) -> Result<(), String> {
+    /// Whether it can be used as it stands.
+    ///
+    /// # Errors
+    /// What is wrong, in words.
+    pub fn check(&self) -> Result<(), String> {
         if !self.data_dir.is_absolute() {
             return Err("data_dir must be an absolute path".into());
         }
@@ -300,6 +308,7 @@ impl HostConfig {
         if let Some(unit) = self.postgres.as_ref().and_then(|p| p.unit.as_ref()) {
             check_unit(unit).map_err(|why| format!("postgres.unit = \"{unit}\": {why}"))?;
         }
+        self.replica.check().map_err(|why| format!("[replica]: {why}"))?;
         if let Some(virtual_ip) = &self.virtual_ip {
             let Some(postgres) = &self.postgres else {
                 return Err("a witness never leads: take [virtual_ip] out".into());

@@ -81,7 +81,17 @@ pub fn text(config: &HostConfig) -> String {
         let keys = [("interface", value(&v.interface)), ("addresses", value(&v.addresses))];
         section("This host has these addresses while its server leads.", "virtual_ip", &keys);
     }
-    out
+    out + &unusual("Commands of yours when the role changes.", "hooks", &config.hooks)
+        + &unusual("How its database is copied, and how the WAL archive is read.", "replica", &config.replica)
+}
+
+/// A section with those keys that do not have their default; nothing where all have.
+fn unusual<T: Default + serde::Serialize>(comment: &str, name: &str, section: &T) -> String {
+    let usual = toml::Table::try_from(T::default()).unwrap_or_default();
+    let mut keys = toml::Table::try_from(section).unwrap_or_default();
+    keys.retain(|key, value| usual.get(key) != Some(value));
+    let lines: Vec<String> = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+    if lines.is_empty() { String::new() } else { format!("\n# {comment}\n[{name}]\n{}", lines.concat()) }
 }
 
 fn of_postgres(p: &Postgres) -> Vec<(&'static str, String)> {
@@ -133,6 +143,7 @@ mod tests {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
+            replica: crate::replica::Replica::default(),
             zone: "a".into(),
             priority: 0,
             wal_max_mb: crate::host_config::wal_max_mb(),

@@ -14,6 +14,7 @@ mod notes;
 pub mod outlook;
 mod problems;
 pub mod proxies;
+pub mod replica;
 pub mod settings;
 pub mod status;
 pub mod store_config;

@@ -261,3 +261,6 @@ pub struct Progress {
     /// In words.
     pub detail: String,
 }
+
+/// What a `Progress` is called while a standby is fed from the WAL archive.
+pub const FROM_ARCHIVE: &str = "archive";

@@ -103,6 +103,7 @@ impl Stage {
             priority: 0,
             traces: None,
             hooks: Hooks::default(),
+            replica: api::replica::Replica::default(),
             virtual_ip: None,
             wal_max_mb: api::host_config::wal_max_mb(),
             listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },

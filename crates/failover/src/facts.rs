@@ -114,7 +114,9 @@ impl Facts {
     /// Takes note of a look at the own server, in `term`.
     pub(crate) fn probed(&mut self, now: Time, term: Term, server: ServerReport, leading: Option<Leading>) {
         let idle = server.state == ServerState::Standby && server.streaming != Some(term);
-        self.not_streaming_since = idle.then(|| self.not_streaming_since.unwrap_or(now));
+        // One that gets its WAL from the archive is neither stuck nor stranded, however long that takes.
+        let fed = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
+        self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
         self.server = Some(server);
         self.leading = leading;
     }

@@ -51,7 +51,7 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
 }
 
 /// The process group of a program that nobody has seen end.
-struct Unfinished(Option<Pid>);
+pub(crate) struct Unfinished(pub(crate) Option<Pid>);
 
 impl Drop for Unfinished {
     fn drop(&mut self) {

@@ -72,6 +72,27 @@ pub enum Error {
         /// Its last words.
         why: String,
     },
+    /// A method made nothing that can follow the leader.
+    #[error(
+        "TAN0490: the copy can't be used: {0}. Take a new backup, or add \"basebackup\" to replica.methods"
+    )]
+    BadCopy(String),
+    /// The WAL archive does not give a file.
+    #[error("TAN0491: the WAL archive does not give {file}: {why}")]
+    Archive {
+        /// Which.
+        file: String,
+        /// What happened.
+        why: String,
+    },
+    /// Where a tablespace is to go, there are files that may be another server's.
+    #[error("TAN0492: tablespace {name} would replace {}, which may be another server's. Remove it, or name another folder in replica.tablespaces", path.display())]
+    TablespaceTaken {
+        /// Its name.
+        name: String,
+        /// What is in the way.
+        path: PathBuf,
+    },
     /// The directory for unix sockets is too deep for the kernel's 107 bytes.
     #[error("TAN0408: the socket directory {} is too long: PostgreSQL's socket path may have {max} bytes", path.display())]
     SocketPathTooLong {
@@ -245,6 +266,9 @@ impl Error {
             Error::WrongSystem { .. } => "TAN0405",
             Error::DirectoryExists(_) => "TAN0406",
             Error::ProgramFailed { .. } => "TAN0407",
+            Error::BadCopy(_) => "TAN0490",
+            Error::Archive { .. } => "TAN0491",
+            Error::TablespaceTaken { .. } => "TAN0492",
             Error::SocketPathTooLong { .. } => "TAN0408",
             Error::BadParameter { .. } => "TAN0409",
             Error::BadRule { .. } => "TAN0627",
@@ -290,6 +314,9 @@ impl Error {
             | Error::WrongSystem { .. }
             | Error::DirectoryExists(_)
             | Error::ProgramFailed { .. }
+            | Error::BadCopy(_)
+            | Error::Archive { .. }
+            | Error::TablespaceTaken { .. }
             | Error::SocketPathTooLong { .. }
             | Error::BadParameter { .. }
             | Error::BadRule { .. }

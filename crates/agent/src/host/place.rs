@@ -93,7 +93,10 @@ impl Place {
     }
 
     /// The configuration of a host at this place.
-    pub(super) fn config(&self, cluster: &str, name: &NodeId, kind: Kind) -> Result<HostConfig, HostError> {
+    ///
+    /// # Errors
+    /// `Address`, `NoPostgres`.
+    pub fn config(&self, cluster: &str, name: &NodeId, kind: Kind) -> Result<HostConfig, HostError> {
         let hosts = self.hosts()?;
         let mut near = hosts.clone();
         // Whoever sits at the host finds everything at home as well.
@@ -134,6 +137,7 @@ impl Place {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
+            replica: api::replica::Replica::default(),
             virtual_ip: None,
             zone: self.zone.clone(),
             priority: 0,

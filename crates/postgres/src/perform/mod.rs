@@ -14,6 +14,7 @@ mod pending;
 mod probe;
 mod promotion;
 mod rebuild;
+mod replica;
 mod replies;
 mod rule;
 mod slot_copies;
@@ -42,6 +43,7 @@ pub use judge::{Judgement, Waits};
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
+pub use replica::{CopyOrder, Means, Method};
 pub use slot_copies::LogicalSlot;
 pub use slots::SlotNeed;
 
@@ -82,6 +84,8 @@ pub struct Hands {
     /// Held while the log of a server that is down is being cut, also by a deed that
     /// nobody waits for any more: until then nothing starts or replaces the directory.
     cutting: Arc<tokio::sync::Mutex<()>>,
+    /// Held while WAL from the archive is put into `pg_wal`.
+    feeding: Mutex<()>,
     /// Held while configuration files are written, and from then until a start has read them.
     configuring: tokio::sync::Mutex<()>,
     /// Held while our roles are given their passwords.
@@ -125,6 +129,7 @@ impl Hands {
             probing: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),
             cutting: Arc::default(),
+            feeding: Mutex::default(),
             configuring: tokio::sync::Mutex::default(),
             minding_roles: tokio::sync::Mutex::default(),
             access_owed: AtomicBool::new(false),

@@ -1,5 +1,5 @@
 //! Making a directory agree with a leader's: by `pg_rewind` in place, or by a
-//! new base backup beside it.
+//! new copy beside it.
 
 use std::fs;
 use std::path::Path;
@@ -15,8 +15,9 @@ use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::perform::life::remove_tree;
+use crate::perform::replica::{CopyOrder, tablespaces};
 use crate::perform::{Hands, split_address};
-use crate::roles::{REPLICATION, REWIND};
+use crate::roles::REWIND;
 use crate::version::Differences;
 use crate::wal::segment;
 
@@ -28,8 +29,6 @@ pub const KEPT_TIMELINES_MAX: usize = 4;
 pub const REWIND_LIMIT: Duration = Duration::from_secs(1800);
 /// A leader whose host vanished is given up after this.
 const TCP_USER_TIMEOUT_MS: u32 = 10_000;
-/// Between two words about a clone's progress.
-const TELL: Duration = Duration::from_millis(500);
 
 impl Hands {
     /// Rewinds our directory to the history of the leader at `address`, which
@@ -64,29 +63,16 @@ impl Hands {
         self.after_rebuild(&pgdata)
     }
 
-    /// Makes our directory anew from the leader at `address`. The old one stays
-    /// until the new one is whole. It comes at `rate_mb` MB/s at most; 0: as fast as it goes.
+    /// Makes our directory anew. The old one stays until the new one is whole.
     ///
     /// # Errors
-    /// `ProgramFailed`, `WrongSystem`, `File`.
-    pub async fn copy_from(
-        &self,
-        address: &str,
-        sysid: u64,
-        rate_mb: u32,
-        tell: impl Fn(Progress),
-    ) -> Result<u64> {
+    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `File`.
+    pub async fn copy_from(&self, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<u64> {
         let fresh = self.site.dir.pgdata_new();
         self.stop().await?;
         drop(self.cutting.lock().await);
-        remove_tree(&fresh)?;
-        tell(progress("clone", Some(0), "base backup begins"));
-        self.base_backup(address, &fresh, rate_mb, &tell).await?;
-        let found = ControlFile::read(&fresh)?.sysid;
-        if sysid != 0 && found != sysid {
-            remove_tree(&fresh)?;
-            return Err(Error::WrongSystem { pgdata: fresh, found, expected: sysid });
-        }
+        self.make_copy(order, &tell).await?;
+        let places = tablespaces::relink(&fresh)?;
         upstream::make_standby(
             &self.site.dir.being_made(),
             self.site.programs.differences,
@@ -100,49 +86,13 @@ impl Hands {
         }
         fs::rename(&fresh, &pgdata).map_err(Error::file("rename", &fresh))?;
         durable::sync_dir(self.site.dir.dir())?;
+        places.iter().try_for_each(|place| tablespaces::move_up(place))?;
         remove_tree(&old)?;
         self.after_rebuild(&pgdata)
     }
 
-    async fn base_backup(
-        &self,
-        address: &str,
-        into: &Path,
-        rate_mb: u32,
-        tell: &impl Fn(Progress),
-    ) -> Result<()> {
-        let source = self.source(
-            address,
-            REPLICATION,
-            &self.site.secrets.shown().replication.passfile_line(REPLICATION),
-        )?;
-        let mut args = vec![
-            format!("--dbname={source}"),
-            format!("--pgdata={}", into.display()),
-            "--wal-method=stream".to_string(),
-            format!("--slot={}", self.me()?.slot_name()),
-            "--checkpoint=fast".to_string(),
-            "--no-password".to_string(),
-        ];
-        if rate_mb > 0 {
-            args.push(format!("--max-rate={rate_mb}M"));
-        }
-        let program = self.site.programs.path("pg_basebackup");
-        let running = run("pg_basebackup", command(&program, &args, self.site.run_as, self.site.dir.dir()));
-        tokio::pin!(running);
-        loop {
-            tokio::select! {
-                ended = &mut running => return ended.map(|_| ()),
-                () = tokio::time::sleep(TELL) => {
-                    let mb = tree_bytes(into) >> 20;
-                    tell(progress("clone", None, &format!("{mb} MB copied")));
-                }
-            }
-        }
-    }
-
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
-    fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
+    pub(super) fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
         let (host, port) = split_address(address)?;
         let passfile = self.site.dir.secrets().join(format!("{role}.passfile"));
         durable::replace_if_other(&passfile, credential.as_bytes(), self.site.run_as)?;
@@ -224,24 +174,14 @@ fn source(
     conninfo(&pairs)
 }
 
-fn progress(what: &str, percent: Option<u8>, detail: &str) -> Progress {
+pub(super) fn progress(what: &str, percent: Option<u8>, detail: &str) -> Progress {
     Progress { what: what.to_string(), percent, detail: detail.to_string() }
-}
-
-/// Bytes of all files below, as far as they can be seen.
-fn tree_bytes(path: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(path) else { return 0 };
-    let size = |e: fs::DirEntry| match e.metadata() {
-        Ok(m) if m.is_dir() => tree_bytes(&e.path()),
-        Ok(m) => m.len(),
-        Err(_) => 0,
-    };
-    entries.flatten().map(size).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::roles::REPLICATION;
     use crate::version::TABLE;
 
     #[test]

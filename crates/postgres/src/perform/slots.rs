@@ -91,7 +91,7 @@ async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
                 // Nobody streams through a lost one ever again, also not once its member was made anew.
                 tracing::warn!(
                     slot = name,
-                    "lost WAL that its member needs; it is made anew, and so will the member be"
+                    "lost WAL that its member needs; it is made anew, and so will the member be unless an archive has that WAL"
                 );
                 drop_it(sql, name).await?;
                 make(sql, name).await?;

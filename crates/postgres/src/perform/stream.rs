@@ -37,6 +37,8 @@ impl Hands {
             return self.remove_credentials(None);
         }
         self.remove_credentials(None)?;
+        // Without the credential nothing more comes from the archive; what is under way is waited for.
+        drop(self.feeding.lock());
         self.set_upstream(None).await?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
         write_nobody(&self.site.dir, self.site.run_as)?;

@@ -1,0 +1,226 @@
+//! WAL from the archive, for a server whose upstream has it no more.
+//!
+//! PostgreSQL never gets a `restore_command`: it would follow the newest timeline that the archive
+//! has, also one that was given up, would go on after its position was told to an election, and
+//! would wait for the archive at a promotion. We ask for exactly the segments of the leader's
+//! history and put them into `pg_wal`, where a standby looks whenever its stream fails.
+//!
+//! Never takes a history file from the archive.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use cluster::report::{FROM_ARCHIVE, Progress};
+use cluster::{Lineage, Lsn, Term};
+
+use super::remote::RemoteWal;
+use super::{CopyOrder, Means, watched};
+use crate::command::command;
+use crate::control_file::ControlFile;
+use crate::durable::{self, off_loop};
+use crate::error::{Error, Result};
+use crate::perform::rebuild::progress;
+use crate::perform::{Hands, WalEnd};
+use crate::wal::page::{self, Form};
+use crate::wal::segment;
+
+/// Longest that the archive may take for one file.
+const FETCH_LIMIT: Duration = Duration::from_secs(120);
+/// So much is fetched, then replay is waited for: a week of WAL need not fit on the disk.
+const AHEAD_BYTES_MAX: u64 = 128 << 20;
+/// Replay that stands still for so long is not waited for.
+const REPLAY_STILL_LIMIT: Duration = Duration::from_secs(20);
+/// Between two looks at replay.
+const LOOK: Duration = Duration::from_millis(100);
+/// Where a segment lies until it is checked. PostgreSQL knows no such name.
+const FETCHED: &str = "pg_wal/tanist.fetched";
+
+impl Hands {
+    /// Whether the server was told to follow in `term`, and has not been cut off since.
+    #[must_use]
+    pub fn follows_in(&self, term: Term) -> bool {
+        self.site.dir.passfile(term).exists()
+    }
+
+    /// Feeds our running standby until its upstream can; does nothing where that can already.
+    ///
+    /// # Errors
+    /// `Archive`; why one of the two servers could not be asked.
+    pub async fn catch_up(&self, term: Term, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<()> {
+        let pgdata = self.site.dir.pgdata();
+        let form = ControlFile::read(&pgdata)?.form()?;
+        let remote = self.remote_wal(order, &form).await?;
+        let mut own = self.wal_end().await?;
+        let first = form.segment_of(own.end.0);
+        let far_ahead = own.end.bytes_past(own.replay) >= AHEAD_BYTES_MAX;
+        if first >= remote.oldest || far_ahead || !own.lineage.can_follow(own.end, &remote.lineage) {
+            return Ok(());
+        }
+        self.while_following(term, || remote.install_histories(&pgdata, self.site.run_as))?;
+        for number in first..remote.oldest {
+            let name = self.fetch_segment(order.replica, &pgdata, &remote.lineage, &form, number).await?;
+            if number == first {
+                continues(&pgdata, &form, &own, &name)?;
+            }
+            self.while_following(term, || put(&pgdata, &name))?;
+            self.mark_archived(&pgdata, &name)?;
+            // Progress puts a new copy off, so it is only told of a log that grows: not of a
+            // damaged segment that is fetched again and again.
+            let before = own.end;
+            own = self.wal_end_from(Some(before)).await?;
+            if own.end > before {
+                let percent = u8::try_from((number - first) * 100 / (remote.oldest - first)).ok();
+                tell(progress(FROM_ARCHIVE, percent, &format!("{name} fetched")));
+            } else if form.segment_start(number).saturating_sub(before.0) > AHEAD_BYTES_MAX {
+                return Err(Error::Archive { file: name, why: format!("no whole record follows {before}") });
+            }
+            self.wait_until_replayed(Lsn(own.end.0.saturating_sub(AHEAD_BYTES_MAX))).await?;
+        }
+        tracing::info!(
+            segments = remote.oldest - first,
+            "WAL that the leader has no more came from the archive"
+        );
+        self.wait_until_replayed(own.end).await
+    }
+
+    /// Gives a restored backup all WAL from `from` on that the leader can't send.
+    pub(super) async fn fetch_for_copy(
+        &self,
+        fresh: &Path,
+        from: Lsn,
+        remote: &RemoteWal,
+        order: CopyOrder<'_>,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let form = ControlFile::read(fresh)?.form()?;
+        let mut next = form.segment_of(from.0);
+        let mut ended = Error::BadCopy(format!("the leader has the WAL from {from} on no more"));
+        // Also what the leader has still: its next checkpoint may remove that.
+        while order.replica.has_archive() && next <= remote.newest {
+            match self.fetch_segment(order.replica, fresh, &remote.lineage, &form, next).await {
+                Ok(name) => {
+                    put(fresh, &name)?;
+                    self.mark_archived(fresh, &name)?;
+                    tell(progress("clone", None, &format!("{name} fetched from the archive")));
+                    next += 1;
+                }
+                Err(why) => {
+                    ended = why;
+                    break;
+                }
+            }
+        }
+        let oldest = self.remote_wal(order, &form).await?.oldest;
+        if next < oldest { Err(ended) } else { Ok(()) }
+    }
+
+    /// Has the archive's file `name` written to `to`, which is relative to `pgdata`.
+    pub(super) async fn fetch(
+        &self,
+        replica: &Means,
+        pgdata: &Path,
+        name: &str,
+        to: &str,
+    ) -> Result<PathBuf> {
+        let path = pgdata.join(to);
+        durable::remove(&path)?;
+        let (program, args) = match replica.pgbackrest.split_first() {
+            Some((program, options)) => {
+                let (ours, to) = (format!("--pg1-path={}", pgdata.display()), path.display().to_string());
+                let more = [&ours, "--no-archive-async", "archive-get", name, &to].map(String::from);
+                (program.as_str(), [options, &more].concat())
+            }
+            None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),
+        };
+        let command = command(Path::new(program), &args, self.site.run_as, pgdata);
+        let why = match watched::run_within("its command", command, FETCH_LIMIT).await {
+            Ok(()) if path.exists() => return Ok(path),
+            Ok(()) => "its command succeeded, and wrote no file".to_string(),
+            Err(why) => why.to_string(),
+        };
+        Err(Error::Archive { file: name.to_string(), why })
+    }
+
+    /// Leaves a segment of `lineage` at `FETCHED`, checked and durable; gives its name.
+    async fn fetch_segment(
+        &self,
+        replica: &Means,
+        pgdata: &Path,
+        lineage: &Lineage,
+        form: &Form,
+        number: u64,
+    ) -> Result<String> {
+        let name = file_name(lineage, form, number);
+        let path = self.fetch(replica, pgdata, &name, FETCHED).await?;
+        let size = fs::metadata(&path).map_err(Error::file("read", &path))?.len();
+        let whole = size == u64::from(form.segment_bytes);
+        let first_page = head(&path, form.page_bytes.into())?;
+        if !whole || page::judge(&first_page, form.segment_start(number), form, lineage).is_err() {
+            let why = "what came is cut short, or is not that segment of this database".to_string();
+            return Err(Error::Archive { file: name, why });
+        }
+        off_loop(move || File::open(&path).and_then(|f| f.sync_all()).map_err(Error::file("fsync", &path)))
+            .await?;
+        Ok(name)
+    }
+
+    /// C-5: once `cut` has returned, the log grows no more, also not by a deed that is being broken off.
+    fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
+        let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }
+    }
+
+    /// Or this server would archive it again, should it ever lead.
+    fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
+        durable::sync_dir(&pgdata.join("pg_wal"))?;
+        durable::replace(&pgdata.join(format!("pg_wal/archive_status/{name}.done")), b"", self.site.run_as)
+    }
+
+    async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
+        let (mut seen, mut since) = (Lsn::ZERO, Instant::now());
+        loop {
+            let replayed = self.replayed().await?;
+            if replayed >= needed {
+                return Ok(());
+            }
+            if replayed > seen {
+                (seen, since) = (replayed, Instant::now());
+            } else if since.elapsed() > REPLAY_STILL_LIMIT {
+                return Err(Error::ReplayBehind { replayed, needed, limit: REPLAY_STILL_LIMIT });
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+}
+
+/// The one file that has all of that segment of `lineage`. An older timeline's file of the same
+/// number may go on with what a deposed leader wrote.
+pub(super) fn file_name(lineage: &Lineage, form: &Form, number: u64) -> String {
+    let holders = segment::holders(lineage, form, number);
+    holders.first().expect("the oldest timeline has every segment").file_name(form.segment_bytes)
+}
+
+/// What was fetched takes the place of bytes that we may have acknowledged: it must begin with them.
+fn continues(pgdata: &Path, form: &Form, own: &WalEnd, name: &str) -> Result<()> {
+    let number = form.segment_of(own.end.0);
+    let bytes = own.end.0 - form.segment_start(number);
+    let ours = pgdata.join("pg_wal").join(file_name(&own.lineage, form, number));
+    if bytes == 0 || head(&ours, bytes)? == head(&pgdata.join(FETCHED), bytes)? {
+        return Ok(());
+    }
+    Err(Error::Archive { file: name.to_string(), why: "it differs from the WAL that is here".to_string() })
+}
+
+fn head(path: &Path, bytes: u64) -> Result<Vec<u8>> {
+    let mut head = Vec::new();
+    File::open(path).and_then(|f| f.take(bytes).read_to_end(&mut head)).map_err(Error::file("read", path))?;
+    Ok(head)
+}
+
+fn put(pgdata: &Path, name: &str) -> Result<()> {
+    let fetched = pgdata.join(FETCHED);
+    fs::rename(&fetched, pgdata.join("pg_wal").join(name)).map_err(Error::file("rename", &fetched))
+}

@@ -1,0 +1,103 @@
+//! `pg_basebackup` from the leader: all of the database, or what has changed since an older backup.
+//!
+//! Never with `-R`: whom a server follows is written by `config::upstream` alone.
+
+use std::path::{Path, PathBuf};
+
+use cluster::report::Progress;
+
+use super::tablespaces::Tablespace;
+use super::{CopyOrder, watched};
+use crate::error::{Error, Result};
+use crate::perform::Hands;
+use crate::perform::life::remove_tree;
+use crate::perform::rebuild::progress;
+use crate::roles::REPLICATION;
+
+impl Hands {
+    pub(super) async fn full_backup(
+        &self,
+        order: CopyOrder<'_>,
+        spaces: &[Tablespace],
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let args = spaces.iter().map(|s| mapping(&s.theirs, &s.fresh())).collect();
+        self.base_backup(order, &self.site.dir.pgdata_new(), args, tell).await
+    }
+
+    /// The older backup is only read, so it serves again.
+    pub(super) async fn incremental_backup(
+        &self,
+        base: &str,
+        order: CopyOrder<'_>,
+        spaces: &[Tablespace],
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        if !self.site.programs.path("pg_combinebackup").exists() {
+            let why = "an incremental one needs pg_combinebackup, of PostgreSQL 17 or newer";
+            return Err(Error::BadCopy(why.to_string()));
+        }
+        let increment = self.increment();
+        let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.theirs, &s.increment())).collect();
+        args.push(format!("--incremental={base}/backup_manifest"));
+        self.base_backup(order, &increment, args, tell).await?;
+        tell(progress("clone", None, "pg_combinebackup runs"));
+        let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
+        args.push(format!("--output={}", self.site.dir.pgdata_new().display()));
+        args.extend([base.to_string(), increment.display().to_string()]);
+        watched::run("pg_combinebackup", self.program("pg_combinebackup", &args), |_| false).await?;
+        self.clear_increment(spaces)?;
+        // Nothing above notices a file of the older backup that was damaged where it lay.
+        let args = ["--no-parse-wal".to_string(), base.to_string()];
+        watched::run("pg_verifybackup", self.program("pg_verifybackup", &args), |_| false).await
+    }
+
+    pub(super) fn clear_increment(&self, spaces: &[Tablespace]) -> Result<()> {
+        spaces.iter().try_for_each(|space| remove_tree(&space.increment()))?;
+        remove_tree(&self.increment())
+    }
+
+    pub(super) fn replication_source(&self, address: &str) -> Result<String> {
+        self.source(address, REPLICATION, &self.site.secrets.shown().replication.passfile_line(REPLICATION))
+    }
+
+    fn increment(&self) -> PathBuf {
+        self.site.dir.dir().join("pgdata.increment")
+    }
+
+    async fn base_backup(
+        &self,
+        order: CopyOrder<'_>,
+        into: &Path,
+        mut args: Vec<String>,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        args.extend([
+            format!("--dbname={}", self.replication_source(order.address)?),
+            format!("--pgdata={}", into.display()),
+            format!("--slot={}", self.me()?.slot_name()),
+        ]);
+        args.extend(
+            ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
+        );
+        if order.rate_mb > 0 {
+            args.push(format!("--max-rate={}M", order.rate_mb));
+        }
+        let takes = |line: &str| progress_in(line).map(tell).is_some() || line == "waiting for checkpoint";
+        watched::run("pg_basebackup", self.program("pg_basebackup", &args), takes).await
+    }
+}
+
+fn mapping(from: &Path, to: &Path) -> String {
+    let escaped = |path: &Path| path.display().to_string().replace('=', "\\=");
+    format!("--tablespace-mapping={}={}", escaped(from), escaped(to))
+}
+
+/// Of a line such as `10240/30720 kB (33%), 0/1 tablespace`.
+fn progress_in(line: &str) -> Option<Progress> {
+    let (sizes, rest) = line.split_once(" kB (")?;
+    let (done, all) = sizes.split_once('/')?;
+    let mb = |kb: &str| kb.parse::<u64>().ok().map(|kb| kb >> 10);
+    let percent = rest.split_once('%')?.0.parse().ok();
+    Some(progress("clone", percent, &format!("{} of {} MB copied", mb(done)?, mb(all)?)))
+}

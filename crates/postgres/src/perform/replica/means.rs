@@ -1,0 +1,57 @@
+//! What a host has to make copies with, and to read the WAL archive.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A way to make a copy.
+#[derive(Clone, Debug)]
+pub enum Method {
+    /// `pg_basebackup` from the leader.
+    Basebackup,
+    /// The base backup in this folder, and from the leader what has changed since.
+    Incremental(String),
+    /// The newest backup of a repository: pgBackRest's path and options.
+    Pgbackrest(Vec<String>),
+    /// A program of the operator's, and its arguments.
+    Command(Vec<String>),
+}
+
+impl Method {
+    pub(super) fn name(&self) -> &'static str {
+        match self {
+            Method::Basebackup => "basebackup",
+            Method::Incremental(_) => "incremental",
+            Method::Pgbackrest(_) => "pgbackrest",
+            Method::Command(_) => "command",
+        }
+    }
+}
+
+/// All of it.
+#[derive(Clone, Debug)]
+pub struct Means {
+    /// Tried in this order.
+    pub methods: Vec<Method>,
+    /// Longest that a method may take which is not PostgreSQL's own.
+    pub limit: Duration,
+    /// By name, the folders of tablespaces that lie elsewhere here than on the leader's host.
+    pub tablespaces: BTreeMap<String, String>,
+    /// Path and options of the pgBackRest that reads the archive; or empty.
+    pub pgbackrest: Vec<String>,
+    /// Else a line for the shell, with `%f` and `%p`; or empty.
+    pub restore_command: String,
+}
+
+impl Means {
+    /// Whether this host can read a WAL archive.
+    #[must_use]
+    pub fn has_archive(&self) -> bool {
+        !self.pgbackrest.is_empty() || !self.restore_command.is_empty()
+    }
+
+    /// `restore_command` for the file `name`, which is to go to `path`.
+    pub(super) fn restore_line(&self, name: &str, path: &str) -> String {
+        let filled = |part: &str| part.replace("%f", name).replace("%p", path);
+        self.restore_command.split("%%").map(filled).collect::<Vec<_>>().join("%")
+    }
+}

@@ -1,0 +1,167 @@
+//! Makes a copy of the database beside the data directory, by the first of the host's methods that works.
+//!
+//! A copy from a backup may be of another database, of a timeline that was given up, or older than
+//! any WAL that can be had. All that is found out here, while the next method can still be tried.
+//!
+//! Never touches the data directory that is there.
+
+mod archive;
+mod archive_gaps;
+mod base_backup;
+mod means;
+mod remote;
+pub(super) mod tablespaces;
+mod watched;
+
+use std::path::Path;
+
+use cluster::report::Progress;
+use cluster::{Lsn, Timeline};
+
+use crate::command::command;
+use crate::control_file::ControlFile;
+use crate::durable::{self, off_loop};
+use crate::error::{Error, Result};
+use crate::perform::Hands;
+use crate::perform::life::remove_tree;
+use crate::perform::rebuild::progress;
+use crate::wal::{self, ScanStart};
+pub use means::{Means, Method};
+use tablespaces::Tablespace;
+
+/// What a backup tool may leave that would steer the server instead of us.
+const NOT_OURS: [&str; 3] = ["recovery.signal", "recovery.conf", "postmaster.pid"];
+
+/// What is to be copied, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOrder<'a> {
+    /// The server that the copy is to follow, `host:port`.
+    pub address: &'a str,
+    /// The timeline of the current term.
+    pub timeline: Timeline,
+    /// The cluster's system identifier; 0: not known yet.
+    pub sysid: u64,
+    /// Most MB/s of a base backup; 0: as fast as it goes.
+    pub rate_mb: u32,
+    /// What this host's configuration says.
+    pub replica: &'a Means,
+}
+
+impl Hands {
+    /// Fills `pgdata_new`; the error is that of the last method.
+    pub(super) async fn make_copy(&self, order: CopyOrder<'_>, tell: &impl Fn(Progress)) -> Result<()> {
+        let spaces = self.tablespaces(order).await?;
+        let mut made = Err(Error::BadCopy("no method is configured".to_string()));
+        self.clear_copy(&spaces)?;
+        for method in &order.replica.methods {
+            tell(progress("clone", Some(0), &format!("{} begins", method.name())));
+            made = self.copy_by(method, order, &spaces, tell).await;
+            let Err(why) = &made else {
+                tracing::info!("the copy was made by the method {}", method.name());
+                break;
+            };
+            tracing::warn!(%why, "the method {} made no copy", method.name());
+            self.clear_copy(&spaces)?;
+        }
+        made
+    }
+
+    fn clear_copy(&self, spaces: &[Tablespace]) -> Result<()> {
+        self.clear_increment(spaces)?;
+        spaces.iter().try_for_each(|space| remove_tree(&space.fresh()))?;
+        remove_tree(&self.site.dir.pgdata_new())
+    }
+
+    async fn copy_by(
+        &self,
+        method: &Method,
+        order: CopyOrder<'_>,
+        spaces: &[Tablespace],
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let fresh = self.site.dir.pgdata_new();
+        match method {
+            Method::Basebackup => self.full_backup(order, spaces, tell).await?,
+            Method::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
+            Method::Pgbackrest(words) => {
+                let mut words = words.clone();
+                words.extend([format!("--pg1-path={}", fresh.display()), "--type=standby".to_string()]);
+                words.extend(spaces.iter().map(|s| format!("--tablespace-map={}", s.by_oid())));
+                words.push("restore".to_string());
+                self.restore("pgbackrest", &words, order, spaces, tell).await?;
+            }
+            Method::Command(words) => self.restore("replica.command", words, order, spaces, tell).await?,
+        }
+        let found = ControlFile::read(&fresh)?.sysid;
+        if order.sysid != 0 && found != order.sysid {
+            return Err(Error::WrongSystem { pgdata: fresh, found, expected: order.sysid });
+        }
+        match method {
+            Method::Basebackup | Method::Incremental(_) => Ok(()),
+            Method::Pgbackrest(_) | Method::Command(_) => self.complete(&fresh, order, tell).await,
+        }
+    }
+
+    /// Runs a program that is not PostgreSQL's, as the server's user.
+    async fn restore(
+        &self,
+        name: &'static str,
+        words: &[String],
+        order: CopyOrder<'_>,
+        spaces: &[Tablespace],
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let (program, args) =
+            words.split_first().ok_or_else(|| Error::BadCopy(format!("{name} is not configured")))?;
+        let fresh = self.site.dir.pgdata_new();
+        durable::make_dir(&fresh, 0o700, self.site.run_as)?;
+        let mut command = command(Path::new(program), args, self.site.run_as, self.site.dir.dir());
+        command
+            .env("PGDATA", &fresh)
+            .env("TANIST_NAME", self.config().node)
+            .env("TANIST_SOURCE", self.replication_source(order.address)?)
+            .env("TANIST_TABLESPACES", spaces.iter().map(Tablespace::by_oid).collect::<Vec<_>>().join("\n"));
+        let folders = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
+        tokio::select! {
+            ended = watched::run_within(name, command, order.replica.limit) => ended,
+            never = watched::tell_growth(name, folders, tell) => match never {},
+        }
+    }
+
+    /// Makes a restored directory one that can follow the leader, or says why it can't be.
+    async fn complete(&self, fresh: &Path, order: CopyOrder<'_>, tell: &impl Fn(Progress)) -> Result<()> {
+        for name in NOT_OURS {
+            durable::remove(&fresh.join(name))?;
+        }
+        for folder in ["", "pg_wal", "pg_wal/archive_status"] {
+            durable::make_dir(&fresh.join(folder), 0o700, self.site.run_as)?;
+        }
+        let control = ControlFile::read(fresh)?;
+        let remote = self.remote_wal(order, &control.form()?).await?;
+        let label = durable::text_if_there(&fresh.join("backup_label"))?;
+        let pgdata = fresh.to_owned();
+        // Most backups come without WAL.
+        let own = off_loop(move || Ok(wal::scan_end(&pgdata, ScanStart::Redo).ok())).await?;
+        let fits = remote.lineage.owner_of(control.checkpoint) == control.timeline
+            && own.as_ref().is_none_or(|own| own.lineage.can_follow(own.end, &remote.lineage));
+        if !fits {
+            let timeline = control.timeline;
+            return Err(Error::BadCopy(format!("its timeline {timeline} has left the leader's history")));
+        }
+        remote.install_histories(fresh, self.site.run_as)?;
+        let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);
+        self.fetch_for_copy(fresh, from, &remote, order, tell).await?;
+        // A program of the operator's need not have made anything durable.
+        let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
+        watched::run("initdb", self.program("initdb", &args), |_| false).await
+    }
+
+    fn program(&self, name: &str, args: &[String]) -> std::process::Command {
+        command(&self.site.programs.path(name), args, self.site.run_as, self.site.dir.dir())
+    }
+}
+
+/// Where replay begins, by the text of a `backup_label`.
+fn backup_start(label: &str) -> Option<Lsn> {
+    label.strip_prefix("START WAL LOCATION: ")?.split_whitespace().next()?.parse().ok()
+}

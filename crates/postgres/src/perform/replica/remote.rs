@@ -1,0 +1,96 @@
+//! What the server that we are to follow has: its history, and which WAL.
+//!
+//! Asked by `psql` as the role of `pg_rewind`, so by the same way and with the same rights.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use cluster::{Lineage, Timeline};
+use serde::de::DeserializeOwned;
+
+use super::CopyOrder;
+use super::archive::file_name;
+use crate::command::run;
+use crate::error::{Error, Result};
+use crate::history;
+use crate::os_user::RunAs;
+use crate::perform::Hands;
+use crate::roles::REWIND;
+use crate::wal::page::Form;
+use crate::wal::segment::Segment;
+
+/// Longest that another server may take to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(15);
+
+const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
+    THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
+    FROM pg_ls_dir('pg_wal', false, false) AS f";
+
+/// Another server's `pg_wal`.
+pub struct RemoteWal {
+    /// The past of the current term's timeline.
+    pub lineage: Lineage,
+    /// Number of the oldest segment that it can still send.
+    pub oldest: u64,
+    /// No segment beyond this one had been written.
+    pub newest: u64,
+    /// Highest first, so that a server finds all or none (`history::lay_placeholders`).
+    histories: Vec<(Timeline, String)>,
+}
+
+impl RemoteWal {
+    /// Gives `pgdata` the history files that it lacks, as a walreceiver would.
+    pub fn install_histories(&self, pgdata: &Path, owner: RunAs) -> Result<()> {
+        let pg_wal = pgdata.join("pg_wal");
+        for (timeline, text) in &self.histories {
+            if history::read(&pg_wal, *timeline)?.is_none() {
+                history::install(&pg_wal, *timeline, text.as_bytes(), owner)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Hands {
+    pub(super) async fn remote_wal(&self, order: CopyOrder<'_>, form: &Form) -> Result<RemoteWal> {
+        let files: Vec<(String, Option<String>)> = self.ask_remote(order.address, FILES).await?;
+        let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
+        let history = |(name, text): (String, Option<String>)| {
+            Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
+        };
+        let histories: Vec<_> =
+            files.into_iter().filter_map(history).filter(|(t, _)| *t <= order.timeline).collect();
+        let Some((_, text)) = histories.iter().find(|(timeline, _)| *timeline == order.timeline) else {
+            return Err(Error::CalledOff(format!(
+                "{} is not on timeline {} yet",
+                order.address, order.timeline
+            )));
+        };
+        let lineage = history::parse(order.timeline, text.as_bytes())?;
+        let (oldest, newest) = unbroken(&names, &lineage, form);
+        Ok(RemoteWal { lineage, oldest, newest, histories })
+    }
+
+    /// The answer to a query that gives one JSON value.
+    pub(super) async fn ask_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
+        let source = self.source(address, REWIND, &self.site.secrets.shown().rewind.passfile_line(REWIND))?;
+        let args = ["-XqAtw", "-d", &source, "-c", query].map(String::from);
+        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.program("psql", &args))).await;
+        let failed = |why: String| Error::ProgramFailed { program: "psql", why };
+        let output = asked.map_err(|_| failed(format!("{address} did not answer in {ANSWER_LIMIT:?}")))??;
+        serde_json::from_slice(&output.stdout).map_err(|e| failed(e.to_string()))
+    }
+}
+
+/// First and last number of the newest segments of `lineage` that follow each other. Single
+/// older ones linger while they wait to be archived, and are of no use to a stream.
+fn unbroken(names: &[String], lineage: &Lineage, form: &Form) -> (u64, u64) {
+    let number = |name: &String| {
+        let number = Segment::from_file_name(name, form.segment_bytes)?.number;
+        (*name == file_name(lineage, form, number)).then_some(number)
+    };
+    let numbers: BTreeSet<u64> = names.iter().filter_map(number).collect();
+    let newest = numbers.last().copied().unwrap_or(0);
+    ((0..newest).rev().take_while(|n| numbers.contains(n)).last().unwrap_or(newest), newest)
+}

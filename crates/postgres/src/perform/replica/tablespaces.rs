@@ -1,0 +1,113 @@
+//! Tablespaces of a new copy. Each is made in a folder within its own location, which is mostly a
+//! mount point, and moved up when the whole copy is there: the old one stays until then.
+//!
+//! Never replaces files to which our own data directory has no link.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use super::CopyOrder;
+use crate::durable;
+use crate::error::{Error, Result};
+use crate::perform::life::remove_tree;
+use crate::perform::{Hands, split_address};
+
+const FRESH: &str = "tanist.new";
+
+/// With the folder that PostgreSQL makes in each (TABLESPACE_VERSION_DIRECTORY of relpath.h).
+const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname, pg_tablespace_location(oid), \
+    format('PG_%s_%s', current_setting('server_version_num')::int / 10000, (pg_control_system()).catalog_version_no))), '[]') \
+    FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
+
+/// One of the leader's.
+pub struct Tablespace {
+    oid: String,
+    /// Where it lies on the leader's host.
+    pub theirs: PathBuf,
+    ours: PathBuf,
+}
+
+impl Tablespace {
+    /// Where its copy is made.
+    pub fn fresh(&self) -> PathBuf {
+        self.ours.join(FRESH)
+    }
+
+    /// Where its part of an incremental backup goes.
+    pub fn increment(&self) -> PathBuf {
+        self.ours.join("tanist.increment")
+    }
+
+    /// `OID=FOLDER`, for a program that makes the copy.
+    pub fn by_oid(&self) -> String {
+        format!("{}={}", self.oid, self.fresh().display())
+    }
+}
+
+impl Hands {
+    /// Each lies where the configuration says, else where we had it, else where the leader has it.
+    pub(super) async fn tablespaces(&self, order: CopyOrder<'_>) -> Result<Vec<Tablespace>> {
+        let rows: Vec<(String, String, PathBuf, String)> = match self.ask_remote(order.address, LIST).await {
+            Ok(rows) => rows,
+            // Most databases have none, and no method writes into a folder that is in use.
+            Err(why) if order.replica.tablespaces.is_empty() => {
+                tracing::info!(%why, "the leader's tablespaces are not known");
+                Vec::new()
+            }
+            Err(why) => return Err(why),
+        };
+        let host = split_address(order.address)?.0;
+        let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        // The second is there when an agent died between two renames.
+        let had = [links(&self.site.dir.pgdata()), links(&self.site.dir.dir().join("pgdata.old"))].concat();
+        let mut all = Vec::new();
+        for (oid, name, theirs, version) in rows {
+            let before = had.iter().find(|(link, _)| link.ends_with(&oid)).map(|(_, to)| to.clone());
+            let configured = order.replica.tablespaces.get(&name).map(PathBuf::from);
+            let ours = configured.or(before).unwrap_or_else(|| theirs.clone());
+            let linked = had.iter().any(|(_, to)| *to == ours) && !(same_host && ours == theirs);
+            if !linked && ours.join(&version).exists() {
+                return Err(Error::TablespaceTaken { name, path: ours.join(version) });
+            }
+            all.push(Tablespace { oid, theirs, ours });
+        }
+        Ok(all)
+    }
+}
+
+/// Points the links of the new copy to where its tablespaces will be; gives these places.
+pub fn relink(fresh: &Path) -> Result<Vec<PathBuf>> {
+    let mut places = Vec::new();
+    for (link, to) in links(fresh) {
+        let Some(place) = to.parent().filter(|_| to.ends_with(FRESH)) else { continue };
+        fs::remove_file(&link).map_err(Error::file("remove", &link))?;
+        std::os::unix::fs::symlink(place, &link).map_err(Error::file("create", &link))?;
+        places.push(place.to_owned());
+    }
+    if !places.is_empty() {
+        // By this file PostgreSQL would make the links anew, as they were on the leader's host.
+        durable::remove(&fresh.join("tablespace_map"))?;
+        durable::sync_dir(&fresh.join("pg_tblspc"))?;
+    }
+    Ok(places)
+}
+
+/// Replaces the tablespace at `place` by its new copy.
+pub fn move_up(place: &Path) -> Result<()> {
+    let fresh = place.join(FRESH);
+    for entry in fs::read_dir(&fresh).map_err(Error::file("list", &fresh))? {
+        let entry = entry.map_err(Error::file("list", &fresh))?;
+        let to = place.join(entry.file_name());
+        remove_tree(&to)?;
+        fs::rename(entry.path(), &to).map_err(Error::file("rename", entry.path()))?;
+    }
+    remove_tree(&fresh)?;
+    durable::sync_dir(place)
+}
+
+/// The links in `pg_tblspc`, and where each leads.
+fn links(pgdata: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let entries = fs::read_dir(pgdata.join("pg_tblspc")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.path(), fs::read_link(entry.path()).ok()?))).collect()
+}
