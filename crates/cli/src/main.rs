@@ -2,6 +2,7 @@
 
 mod find;
 mod journal;
+mod patroni;
 mod say;
 mod top;
 mod verb;
@@ -119,7 +120,7 @@ fn main() -> ExitCode {
         Verb::Agent(args) => verb::run::agent(args),
         Verb::Postmaster(args) => verb::run::postmaster(args),
         Verb::Proxy(args) => verb::proxy::run(args),
-        Verb::Import(args) => verb::import::run(args),
+        Verb::Import(args) => verb::import::run(args, cli.json),
         Verb::Init(args) => verb::host::init(args, cli.json),
         Verb::Completions(args) => Ok(verb::paper::completions(args, Cli::command())),
         Verb::Man(args) => verb::paper::man(args, Cli::command()),

@@ -25,6 +25,8 @@ enum Neighbour {
     Prometheus(prometheus::Args),
     /// HAProxy's configuration: a port for those who write, another for those who read.
     Haproxy(routers::HaproxyArgs),
+    /// A patroni.yml for this host, with the cluster's settings and without passwords.
+    PatroniYaml(crate::patroni::export::Args),
     /// Where PgBouncer's databases are, for '%include' in its pgbouncer.ini.
     Pgbouncer(routers::PgbouncerArgs),
     /// Connection strings that name every server: for psql, JDBC, .NET and Go.
@@ -37,6 +39,7 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
     let text = match &args.neighbour {
         Neighbour::Prometheus(args) => prometheus::text(client, args, json).await?,
         Neighbour::Haproxy(args) => routers::haproxy(client, args, json).await?,
+        Neighbour::PatroniYaml(args) => crate::patroni::export::text(client, args, json).await?,
         Neighbour::Pgbouncer(args) => routers::pgbouncer(client, args, json).await?,
         Neighbour::Libpq(args) => routers::libpq(client, args, json).await?,
         Neighbour::Systemd(args) => systemd::text(args, json)?,

@@ -1,9 +1,11 @@
 //! `import`: the configuration of something else, in our terms.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
+
+use crate::{patroni, say};
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -18,13 +20,66 @@ enum From {
         /// Its pgbouncer.ini.
         file: PathBuf,
     },
+    /// A patroni.yml, as a host's configuration and the cluster's settings: TOML on stdout, what was left out on stderr.
+    Patroni(PatroniArgs),
+}
+
+#[derive(clap::Args)]
+struct PatroniArgs {
+    /// One host's patroni.yml.
+    file: PathBuf,
+    /// What 'patronictl show-config' printed; it takes the place of bootstrap.dcs.
+    #[arg(long, value_name = "FILE")]
+    dynamic: Option<PathBuf>,
+    /// Only one of the two, to be put into a file.
+    #[arg(long)]
+    only: Option<Part>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Part {
+    Host,
+    Settings,
 }
 
 /// Prints it.
-pub fn run(args: &Args) -> Result<ExitCode> {
-    let From::Pgbouncer { file } = &args.from;
-    let import = proxy::pgbouncer::import(file)?;
-    import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
-    print!("{}", import.toml);
+pub fn run(args: &Args, json: bool) -> Result<ExitCode> {
+    match &args.from {
+        From::Pgbouncer { file } => {
+            let import = proxy::pgbouncer::import(file)?;
+            import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
+            print!("{}", import.toml);
+        }
+        From::Patroni(args) => of_patroni(args, json)?,
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
+    let wrong = |file: &Path, why: String| {
+        anyhow!("TAN0090: '{}' can't be imported: {why}. Mend a copy of it, and give that", file.display())
+    };
+    let read = |file: &Path| {
+        let text = std::fs::read_to_string(file).map_err(|e| {
+            anyhow!("TAN0090: '{}' can't be read: {e}. Give an existing file", file.display())
+        })?;
+        patroni::parse(&text).map_err(|why| wrong(file, why))
+    };
+    let import = patroni::import(read(&args.file)?, args.dynamic.as_deref().map(read).transpose()?);
+    let import = import.map_err(|why| wrong(&args.file, why))?;
+    if json {
+        say::out(&serde_json::to_string(&import)?);
+        return Ok(());
+    }
+    let (host, settings) = (import.host.trim_end(), import.settings.trim_end());
+    match args.only {
+        Some(Part::Host) => say::out(host),
+        Some(Part::Settings) => say::out(settings),
+        None => say::out(&format!(
+            "#### tanist.toml (--only host)\n{host}\n\n#### For 'tanist settings edit FILE' (--only settings)\n{settings}"
+        )),
+    }
+    import.left_out.iter().for_each(|what| eprintln!("left out: {what}"));
+    import.notes.iter().for_each(|note| eprintln!("note: {note}"));
+    Ok(())
 }

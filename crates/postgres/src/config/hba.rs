@@ -54,6 +54,22 @@ impl File {
         }
     }
 
+    /// Whether a line of another installation can be one of the cluster's.
+    ///
+    /// # Errors
+    /// Why not, in words.
+    pub fn fits(self, line: &str) -> std::result::Result<(), String> {
+        self.check(&[line.to_string()]).map_err(|e| e.to_string())?;
+        if self == File::Ident {
+            return Ok(());
+        }
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let list = |n: usize| words.get(n).unwrap_or(&"").split(',').map(str::to_string).collect::<Vec<_>>();
+        let kind = words.first().copied().unwrap_or_default();
+        let method = if words.iter().skip(3).any(|w| *w == "trust") { "trust" } else { "" };
+        objection(kind, &list(1), &list(2), method).map_or(Ok(()), |why| Err(why.to_string()))
+    }
+
     /// Refuses lines that would mean something else on another member, or reach beyond themselves.
     ///
     /// # Errors

@@ -175,7 +175,7 @@ impl Running {
             if line.ends_with('\\') {
                 return Err(no(format!("'{line}' goes on in the next line: write it in one")));
             }
-            match fits(file, line) {
+            match file.fits(line) {
                 Ok(()) => taken.push(line.to_string()),
                 Err(why) if line.split_whitespace().any(|word| word == "reject") => {
                     return Err(no(format!("'{line}' keeps somebody out, and can't be taken over: {why}")));
@@ -213,18 +213,6 @@ impl Running {
         }
         all
     }
-}
-
-fn fits(file: hba::File, line: &str) -> Result<(), String> {
-    file.check(&[line.to_string()]).map_err(|e| e.to_string())?;
-    if file == hba::File::Ident {
-        return Ok(());
-    }
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let list = |n: usize| words.get(n).unwrap_or(&"").split(',').map(str::to_string).collect::<Vec<_>>();
-    let kind = words.first().copied().unwrap_or_default();
-    let method = if words.iter().skip(3).any(|w| *w == "trust") { "trust" } else { "" };
-    hba::objection(kind, &list(1), &list(2), method).map_or(Ok(()), |why| Err(why.to_string()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,161 @@
+//! `export patroni-yaml`: a `patroni.yml` for one member, for whoever goes back to Patroni.
+//!
+//! What it lacks is said in comments at its top. Never has a password.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use api::settings::{Document, HIDDEN};
+use api::status::MemberStatus;
+use api::{Client, HostConfig};
+use cluster::{Durability, Settings};
+use serde_json::{Value, json};
+use yaml_rust2::{Yaml, YamlEmitter};
+
+use super::document::SECRET;
+use super::secrets;
+use crate::verb::change::current;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The configuration of the member whose file it is to be.
+    #[arg(long, value_name = "FILE", default_value = "/etc/tanist/tanist.toml")]
+    config: PathBuf,
+    /// The etcd that Patroni is to use, separated by commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    etcd: Vec<String>,
+}
+
+/// The file's text.
+pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
+    let config = HostConfig::load(&args.config)?;
+    let status = current(client).await?;
+    let member = status.members.iter().find(|m| m.name == config.name.as_str());
+    let Some(member) = member.filter(|_| config.postgres.is_some() && status.cluster == config.cluster)
+    else {
+        bail!(
+            "TAN0091: {} is no member with a database of cluster '{}'. Give --config of one that is",
+            config.name,
+            status.cluster
+        );
+    };
+    let agreed: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    let text = render(&config, member, &agreed.settings, &args.etcd);
+    Ok(if json { serde_json::to_string(&text)? } else { text })
+}
+
+pub(super) fn render(
+    config: &HostConfig,
+    member: &MemberStatus,
+    settings: &Settings,
+    etcd: &[String],
+) -> String {
+    let mut left = Vec::new();
+    let (addresses, server) = (config.addresses(), config.postgres.as_ref());
+    // Patroni takes no name for every address but this one.
+    let api = api::host_config::each(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
+    let mut all = json!({
+        "scope": config.cluster,
+        "name": config.name,
+        "restapi": { "listen": api, "connect_address": addresses.api },
+        "etcd3": { "hosts": etcd },
+        "bootstrap": { "dcs": dynamic(settings, &mut left) },
+        "postgresql": {
+            "listen": server.map(|p| format!("{}:{}", p.listen.join(","), p.port)),
+            "connect_address": addresses.postgres,
+            "data_dir": config.data_dir.join("pgdata"),
+            "bin_dir": server.map(|p| &p.bin_dir),
+            "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
+        },
+    });
+    tags(member, &mut all, &mut left);
+    let lacking = [
+        (
+            config.hooks != api::host_config::Hooks::default(),
+            "[hooks]: write them as callbacks and pre_promote",
+        ),
+        (!config.replica.is_default(), "[replica]: write it as create_replica_methods and recovery_conf"),
+        (config.proxy.is_some(), "[proxy]: Patroni has none"),
+        (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has none"),
+        (config.traces.is_some(), "traces: Patroni has none"),
+        (settings.across_zones, "across_zones: Patroni knows no zones"),
+        (settings.timing != Settings::default().timing, "[timing]: choose ttl, loop_wait and retry_timeout"),
+        (true, "[tls]: nobody would renew these certificates; set ssl and its files among the parameters"),
+    ];
+    left.extend(lacking.iter().filter(|(has, _)| *has).map(|(_, what)| what.to_string()));
+    let mut text = "# Make the role 'replicator'. Passwords go into PATRONI_SUPERUSER_PASSWORD and PATRONI_REPLICATION_PASSWORD.\n".to_string();
+    text.extend(left.iter().map(|what| format!("# left out: {what}\n")));
+    YamlEmitter::new(&mut text).dump(&yaml(&all)).expect("a String takes all that is written");
+    text
+}
+
+fn dynamic(settings: &Settings, left: &mut Vec<String>) -> Value {
+    let mut parameters = settings.parameters.clone();
+    parameters.retain(|name, value| {
+        let secret = value == HIDDEN || secrets::in_parameter(name, value, &[]);
+        left.extend(secret.then(|| format!("parameters.{name}: {SECRET}")));
+        !secret
+    });
+    // Our default; Patroni's is half of it.
+    parameters.entry("max_connections".to_string()).or_insert("200".to_string());
+    let mut hba = vec!["local all postgres peer", "host replication replicator all scram-sha-256"];
+    hba.push("host all postgres samehost scram-sha-256");
+    for (nth, line) in settings.hba.iter().enumerate() {
+        if line == HIDDEN || secrets::in_rule(line) {
+            left.push(format!("hba, line {}: {SECRET}", nth + 1));
+        } else {
+            hba.push(line);
+        }
+    }
+    hba.extend(["local all all scram-sha-256", "host all all all scram-sha-256"]);
+    let mut server =
+        json!({ "use_pg_rewind": true, "use_slots": true, "parameters": parameters, "pg_hba": hba });
+    if !settings.ident.is_empty() {
+        server["pg_ident"] = json!(settings.ident);
+    }
+    if settings.clone_rate_mb > 0 {
+        server["basebackup"] = json!({ "max-rate": format!("{}M", settings.clone_rate_mb) });
+    }
+    json!({
+        "synchronous_mode": settings.durability != Durability::Async,
+        "synchronous_mode_strict": settings.durability == Durability::Quorum,
+        "synchronous_node_count": settings.acks,
+        "postgresql": server,
+    })
+}
+
+fn tags(member: &MemberStatus, all: &mut Value, left: &mut Vec<String>) {
+    let has = |name: &str| member.tags.contains_key(name);
+    let apart = has("no_vote") || has("delay_s");
+    let never = apart || has("no_failover");
+    for (name, _) in
+        [("nofailover", never), ("nosync", apart || has("no_sync"))].iter().filter(|(_, set)| *set)
+    {
+        all["tags"][name] = json!(true);
+    }
+    for (name, value) in &member.tags {
+        match (name.as_str(), value.parse::<u32>()) {
+            ("no_failover" | "no_sync" | "no_vote", _) => {}
+            ("priority", Ok(priority)) if !never => all["tags"]["failover_priority"] = json!(priority + 1),
+            ("priority", _) => left.push("priority: Patroni has none below the usual one".to_string()),
+            ("upstream", _) => all["tags"]["replicatefrom"] = json!(value),
+            ("delay_s", _) => {
+                all["postgresql"]["recovery_conf"]["recovery_min_apply_delay"] = json!(format!("{value}s"))
+            }
+            _ => all["tags"][name] = json!(value),
+        }
+    }
+}
+
+fn yaml(value: &Value) -> Yaml {
+    match value {
+        Value::Null => Yaml::Null,
+        Value::Bool(set) => Yaml::Boolean(*set),
+        Value::Number(number) => Yaml::from_str(&number.to_string()),
+        Value::String(text) => Yaml::String(text.clone()),
+        Value::Array(all) => Yaml::Array(all.iter().map(yaml).collect()),
+        Value::Object(all) => {
+            Yaml::Hash(all.iter().map(|(k, v)| (Yaml::String(k.clone()), yaml(v))).collect())
+        }
+    }
+}

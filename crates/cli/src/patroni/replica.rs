@@ -1,0 +1,129 @@
+//! Patroni's `create_replica_methods` and `restore_command`, as `[replica]`.
+
+use api::replica::{Method, Replica};
+use serde_json::Value;
+
+use super::document::{Document, SECRET, scalar, truth};
+use super::secrets;
+
+/// Options of a restore that we give ourselves, or that `archive-get` would refuse.
+const OF_RESTORE: [&str; 11] = [
+    "--delta",
+    "--force",
+    "--type",
+    "--pg1-path",
+    "--link-",
+    "--target",
+    "--set",
+    "--recovery-option",
+    "--tablespace-",
+    "--db-",
+    "--archive-mode",
+];
+/// Highest rate that `pg_basebackup` takes.
+const RATE_MB_MAX: u32 = 1024;
+
+/// Takes the section out of the document.
+pub fn replica(document: &mut Document, scope: &str) -> Replica {
+    let mut replica = Replica::default();
+    let names = document.list("postgresql.create_replica_methods");
+    let names = names.or_else(|| document.list("postgresql.create_replica_method")).unwrap_or_default();
+    let mut methods = Vec::new();
+    for name in names {
+        match method(document, &name, scope, &mut replica) {
+            Ok(method) => methods.push(method),
+            Err(why) => document.leave(&format!("postgresql.create_replica_methods, {name}"), why),
+        }
+    }
+    if !methods.is_empty() {
+        replica.methods = methods;
+    }
+    for key in ["postgresql.recovery_conf.restore_command", "postgresql.parameters.restore_command"] {
+        match document.command(key) {
+            Some(_) if replica.has_archive() => {
+                document.leave(key, "[replica] has a way to the archive already")
+            }
+            Some(line) => replica.restore_command = line,
+            None => {}
+        }
+    }
+    replica
+}
+
+fn method(
+    document: &mut Document,
+    name: &str,
+    scope: &str,
+    replica: &mut Replica,
+) -> Result<Method, &'static str> {
+    if name == "basebackup" {
+        return Ok(Method::Basebackup);
+    }
+    let key = format!("postgresql.{name}");
+    let line = document.command(&format!("{key}.command")).ok_or("it has no command that can be taken")?;
+    let bare = document.take(&format!("{key}.no_params"), truth) == Some(true);
+    if let Some(words) = pgbackrest(&line).filter(|_| replica.pgbackrest.is_empty()) {
+        let (left, kept) = words.into_iter().partition(|w| OF_RESTORE.iter().any(|o| w.starts_with(o)));
+        replica.pgbackrest = kept;
+        for option in left {
+            document.leave(
+                &format!("{key}.command, {option}"),
+                "the newest backup is restored, into an empty folder",
+            );
+        }
+        return Ok(Method::Pgbackrest);
+    }
+    if bare {
+        return Err(
+            "with no_params it is not told where the copy goes: write a replica.command that fills $PGDATA",
+        );
+    }
+    if !replica.command.is_empty() {
+        return Err("a host has one command: have that one try both");
+    }
+    let told = r#"--role=replica --datadir="$PGDATA" --connstring="$TANIST_SOURCE""#;
+    let script = format!("exec {line} {told} \"$@\"");
+    replica.command = ["/bin/sh", "-c", &script, "sh", &format!("--scope={scope}")].map(String::from).into();
+    for (option, value) in document.take(&key, |v| v.as_object().cloned()).unwrap_or_default() {
+        let patronis = matches!(option.as_str(), "keep_data" | "no_leader" | "no_master");
+        match scalar(&value).filter(|_| !patronis).map(|value| format!("--{option}={value}")) {
+            Some(word) if !secrets::in_command(&word, &document.passwords) => replica.command.push(word),
+            Some(_) => document.leave(&format!("{key}.{option}"), SECRET),
+            None => document.leave(&format!("{key}.{option}"), "Tanist has nothing that stands for it"),
+        }
+    }
+    Ok(Method::Command)
+}
+
+/// Program and options of a line that is nothing but `pgbackrest --option=value … restore`.
+fn pgbackrest(line: &str) -> Option<Vec<String>> {
+    let mut words = line.split_whitespace().filter(|word| *word != "restore");
+    let program = words.next().map(|p| if p == "pgbackrest" { "/usr/bin/pgbackrest" } else { p })?;
+    let plain = words.clone().all(|word| word.starts_with("--") && !word.contains(['"', '\'', '\\']));
+    (plain && program.ends_with("/pgbackrest"))
+        .then(|| [program].into_iter().chain(words).map(String::from).collect())
+}
+
+/// The `max-rate` among the options of `pg_basebackup`, which are a mapping or a list; 0 without one.
+pub fn rate_mb(document: &mut Document) -> u32 {
+    let all =
+        document.take("postgresql.basebackup", |v| Some(v.as_array().cloned().unwrap_or(vec![v.clone()])));
+    let pairs = |option: Value| match option {
+        Value::Object(map) => map.into_iter().collect(),
+        flag => vec![(scalar(&flag).unwrap_or_default(), Value::Null)],
+    };
+    let mut rate_mb = 0;
+    for (name, value) in all.into_iter().flatten().flat_map(pairs) {
+        let value = scalar(&value).unwrap_or_default();
+        let in_kb = || Some(value.trim_end_matches('k').parse::<u32>().ok()?.div_ceil(1024));
+        match (name.as_str(), value.strip_suffix('M').map_or_else(in_kb, |mb| mb.parse().ok())) {
+            ("max-rate", Some(mb)) => rate_mb = mb.min(RATE_MB_MAX),
+            ("checkpoint", _) if value == "fast" => {}
+            _ => document.leave(
+                &format!("postgresql.basebackup.{name}"),
+                "only max-rate can be chosen, in whole k or M",
+            ),
+        }
+    }
+    rate_mb
+}

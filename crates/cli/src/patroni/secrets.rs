@@ -1,0 +1,43 @@
+//! Tells values that may hold a password. In doubt one does: it is then named, and copied by hand.
+
+use serde_json::Value;
+
+const WORDS: [&str; 10] =
+    ["passw", "passphrase", "-pass", "_pass", "sshpass", "pwd", "secret", "token", "_key", "-key"];
+
+/// Whether a setting of that name holds one.
+pub fn is_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase().replace('.', "_");
+    WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Every value of a document that stands under such a name.
+pub fn all_in(value: &Value) -> Vec<String> {
+    let of = |(name, value): (&String, &Value)| match value {
+        Value::String(text) if is_name(name) && !text.is_empty() => vec![text.clone()],
+        Value::Number(number) if is_name(name) => vec![number.to_string()],
+        _ => all_in(value),
+    };
+    value.as_object().into_iter().flatten().flat_map(of).collect()
+}
+
+/// Whether a command or a connection string may hold one, or does hold one of `known`.
+pub fn in_command(text: &str, known: &[String]) -> bool {
+    let login = |word: &str| word.split_once('@').is_some_and(|(before, _)| before.contains(':'));
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let by_option = words.windows(2).any(|w| matches!(w[0], "-u" | "--user") && w[1].contains(':'));
+    // Paths are passed over, as many a password is 'postgres'.
+    let has_known = |word: &str| !word.starts_with('/') && known.iter().any(|k| word.contains(k));
+    is_name(text) || by_option || words.iter().any(|word| login(word) || has_known(word))
+}
+
+/// Whether a parameter of PostgreSQL's may hold one. Its own do only in commands.
+pub fn in_parameter(name: &str, value: &str, known: &[String]) -> bool {
+    let free = name.ends_with("_command") || name.ends_with("conninfo") || name.contains('.');
+    free && (is_name(name) || in_command(value, known))
+}
+
+/// Whether a line of `pg_hba.conf` has one: for LDAP, or RADIUS.
+pub fn in_rule(line: &str) -> bool {
+    line.split_whitespace().any(|word| word.contains('=') && in_command(word, &[]))
+}

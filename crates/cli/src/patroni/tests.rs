@@ -1,0 +1,82 @@
+//! One file with a bit of everything, there and back.
+
+use api::HostConfig;
+use api::replica::Method;
+use api::settings::{from_text, revision_of};
+use api::status::MemberStatus;
+use cluster::Durability;
+
+use super::{Import, export, import, parse};
+
+fn sample(dynamic: Option<&str>) -> Import {
+    import(parse(include_str!("sample.yml")).unwrap(), dynamic.map(|text| parse(text).unwrap())).unwrap()
+}
+
+#[test]
+fn what_is_printed_is_read_back_and_means_the_same() {
+    let found = sample(None);
+    let host: HostConfig = toml::from_str(&found.host).unwrap();
+    assert_eq!((host.name.as_str(), host.addresses().postgres.as_str()), ("db-2", "10.0.0.2:5433"));
+    assert_eq!(host.replica.methods, [Method::Pgbackrest, Method::Command, Method::Basebackup]);
+    assert_eq!(host.replica.pgbackrest, ["/usr/bin/pgbackrest", "--stanza=shop"]);
+    assert_eq!(host.replica.command[4..], ["--scope=shop", "--retries=2"]);
+    assert_eq!(host.hooks.on_role_change[2], "exec tell --loud \"$@\"");
+    let settings = from_text(&found.settings).unwrap();
+    assert_eq!((settings.durability, settings.clone_rate_mb), (Durability::QuorumRelaxed, 100));
+    let all: Vec<String> =
+        settings.parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    assert_eq!(
+        all.join(" "),
+        "jit=off log_file_mode=0640 max_connections=300 wal_level=replica work_mem=8MB"
+    );
+    assert_eq!((settings.hba.len(), revision_of(&found.settings)), (1, None));
+    assert!(found.notes.iter().any(|note| note.ends_with("member set db-2 --priority 2 --no-sync")));
+}
+
+#[test]
+fn all_else_is_named_and_no_password_is_printed() {
+    let found = sample(None);
+    let left = found.left_out.join("\n");
+    let keys = "ttl|etcd3.url|slots.old_reader|use_slots|fsync|archive_command|app.key|superuser.password|line 2|line 3|\
+        on_stop|pre_promote|--delta|mine.from|bare|verbose|clonefrom|of_next_year.thing|max_connections of this host";
+    for key in keys.split('|') {
+        assert!(left.contains(&format!("{key}: ")), "{key} is not in:\n{left}");
+    }
+    assert!(!format!("{found:?}").contains("hush"), "{found:#?}");
+}
+
+#[test]
+fn the_dynamic_configuration_replaces_the_first_one() {
+    let found = sample(Some("{synchronous_mode: quorum, synchronous_mode_strict: true}"));
+    let settings = from_text(&found.settings).unwrap();
+    assert_eq!((settings.durability, settings.parameters.len()), (Durability::Quorum, 1));
+}
+
+#[test]
+fn what_is_no_configuration_is_refused_without_being_quoted() {
+    for text in [
+        "",
+        "hush",
+        "- hush",
+        "a: 'hush",
+        "{hush: 1, hush: 2}",
+        "scope: hush",
+        "{scope: a, name: b, postgresql: 1}",
+    ] {
+        let why = parse(text).and_then(|file| import(file, None)).unwrap_err();
+        assert!(!why.contains("hush"), "{why}");
+    }
+}
+
+#[test]
+fn what_is_exported_is_imported_again() {
+    let first = sample(None);
+    let (host, settings) = (toml::from_str(&first.host).unwrap(), from_text(&first.settings).unwrap());
+    let mut secret = settings.clone();
+    secret.parameters.insert("archive_command".into(), "put --key hush %p".into());
+    let text = export::render(&host, &MemberStatus::default(), &secret, &["etcd:2379".to_string()]);
+    assert!(!text.contains("hush") && text.contains("# left out: parameters.archive_command"), "{text}");
+    let again = from_text(&import(parse(&text).unwrap(), None).unwrap().settings).unwrap();
+    assert!(again.hba.contains(&settings.hba[0]));
+    assert_eq!(cluster::Settings { hba: settings.hba.clone(), ..again }, settings);
+}
