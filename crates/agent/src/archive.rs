@@ -34,7 +34,8 @@ impl Tools {
         let state = self.source.state();
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
-        CopyOrder { address, timeline, sysid, rate_mb, replica: &self.replica }
+        let is_needed = state.member_id(&self.source.me()).is_some_and(|me| state.is_needed(&me));
+        CopyOrder { address, timeline, sysid, rate_mb, is_needed, replica: &self.replica }
     }
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.

@@ -72,7 +72,7 @@ impl Hands {
         self.stop().await?;
         drop(self.cutting.lock().await);
         self.make_copy(order, &tell).await?;
-        let places = tablespaces::relink(&fresh)?;
+        let places = self.site.run_as.with_its_rights(|| tablespaces::relink(&fresh))?;
         upstream::make_standby(
             &self.site.dir.being_made(),
             self.site.programs.differences,
@@ -86,7 +86,9 @@ impl Hands {
         }
         fs::rename(&fresh, &pgdata).map_err(Error::file("rename", &fresh))?;
         durable::sync_dir(self.site.dir.dir())?;
-        places.iter().try_for_each(|place| tablespaces::move_up(place))?;
+        self.site
+            .run_as
+            .with_its_rights(|| places.iter().try_for_each(|place| tablespaces::move_up(place)))?;
         remove_tree(&old)?;
         self.after_rebuild(&pgdata)
     }

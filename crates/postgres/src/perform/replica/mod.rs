@@ -43,6 +43,8 @@ pub struct CopyOrder<'a> {
     pub sysid: u64,
     /// Most MB/s of a base backup; 0: as fast as it goes.
     pub rate_mb: u32,
+    /// A commit rule counts on what we have: a backup, which lacks the last commits, must not replace it.
+    pub is_needed: bool,
     /// What this host's configuration says.
     pub replica: &'a Means,
 }
@@ -53,7 +55,10 @@ impl Hands {
         let spaces = self.tablespaces(order).await?;
         let mut made = Err(Error::BadCopy("no method is configured".to_string()));
         self.clear_copy(&spaces)?;
-        for method in &order.replica.methods {
+        let from_leader = [Method::Basebackup];
+        let methods =
+            if order.is_needed && self.has_data() { &from_leader[..] } else { &order.replica.methods };
+        for method in methods {
             tell(progress("clone", Some(0), &format!("{} begins", method.name())));
             made = self.copy_by(method, order, &spaces, tell).await;
             let Err(why) = &made else {
@@ -134,7 +139,9 @@ impl Hands {
             durable::remove(&fresh.join(name))?;
         }
         for folder in ["", "pg_wal", "pg_wal/archive_status"] {
-            durable::make_dir(&fresh.join(folder), 0o700, self.site.run_as)?;
+            self.site
+                .run_as
+                .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.site.run_as))?;
         }
         let control = ControlFile::read(fresh)?;
         let remote = self.remote_wal(order, &control.form()?).await?;
