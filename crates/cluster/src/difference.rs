@@ -15,6 +15,18 @@ impl Settings {
     /// One line for each setting that differs in `new`, at most `LISTED_MAX` and one that counts the rest.
     #[must_use]
     pub fn differences(&self, new: &Settings) -> Vec<String> {
+        let mut all = self.all_differences(new);
+        if all.len() > LISTED_MAX {
+            let more = all.len() - LISTED_MAX;
+            all.truncate(LISTED_MAX);
+            all.push(format!("and {more} more"));
+        }
+        all
+    }
+
+    /// The same with none left out, for whoever reviews a change.
+    #[must_use]
+    pub fn all_differences(&self, new: &Settings) -> Vec<String> {
         let mut all = Vec::new();
         let mut tell = |name: &str, old: String, new: String| {
             if old != new {
@@ -37,11 +49,6 @@ impl Settings {
         }
         lines("pg_hba", &self.hba, &new.hba, &mut all);
         lines("pg_ident", &self.ident, &new.ident, &mut all);
-        if all.len() > LISTED_MAX {
-            let more = all.len() - LISTED_MAX;
-            all.truncate(LISTED_MAX);
-            all.push(format!("and {more} more"));
-        }
         all
     }
 }

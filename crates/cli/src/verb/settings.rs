@@ -195,9 +195,9 @@ fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
 
 fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
     let changes = match with.map(|with| (with, with.parse::<u64>())) {
-        None => now.old.last().map(|old| old.settings.differences(&now.settings)).unwrap_or_default(),
-        Some((_, Ok(revision))) => of_revision(now, revision)?.differences(&now.settings),
-        Some((file, Err(_))) => now.settings.differences(&super::settings_text::read(file)?),
+        None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
+        Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
+        Some((file, Err(_))) => now.settings.all_differences(&super::settings_text::read(file)?),
     };
     if json {
         say::out(&serde_json::to_string(&changes)?);
