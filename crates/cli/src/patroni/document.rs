@@ -29,7 +29,7 @@ const REASONS: [(&[&str], &str); 14] = [
     (&["watchdog"], "no watchdog device is used: the guard kills the server of an agent that hangs"),
     (
         &["slots", "ignore_slots"],
-        "slots of your own are neither made nor dropped; logical ones fail over on 17 and newer",
+        "slots of your own are neither made nor dropped; logical ones are copied to the standbys",
     ),
     (
         &["standby_cluster"],

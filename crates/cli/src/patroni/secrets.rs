@@ -2,8 +2,23 @@
 
 use serde_json::Value;
 
-const WORDS: [&str; 10] =
-    ["passw", "passphrase", "-pass", "_pass", "sshpass", "pwd", "secret", "token", "_key", "-key"];
+const WORDS: [&str; 15] = [
+    "passw",
+    "passphrase",
+    "-pass",
+    "_pass",
+    "sshpass",
+    "pwd",
+    "secret",
+    "token",
+    "_key",
+    "-key",
+    "authorization",
+    "bearer",
+    "sig=",
+    "signature",
+    "_salt",
+];
 
 /// Whether a setting of that name holds one.
 pub fn is_name(name: &str) -> bool {
@@ -25,7 +40,12 @@ pub fn all_in(value: &Value) -> Vec<String> {
 pub fn in_command(text: &str, known: &[String]) -> bool {
     let login = |word: &str| word.split_once('@').is_some_and(|(before, _)| before.contains(':'));
     let words: Vec<&str> = text.split_whitespace().collect();
-    let by_option = words.windows(2).any(|w| matches!(w[0], "-u" | "--user") && w[1].contains(':'));
+    let by_option = words.windows(2).any(|w| match w[0] {
+        "-u" | "--user" => w[1].contains([':', ',']),
+        // As fencing agents take it; but `mkdir -p /a`, `cp -p %p` and `ssh -p 22` have none.
+        "-p" | "-P" => !w[1].starts_with(['/', '%', '-']) && w[1].parse::<u16>().is_err(),
+        _ => false,
+    });
     // Paths are passed over, as many a password is 'postgres'.
     let has_known = |word: &str| !word.starts_with('/') && known.iter().any(|k| word.contains(k));
     is_name(text) || by_option || words.iter().any(|word| login(word) || has_known(word))
@@ -40,4 +60,25 @@ pub fn in_parameter(name: &str, value: &str, known: &[String]) -> bool {
 /// Whether a line of `pg_hba.conf` has one: for LDAP, or RADIUS.
 pub fn in_rule(line: &str) -> bool {
     line.split_whitespace().any(|word| word.contains('=') && in_command(word, &[]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_told_from_ports_and_paths() {
+        let with = [
+            "ipmitool -U admin -P x power off",
+            "curl -H 'Authorization: x'",
+            "curl h/%f?sig=x",
+            "lftp -u bob,x h",
+        ];
+        for command in with {
+            assert!(in_command(command, &[]), "{command}");
+        }
+        for command in ["mkdir -p /wal", "cp -p %p /wal/%f", "ssh -p 22 h"] {
+            assert!(!in_command(command, &[]), "{command}");
+        }
+    }
 }

@@ -52,6 +52,12 @@ fn parameter(name: &str, value: Option<String>, passwords: &[String]) -> Result<
     if secrets::in_parameter(name, &value, passwords) {
         return Err(SECRET.to_string());
     }
+    if name == "wal_keep_segments" {
+        return Err(
+            "PostgreSQL 13 and newer refuse it: set wal_keep_size if the members' slots are not enough"
+                .to_string(),
+        );
+    }
     // Names from before 9.6, which Patroni's samples still have.
     if name == "wal_level" && matches!(value.as_str(), "hot_standby" | "archive") {
         value = "replica".to_string();
