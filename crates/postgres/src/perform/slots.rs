@@ -19,9 +19,11 @@ pub type SlotNeed = BTreeMap<MemberId, Lsn>;
 /// Columns that not every version has come out of the row's JSON.
 const SLOTS: &str = "SELECT slot_name, active, restart_lsn, pg_is_in_recovery() AS standby, \
     pg_last_wal_replay_lsn() AS replay, coalesce(to_jsonb(s) ->> 'wal_status', '') = 'lost' AS lost, \
-    NOT active AND coalesce(xmin, catalog_xmin) IS NOT NULL \
-    AND (to_jsonb(s) ->> 'inactive_since')::timestamptz < clock_timestamp() - interval '10 min' AS hinders \
+    coalesce(xmin, catalog_xmin) IS NOT NULL AS has_feedback, age(xmin) AS xmin_age \
     FROM pg_replication_slots s WHERE slot_type = 'physical' AND slot_name LIKE 'tanist\\_%'";
+
+/// For so many transactions the feedback of a member that is away may hold up VACUUM on the leader.
+const XMIN_AGE_MAX: i64 = 10_000_000;
 
 impl Hands {
     /// Makes the slots of all other members, drops those of members that are no
@@ -85,6 +87,8 @@ async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
         if is("active") {
             continue;
         }
+        // A former leader would pass on to the new one what its standbys last told it, for ever.
+        let hinders = is("has_feedback") && (is("standby") || read(row, "xmin_age") > Some(XMIN_AGE_MAX));
         match names.get(name) {
             None => drop_it(sql, name).await?,
             Some(_) if is("lost") => {
@@ -96,7 +100,7 @@ async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
                 drop_it(sql, name).await?;
                 make(sql, name).await?;
             }
-            Some(_) if is("hinders") => release(sql, name).await?,
+            Some(_) if hinders => release(sql, name).await?,
             Some(flushed) if is("standby") => {
                 let replay: Lsn = read(row, "replay").unwrap_or(Lsn::ZERO);
                 let at: Lsn = read(row, "restart_lsn").unwrap_or(Lsn::ZERO);
@@ -117,15 +121,10 @@ async fn drop_it(sql: &Sql, name: &str) -> Result<()> {
 }
 
 /// The feedback of a standby that is gone keeps VACUUM from cleaning up on all others, for as
-/// long as its slot remembers it. A copy of the slot keeps the WAL and has no such memory.
+/// long as its slot remembers it. Only a new slot forgets: a copy would have the same `xmin`
+/// (`copy_replication_slot` in slotfuncs.c). The new one keeps WAL from the last checkpoint on.
 async fn release(sql: &Sql, name: &str) -> Result<()> {
-    tracing::info!(slot = name, "its member is away, and holds VACUUM up no longer");
-    let spare = format!("{name}_spare");
-    for (from, to) in [(name, spare.as_str()), (spare.as_str(), name)] {
-        let copy = format!(
-            "SELECT pg_copy_physical_replication_slot('{from}', '{to}'); SELECT pg_drop_replication_slot('{from}')"
-        );
-        sql.rows("copy a slot", &copy).await?;
-    }
-    Ok(())
+    tracing::info!(slot = name, "its member does not stream from here, and holds VACUUM up no longer");
+    drop_it(sql, name).await?;
+    make(sql, name).await
 }
