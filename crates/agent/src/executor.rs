@@ -164,6 +164,13 @@ impl Tools {
                 self.follow(*term, leader).await?;
             }
             Action::Restart { pid, term, leader } => {
+                crate::slot_copies::before_restart(
+                    &self.hands,
+                    &self.peers,
+                    &self.shared.picture(),
+                    &self.source.me(),
+                )
+                .await;
                 self.hands.stop_that(*pid).await?;
                 self.follow(*term, leader).await?;
             }

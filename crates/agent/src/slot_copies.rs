@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use cluster::NodeId;
 use cluster::state::Phase;
+use peers::Peers;
+use postgres::perform::Hands;
 
-use crate::calls::{Call, Callee};
+use crate::calls::{Call, Callee, ask};
 use crate::shared::{Picture, Shared};
 
 /// Between two questions: about so much of what a subscriber has confirmed comes again after a failover.
@@ -19,7 +21,7 @@ pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
     let mut said = None;
     while !callee.hands.site().programs.differences.failover_slots {
         tokio::time::sleep(ASK).await;
-        let trouble = follow(&callee, &shared.picture(), &me).await.err();
+        let trouble = follow(&callee.hands, &callee.certificates.peers, &shared.picture(), &me).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
             tracing::warn!(%why, "the copies of logical slots stay as they are for now");
         }
@@ -27,18 +29,28 @@ pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
     }
 }
 
-async fn follow(callee: &Callee, picture: &Picture, me: &NodeId) -> Result<(), String> {
-    let (hands, state) = (&callee.hands, &picture.state);
+/// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
+pub(crate) async fn before_restart(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) {
+    if !hands.site().programs.differences.failover_slots {
+        // Without an answer, what was told before is copied.
+        let _ = tokio::time::timeout(ASK, follow(hands, peers, picture, me)).await;
+    }
+}
+
+async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) -> Result<(), String> {
+    let state = &picture.state;
     let streams = picture.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
     let has_slots = hands.config().is_logical() || hands.site().dir.shared_slots().next().is_some();
-    let Some(leader) = state.ctl.leader.as_ref().filter(|_| follows && has_slots) else {
+    let Some(leader) =
+        state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots)
+    else {
         hands.forget_uncopied_slots();
         return Ok(());
     };
     // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
     let originals = match hands.config().delay_s {
-        0 => callee.ask_member(state, &leader.node, &Call::LogicalSlots).await?,
+        0 => ask(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
         _ => Vec::new(),
     };
     hands.keep_slot_copies(&originals).await.map_err(|e| e.to_string())

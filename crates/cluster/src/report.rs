@@ -17,6 +17,9 @@ use crate::node::{MemberId, NodeId};
 use crate::state::{LEVEL, StoreId};
 use crate::term::Term;
 
+/// In `ServerReport::pending_restart`, before the name of a slot that the server has no copy of yet.
+pub const UNCOPIED_SLOT: &str = "logical slot";
+
 /// One agent's account of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {

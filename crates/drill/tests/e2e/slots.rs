@@ -55,19 +55,21 @@ fn before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
         let story = Story::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
         tanist(&story, &["settings", "set", "wal_level=logical"]);
         tanist(&story, &["restart"]);
+        story.whole().await;
         let leader = story.leader().await;
         let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')");
-        for standby in
-            story.stage.plan.data_nodes().filter(|n| n.name != leader.name).map(|n| n.name.as_str())
-        {
-            story.whole().await;
-            let waits =
-                |m: &api::status::MemberStatus| m.name == standby && m.note.contains("logical slot cdc");
-            story.wait_until("a slot to wait for a restart", |s| s.members.iter().any(waits)).await;
-            tanist(&story, &["restart", standby]);
-        }
+        // At once: no standby has heard of the slot yet.
+        tanist(&story, &["restart"]);
+        let first = leader;
+        story.whole().await;
+        let frozen =
+            "SELECT count(*) FROM pg_replication_slots WHERE pg_is_in_recovery() AND xmin IS NOT NULL";
+        let forgets = || sql_beside(&story, &first, frozen).is_ok_and(|n| n == "0");
+        wait_until(forgets, "the former leader to forget its standbys' feedback").await;
+        let leader = story.leader().await;
+        let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
         let seen = rows(&ask(READ));
         let position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'";

@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Member};
+use cluster::report::UNCOPIED_SLOT;
 use cluster::state::Phase;
 use cluster::{MemberId, NodeId, Refused};
 
@@ -49,6 +50,11 @@ fn unready(scene: Scene<'_>, field: &Field<'_>, member: &MemberId) -> Option<Str
     let node = &member.node;
     if !scene.is_heard(member) {
         return Some(alloc::format!("{node}'s agent is not heard"));
+    }
+    let server = scene.reports.get(node).and_then(|(report, _)| report.server.as_ref());
+    if let Some(slot) = server.iter().flat_map(|s| &s.pending_restart).find(|w| w.starts_with(UNCOPIED_SLOT))
+    {
+        return Some(alloc::format!("{node} would lose {slot} ('tanist restart {node}' gives it a copy)"));
     }
     let Some(lag) = field.lag_bytes(member) else {
         return Some(alloc::format!("{node} does not stream from the leader"));

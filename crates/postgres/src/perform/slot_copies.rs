@@ -13,6 +13,7 @@ use std::sync::{MutexGuard, PoisonError};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
+use cluster::report::UNCOPIED_SLOT;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryRow;
 
@@ -160,7 +161,7 @@ impl Hands {
 
     /// What waits for a restart, in words.
     pub(super) fn uncopied_slots(&self) -> Vec<String> {
-        self.uncopied().iter().map(|slot| format!("logical slot {}", slot.name)).collect()
+        self.uncopied().iter().map(|slot| format!("{UNCOPIED_SLOT} {}", slot.name)).collect()
     }
 
     pub(super) fn uncopied(&self) -> MutexGuard<'_, Vec<LogicalSlot>> {
