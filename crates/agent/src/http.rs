@@ -150,7 +150,6 @@ fn router(desk: Desk) -> Router {
         .route("/v1/secrets/rotate", post(secrets::rotate))
         .route("/v1/switchover", post(verbs::switchover).delete(verbs::cancel))
         .route("/v1/failover", post(verbs::failover))
-        .route("/v1/store/new", post(founding::found))
         .route("/v1/pause", post(upkeep::pause))
         .route("/v1/resume", post(upkeep::resume))
         .route("/v1/reload", post(upkeep::reload))
@@ -166,6 +165,7 @@ fn router(desk: Desk) -> Router {
     // The layer holds for what stands before it.
     let router = patroni::verbs(router)
         .route_layer(from_fn_with_state(desk.clone(), informed::wait))
+        .route("/v1/store/new", post(founding::found))
         .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
         .route("/ui/{file}", get(ui::file))
         .route("/v1/vitals", get(figures::vitals))

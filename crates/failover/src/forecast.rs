@@ -171,6 +171,9 @@ impl Unwise {
             Unwise::NoMajority { .. } => {
                 "Bring agents back until more than half are there; a witness on a new host counts once it has joined".into()
             }
+            Unwise::WouldLose(absent) if absent.is_empty() => {
+                "Try again when 'tanist status' shows that the remaining servers have started".into()
+            }
             Unwise::WouldLose(absent) => {
                 let names: Vec<&str> = absent.iter().map(|a| a.node.as_str()).collect();
                 let (one, list) = (names.len() == 1, names.join(","));

@@ -3,23 +3,31 @@
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api::verbs::FoundingBody;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use cluster::NodeId;
+use cluster::{Lsn, NodeId};
 use failover::forecast::{self, Unfounded};
 
 use super::verbs::{Answer, authorise, body, done, scene};
 use super::{Desk, problem};
+use crate::shared::Picture;
 use crate::start::random_number;
 use crate::{clock, founding};
+
+/// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
+const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
+/// Between two looks meanwhile.
+const LOOK: Duration = Duration::from_millis(20);
 
 pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     let asked: FoundingBody = body(&bytes)?;
-    let picture = desk.shared.aged();
+    let picture = wait_for_positions(&desk).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
     let voters = desk.store.health().voters;
@@ -40,4 +48,19 @@ pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: B
     let advice = "Nothing was changed; 'tanist status' shows how things are";
     founded.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))?;
     Ok(done(&foretold.state, foretold.to_string(), false))
+}
+
+/// A standby that has lost its stream restarts its server once, and can't tell meanwhile where its WAL ends.
+async fn wait_for_positions(desk: &Desk) -> Arc<Picture> {
+    let began = Instant::now();
+    loop {
+        let picture = desk.shared.aged();
+        let alive = picture.reports.values().filter(|(_, age)| *age < forecast::ALIVE_MS);
+        let known =
+            alive.filter_map(|(report, _)| report.server.as_ref()).all(|server| server.end > Lsn::ZERO);
+        if known || began.elapsed() > POSITIONS_LIMIT {
+            return picture;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
 }
