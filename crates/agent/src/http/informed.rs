@@ -58,7 +58,9 @@ fn has_heard_everybody(picture: &Picture, me: &NodeId) -> bool {
         && seated.all(|(node, member)| {
             picture.reports.get(node).is_some_and(|(report, _)| {
                 let told = member.kind == Kind::Witness || report.server.is_some();
-                told && report.revision_seen <= picture.state.revision
+                // A leader's new agent proves the commit rule again, and calls it unwritable until then.
+                let proven = report.leading.as_ref().is_none_or(|leading| leading.writable);
+                told && proven && report.revision_seen <= picture.state.revision
             })
         })
 }
