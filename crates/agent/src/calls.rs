@@ -64,6 +64,8 @@ pub enum Call {
     },
     /// About its passwords and its token.
     Secrets(secrets::Ask),
+    /// About a cluster that ours follows, or that is to follow ours.
+    Standby(crate::standby::Ask),
     /// Of the leader: a list of `postgres::perform::LogicalSlot`.
     LogicalSlots,
 }
@@ -155,6 +157,10 @@ impl Callee {
                 certificates.forget_others(but).await.map(yes)
             }
             Call::Secrets(asked) => self.secrets.answer(from, asked).await,
+            Call::Standby(asked) => {
+                let answering = crate::standby::answer(self.clone(), from.clone(), asked.clone());
+                self.deeds.spawn(answering).await.map_err(|e| e.to_string())?
+            }
             Call::LogicalSlots => {
                 // Not on the thread of the heartbeats: it reads and writes files.
                 let hands = self.hands.clone();

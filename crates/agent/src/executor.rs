@@ -176,6 +176,7 @@ impl Tools {
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,
             Action::Clone { leader, .. } => self.rebuild(leader, Rebuild::Clone).await?,
+            Action::Track { term, address, deed } => self.track(*term, address, *deed).await?,
             Action::Checkpoint { .. } => {
                 // Whoever clones from us waits for the checkpoint, and needs role and slot.
                 self.hands.ensure_roles().await?;

@@ -18,13 +18,14 @@ pub mod unit;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
+use api::standby::Link;
 use api::{HostConfig, host_file};
 use cluster::NodeId;
 use cluster::command::Kind;
 use peers::Authorities;
 use peers::certs::{self, Authority};
 use postgres::secrets::Password;
-use postgres::{NodeDir, RunAs, Secrets, durable};
+use postgres::{NodeDir, Programs, RunAs, Secrets, durable};
 
 use crate::secrets;
 use etcd::Access;
@@ -73,6 +74,9 @@ pub enum HostError {
         "TAN0039: no PostgreSQL is installed in the usual places. Install one, or name the folder of its programs with --pg-bin"
     )]
     NoPostgres,
+    /// A standby cluster can't begin here.
+    #[error("TAN0092: this link can't be used: {0}. Nothing was changed")]
+    Link(String),
     /// A token of another host or cluster.
     #[error("TAN0045: {0}. Nothing was changed")]
     OtherHost(String),
@@ -135,6 +139,28 @@ pub(crate) struct Common {
 /// In one sentence; nothing is written then, unless a disk failed midway.
 pub fn init(place: &Place, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
     found(place, cluster, name, b"", None)
+}
+
+/// A new standby cluster of one, which follows where `link` leads.
+///
+/// # Errors
+/// As `init`.
+pub fn init_standby(place: &Place, cluster: &str, name: &NodeId, link: &Link) -> Result<PathBuf, HostError> {
+    if cluster == link.source.cluster {
+        return Err(HostError::Link(format!(
+            "it leads to '{cluster}'; give this one another name, with --cluster"
+        )));
+    }
+    let ours = Programs::find(place.pg_bin.as_ref().ok_or(HostError::NoPostgres)?)?.version.major();
+    if ours != link.major {
+        let why = format!(
+            "it leads to PostgreSQL {}, and this is {ours}; --pg-bin names other programs",
+            link.major
+        );
+        return Err(HostError::Link(why));
+    }
+    let first = serde_json::to_vec(link).map_err(|e| HostError::Link(e.to_string()))?;
+    found(place, cluster, name, &first, None)
 }
 
 /// The same, with `first` as the cluster's first settings, while somebody else still listens on the port `taken`.

@@ -17,6 +17,7 @@ mod patroni;
 mod secrets;
 mod session;
 mod settings;
+mod standby;
 mod tags;
 mod ui;
 mod upkeep;
@@ -150,6 +151,9 @@ fn router(desk: Desk) -> Router {
         .route("/v1/secrets/rotate", post(secrets::rotate))
         .route("/v1/switchover", post(verbs::switchover).delete(verbs::cancel))
         .route("/v1/failover", post(verbs::failover))
+        .route("/v1/site/link", post(standby::link))
+        .route("/v1/site/follow", post(standby::follow))
+        .route("/v1/site/promote", post(standby::promote))
         .route("/v1/pause", post(upkeep::pause))
         .route("/v1/resume", post(upkeep::resume))
         .route("/v1/reload", post(upkeep::reload))

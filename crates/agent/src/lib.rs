@@ -31,6 +31,7 @@ pub mod settings;
 pub mod shared;
 mod slot_copies;
 pub mod source;
+pub mod standby;
 pub mod start;
 pub mod token;
 pub mod traces;

@@ -59,7 +59,7 @@ impl Drop for Hold {
 /// Whether `term` is still to be handed over, as agreed.
 #[must_use]
 pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
-    state.ctl.term == term && state.ctl.target.is_some()
+    state.ctl.term == term && (state.ctl.target.is_some() || state.is_demoting())
 }
 
 impl Routing {

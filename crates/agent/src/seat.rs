@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use api::HostConfig;
+use api::standby::Link;
 use bytes::Bytes;
 use cluster::command::{Addresses, Change, Command, Member, MemberState};
 use cluster::refounded::Store as Standing;
+use cluster::standby::Step;
 use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
 use postgres::control_file::ControlFile;
@@ -232,18 +234,26 @@ const MOVED_AGAIN: Duration = Duration::from_secs(5);
 
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
-    // What an adopted server ran with is in the file; for a new one it is empty.
+    // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
     let first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
     let pgdata = crate::start::pgdata(config);
+    let link = serde_json::from_slice::<Link>(&first).ok();
+    let keep =
+        |link: &Link| crate::standby::keep_password(&crate::start::server_dir(config)?, &link.password);
+    while let Some(Err(why)) = link.as_ref().map(keep) {
+        tracing::error!(%why, "the link's password can't be kept");
+        tokio::time::sleep(MOVED_AGAIN).await;
+    }
     // Where there is to be a database already, none is made in its place.
-    while !first.is_empty() && ControlFile::read(&pgdata).is_err() {
+    while link.is_none() && !first.is_empty() && ControlFile::read(&pgdata).is_err() {
         tracing::error!(
             "TAN0052: the database that was taken over is not in '{}' yet: move it there",
             pgdata.display()
         );
         tokio::time::sleep(MOVED_AGAIN).await;
     }
-    let first: cluster::Settings = serde_json::from_slice(&first).unwrap_or_default();
+    let linked = link.as_ref().map(|link| link.settings.clone());
+    let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
     let settings = cluster::Settings { durability: config.durability, ..first };
     let (cluster, members) = (config.cluster.clone(), config.registrations());
     let there = ControlFile::read(&pgdata);
@@ -253,6 +263,10 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         members,
         store: random_number(),
         adopts: there.ok().map(|found| found.timeline),
+    };
+    let change = match link {
+        Some(Link { source, .. }) => Change::Standby(Step::Begin { claim: Box::new(change), source }),
+        None => change,
     };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
     let mut told = None;

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use cluster::command::Member;
 use cluster::lineage::term_of;
-use cluster::{ClusterState, Lsn, MemberId, NodeId, Position};
+use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
 
 use postgres::Error as HandsError;
 use postgres::perform::{Probe, SlotNeed, WalEnd, split_address};
@@ -66,7 +66,10 @@ impl Source {
     #[must_use]
     pub fn position_of(&self, end: &WalEnd) -> Option<Position> {
         let owner = end.lineage.owner_of(end.last_start);
-        term_of(owner, &self.state().elections).map(|term| Position::new(term, end.end))
+        let state = self.state();
+        // WAL of the cluster that we follow is of no term of ours.
+        let term = state.standby().map(|_| Term(0)).or_else(|| term_of(owner, state.own_elections()));
+        term.map(|term| Position::new(term, end.end))
     }
 
     /// The slots that every member has for all others, moved nowhere yet.

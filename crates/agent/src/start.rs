@@ -48,7 +48,7 @@ use crate::shared::Shared;
 use crate::source::Source;
 use crate::traces;
 use crate::wal_witness::WalHands;
-use crate::{listen, wal_house, watchers, welcome};
+use crate::{listen, standby, wal_house, watchers, welcome};
 
 /// Reports that may wait to be sent; an older one is dropped for a newer.
 const OUTBOX: usize = 4;
@@ -154,6 +154,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     let source = Source::new(config.name.clone());
     let callee = callee(&config, (identity, vault), &hands, &peers, &shared, &deeds);
     callee.keep(&store, &shared);
+    deeds.spawn(standby::watch(callee.clone(), store.clone(), events_tx.clone()));
     let (known, asked) = ((store.clone(), shared.clone()), callee.clone());
     tokio::spawn(listen::to_peers(incoming, wire, known, config.clone(), asked, events_tx.clone()));
     if let Some(guests) = peers.guests() {
@@ -455,6 +456,7 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             let mut server = hands.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
+            server.parameters.extend(standby::notice(&now));
             (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
             server.promotion = now.settings.promotion;
             // Whoever is elected replays at once all that it has, whatever it is tagged with.

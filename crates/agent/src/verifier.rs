@@ -1,7 +1,8 @@
 //! Tells a proxy what our server knows of a user that wants to come in.
 //!
 //! Any server of the cluster will do, a standby as well: so clients can come in
-//! while nobody leads. Our own roles are nobody's to be through a proxy.
+//! while nobody leads. Our own roles are nobody's to be through a proxy, but for those of
+//! links: a standby cluster comes that way.
 
 use api::HostConfig;
 use api::verifier::Known;
@@ -16,7 +17,8 @@ const OURS: &str = "tanist_";
 
 /// The answer to a question for `body`, a user's name.
 pub async fn answer(config: &HostConfig, body: &[u8]) -> Bytes {
-    let name = std::str::from_utf8(body).ok().filter(|n| n.len() <= NAME_BYTES_MAX && !n.starts_with(OURS));
+    let may = |n: &str| !n.starts_with(OURS) || postgres::roles::is_of_a_link(n);
+    let name = std::str::from_utf8(body).ok().filter(|n| n.len() <= NAME_BYTES_MAX && may(n));
     let known = match (name, &config.postgres) {
         (None, _) => Known::Nobody,
         (Some(_), None) => Known::NotNow,

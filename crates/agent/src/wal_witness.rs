@@ -291,6 +291,7 @@ impl Tools {
             | Action::ChangeRule { .. }
             | Action::Restart { .. }
             | Action::Rewind { .. }
+            | Action::Track { .. }
             | Action::Checkpoint { .. } => {
                 return Err(HandsError::CalledOff("a witness has no database".to_string()));
             }

@@ -61,7 +61,8 @@ pub async fn probe(
                 .members
                 .values()
                 .all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
-            !settled || !voters || picture.state.ctl.phase != Phase::Open || picture.state.rules.len() > 1
+            let afoot = !settled || picture.state.ctl.phase != Phase::Open || picture.state.rules.len() > 1;
+            (afoot || !voters) && picture.state.standby().is_none()
         };
         if let Some(ms) = probe.wal_silent_ms {
             let _ = events.send(Event::LeaderAlive(Duration::from_millis(ms)));

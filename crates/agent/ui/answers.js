@@ -31,6 +31,10 @@ export function verdict(state, now) {
     const text = `Writable. ${s.leader} leads since ${moment(s.since_ms, now)} (term ${s.term}).`;
     return { kind: "writable", text, aloud: text, title: exact(s.since_ms) };
   }
+  if (s.source) {
+    const text = `Standby cluster, read-only. Follows ${s.source.cluster}, which is ${s.source.state}.`;
+    return { kind: "standby", text, aloud: text };
+  }
   if (!isHeard(s)) {
     const text = `Not known here: ${state.agent} does not hear ${s.leader}, which leads term ${s.term}.`;
     return { kind: "unknown", text, aloud: text };
@@ -51,6 +55,7 @@ function cost(state) {
 }
 
 function rule(s) {
+  if (s.source) return "No commit waits for this cluster.";
   const { names, acks } = s.sync;
   const who = acks ? `A commit waits for ${acks === names.length ? list(names) : `${acks} of ${list(names)}`}` : "A commit waits for no standby";
   const next = s.outlook.successor ? `; ${s.outlook.successor} is next to lead` : "";
@@ -79,7 +84,7 @@ export function drawAnswers(state, now) {
   say(by("cost"), cost(state));
   by("cost").classList.toggle("grave", Boolean(state.status?.outlook.at_risk_bytes));
   say(by("rule"), state.status ? rule(state.status) : "");
-  const word = { writable: "Writable", stopped: "Not writable", unknown: "Not known", blind: "Blind" }[answer.kind];
+  const word = { writable: "Writable", standby: "Standby", stopped: "Not writable", unknown: "Not known", blind: "Blind" }[answer.kind];
   const title = `${word}: ${state.status?.cluster ?? "Tanist"}`;
   if (document.title !== title) document.title = title;
   // The first line has said that no writes are taken; what to do about it is still to be said.

@@ -16,6 +16,7 @@ mod problems;
 pub mod proxies;
 pub mod replica;
 pub mod settings;
+pub mod standby;
 pub mod status;
 pub mod store_config;
 pub mod units;

@@ -15,6 +15,7 @@ use crate::notes;
 use crate::outlook::{Outlook, outlook};
 use crate::problems::{is_one_zone, no_etcd, one_copy, one_zone, problems, stall};
 use crate::proxies::ProxyStatus;
+use crate::standby::{self, SourceStatus};
 use crate::upkeep::{PlanStatus, planned};
 use crate::verbs::Problem;
 
@@ -29,7 +30,7 @@ pub struct Status {
     pub term: u64,
     /// Counts the changes of what is agreed: of two documents the higher is newer.
     pub revision: u64,
-    /// `open`, `elected` or `revoking`.
+    /// `open`, `elected` or `revoking`; in a standby cluster `following`.
     pub phase: String,
     /// Who leads (while revoking: nobody).
     pub leader: Option<String>,
@@ -50,6 +51,12 @@ pub struct Status {
     pub paused: bool,
     /// A planned switchover: to whom, if named.
     pub switchover: Option<String>,
+    /// The cluster that this one follows, if it is a standby cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<SourceStatus>,
+    /// What was lost when it last ceased to be one, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promoted: Option<String>,
     /// What the answering agent waits for, in words.
     pub waiting: Option<String>,
     /// Everybody.
@@ -170,7 +177,7 @@ pub fn status(
     problems.extend(baseless.then(one_copy));
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
-    Status {
+    let status = Status {
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
         revision: state.revision,
@@ -192,11 +199,12 @@ pub fn status(
         members,
         problems,
         outlook: leads.filter(|_| writable).map(|l| outlook(state, l, heard)).unwrap_or_default(),
-        proxies: Vec::new(),
         restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
         plans: planned(state),
         etcd: etcd.cloned(),
-    }
+        ..Status::default()
+    };
+    standby::amend(status, state, reports)
 }
 
 /// How many members count as heard where a majority of them has to agree. An etcd that answers stands for all
@@ -222,7 +230,8 @@ fn phase(phase: Phase) -> &'static str {
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
-    let telling = |r: &R| matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. });
+    let telling =
+        |r: &R| matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_));
     let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
     let all: Vec<String> = mine.map(|e| e.reason.to_string()).collect();
     all.join("; ")

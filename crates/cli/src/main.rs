@@ -102,7 +102,7 @@ enum Verb {
     Settings(verb::settings::Args),
     /// When certificates end, and new ones for everybody.
     Certs(verb::certs::Args),
-    /// A second site: who is there, and how the two change places.
+    /// A second site or a standby cluster: who is there, and how the two change places.
     Site(verb::site::Args),
     /// Add or remove members.
     Member(verb::change::MemberArgs),
@@ -175,7 +175,7 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
             Verb::Reinit(args) => verb::change::reinit(&client()?, args, cli.json).await,
             Verb::Settings(args) => verb::settings::run(&client()?, args, cli.json).await,
             Verb::Certs(args) => verb::certs::run(&client()?, args, cli.json).await,
-            Verb::Site(args) => verb::site::run(&client()?, args, cli.json).await,
+            Verb::Site(args) => verb::site::run(&client()?, args, cli.yes, cli.json).await,
             Verb::Member(args) => verb::change::member(&client()?, args, cli.json).await,
         }
     })

@@ -3,6 +3,7 @@
 
 use api::Status;
 use api::proxies::ProxyStatus;
+use api::standby::SourceStatus;
 use api::upkeep::PlanStatus;
 use api::verbs::Problem;
 
@@ -15,6 +16,9 @@ const SAID_FIRST: &str = "TAN0610";
 
 /// Whether writes are taken, who leads, since when.
 pub fn lead(s: &Status, clock: &Clock) -> String {
+    if let Some(source) = &s.source {
+        return follows(source);
+    }
     let (at, term) = (clock.time(s.since_ms), s.term);
     let zone = clock.zone(s.since_ms);
     let (leader, lasts) = (s.leader.as_deref(), clock.since(s.since_ms));
@@ -38,6 +42,16 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
     }
 }
 
+/// The first answer of a standby cluster.
+pub fn follows(source: &SourceStatus) -> String {
+    let SourceStatus { cluster, state, address, promoting } = source;
+    if *promoting {
+        return format!("Standby cluster of '{cluster}', being promoted.");
+    }
+    let at = address.as_ref().map_or(String::new(), |address| format!(" (asked at {address})"));
+    format!("Standby cluster, read-only. Follows '{cluster}', which is {state}{at}.")
+}
+
 /// What the next failure would cost; `None` while that can't be foretold.
 pub fn outlook(s: &Status) -> Option<String> {
     let words = Some(&s.outlook.words).filter(|w| !w.is_empty())?;
@@ -47,6 +61,9 @@ pub fn outlook(s: &Status) -> Option<String> {
 
 /// Whom commits wait for.
 pub fn rule(s: &Status) -> String {
+    if s.source.is_some() {
+        return "No commit waits for this cluster; it takes writes only after 'tanist site promote'.".into();
+    }
     let whom = match s.sync.acks {
         0 => "the leader's disk alone".to_string(),
         n => format!("any {n} of {}", s.sync.names.join(", ")),

@@ -1,11 +1,14 @@
 //! What an agent may do to its own server. Each is idempotent, bounded by the
 //! executor and judged again after it ended: nothing depends on one succeeding.
 
+use alloc::string::String;
+
 use serde::{Deserialize, Serialize};
 
 use crate::lsn::{Lsn, Timeline};
 use crate::node::MemberId;
 use crate::rule::Rule;
+use crate::standby::Deed;
 use crate::term::Term;
 
 /// One deed on the own server.
@@ -111,6 +114,15 @@ pub enum Action {
         term: Term,
         /// The leader.
         leader: MemberId,
+    },
+    /// Keep the server on the history of the cluster that ours follows.
+    Track {
+        /// The term in which it does.
+        term: Term,
+        /// A proxy or a server of that cluster, `host:port`.
+        address: String,
+        /// How.
+        deed: Deed,
     },
     /// Complete a checkpoint after promotion (C9).
     Checkpoint {

@@ -11,6 +11,7 @@ mod members;
 mod operator;
 mod plans;
 mod rules;
+mod standby;
 mod trigger;
 mod upkeep;
 
@@ -18,6 +19,7 @@ use crate::command::{Change, Command};
 use crate::node::NodeId;
 use crate::reason::Reason;
 use crate::refused::Refused;
+use crate::standby::Step;
 use crate::state::{ClusterState, Event, FIRST_LEVEL, HISTORY_MAX};
 
 impl ClusterState {
@@ -27,7 +29,7 @@ impl ClusterState {
     /// Why it is refused; the state is then unchanged.
     pub fn apply(&self, command: &Command) -> Result<ClusterState, Refused> {
         let mut next = self.clone();
-        let claims = matches!(command.change, Change::Claim { .. });
+        let claims = matches!(command.change, Change::Claim { .. } | Change::Standby(Step::Begin { .. }));
         if !claims && !self.exists() {
             return Err(Refused::NoCluster);
         }
@@ -44,6 +46,7 @@ impl ClusterState {
     }
 
     fn change(&mut self, c: &Command) -> Result<(), Refused> {
+        standby::admit(self, &c.change)?;
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
@@ -57,6 +60,7 @@ impl ClusterState {
                 rules::begin(self, c, *term, *from_sub, rule, agreed_by)
             }
             Change::RuleEnd { term, keep, drop, lsn } => rules::end(self, c, *term, *keep, *drop, *lsn),
+            Change::Standby(step) => standby::step(self, c, step),
             Change::AddMember { node, registration } => members::add(self, c, node, registration),
             Change::RemoveMember { node } => members::remove(self, c, node),
             Change::Join { node, addresses, nonce } => members::join(self, c, node, addresses, *nonce),

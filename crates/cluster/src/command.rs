@@ -14,6 +14,7 @@ use crate::node::{MemberId, NodeId};
 use crate::plan::Task;
 use crate::policy::Settings;
 use crate::rule::Rule;
+use crate::standby::Step;
 use crate::state::{FIRST_LEVEL, Phase, StoreId};
 use crate::term::Term;
 
@@ -94,6 +95,8 @@ pub enum Change {
         /// Everything older is before this position and on an ack set of `keep`.
         lsn: Lsn,
     },
+    /// Into or out of following another cluster.
+    Standby(Step),
     /// Register a node that may join.
     AddMember {
         /// Its name.

@@ -30,6 +30,7 @@ pub mod refused;
 pub mod report;
 pub mod rule;
 pub mod seats;
+pub mod standby;
 pub mod state;
 pub mod term;
 pub mod time;

@@ -14,6 +14,7 @@ use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
 use crate::policy::Durability;
 use crate::rule::Rule;
+use crate::standby::News;
 use crate::state::StoreId;
 use crate::term::Term;
 
@@ -150,6 +151,8 @@ pub enum Reason {
         /// How it went; `None`: an operator called it off.
         outcome: Option<String>,
     },
+    /// It began or ceased to follow another cluster.
+    Standby(News),
     /// A one-time token was given.
     Invited(NodeId),
     /// It was shown.
@@ -271,6 +274,7 @@ impl fmt::Display for Reason {
             Reason::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
             Reason::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
             Reason::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
+            Reason::Standby(news) => news.fmt(f),
             Reason::Invited(n) => write!(f, "{n} was given a one-time token"),
             Reason::Redeemed(n) => write!(f, "{n} has shown its one-time token"),
             Reason::Raised { level } => write!(f, "every member understands level {level} now"),

@@ -35,7 +35,9 @@ use crate::term::Term;
 /// # Errors
 /// The first rule that is not covered, and which half of it.
 pub fn recruited(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Result<Position, Missing> {
-    let mut needed = Position::default();
+    // What a promotion took over from another cluster was acknowledged there, under no rule of ours.
+    let inherits = state.promoted.is_some() && state.ctl.written_off.is_empty();
+    let mut needed = state.own_elections().first().filter(|_| inherits).map(|e| e.base).unwrap_or_default();
     let skipped = if on(Mutant::NewestRuleOnly) { state.rules.len().saturating_sub(1) } else { 0 };
     for rule in state.rules.iter().skip(skipped) {
         let case = Case { state, term, evidence, rule };
@@ -60,7 +62,9 @@ pub fn is_valid(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
 /// acknowledges nothing whatever term it has promised since.
 fn is_believable(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
     let voter = state.member(&evidence.member).is_some_and(|m| m.state == MemberState::Voter);
-    voter && evidence.position.is_some_and(|p| p.term < term) && evidence.lineage.is_legal(&state.elections)
+    voter
+        && evidence.position.is_some_and(|p| p.term < term)
+        && evidence.lineage.is_legal(state.own_elections())
 }
 
 /// Whose word an election from `base` rests on: whoever answered this term, and of the

@@ -153,6 +153,17 @@ pub enum Refused {
         /// The other.
         rival: StoreId,
     },
+    /// It takes a leader, or would make one.
+    #[error("this cluster follows '{0}' and has no leader of its own until 'tanist site promote'")]
+    Follows(String),
+    /// What is to be followed is no copy of ours.
+    #[error("that cluster has another database: its system identifier is {theirs}, and ours is {ours}")]
+    OtherDatabase {
+        /// Our system identifier.
+        ours: u64,
+        /// The other's.
+        theirs: u64,
+    },
     /// Not every member's build understands it yet.
     #[error(
         "this needs level {level}, and the cluster is on level {agreed} until every member runs a newer Tanist"
@@ -197,6 +208,8 @@ impl Refused {
             Refused::BadTicket { .. } => "TAN0127",
             Refused::NoSuchPlan(_) => "TAN0128",
             Refused::StaleSettings => "TAN0129",
+            Refused::Follows(_) => "TAN0190",
+            Refused::OtherDatabase { .. } => "TAN0191",
             Refused::TooNew { .. } => "TAN0130",
             Refused::Contested { .. } => "TAN0140",
         }

@@ -14,6 +14,7 @@ use crate::lineage::Lineage;
 use crate::local::Vows;
 use crate::lsn::{Lsn, Position};
 use crate::node::{MemberId, NodeId};
+use crate::standby::Look;
 use crate::state::{LEVEL, StoreId};
 use crate::term::Term;
 
@@ -54,6 +55,9 @@ pub struct Report {
     pub grant: Option<Grant>,
     /// The sender's server; `None` on a witness.
     pub server: Option<ServerReport>,
+    /// In a standby cluster, the sender's last look at the source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Look>,
     /// What only a leader knows.
     pub leading: Option<Leading>,
     /// Long work under way, for people to see.
@@ -91,6 +95,7 @@ impl Report {
             asks: None,
             grant: None,
             server: None,
+            source: None,
             leading: None,
             progress: None,
             yields: false,

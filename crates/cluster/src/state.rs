@@ -3,6 +3,7 @@
 //! Small on purpose. No lease, no proxy and no heartbeat is in it, so nothing
 //! is written to the log while the cluster rests.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,6 +18,7 @@ use crate::plan::Plan;
 use crate::policy::{Durability, Settings};
 use crate::reason::Reason;
 use crate::rule::{ActiveRule, Rule};
+use crate::standby::{Follows, Promoted};
 use crate::term::Term;
 
 /// Most events kept (decision 10).
@@ -54,10 +56,14 @@ pub struct ClusterState {
     pub revision: u64,
     /// Who leads, and how far the change of leaders is.
     pub ctl: Control,
-    /// Rules under which commits may be acknowledged. Never empty after the claim.
+    /// Rules under which commits may be acknowledged. Never empty after the claim, but in a standby cluster.
     pub rules: Vec<ActiveRule>,
     /// Every election ever, oldest first (C-2).
     pub elections: Vec<Election>,
+    /// The cluster that this one follows, or is about to.
+    pub follows: Option<Box<Follows>>,
+    /// How it last ceased to follow one.
+    pub promoted: Option<Box<Promoted>>,
     /// The next timeline to give out; never given twice.
     pub tli_next: u32,
     /// Number for the next rule.

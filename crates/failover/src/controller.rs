@@ -12,9 +12,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use cluster::command::{Change, MemberState};
+use cluster::command::Change;
 use cluster::recruited::recruited;
 use cluster::report::{Leading, Progress, Recruited, Report, ServerReport};
+use cluster::standby::Look;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, NodeId, Term, Time, Vows};
 
@@ -25,7 +26,7 @@ use crate::fencing;
 use crate::lease::{Desk, Lease, Ticket};
 use crate::level;
 use crate::restart;
-use crate::retry::{self, Setback, kind_of, preempts};
+use crate::retry::{self, Setback, preempts};
 use crate::rules;
 use crate::severed;
 use crate::speech;
@@ -51,6 +52,8 @@ pub enum Event {
     Heard(Box<Report>),
     /// The own server was probed; `leading` while it is primary.
     Probed(Box<ServerReport>, Option<Box<Leading>>),
+    /// The cluster that ours follows in this term was asked how it is.
+    Looked(Term, Box<Look>),
     /// What is on disk now.
     Vows(Box<Vows>),
     /// The leader's PostgreSQL sent WAL or answered on its port, so long ago.
@@ -197,9 +200,7 @@ impl Controller {
                 if standing != self.state.members.get(&self.facts.node).map(|m| &m.state) {
                     self.watch.standing_since = now;
                 }
-                if standing == Some(&MemberState::Voter) {
-                    self.facts.rebuilt = Term(0);
-                }
+                self.facts.agreed(&self.state, &state);
                 self.state = state;
             }
             Event::State(_) => {}
@@ -207,6 +208,10 @@ impl Controller {
             Event::Probed(server, leading) => {
                 self.facts.probed(now, self.state.ctl.term, *server, leading.map(|l| *l));
             }
+            Event::Looked(term, look) if term == self.state.ctl.term => {
+                self.facts.tracking.looked(now, *look)
+            }
+            Event::Looked(..) => {}
             Event::Vows(vows) => self.facts.vows = *vows,
             Event::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
             Event::Hung(true) => {
@@ -233,14 +238,7 @@ impl Controller {
             self.running = None;
             self.facts.progress = None;
         }
-        let kind = kind_of(&action);
-        match outcome {
-            Ok(outcome) => {
-                self.facts.failures.remove(kind);
-                self.facts.achieve(now, action, outcome);
-            }
-            Err(setback) => self.facts.fail(now, kind, setback),
-        }
+        self.facts.ended(now, action, outcome);
     }
 
     /// What follows from the passing of time alone.

@@ -10,7 +10,9 @@ use cluster::{Action, Term};
 
 use crate::view::View;
 use crate::waiting::Waiting;
-use crate::{election, fencing, level, plans, rejoin, restart, retry, rules, salvage, suspicion, switchover};
+use crate::{
+    election, fencing, level, plans, rejoin, restart, retry, rules, salvage, standby, suspicion, switchover,
+};
 
 /// What an agent should do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,14 +65,16 @@ pub fn decide(view: &View<'_>) -> Verdict {
 type Rule = (&'static str, fn(&View<'_>) -> Option<Verdict>);
 
 /// In this order; where none says anything, a member (re)joins its leader.
-const RULES: [Rule; 13] = [
+const RULES: [Rule; 15] = [
     ("unknown", unknown),
     ("outsider", outsider),
     ("contested", contested),
     ("witness", witness),
     ("first_probe", first_probe),
     ("overtaken", overtaken),
+    ("follow_source", standby::follow),
     ("fence", fence),
+    ("step_down", standby::step_down),
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),
     ("lead", lead),
@@ -98,7 +102,8 @@ fn outsider(view: &View<'_>) -> Option<Verdict> {
     if runs || (written_off && resigned < promised) {
         return Some(Verdict::act(view, Action::Fence { term: promised }));
     }
-    let me = view.my_id().filter(|_| written_off && view.phase() == Phase::Open);
+    let settled = view.phase() == Phase::Open || view.state.standby().is_some();
+    let me = view.my_id().filter(|_| written_off && settled);
     match me {
         Some(member) => Some(Verdict::ask(Change::Reincarnate { member })),
         None => Some(Verdict::wait(Waiting::Membership)),
@@ -125,6 +130,9 @@ fn witness(view: &View<'_>) -> Option<Verdict> {
         return None;
     }
     let promise = (view.me.vows.promise < view.term()).then_some(view.term());
+    if view.state.standby().is_some() {
+        return Some(Verdict { promise, ..Verdict::default() });
+    }
     let stuck = stuck(view).or_else(|| resigned(view));
     let elect =
         (view.phase() == Phase::Revoking && election::is_our_turn(view)).then(|| election::ballot(view).ok());
@@ -297,7 +305,7 @@ fn resigned(view: &View<'_>) -> Option<Change> {
     let leader = view.other_leader()?;
     let report = view.peers.get(&leader.node).map(|h| &h.report).filter(|r| r.member == *leader)?;
     let since = view.watch.resigned_since.filter(|_| report.vows.resigned >= view.term())?;
-    let planned = switchover::due(view).is_some() && report.vows.resigned_clean;
+    let planned = (switchover::due(view).is_some() && report.vows.resigned_clean) || view.state.is_demoting();
     let patience =
         if planned { switchover::TAKE_OVER_LIMIT } else { Duration::from_millis(view.turn_ms(100) + 100) };
     let waited = view.now.since(since) >= patience;

@@ -4,13 +4,15 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-use cluster::command::Kind;
+use cluster::command::{Kind, MemberState};
 use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
+use cluster::standby::Deed;
 use cluster::state::LEVEL;
-use cluster::{Action, Lsn, MemberId, NodeId, Term, Time, Vows};
+use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 
 use crate::controller::Outcome;
-use crate::retry::{Failure, Setback};
+use crate::retry::{Failure, Setback, kind_of};
+use crate::standby::Tracking;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ pub struct Facts {
     pub took_turn: Term,
     /// The directory was just rewound or cloned towards this term's leader.
     pub rebuilt: Term,
+    /// The cluster that ours follows, if any.
+    pub tracking: Tracking,
     /// Last failures by kind of action.
     pub failures: BTreeMap<&'static str, Failure>,
     /// Long work under way.
@@ -100,6 +104,7 @@ impl Facts {
             restarted: Term(0),
             took_turn: Term(0),
             rebuilt: Term(0),
+            tracking: Tracking::default(),
             failures: BTreeMap::new(),
             progress: None,
         }
@@ -117,6 +122,7 @@ impl Facts {
         // One that gets its WAL from the archive is neither stuck nor stranded, however long that takes.
         let fed = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
         self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
+        self.tracking.probed(now, server.replay);
         self.server = Some(server);
         self.leading = leading;
     }
@@ -125,6 +131,30 @@ impl Facts {
     pub(crate) fn leader_lives(&mut self, now: Time, ago: Duration) {
         let at = Time::default() + now.since(Time::default()).saturating_sub(ago);
         self.leader_alive = self.leader_alive.max(Some(at));
+    }
+
+    /// Forgets what a newer agreed state makes void.
+    pub(crate) fn agreed(&mut self, before: &ClusterState, state: &ClusterState) {
+        let standing = state.members.get(&self.node).map(|m| &m.state);
+        if standing == Some(&MemberState::Voter) {
+            self.rebuilt = Term(0);
+        }
+        if before.standby().is_some() && before.ctl != state.ctl {
+            // How long nothing came from one source says nothing of the next, or of a leader.
+            (self.tracking, self.not_streaming_since) = (Tracking::default(), None);
+        }
+    }
+
+    /// Takes note of how a deed ended.
+    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
+        let kind = kind_of(&action);
+        match outcome {
+            Ok(outcome) => {
+                self.failures.remove(kind);
+                self.achieve(now, action, outcome);
+            }
+            Err(setback) => self.fail(now, kind, setback),
+        }
     }
 
     /// Takes note of a deed that could not be done.
@@ -162,6 +192,13 @@ impl Facts {
                 self.failures.remove("rewind");
                 self.failures.remove("follow");
             }
+            (Action::Track { term, address, deed }, _) => match deed {
+                Deed::Stream | Deed::Restart => self.tracking.sent(now, term, address, deed),
+                Deed::Rewind | Deed::Clone => {
+                    self.rebuilt = term;
+                    self.failures.remove("follow-source");
+                }
+            },
             // Something went wrong with it since.
             (Action::Fence { .. }, _) => self.rebuilt = Term(0),
             (

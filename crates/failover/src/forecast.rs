@@ -254,7 +254,8 @@ impl Scene<'_> {
         if let Some(server) = report.server.as_ref().filter(|s| !unusable && s.end > Lsn::ZERO) {
             // By the last byte: at a switch point the history knows the child already (C-1).
             let owner = server.lineage.owner_of(Lsn(server.end.0 - 1));
-            evidence.position = term_of(owner, &self.state.elections).map(|t| Position::new(t, server.end));
+            evidence.position =
+                term_of(owner, self.state.own_elections()).map(|t| Position::new(t, server.end));
             evidence.lineage = server.lineage.clone();
         }
         evidence

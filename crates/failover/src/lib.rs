@@ -35,6 +35,7 @@ pub mod rules;
 pub mod salvage;
 pub mod severed;
 pub mod speech;
+pub mod standby;
 pub mod suspicion;
 pub mod switchover;
 pub mod upstream;

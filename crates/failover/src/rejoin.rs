@@ -39,16 +39,8 @@ pub fn rejoin(view: &View<'_>) -> Verdict {
         return Verdict::wait(Waiting::Membership);
     };
     let Some(server) = view.server() else { return Verdict::wait(Waiting::FirstProbe) };
-    if let MemberState::Quarantined { why } = &record.state
-        && !record.reinit
-    {
-        return stopped(server, Waiting::Operator(why.clone()));
-    }
-    if let Some(verdict) = foreign(view, &me, record, server) {
+    if let Some(verdict) = barred(view, &me, record, server) {
         return verdict;
-    }
-    if let Some(why) = unfit(record, server) {
-        return Verdict::wait(Waiting::Operator(why));
     }
     let need = need(view, record, server, leader);
     match need {
@@ -57,6 +49,22 @@ pub fn rejoin(view: &View<'_>) -> Verdict {
         Need::Wait(why) => Verdict::wait(why),
         Need::Rewind | Need::Clone => rebuild(view, &me, record, leader, need == Need::Clone),
     }
+}
+
+/// Its directory is for an operator to look at.
+pub(crate) fn barred(
+    view: &View<'_>,
+    me: &MemberId,
+    record: &Member,
+    server: &ServerReport,
+) -> Option<Verdict> {
+    if let MemberState::Quarantined { why } = &record.state
+        && !record.reinit
+    {
+        return Some(stopped(server, Waiting::Operator(why.clone())));
+    }
+    foreign(view, me, record, server)
+        .or_else(|| Some(Verdict::wait(Waiting::Operator(unfit(record, server)?))))
 }
 
 /// `leader`: from whose server ours is to stream. Told once, a running server keeps trying by itself; it is told again now and

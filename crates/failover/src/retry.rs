@@ -3,6 +3,7 @@
 use alloc::string::String;
 use core::time::Duration;
 
+use cluster::standby::Deed;
 use cluster::{Action, Time};
 
 /// First wait after a failure; doubles with each further one.
@@ -70,6 +71,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Checkpoint { .. } => "checkpoint",
+        Action::Track { deed: Deed::Stream | Deed::Restart, .. } => "follow-source",
+        Action::Track { deed: Deed::Rewind | Deed::Clone, .. } => "rebuild-from-source",
         Action::Stop => "stop",
     }
 }
@@ -90,6 +93,8 @@ pub fn preempts(action: &Action, running: &Action) -> bool {
                 Action::ChangeRule { .. } | Action::Barrier { .. },
                 Action::Barrier { .. } | Action::ChangeRule { .. }
             )
+            | (Action::Track { .. }, Action::Track { deed: Deed::Stream, .. } | Action::Follow { .. })
+            | (Action::Follow { .. }, Action::Track { deed: Deed::Stream, .. })
             | (Action::Promote { .. }, Action::Follow { .. } | Action::Restart { .. } | Action::StartCut)
     );
     (urgent && !protected) || moved

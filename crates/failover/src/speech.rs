@@ -63,6 +63,7 @@ impl Controller {
             asks: self.desk.round(&view),
             grant: self.facts.granted,
             server: self.facts.server.clone(),
+            source: self.facts.tracking.look.clone(),
             leading: self.leading(),
             progress: self.facts.progress.clone(),
             yields: severed::yields(&view),

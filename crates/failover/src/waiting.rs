@@ -45,6 +45,8 @@ pub enum Waiting {
     Lease,
     /// Reads that were granted under the rule before must come to their end (C-21).
     Reads,
+    /// Members of a standby cluster are rebuilt one at a time.
+    Rebuilt(NodeId),
     /// The successor of a switchover must take over.
     Successor(NodeId),
     /// The leader is silent, and others must agree.
@@ -74,6 +76,7 @@ impl fmt::Display for Waiting {
             Waiting::LeaderCheckpoint => f.write_str("for the leader's first checkpoint"),
             Waiting::Reads => f.write_str("for reads to end that rest on the rule before"),
             Waiting::Lease => f.write_str("for a first read of the store, from which its lease runs"),
+            Waiting::Rebuilt(node) => write!(f, "for {node} to be rebuilt first"),
             Waiting::Successor(node) => write!(f, "for {node} to take over"),
             Waiting::OthersToMiss { leader } => write!(f, "for others to say whether they miss {leader} too"),
         }

@@ -12,6 +12,9 @@ pub const REWIND: &str = "tanist_rewind";
 /// Reads statistics.
 pub const MONITOR: &str = "tanist_monitor";
 
+/// The group of the roles by which other clusters follow this one, and what their names begin with.
+pub const LINKS: &str = "tanist_link";
+
 /// The functions that `pg_rewind` calls on its source (its documentation, "Notes").
 const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
@@ -31,9 +34,7 @@ pub fn statements(secrets: &Secrets) -> Vec<String> {
     ];
     let mut all = Vec::new();
     for (name, rights, password) in roles {
-        all.push(format!(
-            "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $$"
-        ));
+        all.push(create(name));
         all.push(format!("ALTER ROLE {name} {rights} PASSWORD {}", literal(&password.verifier())));
     }
     all.push(format!("GRANT pg_monitor TO {MONITOR}"));
@@ -41,4 +42,29 @@ pub fn statements(secrets: &Secrets) -> Vec<String> {
         REWIND_FUNCTIONS.iter().map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {REWIND}")),
     );
     all
+}
+
+/// Whether `role` can be a link's; such a name needs no quoting.
+#[must_use]
+pub fn is_of_a_link(role: &str) -> bool {
+    let name = role.strip_prefix(LINKS).and_then(|rest| rest.strip_prefix('_')).unwrap_or_default();
+    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+    !name.is_empty() && role.len() <= 63 && name.bytes().all(plain)
+}
+
+/// As `statements`, for the role of a link: it streams, copies and rewinds.
+#[must_use]
+pub fn link_statements(role: &str, verifier: &str) -> Vec<String> {
+    let mut all = vec![create(LINKS), create(role), format!("GRANT {LINKS} TO {role}")];
+    all.push(format!("ALTER ROLE {role} LOGIN REPLICATION PASSWORD {}", literal(verifier)));
+    all.extend(
+        REWIND_FUNCTIONS.iter().map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {LINKS}")),
+    );
+    all
+}
+
+fn create(name: &str) -> String {
+    format!(
+        "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '{name}') THEN CREATE ROLE {name}; END IF; END $$"
+    )
 }

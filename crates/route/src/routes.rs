@@ -204,7 +204,7 @@ pub fn routes(
         phase: ctl.phase,
         since_ms: ctl.since_ms,
         leader: open.map(|l| l.node.clone()),
-        handing_over: ctl.target.is_some() && open.is_some_and(leaving),
+        handing_over: (ctl.target.is_some() || state.is_demoting()) && open.is_some_and(leaving),
         paused: ctl.paused,
         members: seated.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },

@@ -190,6 +190,7 @@ impl World {
             }
             Action::Rewind { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Rewind),
             Action::Clone { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Clone),
+            Action::Track { .. } => unreachable!("no simulated cluster follows another"),
             Action::Stop => {
                 self.kill_server(at);
                 done()

@@ -254,6 +254,7 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Opened { .. } => "opened",
         Change::RuleBegin { .. } => "rule-begin",
         Change::RuleEnd { .. } => "rule-end",
+        Change::Standby(_) => "standby",
         Change::AddMember { .. } => "add-member",
         Change::RemoveMember { .. } => "remove-member",
         Change::Join { .. } => "join",

@@ -75,7 +75,9 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         let lines = desk.shared.picture().state.settings.hba.clone();
         parts.push(aside("its PostgreSQL", own_server(config(), postgres, lines)));
     }
-    for (member, address) in others(&desk.shared.picture().state, &desk.config) {
+    let state = desk.shared.picture().state.clone();
+    // Until a standby cluster is promoted, its roles have the source's passwords.
+    for (member, address) in others(&state, &desk.config).into_iter().filter(|_| state.standby().is_none()) {
         let what = format!("logins at {}", member.node);
         parts.push(aside(&what, logins(config(), member, address)));
     }

@@ -63,6 +63,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::MemberJoined(m) | R::MemberNow { member: m, .. } => ("member", Some(&m.node)),
         R::SwitchoverAsked { to, .. } => ("asked", to.as_ref()),
         R::SwitchoverCancelled(_) => ("called-off", None),
+        R::Standby(_) => ("asked", None),
         R::Paused => ("paused", None),
         R::Resumed => ("resumed", None),
         R::SettingsChanged { .. } | R::ReloadAsked => ("settings", None),

@@ -52,12 +52,19 @@ fn control(page: &mut Page, s: &Status, me: &str) {
     let roles = ["leader", "standby", "witness", "wal-witness"];
     states(page, "role", "1 for what this node is.", &roles, role);
     page.one("term", "gauge", "The current term: grows with each change of leaders.", s.term);
-    let phases = ["revoking", "elected", "open"];
+    let phases = ["revoking", "elected", "open", "following"];
     states(page, "phase", "1 for how far the term is: only an open one takes writes.", &phases, &s.phase);
     let began = "When that phase began, Unix seconds.";
     page.one("phase_start_time_seconds", "gauge", began, seconds(s.since_ms));
     let writable = "1 while the leader takes writes and they are acknowledged.";
     page.one("writable", "gauge", writable, u8::from(s.writable));
+    page.family(
+        "source_lag_bytes",
+        "gauge",
+        "In a standby cluster: WAL of its source that this member lacks.",
+    );
+    let own = s.members.iter().filter(|m| m.name == me && s.source.is_some());
+    own.filter_map(|m| m.lag_bytes).for_each(|bytes| page.value("source_lag_bytes", &[], bytes));
     page.one("paused", "gauge", "1 while automatic failover is off.", u8::from(s.paused));
     let planned = u8::from(s.switchover.is_some());
     page.one("switchover_planned", "gauge", "1 while a switchover is planned or under way.", planned);

@@ -14,6 +14,7 @@ use cluster::report::{
     Grant, GrantRound, Leading, Missing, Progress, Recruited, Report, ServerReport, ServerState,
     StandbyProgress,
 };
+use cluster::standby::{self, Point, Source, SourceEnd, Step};
 use cluster::state::{Control, Election, Event, OldSettings, Opening, Phase, StoreId, Switchover};
 use cluster::{
     ActiveRule, ClusterState, Command, Durability, Lineage, Lsn, MemberId, NodeId, Position, Reason, Rule,
@@ -198,6 +199,7 @@ fn changes() -> Vec<Change> {
         Change::Raise { level: 2 },
         Change::Contest { rival: store() },
     ];
+    all.extend(steps().into_iter().map(Change::Standby));
     all.extend(triggers().into_iter().map(|trigger| Change::BeginTerm { term, trigger }));
     all.extend(tasks().into_iter().map(|task| Change::Plan { at_ms: 5, task }));
     let standing = |state| Change::SetMemberState { member: id("n2"), state, attached: term };
@@ -248,6 +250,19 @@ fn reasons() -> Vec<Reason> {
     let began = |trigger| Reason::TermBegan { trigger, old_leader: Some(node("n1")) };
     all.extend(triggers().into_iter().map(began));
     all
+}
+
+fn steps() -> Vec<Step> {
+    let (term, source, leader) = (Term(7), Source::default(), ballot().evidence.remove(0));
+    let least = Point { timeline: Timeline(4), lsn: Lsn(0x500) };
+    let order = standby::Order { least, end: SourceEnd::Final(least.lsn), fork: Some(Lsn(0x400)) };
+    vec![
+        Step::Begin { claim: Box::new(Change::Pause), source: source.clone() },
+        Step::Follow { term, source, rewinds_below: Timeline(35) },
+        Step::Demoted(leader.clone()),
+        Step::Promote { term, order },
+        Step::TakeOver { leader, rule: rule() },
+    ]
 }
 
 fn state() -> ClusterState {

@@ -33,7 +33,7 @@ const REASONS: [(&[&str], &str); 14] = [
     ),
     (
         &["standby_cluster"],
-        "a cluster follows no outside server; a second site's hosts are members with --no-vote",
+        "a standby cluster follows another Tanist cluster: 'tanist site link' there, 'tanist init --follow' here",
     ),
     (&["postgresql.callbacks"], "of the callbacks there is on_role_change, which also runs at the start"),
     (

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::say;
 use crate::verb::change::{confirm, current};
+use crate::verb::site::standby::read_link;
 
 /// Longest that an adopted server is waited for.
 const WRITES_LIMIT: Duration = Duration::from_secs(60);
@@ -30,6 +31,9 @@ pub struct InitArgs {
     /// The cluster's name.
     #[arg(long, default_value = "main")]
     cluster: String,
+    /// A standby cluster, which follows the one on which 'tanist site link' wrote this file.
+    #[arg(long, value_name = "FILE")]
+    follow: Option<PathBuf>,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -206,7 +210,10 @@ fn start(path: &Path) -> String {
 
 pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
     let place = Place { store: args.store.store()?, ..args.place.place(None)? };
-    let path = host::init(&place, &args.cluster, &args.name)?;
+    let path = match &args.follow {
+        Some(file) => host::init_standby(&place, &args.cluster, &args.name, &read_link(file)?)?,
+        None => host::init(&place, &args.cluster, &args.name)?,
+    };
     drive(&path)?;
     if json {
         say::out(&json!({ "config": path, "start": start(&path) }).to_string());

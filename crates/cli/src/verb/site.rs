@@ -7,6 +7,8 @@
 //! is seen by who has no vote, and that changes on the way: so one that was broken off is gone on with by
 //! the names of its servers, `--to`, which every step is told by and may be told again.
 
+pub mod standby;
+
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -43,14 +45,22 @@ enum Deed {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Write the file by which another cluster may follow this one.
+    Link(standby::LinkArgs),
+    /// Stop taking writes, and follow another cluster as a standby cluster.
+    Follow(standby::FollowArgs),
+    /// Have this standby cluster take writes, and say what that loses.
+    Promote(standby::PromoteArgs),
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
     let status = current(client).await?;
     match &args.deed {
         None | Some(Deed::Show) => {
             let [first, second] = sites(&status);
-            if json {
+            if let Some(source) = &status.source {
+                say::out(&standby::shown(&status, source, json));
+            } else if json {
                 let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
                 let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
                 say::out(&all.to_string());
@@ -59,6 +69,9 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
+        Some(Deed::Link(args)) => standby::link(client, &status, args, json).await,
+        Some(Deed::Follow(args)) => standby::follow(client, args, yes, json).await,
+        Some(Deed::Promote(args)) => standby::promote(client, args, yes, json).await,
         Some(Deed::Move { to, dry_run }) => exchange(client, &status, to, *dry_run, json).await,
     }
 }
@@ -71,7 +84,7 @@ fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
 
 fn shown(first: &[MemberStatus], second: &[MemberStatus]) -> String {
     if second.is_empty() {
-        return "There is one site. 'tanist member add NAME --no-vote' begins a second one.".into();
+        return "This cluster has one site. 'tanist member add NAME --no-vote' begins a second one, 'tanist site link' a standby cluster; those that follow already are in pg_stat_replication.".into();
     }
     let mut rows = vec![["site", "server", "role", "state", "lacks"].map(ToString::to_string).to_vec()];
     for (site, members) in [("first", first), ("second", second)] {

@@ -202,7 +202,7 @@ async fn begun(client: &Client, node: &NodeId) -> Result<Done> {
         let Ok(now) = current(client).await else { continue };
         let member = now.members.iter().find(|m| m.name == node.as_str());
         let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
-        if free && now.writable {
+        if free && (now.writable || now.source.is_some()) {
             let said =
                 format!("maintenance of {node} has begun: it may be stopped, and nothing waits for it");
             return Ok(Done { said, term: now.term, dry_run: false });

@@ -155,7 +155,7 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::Position, Refu
 }
 
 /// O-4: the new rule names voters, and is the leader alone only where the mode allows it.
-fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &Rule) -> Result<(), Refused> {
+pub(super) fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &Rule) -> Result<(), Refused> {
     let bad = |why: &'static str| Err(Refused::BadRule { rule: rule.clone(), why: why.into() });
     if rule.names(leader) {
         return bad("a leader does not acknowledge its own commits");

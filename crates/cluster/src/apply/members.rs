@@ -209,7 +209,8 @@ pub(super) fn set_state(
     // before the term has opened; another may be the one that the opening waits for.
     let concerned = |r: &ActiveRule| r.term < s.ctl.term && (r.rule.names(member) || r.leader == *member);
     let early = s.ctl.phase != Phase::Open && s.rules.iter().any(concerned);
-    if matches!(to, MemberState::Voter) && (early || s.ctl.phase == Phase::Revoking) {
+    if matches!(to, MemberState::Voter) && (early || s.ctl.phase == Phase::Revoking) && s.standby().is_none()
+    {
         return Err(Refused::WrongPhase { term: s.ctl.term, phase: s.ctl.phase });
     }
     let Some(m) = s.members.get_mut(&member.node) else {

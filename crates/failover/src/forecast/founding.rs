@@ -24,8 +24,8 @@ pub struct Founding {
     pub survivors: BTreeSet<NodeId>,
     /// Who is declared dead.
     pub dead: Vec<Gone>,
-    /// Who would lead, from where, and what could be lost.
-    pub forecast: Forecast,
+    /// Who would lead, from where, and what could be lost; `None` in a standby cluster.
+    pub forecast: Option<Forecast>,
 }
 
 /// One that is declared dead, and what is known of it.
@@ -157,7 +157,10 @@ impl fmt::Display for Founding {
             let dead = all(self.dead.iter().map(ToString::to_string).collect());
             write!(f, "; declared dead, and let in again only as new members: {dead}")?;
         }
-        write!(f, "; {}", self.forecast)
+        match &self.forecast {
+            Some(forecast) => write!(f, "; {forecast}"),
+            None => f.write_str("; it stays a standby cluster"),
+        }
     }
 }
 
@@ -196,7 +199,8 @@ pub fn founding(
         return Err(Unfounded::Unnamed(dead));
     }
     let after = state.refounded(me, &dead, asked.at_ms, asked.id)?;
-    let forecast = elected(scene, &after, &survivors, &dead)?;
+    let forecast =
+        after.standby().is_none().then(|| elected(scene, &after, &survivors, &dead)).transpose()?;
     let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
     let gone = |n: &NodeId| Gone { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
     Ok(Founding { state: after, survivors, dead: dead.iter().map(gone).collect(), forecast })

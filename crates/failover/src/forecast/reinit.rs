@@ -101,6 +101,9 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
     let state = scene.state;
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
+    if state.standby().is_some() {
+        return Ok(Remake::Free);
+    }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
     let leader = state.ctl.leader.as_ref().filter(|l| scene.is_heard(l));
     let leading = leader.and_then(|l| scene.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());

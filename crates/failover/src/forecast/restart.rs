@@ -38,7 +38,7 @@ pub struct Turns {
 /// Why it must not be done.
 pub fn restart(scene: Scene<'_>, by: &NodeId, order: &Order) -> Result<Turns, Unwise> {
     let state = scene.state;
-    if state.ctl.phase != Phase::Open {
+    if state.ctl.phase != Phase::Open && state.standby().is_none() {
         return Err(Refused::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
     }
     let seated = |n: &NodeId| state.members.get(n).is_some_and(Member::has_seat);
@@ -68,6 +68,9 @@ fn pid(scene: Scene<'_>, node: &NodeId) -> u32 {
 
 fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
     let state = scene.state;
+    if state.standby().is_some() {
+        return Ok(());
+    }
     let leader = state.ctl.leader.as_ref().and_then(|l| scene.reports.get(&l.node));
     let leading = leader.and_then(|(r, _)| r.leading.as_ref());
     let id = state.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;

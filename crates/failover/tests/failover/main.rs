@@ -4,3 +4,4 @@ mod address;
 mod clarifications;
 mod leases;
 mod reinit;
+mod standby;

@@ -14,7 +14,7 @@
 
 use crate::error::{Error, Result};
 use crate::os_user::RunAs;
-use crate::roles::{MONITOR, REPLICATION, REWIND, SUPERUSER};
+use crate::roles::{LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
 
 /// Names of the operating-system users that are `postgres` through the socket:
 /// the agent's and the server's. Empty when neither has a name.
@@ -150,6 +150,8 @@ pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> S
         format!("{host}  replication  {REPLICATION}  all  {scram}"),
         // As which standbys of PostgreSQL 17 and newer read the leader's list of slots.
         format!("{host}  postgres     {ours}  all  {scram}"),
+        // Nobody, until a link is made for a standby cluster.
+        format!("{host}  replication,postgres  +{LINKS}  all  {scram}"),
         format!("host     all,replication  {ours}  all  reject"),
     ];
     let last =

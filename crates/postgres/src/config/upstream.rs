@@ -46,6 +46,9 @@ pub struct Upstream {
     pub port: u16,
     /// Who we are there: `application_name` and slot (C-8).
     pub me: MemberId,
+    /// The role of a link, where the leader is another cluster's. There we have no slot, and a name that no
+    /// commit rule can hold: a member of that cluster may be called as we are.
+    pub link_role: Option<String>,
     /// Encrypted or not.
     pub transport: Transport,
     /// The server keeps copies of the leader's logical slots (PostgreSQL 17 and newer, with
@@ -59,12 +62,16 @@ impl Upstream {
     /// The value of `primary_conninfo`. Holds no secret.
     #[must_use]
     pub fn conninfo(&self, dir: &NodeDir, differences: &Differences) -> String {
+        let (user, name) = match &self.link_role {
+            Some(role) => (role.clone(), format!("standby cluster: {}", self.me.node)),
+            None => (REPLICATION.to_string(), self.me.to_string()),
+        };
         let mut pairs = vec![
             ("host", self.host.clone()),
             ("port", self.port.to_string()),
-            ("user", REPLICATION.to_string()),
+            ("user", user),
             ("passfile", dir.passfile(self.term).display().to_string()),
-            ("application_name", self.me.to_string()),
+            ("application_name", name),
             ("connect_timeout", CONNECT_TIMEOUT_S.to_string()),
         ];
         pairs.extend(keepalives());
@@ -73,6 +80,10 @@ impl Upstream {
         pairs.extend(differences.failover_slots.then(|| ("dbname", "postgres".to_string())));
         pairs.extend(self.transport.pairs());
         conninfo(&pairs)
+    }
+
+    fn slot(&self) -> Option<String> {
+        self.link_role.is_none().then(|| self.me.slot_name())
     }
 }
 
@@ -188,10 +199,7 @@ fn delay_line(delay_s: u32) -> String {
 
 fn render(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> String {
     let mut text = setting_line("primary_conninfo", &primary_conninfo(dir, upstream, differences));
-    text.push_str(&setting_line(
-        "primary_slot_name",
-        &upstream.map(|u| u.me.slot_name()).unwrap_or_default(),
-    ));
+    text.push_str(&setting_line("primary_slot_name", &upstream.and_then(Upstream::slot).unwrap_or_default()));
     // Asked for the next segment and for each history at a promotion: it must be instant.
     text.push_str(&setting_line("restore_command", ""));
     if differences.failover_slots {
@@ -216,7 +224,7 @@ fn render_recovery_conf(dir: &NodeDir, upstream: Option<&Upstream>, differences:
     if let Some(upstream) = upstream {
         text.push_str(&delay_line(upstream.delay_s));
         text.push_str(&setting_line("primary_conninfo", &upstream.conninfo(dir, differences)));
-        text.push_str(&setting_line("primary_slot_name", &upstream.me.slot_name()));
+        text.extend(upstream.slot().map(|slot| setting_line("primary_slot_name", &slot)));
     }
     text
 }
@@ -236,6 +244,7 @@ mod tests {
             host: "10.0.0.1".to_string(),
             port: 5432,
             me: "n2_1".parse().unwrap(),
+            link_role: None,
             transport: Transport::Plain,
             syncs_slots: true,
             delay_s: 60,
@@ -261,6 +270,7 @@ mod tests {
             host: "10.0.0.1".to_string(),
             port: 5432,
             me: "n-2_1".parse().unwrap(),
+            link_role: None,
             transport: Transport::Tls { ca: "/it's/ca.pem".into() },
             syncs_slots: true,
             delay_s: 60,

@@ -43,7 +43,7 @@ pub use judge::{Judgement, Waits};
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
-pub use replica::{CopyOrder, Means, Method};
+pub use replica::{Access, CopyOrder, Means, Method, NOTICE};
 pub use slot_copies::LogicalSlot;
 pub use slots::SlotNeed;
 
@@ -70,6 +70,8 @@ pub struct Hands {
     site: Site,
     config: Mutex<ServerConfig>,
     me: Mutex<Option<MemberId>>,
+    /// The way to the cluster that ours follows.
+    access: Mutex<Option<Access>>,
     /// End of the WAL of a server that is down; read once.
     still: Mutex<Option<WalEnd>>,
     /// Why the server failed last; empty once it works again.
@@ -123,6 +125,7 @@ impl Hands {
             site,
             config: Mutex::new(config),
             me: Mutex::default(),
+            access: Mutex::default(),
             still: Mutex::default(),
             failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),

@@ -95,6 +95,9 @@ impl Hands {
 
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
     pub(super) fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
+        if let Some(access) = self.access_to(address) {
+            return self.conninfo_of(&access, address);
+        }
         let (host, port) = split_address(address)?;
         let passfile = self.site.dir.secrets().join(format!("{role}.passfile"));
         durable::replace_if_other(&passfile, credential.as_bytes(), self.site.run_as)?;
@@ -150,7 +153,7 @@ fn forget_oldest(lost: &Path) -> Result<()> {
     kept.iter().take(surplus).try_for_each(|(_, path)| remove_tree(path))
 }
 
-fn source(
+pub(super) fn source(
     host: &str,
     port: u16,
     role: &str,

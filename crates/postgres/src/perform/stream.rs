@@ -120,12 +120,16 @@ impl Hands {
         }
         self.come_with_no_hole(term).await?;
         let (host, port) = split_address(address)?;
-        let credential = self.site.secrets.shown().replication.passfile_line(REPLICATION);
+        let (password, link_role, transport) = match self.access_to(address) {
+            Some(access) => (access.password, Some(access.source.role), access.transport),
+            None => (self.site.secrets.shown().replication, None, self.site.transport.clone()),
+        };
+        let credential = password.passfile_line(link_role.as_deref().unwrap_or(REPLICATION));
         durable::replace_if_other(&dir.passfile(term), credential.as_bytes(), owner)?;
         self.remove_credentials(Some(term))?;
-        let (me, transport, syncs_slots) =
-            (self.me()?, self.site.transport.clone(), self.copies_slots().await);
-        let up = Upstream { term, host, port, me, transport, syncs_slots, delay_s: self.config().delay_s };
+        let (me, delay_s) = (self.me()?, self.config().delay_s);
+        let syncs_slots = link_role.is_none() && self.copies_slots().await;
+        let up = Upstream { term, host, port, me, link_role, transport, syncs_slots, delay_s };
         self.set_upstream(Some(&up)).await?;
         if self.site.guard.status().await?.postmaster.is_none() {
             return self.start().await;

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::command::Change;
 use cluster::{ClusterState, Command, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -223,7 +222,7 @@ impl Keeper {
     async fn submit(&self, mut command: Command) -> Result<Arc<ClusterState>, SubmitError> {
         let until = Instant::now() + SUBMIT_LIMIT;
         let Ok(_turn) = timeout_at(until, self.turn.lock()).await else { return Err(SubmitError::Unknown) };
-        if let Change::Claim { store, .. } = &mut command.change {
+        if let Some(store) = command.change.claimed_store() {
             *store = self.seat.borrow().claim;
         }
         let head = self.head();

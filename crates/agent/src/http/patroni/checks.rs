@@ -16,7 +16,7 @@ const READY_LAG_MAX: u64 = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Check {
     Primary,
-    /// We have no leader that is a standby itself: a second site's members have the first one's.
+    /// We have no leader that is a standby itself: in a standby cluster each member follows the source.
     StandbyLeader,
     Replica,
     ReadOnly,

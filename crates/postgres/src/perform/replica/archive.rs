@@ -5,7 +5,7 @@
 //! would wait for the archive at a promotion. We ask for exactly the segments of the leader's
 //! history and put them into `pg_wal`, where a standby looks whenever its stream fails.
 //!
-//! Never takes a history file from the archive.
+//! Never takes a history file from the archive, but in a standby cluster that has no leader to ask.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -36,7 +36,7 @@ const REPLAY_STILL_LIMIT: Duration = Duration::from_secs(20);
 /// Between two looks at replay.
 const LOOK: Duration = Duration::from_millis(100);
 /// Where a segment lies until it is checked. PostgreSQL knows no such name.
-const FETCHED: &str = "pg_wal/tanist.fetched";
+pub(super) const FETCHED: &str = "pg_wal/tanist.fetched";
 
 impl Hands {
     /// Whether the server was told to follow in `term`, and has not been cut off since.
@@ -52,7 +52,7 @@ impl Hands {
     pub async fn catch_up(&self, term: Term, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<()> {
         let pgdata = self.site.dir.pgdata();
         let form = ControlFile::read(&pgdata)?.form()?;
-        let remote = self.remote_wal(order, &form).await?;
+        let remote = self.remote_wal(order, &pgdata, &form).await?;
         let mut own = self.wal_end().await?;
         let first = form.segment_of(own.end.0);
         let far_ahead = own.end.bytes_past(own.replay) >= AHEAD_BYTES_MAX;
@@ -61,7 +61,14 @@ impl Hands {
         }
         self.while_following(term, || remote.install_histories(&pgdata, self.site.run_as))?;
         for number in first..remote.oldest {
-            let name = self.fetch_segment(order.replica, &pgdata, &remote.lineage, &form, number).await?;
+            let name = match self.fetch_segment(order.replica, &pgdata, &remote.lineage, &form, number).await
+            {
+                Err(why) if self.is_by_archive(order) => {
+                    tracing::debug!(%why, "the archive ends here for now");
+                    return Ok(());
+                }
+                fetched => fetched?,
+            };
             if number == first {
                 continues(&pgdata, &form, &own, &name)?;
             }
@@ -73,6 +80,7 @@ impl Hands {
             own = self.wal_end_from(Some(before)).await?;
             if own.end > before {
                 let percent = u8::try_from((number - first) * 100 / (remote.oldest - first)).ok();
+                let percent = percent.filter(|_| !self.is_by_archive(order));
                 tell(progress(FROM_ARCHIVE, percent, &format!("{name} fetched")));
             } else if form.segment_start(number).saturating_sub(before.0) > AHEAD_BYTES_MAX {
                 return Err(Error::Archive { file: name, why: format!("no whole record follows {before}") });
@@ -113,7 +121,12 @@ impl Hands {
                 }
             }
         }
-        let oldest = self.remote_wal(order, &form).await?.oldest;
+        let oldest = if self.is_by_archive(order) {
+            // With no server to go on from, any WAL is a beginning.
+            form.segment_of(from.0) + 1
+        } else {
+            self.remote_wal(order, fresh, &form).await?.oldest
+        };
         if next < oldest { Err(ended) } else { Ok(()) }
     }
 

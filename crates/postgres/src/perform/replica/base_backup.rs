@@ -75,8 +75,11 @@ impl Hands {
         args.extend([
             format!("--dbname={}", self.replication_source(order.address)?),
             format!("--pgdata={}", into.display()),
-            format!("--slot={}", self.me()?.slot_name()),
         ]);
+        // In another cluster we have none, and `pg_basebackup` makes a temporary one.
+        if self.access_to(order.address).is_none() {
+            args.push(format!("--slot={}", self.me()?.slot_name()));
+        }
         args.extend(
             ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
         );

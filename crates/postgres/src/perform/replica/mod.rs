@@ -10,6 +10,7 @@ mod archive_gaps;
 mod base_backup;
 mod means;
 mod remote;
+mod source;
 pub(super) mod tablespaces;
 mod watched;
 
@@ -27,6 +28,7 @@ use crate::perform::life::remove_tree;
 use crate::perform::rebuild::progress;
 use crate::wal::{self, ScanStart};
 pub use means::{Means, Method};
+pub use source::{Access, NOTICE};
 use tablespaces::Tablespace;
 
 /// What a backup tool may leave that would steer the server instead of us.
@@ -37,7 +39,7 @@ const NOT_OURS: [&str; 3] = ["recovery.signal", "recovery.conf", "postmaster.pid
 pub struct CopyOrder<'a> {
     /// The server that the copy is to follow, `host:port`.
     pub address: &'a str,
-    /// The timeline of the current term.
+    /// The timeline of the current term; of another cluster its leader's, and 0 where it can't be asked.
     pub timeline: Timeline,
     /// The cluster's system identifier; 0: not known yet.
     pub sysid: u64,
@@ -144,7 +146,7 @@ impl Hands {
                 .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.site.run_as))?;
         }
         let control = ControlFile::read(fresh)?;
-        let remote = self.remote_wal(order, &control.form()?).await?;
+        let remote = self.remote_wal(order, fresh, &control.form()?).await?;
         let label = durable::text_if_there(&fresh.join("backup_label"))?;
         let pgdata = fresh.to_owned();
         // Most backups come without WAL.

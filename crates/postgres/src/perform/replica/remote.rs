@@ -10,8 +10,10 @@ use cluster::{Lineage, Timeline};
 use serde::de::DeserializeOwned;
 
 use super::CopyOrder;
-use super::archive::file_name;
+use super::archive::{FETCHED, file_name};
 use crate::command::run;
+use crate::control_file::ControlFile;
+use crate::durable;
 use crate::error::{Error, Result};
 use crate::history;
 use crate::os_user::RunAs;
@@ -23,7 +25,13 @@ use crate::wal::segment::Segment;
 /// Longest that another server may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 
-const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
+/// Most histories that are asked of an archive in one go.
+const HISTORIES_MAX: u32 = 1000;
+
+/// The answer to `FILES`: names, and the texts of histories.
+pub(super) type Files = Vec<(String, Option<String>)>;
+
+pub(super) const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
     THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
     FROM pg_ls_dir('pg_wal', false, false) AS f";
 
@@ -40,6 +48,22 @@ pub struct RemoteWal {
 }
 
 impl RemoteWal {
+    /// Of the server at `address`, which is on `timeline` and has these files.
+    pub(super) fn of(files: Files, address: &str, timeline: Timeline, form: &Form) -> Result<RemoteWal> {
+        let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
+        let history = |(name, text): (String, Option<String>)| {
+            Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
+        };
+        let histories: Vec<_> =
+            files.into_iter().filter_map(history).filter(|(t, _)| *t <= timeline).collect();
+        let Some((_, text)) = histories.iter().find(|(t, _)| *t == timeline) else {
+            return Err(Error::CalledOff(format!("{address} is not on timeline {timeline} yet")));
+        };
+        let lineage = history::parse(timeline, text.as_bytes())?;
+        let (oldest, newest) = unbroken(&names, &lineage, form);
+        Ok(RemoteWal { lineage, oldest, newest, histories })
+    }
+
     /// Gives `pgdata` the history files that it lacks, as a walreceiver would.
     pub fn install_histories(&self, pgdata: &Path, owner: RunAs) -> Result<()> {
         let pg_wal = pgdata.join("pg_wal");
@@ -53,23 +77,44 @@ impl RemoteWal {
 }
 
 impl Hands {
-    pub(super) async fn remote_wal(&self, order: CopyOrder<'_>, form: &Form) -> Result<RemoteWal> {
-        let files: Vec<(String, Option<String>)> = self.ask_remote(order.address, FILES).await?;
-        let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
-        let history = |(name, text): (String, Option<String>)| {
-            Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
-        };
-        let histories: Vec<_> =
-            files.into_iter().filter_map(history).filter(|(t, _)| *t <= order.timeline).collect();
-        let Some((_, text)) = histories.iter().find(|(timeline, _)| *timeline == order.timeline) else {
-            return Err(Error::CalledOff(format!(
-                "{} is not on timeline {} yet",
-                order.address, order.timeline
-            )));
-        };
-        let lineage = history::parse(order.timeline, text.as_bytes())?;
-        let (oldest, newest) = unbroken(&names, &lineage, form);
-        Ok(RemoteWal { lineage, oldest, newest, histories })
+    pub(super) async fn remote_wal(
+        &self,
+        order: CopyOrder<'_>,
+        pgdata: &Path,
+        form: &Form,
+    ) -> Result<RemoteWal> {
+        if self.is_by_archive(order) {
+            return self.archived_wal(order, pgdata).await;
+        }
+        let files = self.ask_remote(order.address, FILES).await?;
+        RemoteWal::of(files, order.address, order.timeline, form)
+    }
+
+    /// Whether the archive is all that can be had of the cluster that ours follows.
+    pub(super) fn is_by_archive(&self, order: CopyOrder<'_>) -> bool {
+        order.timeline == Timeline(0) && self.access_to(order.address).is_some()
+    }
+
+    /// The newest timeline that was opened, of those whose histories follow that of `pgdata` without a gap,
+    /// as PostgreSQL looks for them. Where its WAL ends is found by asking for it.
+    async fn archived_wal(&self, order: CopyOrder<'_>, pgdata: &Path) -> Result<RemoteWal> {
+        let (own, pg_wal) = (ControlFile::read(pgdata)?.timeline, pgdata.join("pg_wal"));
+        let (mut lineage, mut histories) = (history::lineage(&pg_wal, own)?, Vec::new());
+        for timeline in (own.0..own.0.saturating_add(HISTORIES_MAX)).map(Timeline) {
+            let name = history::file_name(timeline);
+            let mut path = pg_wal.join(&name);
+            if !path.exists() {
+                let Ok(fetched) = self.fetch(order.replica, pgdata, &name, FETCHED).await else { break };
+                path = fetched;
+            }
+            let text = durable::text_if_there(&path)?;
+            if text.trim_end().ends_with(history::PROMOTED) {
+                lineage = history::parse(timeline, text.as_bytes())?;
+            }
+            histories.insert(0, (timeline, text));
+        }
+        histories.retain(|(timeline, _)| *timeline <= lineage.timeline);
+        Ok(RemoteWal { lineage, oldest: u64::MAX, newest: u64::MAX, histories })
     }
 
     /// The answer to a query that gives one JSON value.

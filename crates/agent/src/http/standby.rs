@@ -1,0 +1,221 @@
+//! The verbs of a standby cluster: `link`, `follow`, `promote`.
+//!
+//! Every member looks at the source for them, at that moment: one host's cut line must not pass for a lost site.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::host_config::host_port;
+use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use cluster::command::{Change, Command, Kind};
+use cluster::standby::{Look, Source, SourceEnd, Step};
+use cluster::state::Phase;
+use cluster::{ClusterState, Settings, Timeline};
+use failover::forecast::ALIVE_MS;
+use failover::standby::forecast::{self, Objection};
+use postgres::perform::split_address;
+use postgres::roles;
+use postgres::secrets::Password;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::verbs::{Answer, authorise, body, done, scene, submit};
+use super::{Desk, problem};
+use crate::calls::Call;
+use crate::standby::{self, Ask};
+use crate::token::sha256;
+
+/// Longest that a member may take to answer: before whoever asked us gives up.
+const ANSWER_LIMIT: Duration = Duration::from_secs(4);
+
+fn refuse(code: &str, what: &str, advice: &str) -> Response {
+    problem(StatusCode::CONFLICT, code, what, &format!("Nothing was changed. {advice}"))
+}
+
+fn objected(why: Objection) -> Response {
+    refuse(why.code, &why.what, why.advice)
+}
+
+fn no_link(why: impl std::fmt::Display) -> Response {
+    problem(
+        StatusCode::CONFLICT,
+        "TAN0691",
+        &format!("no link was made: {why}"),
+        "See 'tanist site link --help'",
+    )
+}
+
+pub(super) async fn link(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: LinkBody = body(&bytes)?;
+    let state = desk.shared.picture().state.clone();
+    if desk.config.kind != Kind::Data {
+        return Err(no_link("this is a witness; ask on a host with a database"));
+    }
+    let (role, password) = match state.standby() {
+        // It can make no role; the one that it follows by is in its copy too.
+        Some(f) => {
+            (f.source.role.clone(), standby::password(&desk.callee.hands, &f.source).map_err(no_link)?)
+        }
+        None => (
+            format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
+            Password::generate().map_err(no_link)?,
+        ),
+    };
+    if !roles::is_of_a_link(&role) {
+        return Err(no_link("a name has 1 to 51 small letters, digits, '-' and '_'"));
+    }
+    let link = describe(&desk, &state, asked.proxies, role.clone(), &password).map_err(no_link)?;
+    if state.standby().is_none() {
+        let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
+        let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
+        let make = Call::Standby(Ask::Role { role, verifier: password.verifier(), renew: asked.renew });
+        if !desk.callee.ask_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
+            return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
+        }
+    }
+    Ok(Json(link).into_response())
+}
+
+fn describe(
+    desk: &Desk,
+    state: &ClusterState,
+    mut proxies: Vec<String>,
+    role: String,
+    password: &Password,
+) -> Result<Link, String> {
+    let data = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat());
+    let servers: Vec<String> = data.map(|m| m.addresses.postgres.clone()).collect();
+    if let Some(ours) = desk.config.proxy.as_ref().filter(|p| p.enabled && proxies.is_empty()) {
+        let hosts = servers.iter().filter_map(|address| split_address(address).ok());
+        proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
+    }
+    let hands = &desk.callee.hands;
+    let authority = hands.config().tls.map(|tls| std::fs::read_to_string(tls.ca)).transpose();
+    let source = Source {
+        cluster: state.cluster.clone(),
+        sysid: state.sysid,
+        proxies,
+        servers,
+        authority: authority.map_err(|e| e.to_string())?.unwrap_or_default(),
+        role,
+        password_sha256: sha256(password.reveal().as_bytes()),
+    };
+    let Settings { mut parameters, hba, ident, .. } = state.settings.clone();
+    // Where another site archives is for its operator to say.
+    parameters.retain(|name, _| !name.starts_with("archive_"));
+    let settings = Settings { parameters, hba, ident, ..Settings::default() };
+    let major = hands.site().programs.version.major();
+    let link = Link { source, password: password.reveal().to_string(), major, settings };
+    standby::check(&link).map(|()| link)
+}
+
+pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
+    let picture = desk.shared.aged();
+    let (state, source) = (&picture.state, &link.source);
+    let unfit = |why: String| {
+        refuse("TAN0092", &format!("this link can't be used: {why}"), "Make one on the other cluster")
+    };
+    standby::check(&link).map_err(unfit)?;
+    let change = |rewinds_below| {
+        Change::Standby(Step::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
+    };
+    let judged =
+        state.apply(&Command { at_ms: 0, by: desk.config.name.clone(), change: change(Timeline(0)) });
+    judged.map_err(|e| refuse(e.code(), &e.to_string(), "'tanist status' shows how things are"))?;
+    if source.cluster == state.cluster {
+        return Err(unfit("it leads to this cluster itself".into()));
+    }
+    let look = look(&desk, state, source, &link.password).await?;
+    let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
+    let cost = match look {
+        Ok(sight) => forecast::follow(scene(&picture), source, &sight, rewind).map_err(objected)?,
+        Err(_) if force => "whether their histories agree is not known".to_string(),
+        Err(why) => {
+            let what = format!("'{}' can't be asked: {why}", source.cluster);
+            return Err(refuse(
+                "TAN0692",
+                &what,
+                "Open the way to its proxies and servers; --force goes on without",
+            ));
+        }
+    };
+    let said = format!("'{}' takes no writes and follows '{}': {cost}", state.cluster, source.cluster);
+    if dry_run {
+        return Ok(done(state, format!("It would be done: {said}"), true));
+    }
+    if ask_all::<bool>(&desk, state, Ask::Keep(link.password.clone())).await.is_empty() {
+        return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
+    }
+    Ok(done(&*submit(&desk, change).await?, said, false))
+}
+
+pub(super) async fn promote(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let asked: PromoteBody = body(&bytes)?;
+    let state = desk.shared.picture().state.clone();
+    let look = match state.standby() {
+        Some(follows) => {
+            let password = standby::password(&desk.callee.hands, &follows.source);
+            let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
+            look(&desk, &state, &follows.source, password.reveal()).await?
+        }
+        None => Err(String::new()),
+    };
+    let (order, loss) =
+        forecast::promote(scene(&desk.shared.aged()), &look, asked.force).map_err(objected)?;
+    if asked.dry_run {
+        return Ok(done(&state, format!("It would be promoted: {loss}"), true));
+    }
+    let whole = matches!(order.end, SourceEnd::Final(end) if end <= order.fork.unwrap_or(order.least.lsn));
+    if !whole && !asked.accept_loss {
+        return Err(refuse(LOSES, &loss, "--yes accepts that"));
+    }
+    let state = submit(&desk, Change::Standby(Step::Promote { term: state.ctl.term, order })).await?;
+    Ok(done(&state, format!("it is being promoted: {loss}"), false))
+}
+
+async fn look(
+    desk: &Desk,
+    state: &Arc<ClusterState>,
+    source: &Source,
+    password: &str,
+) -> Result<Look, Response> {
+    let looks = ask_all(desk, state, Ask::Look(Box::new(source.clone()), password.to_string())).await;
+    if looks.is_empty() {
+        return Err(refuse(
+            "TAN0695",
+            "no member could look at the other cluster",
+            "'tanist status' shows how they are",
+        ));
+    }
+    Ok(forecast::best(looks))
+}
+
+/// The answers of those members with a database that give one in time.
+async fn ask_all<T: DeserializeOwned + Send + 'static>(
+    desk: &Desk,
+    state: &Arc<ClusterState>,
+    asked: Ask,
+) -> Vec<T> {
+    let (mut all, picture) = (JoinSet::new(), desk.shared.aged());
+    let heard = picture.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
+    for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_seat())) {
+        let (callee, state, node, call) =
+            (desk.callee.clone(), state.clone(), id.node.clone(), Call::Standby(asked.clone()));
+        all.spawn(
+            async move { timeout(ANSWER_LIMIT, callee.ask_member(&state, &node, &call)).await.ok()?.ok() },
+        );
+    }
+    all.join_all().await.into_iter().flatten().collect()
+}

@@ -1,0 +1,201 @@
+//! A member's dealings with the cluster that its own follows: the link's password, and looks at the source.
+//!
+//! The password is not in the store. A member that lacks it says so to the others, and is sent it at the
+//! address that is agreed for it; the agreed digest tells whether it is the right one.
+//!
+//! Never speaks to an agent of the source: only to its proxies and servers, as any client does.
+
+mod deeds;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::standby::Link;
+use cluster::command::Kind;
+use cluster::standby::{Look, Notice, Source, Stage};
+use cluster::{ClusterState, NodeId};
+use failover::Event;
+use failover::standby::forecast::best;
+use postgres::perform::{Access, Hands, NOTICE};
+use postgres::secrets::Password;
+use postgres::{NodeDir, RunAs, durable};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use store::Store;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::calls::{Call, Callee};
+use crate::start::random_number;
+use crate::token::sha256;
+
+/// Between two looks at the source.
+const LOOK: Duration = Duration::from_secs(2);
+/// Longest that the standbys may take to have a link's role.
+const ROLE_LIMIT: Duration = Duration::from_secs(2);
+
+/// What members ask each other about a source.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ask {
+    /// The asker lacks the link's password, and is sent it: `true`.
+    Lack,
+    /// Keep this password of a link: `true`.
+    Keep(String),
+    /// Look at this source now, with this password: a `Look`.
+    Look(Box<Source>, String),
+    /// Of the leader: whether it made the role of a link.
+    Role {
+        /// Its name.
+        role: String,
+        /// What PostgreSQL keeps of its password.
+        verifier: String,
+        /// Also where it is there.
+        renew: bool,
+    },
+}
+
+/// Whether a link is whole.
+///
+/// # Errors
+/// Why not, in words.
+pub fn check(link: &Link) -> Result<(), String> {
+    link.check()?;
+    let fits = Password::new(&link.password).is_ok()
+        && sha256(link.password.as_bytes()) == link.source.password_sha256;
+    let whole = fits && link.source.sysid != 0 && postgres::roles::is_of_a_link(&link.source.role);
+    whole.then_some(()).ok_or_else(|| "it is not as 'tanist site link' wrote it".to_string())
+}
+
+/// Named by its digest, so that a link which is refused in the end has replaced nothing.
+fn file(dir: &NodeDir, digest: &str) -> PathBuf {
+    dir.secrets().join(format!("link-{digest:.16}.pass"))
+}
+
+pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<()> {
+    let path = file(dir, &sha256(password.as_bytes()));
+    durable::replace_if_other(&path, password.as_bytes(), RunAs::current()).map(drop)
+}
+
+pub(crate) fn password(hands: &Hands, source: &Source) -> Result<Password, String> {
+    let text = std::fs::read_to_string(file(&hands.site().dir, &source.password_sha256)).ok();
+    let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
+    right
+        .and_then(|text| Password::new(&text).ok())
+        .ok_or_else(|| "this member has not got the link's password yet".into())
+}
+
+/// The setting by which another cluster learns that this one takes no writes, and will not by itself.
+pub(crate) fn notice(state: &ClusterState) -> Option<(String, String)> {
+    let follows = state.standby().filter(|f| f.stage == Stage::Following)?;
+    let notice = Notice { source: follows.source.cluster.clone(), last_write: follows.last_write };
+    Some((NOTICE.to_string(), json!(notice).to_string()))
+}
+
+/// The answer to a member's question.
+pub(crate) async fn answer(callee: Callee, from: NodeId, asked: Ask) -> Result<Value, String> {
+    let (state, hands) = (callee.secrets.shared.picture().state.clone(), &callee.hands);
+    let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
+    let text = |e: postgres::Error| e.to_string();
+    match asked {
+        Ask::Lack => {
+            let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
+            let keep = Call::Standby(Ask::Keep(password(hands, source)?.reveal().to_string()));
+            crate::calls::ask(&callee.secrets.peers, &member.addresses.peers, &keep).await
+        }
+        Ask::Keep(password) => {
+            keep_password(&hands.site().dir, &password).map(|()| json!(true)).map_err(text)
+        }
+        Ask::Look(source, password) => {
+            let (name, password) =
+                (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
+            let access = hands.access(&name, &source, &password).map_err(text)?;
+            let look = look_everywhere(hands, &access, &source).await;
+            access.discard();
+            Ok(json!(look))
+        }
+        Ask::Role { role, verifier, renew } => {
+            let made = hands.make_link_role(&role, &verifier, renew).await.map_err(text)?;
+            // Or a failover could take the role back after the link was given out.
+            for active in state.rules.iter().filter(|_| made) {
+                hands.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
+            }
+            Ok(json!(made))
+        }
+    }
+}
+
+/// Tells the loop how the source is, for as long as there is one.
+pub(crate) async fn watch(callee: Callee, store: Store, events: mpsc::UnboundedSender<Event>) {
+    let (mut agreed, mut proxy) = (store.watch(), None);
+    loop {
+        let Ok(state) = agreed.wait_for(|s| s.standby().is_some()).await.map(|s| s.clone()) else { return };
+        let Some(source) = state.standby().map(|f| &f.source) else { continue };
+        fetch_password(&callee, &state, source).await;
+        if callee.certificates.config.kind == Kind::Data {
+            let look = look_again(&callee.hands, source, proxy.take()).await;
+            proxy = look.as_ref().ok().map(|sight| sight.address.clone());
+            let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+        }
+        let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
+        if agreed.borrow().standby().is_none() {
+            // Its hosts may join this cluster one day.
+            callee.hands.set_access(None);
+        }
+    }
+}
+
+async fn fetch_password(callee: &Callee, state: &ClusterState, source: &Source) {
+    for (node, _) in state.members.iter().filter(|(_, m)| m.has_seat()) {
+        if password(&callee.hands, source).is_ok() {
+            return;
+        }
+        if let Err(why) = callee.ask_member::<bool>(state, node, &Call::Standby(Ask::Lack)).await {
+            tracing::debug!(%node, %why, "gave no password of the link");
+        }
+    }
+}
+
+/// A proxy that answered `before` is kept: the stream moves with it.
+async fn look_again(hands: &Arc<Hands>, source: &Source, before: Option<String>) -> Look {
+    let access = hands.access("source-look", source, &password(hands, source)?).map_err(|e| e.to_string())?;
+    if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
+        && let Ok(sight) = look_at(hands, &access, source.sysid, &proxy).await
+    {
+        return Ok(sight);
+    }
+    look_everywhere(hands, &access, source).await
+}
+
+/// The leader by the first proxy that leads to one; else the best of what the servers say themselves.
+async fn look_everywhere(hands: &Arc<Hands>, access: &Access, source: &Source) -> Look {
+    let (mut asked, mut looks) = (JoinSet::new(), Vec::new());
+    for address in source.proxies.iter().chain(&source.servers) {
+        let address = address.clone();
+        let (hands, access, sysid) = (hands.clone(), access.clone(), source.sysid);
+        asked.spawn(async move { look_at(&hands, &access, sysid, &address).await });
+    }
+    while let Some(look) = asked.join_next().await {
+        match look.map_err(|e| e.to_string())? {
+            Ok(sight) if sight.primary && source.proxies.contains(&sight.address) => return Ok(sight),
+            look => looks.push(look),
+        }
+    }
+    // Of equals the same each time, and a server's refusal before the silence of another.
+    looks.sort_by_key(|look| look.clone().map(|s| s.address).map_err(|why| (why.contains("FATAL"), why)));
+    best(looks)
+}
+
+async fn look_at(hands: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
+    match hands.sight(access, address).await {
+        Ok(sight) if sight.sysid == sysid => Ok(sight),
+        Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),
+        Err(postgres::Error::ProgramFailed { why, .. }) => {
+            let line = why.split("; ").find(|line| line.contains("FATAL")).or(why.split("; ").next());
+            Err(line.unwrap_or_default().trim_start_matches("psql: error: ").to_string())
+        }
+        Err(why) => Err(why.to_string()),
+    }
+}

@@ -1,0 +1,183 @@
+//! `site link`, `site follow`, `site promote`: a second site that is a cluster of its own.
+//!
+//! Each speaks to one cluster only. What the other has to know goes there in a file.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail};
+use api::standby::{FollowBody, LOSES, Link, LinkBody, NOT_YET, PromoteBody, SourceStatus};
+use api::verbs::Done;
+use api::{Client, ClientError, Status};
+
+use super::LOOK;
+use crate::verb::change::{confirm, current, tell};
+use crate::{say, words};
+
+/// Longest that a member, or WAL which is on its way, is waited for.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
+/// Longest that a demotion or a promotion is watched.
+const OUTCOME_LIMIT: Duration = Duration::from_secs(90);
+
+#[derive(clap::Args)]
+pub struct LinkArgs {
+    /// Name of the cluster that is to follow this one.
+    name: String,
+    /// The file to be made. It holds a password that is good for a copy of the whole database.
+    #[arg(long, value_name = "FILE")]
+    output: PathBuf,
+    /// Where that cluster reaches this one's proxies; without it on each member's host, at this host's port.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    proxy: Vec<String>,
+    /// The authority of the proxies' certificates, PEM, where it is not the cluster's.
+    #[arg(long, value_name = "FILE")]
+    proxy_ca: Option<PathBuf>,
+    /// Replace the link of that name: the old one is good for no new connection.
+    #[arg(long)]
+    renew: bool,
+}
+
+#[derive(clap::Args)]
+pub struct FollowArgs {
+    /// What 'tanist site link' wrote on the other cluster.
+    link: PathBuf,
+    /// Give up what this cluster wrote and the other lacks.
+    #[arg(long)]
+    rewind: bool,
+    /// Also where the other cluster can't be asked.
+    #[arg(long)]
+    force: bool,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(clap::Args)]
+pub struct PromoteArgs {
+    /// Also while the other cluster takes writes, or has WAL that could still be had.
+    #[arg(long)]
+    force: bool,
+    /// Only say what would be lost.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> anyhow::Error {
+    anyhow!("TAN0092: '{}' can't be used for a link: {why}. Nothing was changed", path.display())
+}
+
+pub fn read_link(path: &Path) -> Result<Link> {
+    let text = std::fs::read(path).map_err(|e| unusable(path, e))?;
+    let link =
+        serde_json::from_slice(&text).map_err(|_| unusable(path, "'tanist site link' did not write it"))?;
+    agent::standby::check(&link).map_err(|e| unusable(path, e))?;
+    Ok(link)
+}
+
+pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool) -> Result<ExitCode> {
+    let more = args
+        .proxy_ca
+        .as_ref()
+        .map(|ca| std::fs::read_to_string(ca).map_err(|e| unusable(ca, e)))
+        .transpose()?;
+    // First the file: a password that can't be written down must not replace one that works.
+    let path = &args.output;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(|e| unusable(path, e))?;
+    let body = LinkBody { name: args.name.clone(), proxies: args.proxy.clone(), renew: args.renew };
+    let made = client.send::<Link>("POST", "/v1/site/link", &body).await;
+    let mut link = made.inspect_err(|_| drop(std::fs::remove_file(path)))?;
+    link.source.authority.extend(more);
+    let written = file.write_all(&serde_json::to_vec_pretty(&link)?).and_then(|()| file.sync_all());
+    written.map_err(|e| {
+        anyhow!("TAN0092: the link was made and can't be written: {e}. --renew makes another")
+    })?;
+    let said = format!(
+        "{} lets '{}' follow '{}'; keep it secret. There: 'tanist init --follow FILE' for a new cluster, 'tanist site follow FILE' for one that exists",
+        path.display(),
+        args.name,
+        status.cluster
+    );
+    tell(&Done { said, term: status.term, dry_run: false }, json)
+}
+
+pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -> Result<ExitCode> {
+    let mut body =
+        FollowBody { link: read_link(&args.link)?, rewind: args.rewind, force: args.force, dry_run: true };
+    if args.dry_run || !yes {
+        let foreseen: Done = client.send("POST", "/v1/site/follow", &body).await?;
+        if args.dry_run {
+            return tell(&foreseen, json);
+        }
+        confirm(&foreseen.said)?;
+    }
+    body.dry_run = false;
+    let done: Done = client.send("POST", "/v1/site/follow", &body).await?;
+    // Until a server says so, the other cluster can't know that this one has stopped.
+    let answers = |s: &Status| {
+        s.members.iter().any(|m| ["streaming", "waiting", "cloning"].contains(&m.state.as_str()))
+    };
+    let now =
+        wait_until(client, "demotion", |s| s.term >= done.term && s.source.is_some() && answers(s)).await?;
+    tell(&Done { term: now.term, ..done }, json)
+}
+
+pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool) -> Result<ExitCode> {
+    let mut body = PromoteBody { accept_loss: yes, force: args.force, dry_run: args.dry_run };
+    let began = Instant::now();
+    let done: Done = loop {
+        match client.send("POST", "/v1/site/promote", &body).await {
+            Err(ClientError::Refused(p))
+                if NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT =>
+            {
+                tokio::time::sleep(LOOK).await;
+            }
+            Err(ClientError::Refused(p)) if p.code == LOSES && !body.accept_loss => {
+                confirm(&format!("If it is promoted now, {}", p.what))
+                    .map_err(|_| ClientError::Refused(p))?;
+                body.accept_loss = true;
+            }
+            answer => break answer?,
+        }
+    };
+    if done.dry_run {
+        return tell(&done, json);
+    }
+    let now = wait_until(client, "promotion", |s| s.term >= done.term && s.writable).await?;
+    let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
+    tell(&Done { said: format!("{leader} leads and takes writes; {loss}"), term: now.term, ..done }, json)
+}
+
+async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {
+    let began = Instant::now();
+    while began.elapsed() < OUTCOME_LIMIT {
+        if let Some(status) = current(client).await.ok().filter(&holds) {
+            return Ok(status);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+    bail!(
+        "TAN0093: the {what} is agreed, and not complete after {OUTCOME_LIMIT:?}. It goes on; 'tanist status' shows what it waits for"
+    )
+}
+
+/// `tanist site` in a standby cluster.
+pub fn shown(status: &Status, source: &SourceStatus, json: bool) -> String {
+    if json {
+        return serde_json::json!({ "source": source, "members": status.members }).to_string();
+    }
+    let mut rows = vec![["server", "state", "timeline", "WAL end", "lacks"].map(String::from).to_vec()];
+    rows.extend(status.members.iter().filter(|m| m.role == "standby").map(|m| {
+        let lacks = m.lag_bytes.map_or("not known".into(), |bytes| format!("{bytes} bytes"));
+        vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
+    }));
+    format!("{}: {}\n\n{}", status.cluster, words::follows(source), say::table(&rows))
+}

@@ -1,0 +1,164 @@
+//! Into and out of following another cluster.
+//!
+//! A standby cluster rests in phase Revoking with no leader and no rule. Only `TakeOver` elects
+//! anybody, and only after an operator's `Promote`: so it never opens by itself.
+
+use alloc::boxed::Box;
+use alloc::vec;
+
+use super::election::{check_fit, check_opening_rule, push_rule};
+use crate::command::{Change, Command, Evidence, MemberState};
+use crate::lineage::TIMELINE_STRIDE;
+use crate::refounded::TIMELINES_APART;
+use crate::standby::{Follows, News, Order, Point, Promoted, Source, Stage, Step};
+use crate::state::{Control, Election, Phase};
+use crate::{ClusterState, Position, Reason, Refused, Rule, Term, Timeline};
+
+/// Refuses what would name a leader, or takes one.
+pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), Refused> {
+    let Some(follows) = &s.follows else { return Ok(()) };
+    let planned = matches!(change, Change::Switchover { .. } | Change::Plan { .. });
+    let elects = matches!(change, Change::BeginTerm { .. } | Change::Elect(_) | Change::BeginAndElect(_));
+    if planned || (elects && follows.stage != Stage::Demoting) {
+        return Err(Refused::Follows(follows.source.cluster.clone()));
+    }
+    Ok(())
+}
+
+pub(super) fn step(s: &mut ClusterState, c: &Command, step: &Step) -> Result<(), Refused> {
+    match step {
+        Step::Begin { claim, source } => begin(s, c, claim, source),
+        Step::Follow { term, source, rewinds_below } => {
+            check_term(s, *term)?;
+            follow(s, c, source, *rewinds_below)
+        }
+        Step::Demoted(leader) => demoted(s, c, leader),
+        Step::Promote { term, order } => {
+            check_term(s, *term)?;
+            promote(s, c, *order)
+        }
+        Step::TakeOver { leader, rule } => take_over(s, c, leader, rule),
+    }
+}
+
+fn check_term(s: &ClusterState, asked: Term) -> Result<(), Refused> {
+    if asked == s.ctl.term { Ok(()) } else { Err(Refused::WrongTerm { asked, current: s.ctl.term }) }
+}
+
+/// Each stage has a term of its own, so that what was promised or cut in one counts in no other.
+fn next_term(s: &mut ClusterState, c: &Command) {
+    let (term, paused, coordinator) = (s.ctl.term.next(), s.ctl.paused, Some(c.by.clone()));
+    s.ctl = Control { term, paused, coordinator, since_ms: c.at_ms, ..Control::default() };
+    s.rules.clear();
+}
+
+fn begin(s: &mut ClusterState, c: &Command, claim: &Change, source: &Source) -> Result<(), Refused> {
+    if !matches!(claim, Change::Claim { .. }) {
+        return Err(Refused::NothingToDo("not a claim".into()));
+    }
+    s.change(&Command { at_ms: c.at_ms, by: c.by.clone(), change: claim.clone() })?;
+    s.elections.clear();
+    s.sysid = source.sysid;
+    if let Some(founder) = s.members.get_mut(&c.by) {
+        founder.state = MemberState::Clone;
+    }
+    let (stage, last_write) = (Stage::Following, None);
+    s.follows =
+        Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below: Timeline(0) }));
+    follow(s, c, source, Timeline(0))
+}
+
+fn follow(
+    s: &mut ClusterState,
+    c: &Command,
+    source: &Source,
+    rewinds_below: Timeline,
+) -> Result<(), Refused> {
+    if source.sysid != s.sysid || source.sysid == 0 {
+        return Err(Refused::OtherDatabase { ours: s.sysid, theirs: source.sysid });
+    }
+    if s.ctl.target.is_some() {
+        return Err(Refused::SwitchoverPlanned);
+    }
+    let (stage, last_write, rewinds_below) = match s.standby() {
+        Some(before) => (Stage::Following, before.last_write, rewinds_below.max(before.rewinds_below)),
+        None => (Stage::Demoting, None, rewinds_below),
+    };
+    if stage == Stage::Following {
+        next_term(s, c);
+    }
+    s.follows = Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below }));
+    s.note(c, Reason::Standby(News::Follows(source.cluster.clone())));
+    Ok(())
+}
+
+/// The leader of an open term has all that was ever acknowledged, and its resignation blocks every
+/// rule (C-3): so the rules may go.
+fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), Refused> {
+    let term = s.ctl.term;
+    if !s.is_demoting() || s.ctl.phase != Phase::Open {
+        return Err(Refused::WrongPhase { term, phase: s.ctl.phase });
+    }
+    let resigned = s.ctl.leader.as_ref() == Some(&leader.member) && leader.resigned >= term;
+    let end = leader.position.filter(|p| resigned && p.term == term).ok_or(Refused::NotLeader(term))?;
+    if let Some(follows) = &mut s.follows {
+        follows.stage = Stage::Following;
+        follows.last_write = Some(Point { timeline: leader.lineage.timeline, lsn: end.lsn });
+    }
+    s.members.values_mut().for_each(|m| m.restart = None);
+    next_term(s, c);
+    s.note(c, Reason::Standby(News::Demoted(end.lsn)));
+    Ok(())
+}
+
+fn promote(s: &mut ClusterState, c: &Command, order: Order) -> Result<(), Refused> {
+    let follows = s.follows.as_mut().filter(|f| f.stage != Stage::Demoting);
+    follows.ok_or(Refused::NothingToDo("this is no standby cluster".into()))?.stage = Stage::Promoting(order);
+    next_term(s, c);
+    s.note(c, Reason::Standby(News::Asked));
+    Ok(())
+}
+
+fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &Rule) -> Result<(), Refused> {
+    let (term, leader, parent_tli) = (s.ctl.term, &said.member, said.lineage.timeline);
+    let Some(Follows { source, stage: Stage::Promoting(order), .. }) = s.follows.take().map(|f| *f) else {
+        return Err(Refused::NoTrigger("nobody has asked for a promotion".into()));
+    };
+    check_term(s, said.promise)?;
+    s.member(leader).ok_or_else(|| Refused::StaleIncarnation(leader.clone()))?;
+    check_fit(s, &leader.node, false)?;
+    check_opening_rule(s, leader, rule)?;
+    let enough = |lsn: &_| order.least <= Point { timeline: parent_tli, lsn: *lsn };
+    let Some(lsn) = said.position.map(|p| p.lsn).filter(enough) else {
+        let why = "it has less WAL than the operator was told would be kept".into();
+        return Err(Refused::CandidateUnfit { node: leader.node.clone(), why });
+    };
+    let (tli, base) = (timeline_after(parent_tli, s.tli_next), Position::new(Term(0), lsn));
+    let (rule, node) = (rule.clone(), leader.node.clone());
+    s.elections.push(Election {
+        term,
+        leader: leader.clone(),
+        tli,
+        parent_tli,
+        base,
+        rule: rule.clone(),
+        opened: None,
+    });
+    push_rule(s, leader, rule.clone());
+    s.tli_next = tli.0.saturating_add(TIMELINE_STRIDE);
+    (s.ctl.phase, s.ctl.leader, s.ctl.since_ms) = (Phase::Elected, Some(leader.clone()), c.at_ms);
+    let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
+    s.promoted = Some(Box::new(how.clone()));
+    s.note(c, Reason::Standby(News::Promoted(how)));
+    s.note(
+        c,
+        Reason::Elected { evidence: vec![node.clone()], leader: node, position: base, rule, planned: false },
+    );
+    Ok(())
+}
+
+/// The source may live on and elect. Its timelines go up by two, so at an odd distance none of ours is
+/// ever one of them; and far enough on that ours is still the later one when it comes back.
+fn timeline_after(parent: Timeline, tli_next: u32) -> Timeline {
+    Timeline(parent.0.saturating_add(tli_next.saturating_sub(parent.0).max(TIMELINES_APART) | 1))
+}

@@ -1,0 +1,307 @@
+//! A standby cluster: one that follows another cluster, its source, and has no leader
+//! (docs/standby-cluster.md).
+//!
+//! ```text
+//!   ordinary ──Follow──▶ Demoting ──Demoted──▶ Following ──Promote──▶ Promoting ──TakeOver──▶ ordinary
+//!                                     Begin ──▶
+//! ```
+//! Never holds a secret: of the source's password only a digest is agreed.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Change, Evidence};
+use crate::state::Election;
+use crate::{ClusterState, Lineage, Lsn, Rule, Term, Timeline};
+
+/// The cluster that is followed, and how it is reached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Source {
+    /// Its name.
+    pub cluster: String,
+    /// System identifier of its database.
+    pub sysid: u64,
+    /// The write ports of its proxies, `host:port`.
+    pub proxies: Vec<String>,
+    /// Its servers, which are asked while no proxy leads anywhere.
+    pub servers: Vec<String>,
+    /// The authorities of their certificates, PEM; empty on loopback, where there is no TLS.
+    pub authority: String,
+    /// As whom we log in.
+    pub role: String,
+    /// SHA-256 of that role's random password.
+    pub password_sha256: String,
+}
+
+/// What is agreed while a cluster follows another, or is about to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Follows {
+    /// Whom.
+    pub source: Source,
+    /// How far it is.
+    pub stage: Stage,
+    /// Where its own last leader stopped, if it ever had one.
+    pub last_write: Option<Point>,
+    /// An operator has given up what the source lacks of the timelines below this one.
+    pub rewinds_below: Timeline,
+}
+
+/// See the drawing above.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// Still an ordinary cluster, whose leader is to shut down.
+    Demoting,
+    /// Nobody leads, and nobody is elected.
+    Following,
+    /// Members cut their streams and say how far they have come.
+    Promoting(Order),
+}
+
+/// What an operator was told of a promotion, and agreed to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// Nobody leads who has less.
+    pub least: Point,
+    /// Where the source's WAL ended.
+    pub end: SourceEnd,
+    /// Where our history left the source's, if it has.
+    pub fork: Option<Lsn>,
+}
+
+/// What is known of the end of the source's WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SourceEnd {
+    /// It could not be asked.
+    Unknown,
+    /// It was there, and may go on.
+    Moving(Lsn),
+    /// It was demoted there.
+    Final(Lsn),
+}
+
+/// A place in WAL that two clusters share; terms mean nothing between them. A later timeline comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Point {
+    /// Whose the last record is.
+    pub timeline: Timeline,
+    /// Its end.
+    pub lsn: Lsn,
+}
+
+/// The changes of a standby cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Make a cluster that follows from its first moment.
+    Begin {
+        /// A `Change::Claim`.
+        claim: Box<Change>,
+        /// Whom.
+        source: Source,
+    },
+    /// Stop taking writes and follow; or go on following by another link.
+    Follow {
+        /// The term in which this was judged.
+        term: Term,
+        /// Whom.
+        source: Source,
+        /// See `Follows::rewinds_below`.
+        rewinds_below: Timeline,
+    },
+    /// The leader's server is down for good.
+    Demoted(Evidence),
+    /// An operator wants it to take writes.
+    Promote {
+        /// The term in which this was judged.
+        term: Term,
+        /// On what terms.
+        order: Order,
+    },
+    /// The election that ends a promotion.
+    TakeOver {
+        /// The word of who is to lead.
+        leader: Evidence,
+        /// The rule to open under.
+        rule: Rule,
+    },
+}
+
+/// What a member does to its server on behalf of the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deed {
+    /// Stream; take from the WAL archive what does not come that way.
+    Stream,
+    /// The same, after a restart.
+    Restart,
+    /// `pg_rewind`.
+    Rewind,
+    /// A new copy.
+    Clone,
+}
+
+/// What a server of the source said, or why none did.
+pub type Look = Result<Sight, String>;
+
+/// What a server of the source said of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sight {
+    /// Where it was asked.
+    pub address: String,
+    /// Its system identifier.
+    pub sysid: u64,
+    /// It is out of recovery.
+    pub primary: bool,
+    /// It has a checkpoint on its timeline, so `pg_rewind` may read it.
+    pub checkpointed: bool,
+    /// Its history.
+    pub lineage: Lineage,
+    /// The oldest WAL that it can send.
+    pub oldest: Lsn,
+    /// The end of its WAL.
+    pub end: Lsn,
+    /// Its cluster is a standby cluster.
+    pub notice: Option<Notice>,
+}
+
+/// What the servers of a standby cluster tell whoever asks by SQL.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notice {
+    /// Name of the cluster that it follows.
+    pub source: String,
+    /// See `Follows::last_write`.
+    pub last_write: Option<Point>,
+}
+
+impl Sight {
+    /// Up to where a log with this past and this end is the source's as well.
+    #[must_use]
+    pub fn shared(&self, lineage: &Lineage, end: Lsn) -> Lsn {
+        let steps = |l: &Lineage, end| -> Vec<(Timeline, Lsn)> {
+            l.ancestors.iter().map(|b| (b.timeline, b.end)).chain([(l.timeline, end)]).collect()
+        };
+        let mut shared = Lsn::ZERO;
+        for (ours, theirs) in steps(lineage, end).into_iter().zip(steps(&self.lineage, self.end)) {
+            if ours.0 == theirs.0 {
+                shared = ours.1.min(theirs.1);
+            }
+            if ours != theirs {
+                break;
+            }
+        }
+        shared
+    }
+
+    /// Whether the source has gone on without the end of that log, on a later timeline.
+    #[must_use]
+    pub fn has_left(&self, lineage: &Lineage, end: Lsn) -> bool {
+        let later = Timeline(0) < lineage.timeline && lineage.timeline < self.lineage.timeline;
+        later && !lineage.can_follow(end, &self.lineage)
+    }
+
+    /// Whether the source has all up to `point`.
+    #[must_use]
+    pub fn has(&self, point: Point) -> bool {
+        self.lineage.contains(point.timeline)
+            && point.lsn <= self.lineage.end_of(point.timeline).unwrap_or(self.end)
+    }
+}
+
+/// A promotion, as it came out. Its words say what was lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promoted {
+    /// The term of its election.
+    pub term: Term,
+    /// Name of the cluster that was followed.
+    pub source: String,
+    /// Up to here its WAL is ours.
+    pub shared: Lsn,
+    /// Where its WAL ended.
+    pub end: SourceEnd,
+}
+
+impl fmt::Display for Promoted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Promoted { source, shared, .. } = self;
+        match self.end {
+            SourceEnd::Unknown => {
+                write!(
+                    f,
+                    "the loss is unknown beyond {shared}: '{source}' could not be asked what it wrote after that"
+                )
+            }
+            SourceEnd::Final(end) if end <= *shared => {
+                write!(f, "nothing is lost: writes ended at {end}, and all up to there is here")
+            }
+            SourceEnd::Final(end) => {
+                write!(f, "{} bytes of WAL are lost, from {shared} to {end}", end.bytes_past(*shared))
+            }
+            SourceEnd::Moving(end) => write!(
+                f,
+                "all that '{source}' writes beyond {shared} is lost: {} bytes of WAL when it was asked, and it may go on",
+                end.bytes_past(*shared)
+            ),
+        }
+    }
+}
+
+/// What happened, for the history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum News {
+    /// It is to follow the cluster of this name.
+    Follows(String),
+    /// Its leader has stopped there.
+    Demoted(Lsn),
+    /// An operator asked for its promotion.
+    Asked,
+    /// Somebody was elected.
+    Promoted(Promoted),
+}
+
+impl fmt::Display for News {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            News::Follows(source) => write!(f, "an operator wants this cluster to follow '{source}'"),
+            News::Demoted(end) => write!(f, "this cluster was demoted: its writes ended at {end}"),
+            News::Asked => f.write_str("an operator wants this cluster promoted"),
+            News::Promoted(how) => write!(f, "this cluster follows '{}' no longer; {how}", how.source),
+        }
+    }
+}
+
+impl ClusterState {
+    /// What it follows, once its own leader has stopped.
+    #[must_use]
+    pub fn standby(&self) -> Option<&Follows> {
+        self.follows.as_deref().filter(|f| f.stage != Stage::Demoting)
+    }
+
+    /// Whether whoever leads is to shut down, with no successor.
+    #[must_use]
+    pub fn is_demoting(&self) -> bool {
+        self.follows.as_ref().is_some_and(|f| f.stage == Stage::Demoting)
+    }
+
+    /// The elections by which a past is judged (C-2): those since the last promotion. What lies
+    /// before is another cluster's affair, as with a database that was adopted.
+    #[must_use]
+    pub fn own_elections(&self) -> &[Election] {
+        let since = self.promoted.as_ref().map_or(Term(0), |p| p.term);
+        self.elections.get(self.elections.partition_point(|e| e.term < since)..).unwrap_or_default()
+    }
+}
+
+impl Change {
+    /// The store's id, where this makes a cluster.
+    pub fn claimed_store(&mut self) -> Option<&mut u64> {
+        if let Change::Standby(Step::Begin { claim, .. }) = self {
+            return claim.claimed_store();
+        }
+        if let Change::Claim { store, .. } = self { Some(store) } else { None }
+    }
+}

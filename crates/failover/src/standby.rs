@@ -1,0 +1,108 @@
+//! A member of a standby cluster: how its leader steps down, and how the next one is chosen.
+//!
+//! No commit waits for a standby cluster, so its election has nothing to block or to discover (C-3).
+//! What binds it is the place up to which the operator was told that all is kept.
+//!
+//! Never begins a promotion: it can't tell a lost source from a cut line.
+
+pub mod forecast;
+mod track;
+
+use alloc::collections::BTreeSet;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use cluster::command::{Change, Evidence, Kind, Member, MemberState};
+use cluster::report::ServerState;
+use cluster::standby::{Order, Point, Stage, Step};
+use cluster::state::Phase;
+use cluster::{Action, Durability, MemberId, Rule};
+
+use crate::{Verdict, View, Waiting, election, fencing};
+pub use track::Tracking;
+
+/// A promotion waits so long for members that are heard and have not said how far they have come.
+pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+
+/// All that a member does while its cluster follows another.
+pub(crate) fn follow(view: &View<'_>) -> Option<Verdict> {
+    let (follows, term) = (view.state.standby()?, view.term());
+    if view.me.vows.promise > term {
+        return Some(Verdict::wait(Waiting::News));
+    }
+    if let Some(action) = fencing::fence(view) {
+        return Some(Verdict { action: Some(action), command: quarantine(view), ..Verdict::default() });
+    }
+    Some(match follows.stage {
+        Stage::Following if view.me.kind == Kind::Data => track::track(view, follows),
+        _ if election::must_recruit(view) => Verdict::act(view, Action::Recruit { term }),
+        Stage::Promoting(order) if election::is_our_turn(view) => {
+            take_over(view, order).map_or(Verdict::wait(Waiting::Candidate), Verdict::ask)
+        }
+        Stage::Promoting(_) | Stage::Following | Stage::Demoting => Verdict::default(),
+    })
+}
+
+/// One that was promoted by hand has the latest timeline of all, and must not win by it.
+fn quarantine(view: &View<'_>) -> Option<Change> {
+    let attached = view.me.vows.attached;
+    let by_hand = view.server_state() == ServerState::Primary && attached == view.term();
+    let state = MemberState::Quarantined { why: "its server was promoted by hand".into() };
+    Some(Change::SetMemberState { member: view.my_id().filter(|_| by_hand)?, state, attached })
+}
+
+/// The leader's part of a demotion: as a switchover, to nobody. Should it die on the way, the next
+/// leader finds the same order.
+pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
+    if !view.state.is_demoting() || !view.i_lead() || view.phase() != Phase::Open {
+        return None;
+    }
+    let (term, vows) = (view.term(), &view.me.vows);
+    if vows.resigned < term {
+        let action =
+            if view.me.prepared < term { Action::Prepare { term } } else { Action::HandOver { term } };
+        return Some(Verdict::act(view, action));
+    }
+    let scanned = view.me.recruited.as_ref().filter(|r| r.term == term.next());
+    let said = election::evidence_of(&view.my_id()?, vows, scanned, term.next());
+    if said.position.is_some_and(|p| p.term == term) {
+        return Some(Verdict::ask(Change::Standby(Step::Demoted(said))));
+    }
+    scanned.is_none().then(|| Verdict::act(view, Action::Recruit { term: term.next() }))
+}
+
+fn take_over(view: &View<'_>, order: Order) -> Option<Change> {
+    let alive =
+        |id: &MemberId| id.node == view.me.node || view.fresh(id, view.timing().patience_ms).is_some();
+    let mut all = election::evidence(view, view.term());
+    all.retain(|e| e.promise == view.term() && alive(&e.member));
+    let complete = view.data_voters().all(|(id, _)| !alive(&id) || all.iter().any(|e| e.member == id));
+    if !complete && view.now.since(view.watch.phase_since) < ANSWER_LIMIT {
+        return None;
+    }
+    let rank = |e: &Evidence| {
+        let m = view.state.member(&e.member).filter(|m| m.is_data_voter() && m.leads())?;
+        let point = Point { timeline: e.lineage.timeline, lsn: e.position?.lsn };
+        (order.least <= point).then(|| (point, m.tags.priority, Reverse(e.member.clone())))
+    };
+    let leader = all.iter().filter(|e| rank(e).is_some()).max_by_key(|e| rank(e))?;
+    Some(Change::Standby(Step::TakeOver { leader: leader.clone(), rule: opening_rule(view, leader, &all) }))
+}
+
+/// Those who can follow the leader as they are; with none it begins alone, as a new cluster does.
+fn opening_rule(view: &View<'_>, leader: &Evidence, all: &[Evidence]) -> Rule {
+    let state = view.state;
+    let counts = |m: &Member| m.kind == Kind::Data && m.is_wal_voter();
+    let follows = |e: &&Evidence| {
+        let behind = e.position.is_some_and(|p| e.lineage.can_follow(p.lsn, &leader.lineage));
+        let other = e.member != leader.member && state.member(&e.member).is_some_and(counts);
+        other && behind && e.position <= leader.position && state.settings.durability != Durability::Async
+    };
+    let mut standbys: BTreeSet<MemberId> = all.iter().filter(follows).map(|e| e.member.clone()).collect();
+    let across = |m: &MemberId| state.counts_for(&leader.member.node, &m.node);
+    if standbys.iter().any(across) {
+        standbys.retain(across);
+    }
+    let acks = state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
+    Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
+}

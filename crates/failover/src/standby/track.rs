@@ -1,0 +1,203 @@
+//! Keeps the own server on the source's history: stream, rewind, copy anew.
+//!
+//! Each member goes to the source by itself, so the loss of one is nothing to the others. They are
+//! rebuilt one at a time: should the source be lost meanwhile, somebody is whole.
+//!
+//! Never gives up WAL for a source that is merely behind, and never the cluster's own writes
+//! without an operator's word.
+
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+
+use cluster::command::{Change, Member, MemberState};
+use cluster::report::{ServerReport, ServerState};
+use cluster::standby::{Deed, Follows, Look, Sight};
+use cluster::{Action, Lsn, Term, Time, Timeline};
+
+use crate::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
+use crate::retry::FOLLOW_TRIES_MAX;
+use crate::{Verdict, View, Waiting};
+
+/// Replay that stands so long before the source's newest timeline waits for a record that its old
+/// leader never finished.
+const STUCK_LIMIT: Duration = Duration::from_secs(10);
+/// Most WAL that is rewound without asking: as much as a rewind keeps aside.
+const TAIL_BYTES_MAX: u64 = 256 << 20;
+
+/// What a member knows of the source, and of its server's way there.
+#[derive(Clone, Debug, Default)]
+pub struct Tracking {
+    /// The last look; `None` before the first.
+    pub look: Option<Look>,
+    /// When replay last moved, or the source's leader changed.
+    moved: Time,
+    replay: Lsn,
+    /// In which term, to where and when the server was last sent.
+    told: Option<(Term, String, Time)>,
+    /// The source's timeline for which it was restarted.
+    restarted: Option<Timeline>,
+}
+
+impl Tracking {
+    pub(crate) fn looked(&mut self, now: Time, look: Look) {
+        let before = self.leading();
+        self.look = Some(look);
+        if self.leading() != before {
+            self.moved = now;
+        }
+    }
+
+    pub(crate) fn probed(&mut self, now: Time, replay: Lsn) {
+        if replay != self.replay {
+            (self.replay, self.moved) = (replay, now);
+        }
+    }
+
+    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: Deed) {
+        self.told = Some((term, address, now));
+        if deed == Deed::Restart {
+            self.restarted = self.leading();
+        }
+    }
+
+    fn sight(&self) -> Option<&Sight> {
+        self.look.as_ref()?.as_ref().ok()
+    }
+
+    fn leading(&self) -> Option<Timeline> {
+        self.sight().filter(|s| s.primary).map(|s| s.lineage.timeline)
+    }
+}
+
+pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
+    let (Some(me), Some(record), Some(server)) = (view.my_id(), view.my_member(), view.server()) else {
+        return Verdict::wait(Waiting::Membership);
+    };
+    if let Some(verdict) = rejoin::barred(view, &me, record, server) {
+        return verdict;
+    }
+    if let Some(Action::Track { deed: Deed::Restart | Deed::Rewind | Deed::Clone, .. }) = view.running {
+        return Verdict::default();
+    }
+    let stand = |state| Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
+    let act = |deed| {
+        Verdict::act(view, Action::Track { term: view.term(), address: address(view, follows, server), deed })
+    };
+    let waiting = match rebuild(view, follows, record, server) {
+        Ok(Some(_)) if record.state != MemberState::Clone => return Verdict::ask(stand(MemberState::Clone)),
+        Ok(Some(_)) if view.me.tracking.look.is_none() => return Verdict::default(),
+        Ok(Some(deed)) => return act(deed),
+        Ok(None) => None,
+        Err(waiting) => Some(waiting),
+    };
+    if view.state.next_restart() == Some(&me.node) && server.state == ServerState::Standby {
+        let done = record.restart != Some(server.postmaster_pid);
+        return if done {
+            Verdict::ask(Change::Restarted { member: me.clone() })
+        } else {
+            act(Deed::Restart)
+        };
+    }
+    let mut verdict = stream(view, follows, record, server).map(act).unwrap_or_default();
+    verdict.waiting = waiting.or(verdict.waiting);
+    // One that takes connections is consistent, and that is all that a promotion asks of it.
+    if server.state == ServerState::Standby {
+        let steps = [(MemberState::Clone, MemberState::Catchup), (MemberState::Catchup, MemberState::Voter)];
+        verdict.command = steps.into_iter().find(|(from, _)| *from == record.state).map(|(_, to)| stand(to));
+    }
+    verdict
+}
+
+/// Where the source's leader answered; without one, a server that has more of our history; else as before.
+fn address(view: &View<'_>, follows: &Follows, server: &ServerReport) -> String {
+    let tracking = &view.me.tracking;
+    let gives =
+        |s: &&Sight| s.primary || (server.end < s.end && server.lineage.can_follow(server.end, &s.lineage));
+    let before = tracking.told.as_ref().filter(|told| told.0 == view.term()).map(|told| &told.1);
+    let mut known = follows.source.proxies.iter().chain(&follows.source.servers);
+    tracking
+        .sight()
+        .filter(gives)
+        .map(|s| &s.address)
+        .or(before)
+        .or(known.next())
+        .cloned()
+        .unwrap_or_default()
+}
+
+fn stream(view: &View<'_>, follows: &Follows, record: &Member, server: &ServerReport) -> Option<Deed> {
+    let tracking = &view.me.tracking;
+    let runs = server.state == ServerState::Standby;
+    let short = |s: &Sight| s.primary && s.lineage.ancestors.last().is_some_and(|b| server.replay <= b.end);
+    let still = runs && record.tags.delay_s == 0 && view.now.since(tracking.moved) >= STUCK_LIMIT;
+    if still && tracking.sight().is_some_and(short) && tracking.restarted != tracking.leading() {
+        return Some(Deed::Restart);
+    }
+    // PostgreSQL pauses where the source has raised a limit; resumed, it ends, and starts with that limit.
+    let well = server.streaming == Some(view.term()) && !server.replay_paused;
+    let Some((term, to, at)) = &tracking.told else {
+        return (!well || tracking.look.is_some()).then_some(Deed::Stream);
+    };
+    let same = *term == view.term() && *to == address(view, follows, server);
+    (!same || !runs || (!well && view.now.since(*at) >= FOLLOW_AGAIN)).then_some(Deed::Stream)
+}
+
+/// How the directory has to be rebuilt now, if at all; or why it is not, although it would have to be.
+fn rebuild(
+    view: &View<'_>,
+    follows: &Follows,
+    record: &Member,
+    server: &ServerReport,
+) -> Result<Option<Deed>, Waiting> {
+    let fresh = view.me.rebuilt == view.term();
+    if server.state == ServerState::Empty || view.me.vows.rebuilding.is_some() || (record.reinit && !fresh) {
+        return Ok(Some(Deed::Clone));
+    }
+    let tracking = &view.me.tracking;
+    let Some(sight) = tracking.sight().filter(|s| s.primary && s.checkpointed) else { return Ok(None) };
+    let unable = view.me.failures.get("follow-source").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX);
+    let Some(deed) = unable.then_some(Deed::Clone).or(cure(sight, server)) else { return Ok(None) };
+    // The archive may still help; and what was just rebuilt tells its past only once it has replayed.
+    if (deed == Deed::Clone || fresh) && !unable && view.now.since(tracking.moved) < FOLLOW_LIMIT {
+        return Ok(None);
+    }
+    if is_precious(follows, sight, server) {
+        return Err(Waiting::Operator(format!(
+            "'{}' lacks writes that are here; 'tanist site follow LINK --rewind' gives them up",
+            follows.source.cluster
+        )));
+    }
+    let others = view.state.members.keys().filter_map(|n| view.state.member_id(n));
+    for report in others.filter_map(|id| view.fresh(&id, view.timing().patience_ms)) {
+        let standing = view.state.member(&report.member).map(|m| &m.state);
+        // Two that asked in the same moment: the first by name goes on.
+        let first = record.state != MemberState::Clone || report.member.node < view.me.node;
+        let at_it = matches!(report.source, Some(Ok(_))) && standing == Some(&MemberState::Clone);
+        if at_it && (first || report.vows.rebuilding.is_some()) {
+            return Err(Waiting::Rebuilt(report.member.node.clone()));
+        }
+    }
+    Ok(Some(deed))
+}
+
+/// Whether a rebuild would cost more than the tail of a failover, and no operator has said that it may.
+fn is_precious(follows: &Follows, sight: &Sight, server: &ServerReport) -> bool {
+    let own =
+        follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !sight.has(last));
+    let tail = server.end.bytes_past(sight.shared(&server.lineage, server.end));
+    own || (follows.rewinds_below <= server.lineage.timeline && tail > TAIL_BYTES_MAX)
+}
+
+/// What it takes for a server to get WAL of this source again.
+fn cure(sight: &Sight, server: &ServerReport) -> Option<Deed> {
+    if server.streaming.is_some() {
+        return None;
+    }
+    if sight.has_left(&server.lineage, server.end) {
+        return Some(Deed::Rewind);
+    }
+    let replayed = server.state == ServerState::Standby && server.end <= server.replay;
+    let gone = server.end < sight.oldest && server.lineage.can_follow(server.end, &sight.lineage);
+    (replayed && gone).then_some(Deed::Clone)
+}

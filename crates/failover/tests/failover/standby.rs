@@ -1,0 +1,201 @@
+//! A standby cluster, each test on one moment of its life (docs/standby-cluster.md).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cluster::command::{Change, Command, Evidence, Kind, MemberState, Trigger};
+use cluster::lineage::Branch;
+use cluster::recruited::recruited;
+use cluster::report::{Report, ServerReport, ServerState};
+use cluster::standby::{Deed, Look, Notice, Order, Point, Sight, Source, SourceEnd, Step};
+use cluster::state::Phase;
+use cluster::{Action, ClusterState, Lineage, Lsn, Position, Rule, Term, Timeline, Vows};
+use failover::forecast::Scene;
+use failover::standby::forecast;
+use failover::{Controller, Event, Facts, Verdict, Waiting, decide};
+
+use crate::clarifications::{at, id, node, state};
+
+fn ask(s: &ClusterState, change: Change) -> Result<ClusterState, &'static str> {
+    s.apply(&Command { at_ms: 0, by: node("n1"), change }).map_err(|e| e.code())
+}
+
+fn step(s: &ClusterState, step: Step) -> Result<ClusterState, &'static str> {
+    ask(s, Change::Standby(step))
+}
+
+fn past(ancestors: &[(u32, u64)], timeline: u32) -> Lineage {
+    let ancestors = ancestors.iter().map(|(t, end)| Branch { timeline: Timeline(*t), end: Lsn(*end) });
+    Lineage { ancestors: ancestors.collect(), timeline: Timeline(timeline) }
+}
+
+/// Where 'west' was promoted, at the place where we were demoted.
+fn of_west() -> Lineage {
+    past(&[(2, 500)], 35)
+}
+
+fn says(name: &str, promise: u64, lsn: u64) -> Evidence {
+    let position = Some(Position::new(Term(0), Lsn(lsn)));
+    Evidence {
+        member: id(name),
+        promise: Term(promise),
+        resigned: Term(0),
+        position,
+        lineage: of_west(),
+        time_fenced: false,
+    }
+}
+
+fn follow(term: u64, sysid: u64, rewinds_below: u32) -> Step {
+    let source = Source { cluster: "west".into(), sysid, ..Source::default() };
+    Step::Follow { term: Term(term), source, rewinds_below: Timeline(rewinds_below) }
+}
+
+fn demoting() -> ClusterState {
+    step(&ClusterState { cluster: "shop".into(), sysid: 7, ..state() }, follow(1, 7, 0))
+        .expect("it may follow")
+}
+
+fn stopped(name: &str, resigned: u64) -> Step {
+    let position = Some(Position::new(Term(1), Lsn(500)));
+    Step::Demoted(Evidence { resigned: Term(resigned), position, lineage: past(&[], 2), ..says(name, 0, 0) })
+}
+
+/// In term 2; its own writes ended at 500 on timeline 2.
+fn following() -> ClusterState {
+    step(&demoting(), stopped("n1", 1)).expect("its leader has resigned")
+}
+
+/// In term 3; all up to 900 is to be kept.
+fn promoting() -> ClusterState {
+    let order =
+        Order { least: Point { timeline: Timeline(35), lsn: Lsn(900) }, end: SourceEnd::Unknown, fork: None };
+    step(&following(), Step::Promote { term: Term(2), order }).expect("it may be promoted")
+}
+
+fn take_over(promise: u64, lsn: u64) -> Step {
+    let rule = Rule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
+    Step::TakeOver { leader: says("n1", promise, lsn), rule }
+}
+
+fn stuck(term: u64) -> Change {
+    Change::BeginTerm { term: Term(term), trigger: Trigger::Stuck { phase: Phase::Elected, waited_ms: 9000 } }
+}
+
+fn server(lineage: Lineage, end: u64) -> ServerReport {
+    ServerReport {
+        state: ServerState::Standby,
+        lineage,
+        end: Lsn(end),
+        replay: Lsn(end),
+        ..ServerReport::default()
+    }
+}
+
+fn leader(lineage: Lineage, end: u64) -> Sight {
+    Sight { primary: true, checkpointed: true, lineage, end: Lsn(end), ..Sight::default() }
+}
+
+#[test]
+fn only_the_leaders_resignation_ends_a_demotion() {
+    assert_eq!(step(&demoting(), stopped("n1", 0)), Err("TAN0111"));
+    assert_eq!(step(&demoting(), stopped("n2", 1)), Err("TAN0111"));
+    let trigger = Trigger::Operator { to: None, accept_loss: [].into() };
+    let failed_over = ask(&demoting(), Change::BeginTerm { term: Term(2), trigger });
+    assert!(failed_over.is_ok_and(|s| s.is_demoting()), "the next leader finds the same order");
+}
+
+#[test]
+fn another_database_is_not_followed() {
+    assert_eq!(step(&following(), follow(2, 8, 0)), Err("TAN0191"));
+}
+
+#[test]
+fn nobody_is_elected_but_on_the_operators_terms() {
+    assert_eq!(ask(&following(), stuck(3)), Err("TAN0190"));
+    assert_eq!(step(&following(), take_over(2, 900)), Err("TAN0105"));
+    assert_eq!(step(&promoting(), take_over(2, 900)), Err("TAN0103"), "its stream was not cut");
+    assert_eq!(step(&promoting(), take_over(3, 899)), Err("TAN0107"));
+    let tli = step(&promoting(), take_over(3, 900)).map(|s| s.election().map(|e| e.tli));
+    assert_eq!(tli, Ok(Some(Timeline(68))), "the source goes on with 37, 39, …");
+}
+
+#[test]
+fn what_was_taken_over_outlives_a_leader_that_never_opened() {
+    let s = step(&promoting(), take_over(3, 900)).and_then(|s| ask(&s, stuck(4))).expect("n1 is given up");
+    let needed = recruited(&s, Term(4), &[says("n2", 4, 800), says("n3", 4, 700)]);
+    assert_eq!(needed, Ok(Position::new(Term(0), Lsn(900))));
+}
+
+#[test]
+fn a_promotion_says_what_it_loses() {
+    let state = following();
+    let report = Report { server: Some(server(of_west(), 900)), ..Report::first(id("n1")) };
+    let reports = BTreeMap::from([(node("n1"), (report, 0))]);
+    let check = |look: Look, force, words: &str| {
+        let said = forecast::promote(Scene { state: &state, reports: &reports }, &look, force);
+        let said = said.map_or_else(|why| why.code.to_string(), |(_, loss)| loss);
+        assert!(said.contains(words), "{said}");
+    };
+    let demoted = |source: &str, end| {
+        let last_write = Some(Point { timeline: Timeline(35), lsn: Lsn(end) });
+        Ok(Sight {
+            primary: false,
+            notice: Some(Notice { source: source.into(), last_write }),
+            ..leader(of_west(), 900)
+        })
+    };
+    check(demoted("shop", 900), false, "nothing is lost");
+    check(demoted("shop", 950), false, "TAN0696");
+    check(demoted("shop", 950), true, "50 bytes of WAL are lost, from 0/384 to 0/3B6");
+    check(demoted("a third", 900), false, "TAN0694");
+    check(Ok(Sight { primary: false, ..leader(of_west(), 900) }), false, "TAN0694");
+    check(Ok(leader(past(&[(2, 500), (35, 800)], 37), 1000)), true, "beyond 0/320 is lost: 200 bytes");
+    check(Err("no route".into()), false, "unknown beyond 0/384");
+}
+
+/// What n2, which may be rebuilt, does a minute after it saw this; `busy`: n1 is being rebuilt.
+fn verdict(mut state: ClusterState, own: ServerReport, sight: Sight, busy: bool) -> Verdict {
+    let rebuilt = state.members.iter_mut().filter(|(n, _)| busy || **n == node("n2"));
+    rebuilt.for_each(|(_, m)| m.state = MemberState::Clone);
+    let vows = Vows { member: Some(id("n2")), ..Vows::default() };
+    let mut n2 = Controller::new(Facts::new(node("n2"), 1, Kind::Data, vows));
+    let looked = Event::Looked(state.ctl.term, Box::new(Ok(sight.clone())));
+    for event in [Event::State(Arc::new(state)), Event::Probed(Box::new(own), None), looked] {
+        n2.step(at(0), 0, event);
+    }
+    n2.step(
+        at(60_000),
+        0,
+        Event::Heard(Box::new(Report { source: Some(Ok(sight)), ..Report::first(id("n1")) })),
+    );
+    decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
+}
+
+fn deed(verdict: Verdict) -> Option<Deed> {
+    if let Some(Action::Track { deed, .. }) = verdict.action { Some(deed) } else { None }
+}
+
+#[test]
+fn a_member_is_rebuilt_only_where_it_has_to_be_and_in_its_turn() {
+    let does = |end, sight, busy| deed(verdict(following(), server(of_west(), end), sight, busy));
+    let failed_over = || leader(past(&[(2, 500), (35, 800)], 37), 1000);
+    assert_eq!(does(900, failed_over(), false), Some(Deed::Rewind));
+    assert_eq!(does(900, failed_over(), true), Some(Deed::Stream));
+    assert_eq!(does(800, failed_over(), false), Some(Deed::Restart), "it waits for an unfinished record");
+    assert_eq!(does(900, leader(past(&[], 2), 2000), false), Some(Deed::Stream), "a deposed leader");
+    assert_eq!(does(900, Sight { oldest: Lsn(950), ..leader(of_west(), 1000) }, false), Some(Deed::Clone));
+}
+
+#[test]
+fn own_writes_and_long_stretches_are_given_up_only_by_an_operator() {
+    let own_writes = (server(past(&[], 2), 500), leader(past(&[(2, 400)], 35), 1000));
+    let source_restored = (server(of_west(), 1 << 30), leader(past(&[(2, 500), (35, 800)], 37), 1000));
+    for (own, sight) in [own_writes, source_restored] {
+        let waits = verdict(following(), own.clone(), sight.clone(), false).waiting;
+        assert!(matches!(waits, Some(Waiting::Operator(_))), "{waits:?}");
+        let agreed =
+            step(&following(), follow(2, 7, sight.lineage.timeline.0)).expect("it may go on following");
+        assert_eq!(deed(verdict(agreed, own, sight, false)), Some(Deed::Rewind));
+    }
+}
