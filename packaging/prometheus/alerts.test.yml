@@ -74,6 +74,18 @@ tests:
           - { labels: '{alertname="TanistNoFailureSurvivable"}', value: 1 }
           - { labels: '{alertname="TanistStandbyNotStreaming",member="n3"}', value: 1 }
 
+  - name: a standby cluster takes no writes, which is no news; that it gets no WAL is
+    interval: 15s
+    input_series:
+      - { series: 'tanist_writable{cluster="west",node="n1"}', values: '0x100' }
+      - { series: 'tanist_phase{cluster="west",node="n1",phase="following"}', values: '1x100' }
+      - { series: 'tanist_member_state{cluster="west",node="n1",member="n1",role="standby",state="waiting"}', values: '1x100' }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="TanistStandbyNotStreaming"}', value: 1 }
+
   - name: two hosts never survive the loss of one, which is no news
     interval: 15s
     input_series:

@@ -8,7 +8,7 @@ groups:
   - name: tanist
     rules:
       - alert: TanistNotWritable
-        expr: max by (cluster) (tanist_writable) == 0
+        expr: max by (cluster) (tanist_writable) == 0 unless on (cluster) tanist_phase{phase="following"} == 1
         for: 30s
         labels:
           severity: critical
@@ -61,7 +61,7 @@ groups:
         expr: >-
           max by (cluster, member) (
             tanist_member_state{role="standby", state!~"streaming|cloning|rewinding"}
-            and on (cluster, node) tanist_role{role="leader"} == 1
+            and on (cluster, node) (tanist_role{role="leader"} == 1 or tanist_phase{phase="following"} == 1)
           ) == 1
         for: 10m
         labels:
