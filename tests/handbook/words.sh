@@ -36,3 +36,7 @@ forget_log() { : >/var/log/tanist.log; }
 # Whether another agent runs here than at `note_agent`.
 reloaded() { [ "$(pgrep -f 'tanist [a]gent' || echo "$agent")" != "$agent" ]; }
 note_agent() { agent=$(pgrep -f 'tanist [a]gent'); }
+
+# For a second cluster: a host's one-time token, and that so many members stream.
+token_for() { tanist member add "$1" --json | grep -o '"token":"[^"]*' | cut -d'"' -f4; }
+wait_until_streaming() { wait_until_printed "^$1\$" eval "tanist status | grep -c 'standby  *streaming'"; }
