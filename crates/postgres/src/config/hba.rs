@@ -146,13 +146,13 @@ pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> S
         format!("local    all          {SUPERUSER}  {own}"),
         format!("local    replication  {SUPERUSER}  {own}"),
         format!("local    postgres     {MONITOR}  {scram}"),
-        format!("local    all,replication  {ours}  reject"),
+        format!("local    all,replication  {ours},+{LINKS}  reject"),
         format!("{host}  replication  {REPLICATION}  all  {scram}"),
         // As which standbys of PostgreSQL 17 and newer read the leader's list of slots.
         format!("{host}  postgres     {ours}  all  {scram}"),
         // Nobody, until a link is made for a standby cluster.
         format!("{host}  replication,postgres  +{LINKS}  all  {scram}"),
-        format!("host     all,replication  {ours}  all  reject"),
+        format!("host     all,replication  {ours},+{LINKS}  all  reject"),
     ];
     let last =
         [format!("local    all          all  {scram}"), format!("{host}  all          all  all  {scram}")];

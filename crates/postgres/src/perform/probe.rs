@@ -56,6 +56,7 @@ const BEFORE_THE_STREAM: [&str; 3] =
     ["WalReceiverUpstreamCatchup", "LibPQWalReceiverReceive", "LibPQWalReceiverConnect"];
 
 const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
+    r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
     (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
     (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag, \
     (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep') AS waiters \
@@ -125,6 +126,14 @@ impl Hands {
         // Both in one question: each costs two processes a wake-up.
         let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
         let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        // PostgreSQL counts whoever gives a member's name, whatever its role.
+        for pid in standbys.iter().filter(|r| is_impostor(r)).filter_map(|r| read::<u32>(r, "pid")) {
+            tracing::warn!(
+                pid,
+                "a link's role acknowledges commits under a member's name; its walsender is ended"
+            );
+            sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
+        }
         let asked = if text(row, "standby") == Some("t") {
             self.standby(row).await
         } else {
@@ -188,7 +197,8 @@ impl Hands {
             ..ServerReport::default()
         };
         let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
-        let mut standbys: Vec<StandbyProgress> = rows.iter().filter_map(progress).collect();
+        let mut standbys: Vec<StandbyProgress> =
+            rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
         if !self.site.programs.differences.reply_time {
             self.replies
                 .lock()
@@ -246,6 +256,10 @@ impl Hands {
     pub fn lineage(&self) -> Lineage {
         self.newest_lineage(Timeline(0)).unwrap_or_default()
     }
+}
+
+fn is_impostor(row: &SimpleQueryRow) -> bool {
+    text(row, "acknowledges_as").is_some_and(crate::roles::is_of_a_link)
 }
 
 fn trouble(state: ServerState, postmaster_pid: u32, why: String) -> Probe {
