@@ -29,6 +29,8 @@ pub enum Needs {
     Status,
     /// The answer of a member at least.
     Hosts,
+    /// The same, of a cluster whose roles have its own passwords.
+    Logins,
     /// The answer of the leader's server.
     Leader,
 }
@@ -38,11 +40,16 @@ impl Needs {
     #[must_use]
     pub fn missing(self, facts: &Facts) -> Option<String> {
         match self {
-            Needs::Hosts if facts.hosts.is_empty() => Some("no member could be examined".to_string()),
+            Needs::Logins if facts.status.source.is_some() => {
+                Some("a standby cluster's roles have the source's passwords until it is promoted".to_string())
+            }
+            Needs::Hosts | Needs::Logins if facts.hosts.is_empty() => {
+                Some("no member could be examined".to_string())
+            }
             Needs::Leader if facts.leader().is_none() => {
                 Some("there is no answer of the leader's server".to_string())
             }
-            Needs::Status | Needs::Hosts | Needs::Leader => None,
+            Needs::Status | Needs::Hosts | Needs::Logins | Needs::Leader => None,
         }
     }
 }
@@ -67,7 +74,7 @@ pub const ALL: [Check; 32] = [
     check("somebody who could lead next", Needs::Status, margin::successor),
     check("enough voters for one to fail", Needs::Status, margin::voters),
     check("enough standbys for one to fail", Needs::Status, margin::acknowledgements),
-    check("logins between members, each tried", Needs::Hosts, logins::logins),
+    check("logins between members, each tried", Needs::Logins, logins::logins),
     check("configuration files", Needs::Hosts, files::errors),
     check("libraries that servers load at their start", Needs::Hosts, files::libraries),
     check("settings that a standby must not have lower", Needs::Hosts, parameters::uneven),
