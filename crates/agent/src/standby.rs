@@ -7,17 +7,19 @@
 
 mod deeds;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::standby::Link;
 use cluster::command::Kind;
-use cluster::standby::{Look, Notice, Source, Stage};
+use cluster::standby::{Follows, Look, Notice, Source, Stage};
 use cluster::{ClusterState, NodeId};
 use failover::Event;
-use failover::standby::forecast::best;
-use postgres::perform::{Access, Hands, NOTICE};
+pub use failover::standby::forecast::UNCONFIRMED;
+use failover::standby::forecast::gather;
+use postgres::perform::{Access, Hands};
 use postgres::secrets::Password;
 use postgres::{NodeDir, RunAs, durable};
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,8 @@ use crate::token::sha256;
 
 /// Between two looks at the source.
 const LOOK: Duration = Duration::from_secs(2);
+/// Between two questions whether the own server has withdrawn its notice.
+const WITHDRAWN: Duration = Duration::from_millis(200);
 /// Longest that the standbys may take to have a link's role.
 const ROLE_LIMIT: Duration = Duration::from_secs(2);
 
@@ -88,10 +92,11 @@ pub(crate) fn password(hands: &Hands, source: &Source) -> Result<Password, Strin
 }
 
 /// The setting by which another cluster learns that this one takes no writes, and will not by itself.
-pub(crate) fn notice(state: &ClusterState) -> Option<(String, String)> {
+pub(crate) fn notice(state: &ClusterState) -> Option<String> {
     let follows = state.standby().filter(|f| f.stage == Stage::Following)?;
-    let notice = Notice { source: follows.source.cluster.clone(), last_write: follows.last_write };
-    Some((NOTICE.to_string(), json!(notice).to_string()))
+    let servers = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat()).count();
+    let notice = Notice { source: follows.source.cluster.clone(), last_write: follows.last_write, servers };
+    Some(json!(notice).to_string())
 }
 
 /// The answer to a member's question.
@@ -132,12 +137,16 @@ pub(crate) async fn watch(callee: Callee, store: Store, events: mpsc::UnboundedS
     let (mut agreed, mut proxy) = (store.watch(), None);
     loop {
         let Ok(state) = agreed.wait_for(|s| s.standby().is_some()).await.map(|s| s.clone()) else { return };
-        let Some(source) = state.standby().map(|f| &f.source) else { continue };
-        fetch_password(&callee, &state, source).await;
+        let Some(follows) = state.standby() else { continue };
+        fetch_password(&callee, &state, &follows.source).await;
         if callee.certificates.config.kind == Kind::Data {
-            let look = look_again(&callee.hands, source, proxy.take()).await;
-            proxy = look.as_ref().ok().map(|sight| sight.address.clone());
-            let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+            tokio::select! {
+                look = look_in_stage(&callee.hands, follows, proxy.take()) => {
+                    proxy = look.as_ref().ok().map(|sight| sight.address.clone());
+                    let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+                }
+                _ = agreed.wait_for(|s| s.ctl.term != state.ctl.term || s.standby().is_none()) => {}
+            }
         }
         let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
         if agreed.borrow().standby().is_none() {
@@ -158,6 +167,19 @@ async fn fetch_password(callee: &Callee, state: &ClusterState, source: &Source) 
     }
 }
 
+/// In a promotion a look counts only once the source could see ours (`failover::standby`). The end of the
+/// promotion bounds that wait.
+async fn look_in_stage(hands: &Arc<Hands>, follows: &Follows, proxy: Option<String>) -> Look {
+    if follows.stage == Stage::Following {
+        return look_again(hands, &follows.source, proxy).await;
+    }
+    while !hands.has_withdrawn().await.unwrap_or(false) {
+        tokio::time::sleep(WITHDRAWN).await;
+    }
+    // Only servers confirm a demotion, and proxies without a leader would keep us waiting.
+    look_again(hands, &Source { proxies: Vec::new(), ..follows.source.clone() }, None).await
+}
+
 /// A proxy that answered `before` is kept: the stream moves with it.
 async fn look_again(hands: &Arc<Hands>, source: &Source, before: Option<String>) -> Look {
     let access = hands.access("source-look", source, &password(hands, source)?).map_err(|e| e.to_string())?;
@@ -171,21 +193,19 @@ async fn look_again(hands: &Arc<Hands>, source: &Source, before: Option<String>)
 
 /// The leader by the first proxy that leads to one; else the best of what the servers say themselves.
 async fn look_everywhere(hands: &Arc<Hands>, access: &Access, source: &Source) -> Look {
-    let (mut asked, mut looks) = (JoinSet::new(), Vec::new());
+    let (mut asked, mut looks) = (JoinSet::new(), BTreeMap::new());
     for address in source.proxies.iter().chain(&source.servers) {
         let address = address.clone();
         let (hands, access, sysid) = (hands.clone(), access.clone(), source.sysid);
-        asked.spawn(async move { look_at(&hands, &access, sysid, &address).await });
+        asked.spawn(async move { (look_at(&hands, &access, sysid, &address).await, address) });
     }
     while let Some(look) = asked.join_next().await {
         match look.map_err(|e| e.to_string())? {
-            Ok(sight) if sight.primary && source.proxies.contains(&sight.address) => return Ok(sight),
-            look => looks.push(look),
+            (Ok(sight), _) if sight.primary && source.proxies.contains(&sight.address) => return Ok(sight),
+            (look, address) => drop(looks.insert(address, look)),
         }
     }
-    // Of equals the same each time, and a server's refusal before the silence of another.
-    looks.sort_by_key(|look| look.clone().map(|s| s.address).map_err(|why| (why.contains("FATAL"), why)));
-    best(looks)
+    gather(source, &looks)
 }
 
 async fn look_at(hands: &Hands, access: &Access, sysid: u64, address: &str) -> Look {

@@ -320,6 +320,7 @@ fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, 
     let programs = if config.kind == Kind::Data { Programs::find(&bin_dir)? } else { Programs::none() };
     dir.create(run_as)?;
     let server = ServerConfig {
+        notice: None,
         node: config.name.to_string(),
         listen,
         port,
@@ -456,7 +457,7 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             let mut server = hands.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
-            server.parameters.extend(standby::notice(&now));
+            server.notice = standby::notice(&now);
             (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
             server.promotion = now.settings.promotion;
             // Whoever is elected replays at once all that it has, whatever it is tagged with.

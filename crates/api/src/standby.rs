@@ -66,7 +66,7 @@ pub struct FollowBody {
     pub link: Link,
     /// Give up what only this cluster has.
     pub rewind: bool,
-    /// Also where the source can't be asked.
+    /// Also where the source can't be asked or is far behind, or a promotion is under way.
     pub force: bool,
     /// Only say what would happen.
     pub dry_run: bool,
@@ -89,7 +89,7 @@ pub struct PromoteBody {
 pub struct SourceStatus {
     /// Name of that cluster.
     pub cluster: String,
-    /// `writable`, `demoted`, `leaderless` or `unreachable`.
+    /// `writable`, `demoted`, `leaderless`, `unreachable` or `not asked yet`.
     pub state: String,
     /// Where it answered.
     pub address: Option<String>,
@@ -134,16 +134,17 @@ pub(crate) fn amend(
     }
     let source = SourceStatus {
         cluster: name.clone(),
-        state: state_of(sight).to_string(),
+        state: state_of(sight, fresh().any(|r| r.source.is_some())).to_string(),
         address: sight.map(|s| s.address.clone()),
         promoting: follows.stage != Stage::Following,
     };
     Status { phase: "following".to_string(), degraded: false, source: Some(source), ..status }
 }
 
-fn state_of(sight: Option<&Sight>) -> &'static str {
+fn state_of(sight: Option<&Sight>, asked: bool) -> &'static str {
     match sight {
-        None => "unreachable",
+        None if asked => "unreachable",
+        None => "not asked yet",
         Some(s) if s.primary => "writable",
         Some(s) if s.notice.is_some() => "demoted",
         Some(_) => "leaderless",
@@ -156,5 +157,15 @@ fn no_wal(report: &Report, source: &str, why: &str) -> Problem {
         code: "TAN0690".to_string(),
         what: format!("{} does not stream from '{source}': {why}", report.member.node),
         advice: "look at that cluster and at the line to it; 'tanist site promote --dry-run' says what taking over would lose".to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_is_unreachable_only_once_it_was_asked() {
+        assert_eq!([state_of(None, false), state_of(None, true)], ["not asked yet", "unreachable"]);
     }
 }

@@ -166,6 +166,10 @@ pub struct Sight {
     pub end: Lsn,
     /// Its cluster is a standby cluster.
     pub notice: Option<Notice>,
+    /// Every server of its cluster showed that same notice.
+    pub unanimous: bool,
+    /// It has a walreceiver that has logged in.
+    pub streams: bool,
 }
 
 /// What the servers of a standby cluster tell whoever asks by SQL.
@@ -175,6 +179,16 @@ pub struct Notice {
     pub source: String,
     /// See `Follows::last_write`.
     pub last_write: Option<Point>,
+    /// How many servers its own cluster has.
+    pub servers: usize,
+}
+
+impl Follows {
+    /// Whether a promotion from `timeline` takes the cluster's own demotion back.
+    #[must_use]
+    pub fn reopens(&self, timeline: Timeline) -> bool {
+        self.last_write.is_some_and(|last| last.timeline == timeline)
+    }
 }
 
 impl Sight {
@@ -266,7 +280,7 @@ pub enum News {
 impl fmt::Display for News {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            News::Follows(source) => write!(f, "an operator wants this cluster to follow '{source}'"),
+            News::Follows(source) => write!(f, "this cluster is to follow '{source}'"),
             News::Demoted(end) => write!(f, "this cluster was demoted: its writes ended at {end}"),
             News::Asked => f.write_str("an operator wants this cluster promoted"),
             News::Promoted(how) => write!(f, "this cluster follows '{}' no longer; {how}", how.source),

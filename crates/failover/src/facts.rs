@@ -61,6 +61,8 @@ pub struct Facts {
     pub rebuilt: Term,
     /// The cluster that ours follows, if any.
     pub tracking: Tracking,
+    /// It has been a voter, and not quarantined since: its copy is worth keeping.
+    pub sound: bool,
     /// Last failures by kind of action.
     pub failures: BTreeMap<&'static str, Failure>,
     /// Long work under way.
@@ -105,6 +107,7 @@ impl Facts {
             took_turn: Term(0),
             rebuilt: Term(0),
             tracking: Tracking::default(),
+            sound: false,
             failures: BTreeMap::new(),
             progress: None,
         }
@@ -138,6 +141,9 @@ impl Facts {
         let standing = state.members.get(&self.node).map(|m| &m.state);
         if standing == Some(&MemberState::Voter) {
             self.rebuilt = Term(0);
+        }
+        if !matches!(standing, Some(MemberState::Clone | MemberState::Catchup)) {
+            self.sound = standing == Some(&MemberState::Voter);
         }
         if before.standby().is_some() && before.ctl != state.ctl {
             // How long nothing came from one source says nothing of the next, or of a leader.

@@ -110,6 +110,8 @@ pub enum Unwise {
     },
     /// A copy is to be made anew whose member commits can't do without.
     Needed(Needed),
+    /// A standby cluster would lose by it.
+    Standby(crate::standby::forecast::Objection),
     /// Commits would have to wait for a server that is to be restarted.
     Awaited {
         /// Whose.
@@ -151,6 +153,7 @@ impl Unwise {
             Unwise::Alive { .. } => "TAN0123",
             Unwise::WouldLose(_) => "TAN0617",
             Unwise::NoMajority { .. } => "TAN0124",
+            Unwise::Standby(why) => why.code,
             Unwise::Needed(_) => "TAN0625",
             Unwise::Awaited { .. } => "TAN0633",
         }
@@ -160,6 +163,7 @@ impl Unwise {
     #[must_use]
     pub fn advice(&self) -> alloc::string::String {
         match self {
+            Unwise::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
             Unwise::Needed(needed) => needed.advice(),
             Unwise::Awaited { .. } => {
                 "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
@@ -192,6 +196,7 @@ impl fmt::Display for Unwise {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Unwise::Refused(why) => write!(f, "{why}"),
+            Unwise::Standby(why) => f.write_str(&why.what),
             Unwise::Needed(needed) => write!(f, "{needed}"),
             Unwise::Awaited { node, there, needed } => write!(
                 f,

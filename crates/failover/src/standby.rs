@@ -14,7 +14,7 @@ use core::time::Duration;
 
 use cluster::command::{Change, Evidence, Kind, Member, MemberState};
 use cluster::report::ServerState;
-use cluster::standby::{Order, Point, Stage, Step};
+use cluster::standby::{Follows, Order, Point, SourceEnd, Stage, Step};
 use cluster::state::Phase;
 use cluster::{Action, Durability, MemberId, Rule};
 
@@ -36,9 +36,7 @@ pub(crate) fn follow(view: &View<'_>) -> Option<Verdict> {
     Some(match follows.stage {
         Stage::Following if view.me.kind == Kind::Data => track::track(view, follows),
         _ if election::must_recruit(view) => Verdict::act(view, Action::Recruit { term }),
-        Stage::Promoting(order) if election::is_our_turn(view) => {
-            take_over(view, order).map_or(Verdict::wait(Waiting::Candidate), Verdict::ask)
-        }
+        Stage::Promoting(order) if election::is_our_turn(view) => conclude(view, follows, order),
         Stage::Promoting(_) | Stage::Following | Stage::Demoting => Verdict::default(),
     })
 }
@@ -69,6 +67,19 @@ pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
         return Some(Verdict::ask(Change::Standby(Step::Demoted(said))));
     }
     scanned.is_none().then(|| Verdict::act(view, Action::Recruit { term: term.next() }))
+}
+
+/// Two clusters that follow each other may be promoted at once. A look of this term was begun after our
+/// server withdrew its notice, so at least one of the two misses the other's, and goes back to following.
+fn conclude(view: &View<'_>, follows: &Follows, order: Order) -> Verdict {
+    if let SourceEnd::Final(_) = order.end {
+        let Some(look) = &view.me.tracking.look else { return Verdict::wait(Waiting::Source) };
+        if forecast::source_end(view.state, follows, look) != order.end {
+            let (source, rewinds_below) = (follows.source.clone(), follows.rewinds_below);
+            return Verdict::ask(Change::Standby(Step::Follow { term: view.term(), source, rewinds_below }));
+        }
+    }
+    take_over(view, order).map_or(Verdict::wait(Waiting::Candidate), Verdict::ask)
 }
 
 fn take_over(view: &View<'_>, order: Order) -> Option<Change> {

@@ -47,6 +47,8 @@ pub enum Waiting {
     Reads,
     /// Members of a standby cluster are rebuilt one at a time.
     Rebuilt(NodeId),
+    /// The cluster that ours follows must answer.
+    Source,
     /// The successor of a switchover must take over.
     Successor(NodeId),
     /// The leader is silent, and others must agree.
@@ -76,6 +78,7 @@ impl fmt::Display for Waiting {
             Waiting::LeaderCheckpoint => f.write_str("for the leader's first checkpoint"),
             Waiting::Reads => f.write_str("for reads to end that rest on the rule before"),
             Waiting::Lease => f.write_str("for a first read of the store, from which its lease runs"),
+            Waiting::Source => f.write_str("for the cluster that it follows"),
             Waiting::Rebuilt(node) => write!(f, "for {node} to be rebuilt first"),
             Waiting::Successor(node) => write!(f, "for {node} to take over"),
             Waiting::OthersToMiss { leader } => write!(f, "for others to say whether they miss {leader} too"),

@@ -57,6 +57,8 @@ pub struct Tls {
 /// What the host's configuration and the cluster's settings say about our server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerConfig {
+    /// What a server of a standby cluster shows in `tanist.follows`.
+    pub notice: Option<String>,
     /// The node's name, as `cluster_name`.
     pub node: String,
     /// Addresses to listen on.
@@ -145,11 +147,13 @@ impl ServerConfig {
     /// Every setting of `tanist.conf`, by who says so; of two with one name the later counts.
     #[must_use]
     pub fn sections(&self, dir: &NodeDir, differences: &Differences, host: Host) -> [Section; 3] {
+        let mut owned = parameters::owned(self, dir, differences);
+        owned.extend(self.notice.clone().map(|notice| (crate::perform::NOTICE.to_string(), notice)));
         let clusters = self.parameters.clone().into_iter().collect();
         [
             ("defaults", parameters::defaults(self, differences, host)),
             ("cluster-wide parameters", clusters),
-            ("what Tanist insists on", parameters::owned(self, dir, differences)),
+            ("what Tanist insists on", owned),
         ]
     }
 
@@ -231,6 +235,7 @@ pub(crate) mod tests {
 
     pub(crate) fn config() -> ServerConfig {
         ServerConfig {
+            notice: None,
             node: "n1".to_string(),
             listen: vec!["127.0.0.1".to_string()],
             port: 5501,

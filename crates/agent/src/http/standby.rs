@@ -15,7 +15,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command, Kind};
-use cluster::standby::{Look, Source, SourceEnd, Step};
+use cluster::standby::{Look, Source, Step};
 use cluster::state::Phase;
 use cluster::{ClusterState, Settings, Timeline};
 use failover::forecast::ALIVE_MS;
@@ -62,6 +62,12 @@ pub(super) async fn link(State(desk): State<Desk>, headers: HeaderMap, bytes: By
     }
     let (role, password) = match state.standby() {
         // It can make no role; the one that it follows by is in its copy too.
+        Some(f) if asked.renew || asked.name != f.source.cluster => {
+            let source = &f.source.cluster;
+            return Err(no_link(format!(
+                "a standby cluster makes and renews no role, and gives a link only to its source; ask on '{source}'"
+            )));
+        }
         Some(f) => {
             (f.source.role.clone(), standby::password(&desk.callee.hands, &f.source).map_err(no_link)?)
         }
@@ -136,10 +142,11 @@ pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     if source.cluster == state.cluster {
         return Err(unfit("it leads to this cluster itself".into()));
     }
+    let calls_off = forecast::calls_off(state, force).map_err(objected)?;
     let look = look(&desk, state, source, &link.password).await?;
     let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
     let cost = match look {
-        Ok(sight) => forecast::follow(scene(&picture), source, &sight, rewind).map_err(objected)?,
+        Ok(sight) => forecast::follow(scene(&picture), source, &sight, rewind, force).map_err(objected)?,
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
             let what = format!("'{}' can't be asked: {why}", source.cluster);
@@ -150,7 +157,8 @@ pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: 
             ));
         }
     };
-    let said = format!("'{}' takes no writes and follows '{}': {cost}", state.cluster, source.cluster);
+    let also = if calls_off { "; its promotion is called off" } else { "" };
+    let said = format!("'{}' takes no writes and follows '{}': {cost}{also}", state.cluster, source.cluster);
     if dry_run {
         return Ok(done(state, format!("It would be done: {said}"), true));
     }
@@ -177,11 +185,20 @@ pub(super) async fn promote(State(desk): State<Desk>, headers: HeaderMap, bytes:
     if asked.dry_run {
         return Ok(done(&state, format!("It would be promoted: {loss}"), true));
     }
-    let whole = matches!(order.end, SourceEnd::Final(end) if end <= order.fork.unwrap_or(order.least.lsn));
-    if !whole && !asked.accept_loss {
+    if forecast::needs_consent(&state, order) && !asked.accept_loss {
         return Err(refuse(LOSES, &loss, "--yes accepts that"));
     }
-    let state = submit(&desk, Change::Standby(Step::Promote { term: state.ctl.term, order })).await?;
+    let term = state.ctl.term;
+    let state = submit(&desk, Change::Standby(Step::Promote { term, order })).await.map_err(|answer| {
+        if answer.status() != StatusCode::CONFLICT || desk.store.watch().borrow().ctl.term == term {
+            return answer;
+        }
+        refuse(
+            "TAN0698",
+            "another 'site promote' or 'site follow' came first",
+            "'tanist status' shows what came of it",
+        )
+    })?;
     Ok(done(&state, format!("it is being promoted: {loss}"), false))
 }
 

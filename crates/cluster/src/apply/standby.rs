@@ -121,6 +121,7 @@ fn promote(s: &mut ClusterState, c: &Command, order: Order) -> Result<(), Refuse
 
 fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &Rule) -> Result<(), Refused> {
     let (term, leader, parent_tli) = (s.ctl.term, &said.member, said.lineage.timeline);
+    let reopens = s.standby().is_some_and(|f| f.reopens(parent_tli));
     let Some(Follows { source, stage: Stage::Promoting(order), .. }) = s.follows.take().map(|f| *f) else {
         return Err(Refused::NoTrigger("nobody has asked for a promotion".into()));
     };
@@ -133,7 +134,9 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &Rule) ->
         let why = "it has less WAL than the operator was told would be kept".into();
         return Err(Refused::CandidateUnfit { node: leader.node.clone(), why });
     };
-    let (tli, base) = (timeline_after(parent_tli, s.tli_next), Position::new(Term(0), lsn));
+    // The odd distance from our own timeline is the other cluster's to take.
+    let tli = if reopens { Timeline(s.tli_next) } else { timeline_after(parent_tli, s.tli_next) };
+    let base = Position::new(Term(0), lsn);
     let (rule, node) = (rule.clone(), leader.node.clone());
     s.elections.push(Election {
         term,

@@ -101,7 +101,8 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
     let state = scene.state;
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
-    if state.standby().is_some() {
+    if let Some(follows) = state.standby() {
+        crate::standby::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
         return Ok(Remake::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);

@@ -1,16 +1,23 @@
 //! Whether a cluster may follow another, and what its promotion would lose: refused at once, or foretold.
 //!
-//! Never takes silence for a stop: only a source that says it was demoted has a known end.
+//! Never takes silence for a stop: only a source whose servers all say that it was demoted has a known end.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 
 use cluster::command::Member;
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby::{Look, Order, Point, Promoted, Sight, Source, SourceEnd};
-use cluster::{Lsn, NodeId};
+use cluster::standby::{Follows, Look, Order, Point, Promoted, Sight, Source, SourceEnd, Stage};
+use cluster::{ClusterState, Lsn, NodeId};
 
+use super::track::is_precious;
 use crate::forecast::{ALIVE_MS, Scene};
+
+/// Most WAL that a cluster may lack when its source is demoted for it: half of what is kept by default.
+const LAG_BYTES_MAX: u64 = 64 << 20;
+/// Said of a source without a leader; just after its demotion that passes.
+pub const UNCONFIRMED: &str = "not all of its servers say that it is demoted for this cluster";
 
 /// Why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +36,86 @@ fn object<T>(code: &'static str, what: String, advice: &'static str) -> Result<T
 
 /// Of several looks the one that knows most: a leader's, else that with the most WAL.
 pub fn best(looks: impl IntoIterator<Item = Look>) -> Look {
-    let rank =
-        |look: &Look| look.as_ref().ok().map(|s| (s.primary, s.lineage.timeline, s.end, s.notice.is_some()));
+    let rank = |look: &Look| {
+        let sight = look.as_ref().ok();
+        let known =
+            sight.map(|s| (s.primary, s.lineage.timeline, s.end, s.unanimous, s.notice.is_none(), s.streams));
+        (known, is_refusal(look))
+    };
     looks.into_iter().max_by_key(rank).unwrap_or_else(|| Err("nobody is there to ask".into()))
+}
+
+/// Somebody is there, and there was no login.
+fn is_refusal(look: &Look) -> bool {
+    look.as_ref().is_err_and(|why| why.contains("FATAL") || why.contains("certificate"))
+}
+
+/// One look out of the answers at each of the source's addresses.
+///
+/// A notice may be stale: any one server can be promoted alone, and the others need not have heard of it.
+/// So it takes all of them to confirm it, and one that answers without it voids it.
+pub fn gather(source: &Source, looks: &BTreeMap<String, Look>) -> Look {
+    let mut sight = best(looks.values().cloned())?;
+    let direct =
+        || looks.iter().filter(|(address, _)| source.servers.contains(address)).map(|(_, look)| look);
+    if direct().any(|look| is_refusal(look) || look.as_ref().is_ok_and(|s| s.notice.is_none())) {
+        sight.notice = None;
+    }
+    let same = direct().flatten().filter(|s| s.notice == sight.notice).count();
+    sight.unanimous = sight.notice.as_ref().is_some_and(|n| n.servers <= same);
+    Ok(sight)
+}
+
+/// Where the writes of both clusters ended, if this server says that the source follows us.
+fn claimed_end(state: &ClusterState, follows: &Follows, sight: &Sight) -> Option<Point> {
+    let notice = sight.notice.as_ref().filter(|n| !sight.primary && n.source == state.cluster)?;
+    notice.last_write.max(follows.last_write).filter(|last| sight.lineage.timeline <= last.timeline)
+}
+
+/// What a look proves of the end of the source's WAL.
+pub(super) fn source_end(state: &ClusterState, follows: &Follows, look: &Look) -> SourceEnd {
+    let Ok(sight) = look else { return SourceEnd::Unknown };
+    match claimed_end(state, follows, sight) {
+        Some(last) if sight.unanimous => SourceEnd::Final(last.lsn),
+        Some(_) => SourceEnd::Unknown,
+        None => SourceEnd::Moving(sight.end),
+    }
+}
+
+/// Whether `node` may give up its copy for a new one.
+pub(crate) fn reinit(scene: Scene<'_>, follows: &Follows, node: &NodeId) -> Result<(), Objection> {
+    let sound = scene.state.members.get(node).is_some_and(Member::is_data_voter);
+    // Of any other the member itself judges, when it can.
+    let Some((report, _)) = scene.reports.get(node).filter(|(_, age)| sound && *age < ALIVE_MS) else {
+        return Ok(());
+    };
+    let Some(server) = report.server.as_ref().filter(|s| s.state == ServerState::Standby) else {
+        return Ok(());
+    };
+    let name = &follows.source.cluster;
+    match report.source.iter().flatten().find(|s| s.primary) {
+        None => {
+            let what = format!("{node} reaches no leader of '{name}' to be copied from");
+            object("TAN0699", what, "Ask again when it does, or after 'tanist site promote'")
+        }
+        Some(sight) if is_precious(follows, sight, server) => {
+            let what = format!("{node} has writes that '{name}' lacks");
+            object("TAN0699", what, "'tanist site follow LINK --rewind' gives them up")
+        }
+        Some(_) => Ok(()),
+    }
+}
+
+/// Whether `site follow` would call off a promotion.
+///
+/// # Errors
+/// It would, and is not forced.
+pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, Objection> {
+    let promoting = state.standby().is_some_and(|f| f.stage != Stage::Following);
+    if promoting && !force {
+        return object("TAN0698", "this cluster is being promoted".into(), "--force calls that off");
+    }
+    Ok(promoting)
 }
 
 /// The servers that run, of those members that are heard and `count`.
@@ -54,7 +138,13 @@ fn replayed(server: &ServerReport) -> Point {
 ///
 /// # Errors
 /// This cluster has WAL that it would lose, or nobody would take writes.
-pub fn follow(scene: Scene<'_>, source: &Source, sight: &Sight, rewinds: bool) -> Result<String, Objection> {
+pub fn follow(
+    scene: Scene<'_>,
+    source: &Source,
+    sight: &Sight,
+    rewinds: bool,
+    force: bool,
+) -> Result<String, Objection> {
     let (name, writes) = (&source.cluster, scene.state.standby().is_none());
     let Some(own) = servers(scene, Member::is_data_voter).max_by_key(|s| replayed(s)) else {
         if writes {
@@ -64,8 +154,15 @@ pub fn follow(scene: Scene<'_>, source: &Source, sight: &Sight, rewinds: bool) -
     };
     let follows_us = sight.notice.as_ref().is_some_and(|n| n.source == scene.state.cluster);
     if follows_us && !sight.primary && sight.lineage.can_follow(sight.end, &own.lineage) {
+        let lag = own.replay.bytes_past(sight.end);
+        let lacks =
+            format!("lacks {lag} bytes of WAL{}", if sight.streams { "" } else { " and does not stream" });
+        if writes && !force && (lag > LAG_BYTES_MAX || !sight.streams) {
+            let advice = "Ask again when it has caught up; with --force nobody takes writes until it has";
+            return object("TAN0696", format!("'{name}' {lacks}"), advice);
+        }
         return Ok(format!(
-            "nothing is lost, and no writes are taken until 'tanist site promote' on '{name}'"
+            "nothing is lost, and no writes are taken until 'tanist site promote' on '{name}', which {lacks}"
         ));
     }
     let shared = sight.shared(&own.lineage, own.replay);
@@ -101,28 +198,12 @@ pub fn promote(scene: Scene<'_>, look: &Look, force: bool) -> Result<(Order, Str
         );
     };
     let (least, sight) = (replayed(own), look.as_ref().ok());
-    let notice =
-        sight.filter(|s| !s.primary).and_then(|s| s.notice.as_ref()).filter(|n| n.source == state.cluster);
-    let last_write = notice.and_then(|n| n.last_write).max(follows.last_write);
-    let end = match (sight, notice.and(last_write)) {
-        (_, Some(last)) => SourceEnd::Final(last.lsn),
-        (Some(sight), None) => SourceEnd::Moving(sight.end),
-        (None, None) => SourceEnd::Unknown,
-    };
+    let last_write = sight.and_then(|s| claimed_end(state, follows, s)).max(follows.last_write);
+    let end = source_end(state, follows, look);
     let fork = sight.filter(|s| s.has_left(&own.lineage, own.end)).map(|s| s.shared(&own.lineage, own.end));
     let loss =
         Promoted { term: state.ctl.term, source: name.clone(), shared: fork.unwrap_or(least.lsn), end };
-    let alive = match end {
-        SourceEnd::Moving(_) if sight.is_some_and(|s| s.primary) => Some("still takes writes"),
-        SourceEnd::Moving(_) => {
-            Some("runs and was not demoted for this cluster, so it may take writes again")
-        }
-        SourceEnd::Unknown if servers(scene, Member::is_data_voter).any(|s| s.streaming.is_some()) => {
-            Some("still sends WAL")
-        }
-        SourceEnd::Unknown | SourceEnd::Final(_) => None,
-    };
-    if let Some(how) = alive.filter(|_| !force) {
+    if let Some(how) = sign_of_life(scene, look, end).filter(|_| !force) {
         let advice = "Demote it first, with 'tanist site follow' there; with --force both take writes";
         return object("TAN0694", format!("'{name}' {how}"), advice);
     }
@@ -132,15 +213,40 @@ pub fn promote(scene: Scene<'_>, look: &Look, force: bool) -> Result<(Order, Str
             "there is WAL up to {}, and who may lead here has replayed it up to {}",
             most.lsn, least.lsn
         );
-        return object("TAN0696", what, "Ask again when it has caught up; --force gives the rest up");
+        let advice = "Ask again when it has caught up. If it can't, 'tanist site promote' on the demoted cluster opens that one again and loses nothing; --force here gives the rest up";
+        return object("TAN0696", what, advice);
     }
     let mut words = format!("{loss}");
-    if let Err(why) = look {
+    if end == SourceEnd::Unknown {
+        let why = look.as_ref().err().map_or(UNCONFIRMED, String::as_str);
         words += &format!(" ({why})");
         let silent = |n: &NodeId| scene.reports.get(n).is_none_or(|(_, age)| *age >= ALIVE_MS);
         for (node, _) in state.members.iter().filter(|(n, m)| m.is_data_voter() && silent(n)) {
             words += &format!("; {node} is not heard and may have more");
         }
     }
+    if follows.reopens(least.timeline) {
+        words += &format!("; this takes its demotion back, so '{name}' must not be promoted");
+    }
     Ok((Order { least, end, fork }, words))
+}
+
+/// Whether an operator has to confirm that order: all but the second half of a planned move.
+#[must_use]
+pub fn needs_consent(state: &ClusterState, order: Order) -> bool {
+    let whole = matches!(order.end, SourceEnd::Final(end) if end <= order.fork.unwrap_or(order.least.lsn));
+    !whole || state.standby().is_some_and(|f| f.reopens(order.least.timeline))
+}
+
+/// Why the source may take writes, in words.
+fn sign_of_life(scene: Scene<'_>, look: &Look, end: SourceEnd) -> Option<String> {
+    match look {
+        Ok(sight) if sight.primary => Some("still takes writes".into()),
+        Ok(_) => matches!(end, SourceEnd::Moving(_))
+            .then(|| format!("runs and may take writes again: {UNCONFIRMED}")),
+        Err(why) if is_refusal(look) => Some(format!("answers, so it may take writes ({why})")),
+        Err(_) => servers(scene, Member::is_data_voter)
+            .any(|s| s.streaming.is_some())
+            .then(|| "still sends WAL".into()),
+    }
 }

@@ -100,9 +100,11 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
         };
     }
     let mut verdict = stream(view, follows, record, server).map(act).unwrap_or_default();
+    // Catching up would end the order to be made anew.
+    let queued = record.reinit && matches!(waiting, Some(Waiting::Rebuilt(_)));
     verdict.waiting = waiting.or(verdict.waiting);
     // One that takes connections is consistent, and that is all that a promotion asks of it.
-    if server.state == ServerState::Standby {
+    if server.state == ServerState::Standby && !queued {
         let steps = [(MemberState::Clone, MemberState::Catchup), (MemberState::Catchup, MemberState::Voter)];
         verdict.command = steps.into_iter().find(|(from, _)| *from == record.state).map(|(_, to)| stand(to));
     }
@@ -151,15 +153,21 @@ fn rebuild(
     server: &ServerReport,
 ) -> Result<Option<Deed>, Waiting> {
     let fresh = view.me.rebuilt == view.term();
-    if server.state == ServerState::Empty || view.me.vows.rebuilding.is_some() || (record.reinit && !fresh) {
+    let asked = record.reinit && !fresh;
+    let unable = view.me.failures.get("follow-source").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX);
+    let foreign = ![0, view.state.sysid].contains(&server.sysid);
+    let useless = !view.me.sound || unable || server.unfit || foreign;
+    if server.state == ServerState::Empty || view.me.vows.rebuilding.is_some() || (asked && useless) {
         return Ok(Some(Deed::Clone));
     }
     let tracking = &view.me.tracking;
-    let Some(sight) = tracking.sight().filter(|s| s.primary && s.checkpointed) else { return Ok(None) };
-    let unable = view.me.failures.get("follow-source").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX);
-    let Some(deed) = unable.then_some(Deed::Clone).or(cure(sight, server)) else { return Ok(None) };
+    let Some(sight) = tracking.sight().filter(|s| s.primary && s.checkpointed) else {
+        return if asked { Err(Waiting::Source) } else { Ok(None) };
+    };
+    let must = unable || asked;
+    let Some(deed) = must.then_some(Deed::Clone).or(cure(sight, server)) else { return Ok(None) };
     // The archive may still help; and what was just rebuilt tells its past only once it has replayed.
-    if (deed == Deed::Clone || fresh) && !unable && view.now.since(tracking.moved) < FOLLOW_LIMIT {
+    if (deed == Deed::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
         return Ok(None);
     }
     if is_precious(follows, sight, server) {
@@ -182,7 +190,7 @@ fn rebuild(
 }
 
 /// Whether a rebuild would cost more than the tail of a failover, and no operator has said that it may.
-fn is_precious(follows: &Follows, sight: &Sight, server: &ServerReport) -> bool {
+pub(super) fn is_precious(follows: &Follows, sight: &Sight, server: &ServerReport) -> bool {
     let own =
         follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !sight.has(last));
     let tail = server.end.bytes_past(sight.shared(&server.lineage, server.end));

@@ -52,7 +52,7 @@ fn follow(term: u64, sysid: u64, rewinds_below: u32) -> Step {
 }
 
 fn demoting() -> ClusterState {
-    step(&ClusterState { cluster: "shop".into(), sysid: 7, ..state() }, follow(1, 7, 0))
+    step(&ClusterState { cluster: "shop".into(), sysid: 7, tli_next: 4, ..state() }, follow(1, 7, 0))
         .expect("it may follow")
 }
 
@@ -141,7 +141,8 @@ fn a_promotion_says_what_it_loses() {
         let last_write = Some(Point { timeline: Timeline(35), lsn: Lsn(end) });
         Ok(Sight {
             primary: false,
-            notice: Some(Notice { source: source.into(), last_write }),
+            notice: Some(Notice { source: source.into(), last_write, servers: 3 }),
+            unanimous: true,
             ..leader(of_west(), 900)
         })
     };
@@ -151,6 +152,8 @@ fn a_promotion_says_what_it_loses() {
     check(demoted("a third", 900), false, "TAN0694");
     check(Ok(Sight { primary: false, ..leader(of_west(), 900) }), false, "TAN0694");
     check(Ok(leader(past(&[(2, 500), (35, 800)], 37), 1000)), true, "beyond 0/320 is lost: 200 bytes");
+    let refused = Err("FATAL:  password authentication failed".into());
+    check(forecast::best([refused, Err("no route".into())]), false, "TAN0694");
     check(Err("no route".into()), false, "unknown beyond 0/384");
 }
 
@@ -198,4 +201,113 @@ fn own_writes_and_long_stretches_are_given_up_only_by_an_operator() {
             step(&following(), follow(2, 7, sight.lineage.timeline.0)).expect("it may go on following");
         assert_eq!(deed(verdict(agreed, own, sight, false)), Some(Deed::Rewind));
     }
+}
+
+/// What `judge` makes of a cluster of which n1 is heard, with this server and no look.
+fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(Scene<'_>) -> T) -> T {
+    let report = Report { server: Some(own), ..Report::first(id("n1")) };
+    judge(Scene { state, reports: &BTreeMap::from([(node("n1"), (report, 0))]) })
+}
+
+/// One of three servers of 'west', which follows us.
+fn follower() -> Sight {
+    let notice = Some(Notice { source: "shop".into(), last_write: None, servers: 3 });
+    Sight { primary: false, streams: true, notice, ..leader(past(&[], 2), 500) }
+}
+
+#[test]
+fn a_demotion_is_believed_only_of_all_servers() {
+    let end = |third: Option<Look>| {
+        let answers = [Ok(follower()), Ok(follower())].into_iter().chain(third);
+        let looks: BTreeMap<_, _> = ["a", "b", "c"].map(String::from).into_iter().zip(answers).collect();
+        let look = forecast::gather(
+            &Source { servers: looks.keys().cloned().collect(), ..Source::default() },
+            &looks,
+        );
+        let said = foreseen(&following(), server(past(&[], 2), 500), |s| forecast::promote(s, &look, false));
+        said.map(|(order, _)| order.end).map_err(|why| why.code)
+    };
+    assert_eq!(end(Some(Ok(follower()))), Ok(SourceEnd::Final(Lsn(500))));
+    assert_eq!(end(Some(Err("no route".into()))), Ok(SourceEnd::Unknown), "that one may have been promoted");
+    assert_eq!(end(None), Ok(SourceEnd::Unknown), "the link is older than the third");
+    assert_eq!(end(Some(Ok(Sight { notice: None, end: Lsn(400), ..follower() }))), Err("TAN0694"));
+    assert_eq!(end(Some(Err("FATAL:  password authentication failed".into()))), Err("TAN0694"));
+}
+
+/// Takes our own demotion back.
+const REOPEN: Order = Order {
+    least: Point { timeline: Timeline(2), lsn: Lsn(500) },
+    end: SourceEnd::Final(Lsn(500)),
+    fork: None,
+};
+
+fn reopening() -> ClusterState {
+    step(&following(), Step::Promote { term: Term(2), order: REOPEN }).expect("it may be promoted")
+}
+
+#[test]
+fn a_cluster_that_reopens_is_asked_and_keeps_to_its_own_timelines() {
+    assert!(forecast::needs_consent(&following(), REOPEN));
+    let leader = Evidence { lineage: past(&[], 2), ..says("n1", 3, 500) };
+    let rule = Rule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
+    let tli = step(&reopening(), Step::TakeOver { leader, rule }).map(|s| s.election().map(|e| e.tli));
+    assert_eq!(tli, Ok(Some(Timeline(4))), "the other one would open 35");
+}
+
+/// What n2, a voter, does in this state once it has this look.
+fn of_a_voter(state: ClusterState, look: Option<Look>) -> Verdict {
+    let term = state.ctl.term;
+    let mut facts = Facts::new(node("n2"), 1, Kind::Data, Vows { member: Some(id("n2")), ..Vows::default() });
+    facts.recruited =
+        Some(cluster::report::Recruited { term, position: None, lineage: past(&[], 2), replay: Lsn(500) });
+    let mut n2 = Controller::new(facts);
+    let events = [Event::State(Arc::new(state)), Event::Probed(Box::new(server(past(&[], 2), 500)), None)];
+    for event in events.into_iter().chain(look.map(|look| Event::Looked(term, Box::new(look)))) {
+        n2.step(at(0), 0, event);
+    }
+    decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
+}
+
+#[test]
+fn a_promotion_is_called_off_where_the_source_has_withdrawn_its_notice() {
+    assert_eq!(of_a_voter(reopening(), None).waiting, Some(Waiting::Source));
+    let asks = |sight| of_a_voter(reopening(), Some(Ok(sight))).command;
+    let call_off = Some(Change::Standby(follow(3, 7, 0)));
+    assert_eq!(asks(Sight { notice: None, ..follower() }), call_off);
+    assert_ne!(asks(Sight { unanimous: true, ..follower() }), call_off);
+}
+
+#[test]
+fn an_operator_calls_a_promotion_off_only_by_force() {
+    let calls_off = |state, force| forecast::calls_off(&state, force).map_err(|why| why.code);
+    assert_eq!(calls_off(promoting(), false), Err("TAN0698"));
+    assert_eq!((calls_off(promoting(), true), calls_off(following(), false)), (Ok(true), Ok(false)));
+}
+
+#[test]
+fn a_copy_is_given_up_only_where_another_can_be_had() {
+    let reinit =
+        |s: Scene<'_>| failover::forecast::reinit(s, &node("n1"), &node("n1")).map_err(|why| why.code());
+    assert_eq!(foreseen(&following(), server(of_west(), 900), reinit), Err("TAN0699"));
+    let asked = ask(&following(), Change::Reinit { node: node("n2") }).expect("it was asked in time");
+    let leaves =
+        |look| matches!(of_a_voter(asked.clone(), Some(look)).command, Some(Change::SetMemberState { .. }));
+    assert!(leaves(Ok(leader(of_west(), 900))));
+    assert!(!leaves(Err("no route".into())));
+    assert!(!leaves(Ok(leader(past(&[(2, 400)], 35), 900))), "the source lacks our own writes");
+}
+
+#[test]
+fn nobody_is_demoted_for_a_cluster_that_may_never_catch_up() {
+    let state = ClusterState { cluster: "shop".into(), ..state() };
+    let said = |end, streams, force| {
+        let sight = Sight { streams, ..follower() };
+        foreseen(&state, server(past(&[], 2), end), |s| {
+            forecast::follow(s, &Source::default(), &sight, false, force)
+        })
+        .map_err(|why| why.code)
+    };
+    assert!(said(600, true, false).is_ok_and(|words| words.contains("lacks 100 bytes")));
+    assert_eq!([said(600, false, false), said(1 << 30, true, false)], [Err("TAN0696"), Err("TAN0696")]);
+    assert!(said(1 << 30, false, true).is_ok());
 }

@@ -203,7 +203,7 @@ fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
 
 /// Ours, though not always written: they are taken out of `postgresql.auto.conf`
 /// and refused as cluster-wide parameters.
-const RESERVED: [&str; 36] = [
+const RESERVED: [&str; 37] = [
     "allow_alter_system",
     "cluster_name",
     "config_file",
@@ -240,6 +240,7 @@ const RESERVED: [&str; 36] = [
     "synchronous_standby_names",
     "tcp_user_timeout",
     "unix_socket_directories",
+    crate::perform::NOTICE,
 ];
 
 /// Whether only Tanist may set `name`.

@@ -78,6 +78,7 @@ pub async fn hands_on_stopped(dir: &Path, server: &Server) -> Hands {
 async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
     let node = NodeDir::with_sockets(server.dir.clone(), server.dir.clone()).unwrap();
     let config = ServerConfig {
+        notice: None,
         node: "n1".to_string(),
         listen: vec!["127.0.0.1".to_string()],
         port: server.port,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use agent::standby::UNCONFIRMED;
 use anyhow::{Result, anyhow, bail};
 use api::standby::{FollowBody, LOSES, Link, LinkBody, NOT_YET, PromoteBody, SourceStatus};
 use api::verbs::Done;
@@ -20,6 +21,8 @@ use crate::{say, words};
 
 /// Longest that a member, or WAL which is on its way, is waited for.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
+/// Longest that the servers of a source without a leader are given to confirm its demotion.
+const CONFIRM_LIMIT: Duration = Duration::from_secs(15);
 /// Longest that a demotion or a promotion is watched.
 const OUTCOME_LIMIT: Duration = Duration::from_secs(90);
 
@@ -48,7 +51,7 @@ pub struct FollowArgs {
     /// Give up what this cluster wrote and the other lacks.
     #[arg(long)]
     rewind: bool,
-    /// Also where the other cluster can't be asked.
+    /// Also where the other cluster can't be asked or is far behind, or this one is being promoted.
     #[arg(long)]
     force: bool,
     /// Only say what would happen.
@@ -131,7 +134,7 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
 }
 
 pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool) -> Result<ExitCode> {
-    let mut body = PromoteBody { accept_loss: yes, force: args.force, dry_run: args.dry_run };
+    let mut body = PromoteBody { accept_loss: false, force: args.force, dry_run: args.dry_run };
     let began = Instant::now();
     let done: Done = loop {
         match client.send("POST", "/v1/site/promote", &body).await {
@@ -140,9 +143,16 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
             {
                 tokio::time::sleep(LOOK).await;
             }
+            Err(ClientError::Refused(p))
+                if p.what.contains(UNCONFIRMED) && began.elapsed() < CONFIRM_LIMIT =>
+            {
+                tokio::time::sleep(LOOK).await;
+            }
             Err(ClientError::Refused(p)) if p.code == LOSES && !body.accept_loss => {
-                confirm(&format!("If it is promoted now, {}", p.what))
-                    .map_err(|_| ClientError::Refused(p))?;
+                if !yes {
+                    confirm(&format!("If it is promoted now, {}", p.what))
+                        .map_err(|_| ClientError::Refused(p))?;
+                }
                 body.accept_loss = true;
             }
             answer => break answer?,
@@ -151,7 +161,13 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
     if done.dry_run {
         return tell(&done, json);
     }
-    let now = wait_until(client, "promotion", |s| s.term >= done.term && s.writable).await?;
+    let follows = |s: &Status| s.source.as_ref().is_some_and(|source| !source.promoting);
+    let now = wait_until(client, "promotion", |s| s.term >= done.term && (s.writable || follows(s))).await?;
+    if follows(&now) {
+        bail!(
+            "TAN0698: the promotion was called off: by 'site follow', or as the other cluster no longer says that it is demoted. See 'tanist status' on both before you ask again"
+        );
+    }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
     tell(&Done { said: format!("{leader} leads and takes writes; {loss}"), term: now.term, ..done }, json)
 }

@@ -83,7 +83,8 @@ impl Hands {
         let conninfo = self.conninfo_of(access, address)? + " replication=database";
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
-             (pg_control_init()).bytes_per_wal_segment, nullif(current_setting('{NOTICE}', true), '')::json, ({FILES}))"
+             (pg_control_init()).bytes_per_wal_segment, nullif(current_setting('{NOTICE}', true), '')::json, \
+             EXISTS (SELECT FROM pg_stat_wal_receiver), ({FILES}))"
         );
         let args = ["-XqAtw", "-d", &conninfo, "-c", "IDENTIFY_SYSTEM", "-c", &query].map(String::from);
         let asked = tokio::time::timeout(LOOK_LIMIT, run("psql", self.program("psql", &args))).await;
@@ -93,6 +94,21 @@ impl Hands {
         };
         let said = String::from_utf8_lossy(&asked.map_err(late)??.stdout).into_owned();
         sight_in(&said, address).ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
+    }
+
+    /// Whether our server shows no notice, and would show none after a start.
+    ///
+    /// # Errors
+    /// It runs and can't be asked.
+    pub async fn has_withdrawn(&self) -> Result<bool> {
+        if self.config().notice.is_some() {
+            return Ok(false);
+        }
+        if self.site.guard.status().await?.postmaster.is_none() {
+            return Ok(true);
+        }
+        let shown = format!("SELECT 1 WHERE current_setting('{NOTICE}', true) <> ''");
+        Ok(self.sql().await?.rows("tell its notice", &shown).await?.is_empty())
     }
 
     /// On a leader: makes the role of a link, or with `renew` gives it a new password. `false`: it is there
@@ -123,7 +139,7 @@ fn sight_in(said: &str, address: &str) -> Option<Sight> {
     let mut columns = identity.split('|');
     let (sysid, timeline) = (columns.next()?.parse().ok()?, Timeline(columns.next()?.parse().ok()?));
     let end = columns.next()?.parse().ok()?;
-    let (primary, checkpoint, segment_bytes, notice, files): (_, Timeline, u32, _, Files) =
+    let (primary, checkpoint, segment_bytes, notice, streams, files): (_, Timeline, u32, _, _, Files) =
         serde_json::from_str(json).ok()?;
     // Only names of files are judged by it.
     let form =
@@ -139,5 +155,7 @@ fn sight_in(said: &str, address: &str) -> Option<Sight> {
         oldest,
         end,
         notice,
+        unanimous: false,
+        streams,
     })
 }
