@@ -1,0 +1,313 @@
+//! What RDS does after it has accepted a call: statuses, events and the real work, in their order.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT};
+
+use crate::world::{Cloud, Cluster, Event, Key};
+use crate::{Result, Timings, door};
+
+pub enum Transition {
+    Create { password: String },
+    Copy { source: Key },
+    Promote { backup_days: u32 },
+    Modify,
+    Reboot,
+    Failover { requested: bool },
+    ClusterFailover { cluster: usize, target: Option<Key> },
+    Stop,
+    Start,
+    Delete,
+}
+
+/// Runs a transition in the background, after those that the instance is already in.
+pub fn begin(cloud: &Arc<Cloud>, key: Key, transition: Transition) {
+    let run = Run { cloud: cloud.clone(), key };
+    tokio::spawn(async move {
+        let server = run.cloud.instance(key).server;
+        let _turn = server.turn.lock().await;
+        let deleting = matches!(transition, Transition::Delete);
+        tokio::select! {
+            biased;
+            () = run.cloud.until(|world| world.fleet[key].condition.doomed), if !deleting => {}
+            ended = run.through(transition) => run.status(ended.unwrap_or_else(|error| {
+                eprintln!("fake-aws: {}: {error}", run.cloud.instance(key).id);
+                "failed"
+            })),
+        }
+    });
+}
+
+/// Security groups change beside any transition, and the status does not show it.
+pub async fn regroup(cloud: Arc<Cloud>, key: Key, groups: Vec<String>) {
+    cloud.pause(|t| t.modify_ms).await;
+    cloud.edit(key, |instance| {
+        instance.condition.next_groups.take_if(|next| *next == groups);
+        instance.settings.groups = groups;
+    });
+    cloud.event(key, "configuration change", "Applied change to security group");
+}
+
+pub async fn up(cloud: &Cloud, key: Key) -> Result<()> {
+    cloud.instance(key).server.start().await?;
+    cloud.edit(key, |instance| instance.condition.running = true);
+    // The door listens before anybody is told.
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+pub async fn down(cloud: &Cloud, key: Key, how: Signal) {
+    cloud.edit(key, |instance| instance.condition.running = false);
+    cloud.instance(key).server.stop(how).await;
+}
+
+struct Run {
+    cloud: Arc<Cloud>,
+    key: Key,
+}
+
+impl Run {
+    /// Returns the status that the transition ends in.
+    async fn through(&self, transition: Transition) -> Result<&'static str> {
+        match transition {
+            Transition::Create { password } => self.create(&password).await?,
+            Transition::Copy { source } => self.copy(source).await?,
+            Transition::Promote { backup_days } => self.promote(backup_days).await?,
+            Transition::Modify => self.modify().await?,
+            Transition::Reboot => self.reboot().await?,
+            Transition::Failover { requested } => self.fail_over(requested).await?,
+            Transition::ClusterFailover { cluster, target } => {
+                self.fail_cluster_over(cluster, target).await?
+            }
+            Transition::Start => {
+                self.stay("starting", |t| t.start_ms).await;
+                up(&self.cloud, self.key).await?;
+                self.event("notification", "DB instance started");
+            }
+            Transition::Stop => {
+                self.stay("stopping", |t| t.stop_ms).await;
+                down(&self.cloud, self.key, SIGINT).await;
+                self.event("notification", "DB instance stopped");
+                return Ok("stopped");
+            }
+            Transition::Delete => {
+                self.delete().await;
+                return Ok("deleted");
+            }
+        }
+        Ok("available")
+    }
+
+    async fn create(&self, password: &str) -> Result<()> {
+        let instance = self.cloud.instance(self.key);
+        instance.server.initialise(&instance.settings, password, instance.cluster.is_some()).await?;
+        self.stay("creating", |t| t.create_ms).await;
+        up(&self.cloud, self.key).await?;
+        self.event("creation", "DB instance created");
+        self.back_up().await;
+        Ok(())
+    }
+
+    async fn copy(&self, source: Key) -> Result<()> {
+        let Self { cloud, key } = self;
+        cloud.pause(|t| t.backup_ms).await;
+        cloud.edit(*key, |instance| instance.condition.snapshotting = false);
+        cloud
+            .until(|world| world.fleet[source].condition.running && !world.fleet[source].condition.lost)
+            .await;
+        let source = cloud.instance(source).server;
+        cloud.instance(*key).server.copy(&source).await?;
+        source.heartbeat().await;
+        up(cloud, *key).await?;
+        self.stay("creating", |t| t.create_ms).await;
+        cloud.edit(*key, |instance| instance.condition.streaming = true);
+        self.event("creation", "DB instance created");
+        Ok(())
+    }
+
+    async fn promote(&self, backup_days: u32) -> Result<()> {
+        let Self { cloud, key } = self;
+        cloud.pause(|t| t.accept_ms).await;
+        self.stay("modifying", |t| t.modify_ms).await;
+        self.shut_down().await;
+        cloud.edit(*key, |instance| instance.condition.cut = true);
+        cloud.instance(*key).server.promote().await?;
+        cloud.edit(*key, |instance| {
+            instance.source = None;
+            instance.settings.backup_days = backup_days;
+            instance.condition.writable_at = Some(SystemTime::now());
+        });
+        self.event("notification", "Promoted Read Replica to a stand-alone database instance");
+        self.restart().await?;
+        self.back_up().await;
+        Ok(())
+    }
+
+    async fn modify(&self) -> Result<()> {
+        let Self { cloud, key } = self;
+        cloud.pause(|t| t.accept_ms).await;
+        let before = cloud.instance(*key);
+        let pending = before.pending;
+        let conversion = pending.multi_az.map(|on| if on { "Multi-AZ" } else { "standard (Single-AZ)" });
+        let conversion = conversion.map(|kind| format!("modification to convert to a {kind} DB Instance"));
+        if let Some(conversion) = &conversion {
+            self.event("configuration change", &format!("Applying {conversion}"));
+        }
+        self.stay(if pending.id.is_some() { "renaming" } else { "modifying" }, |t| t.modify_ms).await;
+        let pending = cloud.edit(*key, |instance| {
+            let (pending, settings) = (std::mem::take(&mut instance.pending), &mut instance.settings);
+            if let Some(on) = pending.multi_az {
+                settings.set_multi_az(on);
+            }
+            settings.class = pending.class.clone().unwrap_or(before.settings.class);
+            settings.backup_days = pending.backup_days.unwrap_or(settings.backup_days);
+            settings.iam = pending.iam.unwrap_or(settings.iam);
+            pending
+        });
+        if let Some(conversion) = &conversion {
+            self.event("configuration change", &format!("Finished applying {conversion}"));
+        }
+        if let Some(id) = &pending.id {
+            let endpoint = door::open(cloud, before.endpoint.port())?;
+            cloud.edit(*key, |instance| (instance.id, instance.endpoint) = (id.clone(), endpoint));
+            self.event("notification", &format!("Renamed instance from {} to {id}", before.id));
+        }
+        let backups_switched =
+            pending.backup_days.is_some_and(|days| (days == 0) != (before.settings.backup_days == 0));
+        if pending.id.is_some() || pending.class.is_some() || backups_switched {
+            self.reboot().await?;
+        }
+        Ok(())
+    }
+
+    /// The standby has the same blocks, so a crash and a recovery of the one server stand for it.
+    async fn fail_over(&self, requested: bool) -> Result<()> {
+        let (cloud, key) = (self.cloud.clone(), self.key);
+        cloud.edit(key, |instance| {
+            instance.condition.lost = true;
+            instance.condition.host += 1;
+        });
+        down(&cloud, key, SIGQUIT).await;
+        cloud.pause(|t| t.failover_notice_ms).await;
+        self.event("failover", "Multi-AZ instance failover started.");
+        cloud.pause(|t| t.failover_ms).await;
+        self.restart().await?;
+        cloud.edit(key, |instance| {
+            instance.condition.lost = false;
+            instance.condition.writable_at = instance.source.is_none().then(SystemTime::now);
+        });
+        let lost = "The primary host of the RDS Multi-AZ instance is unreachable due to loss of network connectivity.";
+        self.event("", if requested { "The user requested a failover of the DB instance." } else { lost });
+        self.event("failover", "Multi-AZ instance failover completed");
+        tokio::spawn(async move {
+            cloud.pause(|t| t.zone_shown_ms).await;
+            let settings = &mut cloud.change().fleet.instances[key].settings;
+            if let Some(secondary) = &mut settings.secondary_zone {
+                std::mem::swap(secondary, &mut settings.zone);
+            }
+        });
+        Ok(())
+    }
+
+    async fn fail_cluster_over(&self, cluster: usize, target: Option<Key>) -> Result<()> {
+        let cloud = &self.cloud;
+        let Cluster { id, region, members, .. } = cloud.read().fleet.clusters[cluster].clone();
+        down(cloud, self.key, SIGINT).await;
+        // After a clean shutdown the readers are level and the target wins; else no commit may be lost.
+        let mut readers = Vec::new();
+        for &key in &members {
+            if let Ok(rows) = cloud.instance(key).server.sql("SELECT pg_last_wal_receive_lsn() - '0/0'").await
+            {
+                readers.push((rows[0][0].parse::<u64>().ok(), Some(key) == target, key));
+            }
+        }
+        let (.., next) = readers.into_iter().max().ok_or(crate::Error::internal("no reader is up"))?;
+        let writer = cloud.instance(next);
+        let event = |what: &str| {
+            let (region, id, at) = (region.clone(), id.clone(), jiff::Timestamp::now());
+            let message = format!("{what} failover to DB instance: {}", writer.id);
+            cloud.change().events.push(Event {
+                region,
+                id,
+                of_cluster: true,
+                category: "failover",
+                message,
+                at,
+            });
+        };
+        event("Started cross AZ");
+        cloud.pause(|t| t.failover_ms).await;
+        writer.server.promote().await?;
+        cloud.change().fleet.clusters[cluster].writer = next;
+        cloud.edit(next, |instance| instance.condition.writable_at = Some(SystemTime::now()));
+        for key in members.into_iter().filter(|&key| key != next) {
+            down(cloud, key, SIGQUIT).await;
+            cloud.instance(key).server.copy(&writer.server).await?;
+            up(cloud, key).await?;
+        }
+        event("Completed");
+        cloud.change().fleet.clusters[cluster].failing_over = false;
+        Ok(())
+    }
+
+    async fn delete(&self) {
+        let Self { cloud, key } = self;
+        cloud.pause(|t| t.delete_ms).await;
+        down(cloud, *key, SIGINT).await;
+        let fleet = cloud.read().fleet.clone();
+        fleet[*key].server.erase();
+        self.event("deletion", "DB instance deleted");
+        // RDS promotes the replicas in the source's region. Those elsewhere stay, with replication terminated.
+        for replica in fleet.replicas(*key).filter(|&replica| fleet[replica].region == fleet[*key].region) {
+            if !cloud.edit(replica, |instance| std::mem::replace(&mut instance.condition.promoting, true)) {
+                begin(
+                    cloud,
+                    replica,
+                    Transition::Promote { backup_days: fleet[replica].settings.backup_days },
+                );
+            }
+        }
+    }
+
+    async fn reboot(&self) -> Result<()> {
+        self.shut_down().await;
+        self.restart().await
+    }
+
+    /// A lost host takes no orders: it stays `rebooting` until it is back.
+    async fn shut_down(&self) {
+        self.status("rebooting");
+        self.cloud.until(|world| !world.fleet[self.key].condition.lost).await;
+        down(&self.cloud, self.key, SIGINT).await;
+        self.event("availability", "DB instance shutdown");
+        self.cloud.pause(|t| t.reboot_ms).await;
+    }
+
+    async fn restart(&self) -> Result<()> {
+        up(&self.cloud, self.key).await?;
+        self.event("availability", "DB instance restarted");
+        Ok(())
+    }
+
+    async fn back_up(&self) {
+        if self.cloud.instance(self.key).settings.backup_days > 0 {
+            self.event("backup", "Backing up DB instance");
+            self.stay("backing-up", |t| t.backup_ms).await;
+            self.event("backup", "Finished DB Instance backup");
+        }
+    }
+
+    async fn stay(&self, status: &'static str, timing: fn(&Timings) -> u64) {
+        self.status(status);
+        self.cloud.pause(timing).await;
+    }
+
+    fn status(&self, status: &'static str) {
+        self.cloud.edit(self.key, |instance| instance.status = status);
+    }
+
+    fn event(&self, category: &'static str, message: &str) {
+        self.cloud.event(self.key, category, message);
+    }
+}

@@ -1,0 +1,333 @@
+//! All that the fake knows, under one lock that is never held across a wait.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::fault::ApiFaults;
+use crate::server::{Programs, Server};
+use crate::{ACCOUNT, Datum, Error, Options, Result, Timings, tls};
+
+pub const ROOT_FILE: &str = "root.pem";
+
+/// A changing call that came over HTTP.
+#[derive(Debug, Clone, Serialize)]
+pub struct Call {
+    /// Such as `PromoteReadReplica`.
+    pub action: String,
+    /// The region that it was signed for.
+    pub region: String,
+    /// The instance, cluster or namespace that it names.
+    pub identifier: String,
+    /// When it was decided.
+    pub at: SystemTime,
+    /// Whether it was carried out, whatever the answer said.
+    pub accepted: bool,
+    /// The code of the error that was answered.
+    pub error: Option<&'static str>,
+}
+
+/// What is true of an instance.
+#[derive(Debug, Clone, Serialize)]
+pub struct Truth {
+    /// Its identifier now.
+    pub id: String,
+    /// Its ARN now.
+    pub arn: String,
+    /// As a fresh Describe would say.
+    pub status: String,
+    /// Where clients connect.
+    pub endpoint: SocketAddr,
+    /// The identifier of the instance that it is listed as a replica of.
+    pub source: Option<String>,
+    /// Whether its security groups admit nobody.
+    pub fenced: bool,
+    /// When its endpoint began to take writes after a promotion or failover.
+    pub writable_at: Option<SystemTime>,
+    /// Holds the server's log, and its socket, which admits the superuser `rdsadmin`.
+    pub directory: PathBuf,
+}
+
+pub struct Cloud {
+    // Before `directory`: servers end before their files go.
+    world: Mutex<World>,
+    changed: tokio::sync::Notify,
+    pub address: SocketAddr,
+    pub runtime: tokio::runtime::Handle,
+    pub root: tls::Root,
+    pub programs: Programs,
+    pub directory: tempfile::TempDir,
+}
+
+#[derive(Default)]
+pub struct World {
+    pub options: Options,
+    pub fleet: Fleet,
+    pub faults: ApiFaults,
+    pub events: Vec<Event>,
+    pub calls: Vec<Call>,
+    pub metrics: VecDeque<Datum>,
+}
+
+/// An instance's place in the fleet. Deleted ones keep theirs, so it outlives renames and reuse of names.
+pub type Key = usize;
+
+#[derive(Default, Clone)]
+pub struct Fleet {
+    pub instances: Vec<Instance>,
+    pub clusters: Vec<Cluster>,
+}
+
+#[derive(Clone)]
+pub struct Instance {
+    pub id: String,
+    pub first_id: String,
+    pub region: String,
+    pub created: Timestamp,
+    pub endpoint: SocketAddr,
+    pub server: Arc<Server>,
+    pub status: &'static str,
+    pub source: Option<Key>,
+    pub cluster: Option<usize>,
+    pub settings: Settings,
+    pub pending: Pending,
+    pub condition: Condition,
+}
+
+#[derive(Default, Clone)]
+pub struct Settings {
+    pub class: String,
+    pub zone: String,
+    /// There with Multi-AZ.
+    pub secondary_zone: Option<String>,
+    pub master: String,
+    pub managed_password: bool,
+    pub database: String,
+    pub storage_gib: u32,
+    pub backup_days: u32,
+    pub groups: Vec<String>,
+    pub subnet_group: String,
+    pub parameter_group: String,
+    pub kms_key: Option<String>,
+    pub protected: bool,
+    pub public: bool,
+    pub iam: bool,
+    pub tags: Vec<(String, String)>,
+}
+
+#[derive(Default, Clone, PartialEq)]
+pub struct Pending {
+    pub id: Option<String>,
+    pub class: Option<String>,
+    pub multi_az: Option<bool>,
+    pub backup_days: Option<u32>,
+    pub iam: Option<bool>,
+}
+
+#[derive(Default, Clone)]
+pub struct Condition {
+    pub running: bool,
+    pub lost: bool,
+    pub cut: bool,
+    pub doomed: bool,
+    pub promoting: bool,
+    pub snapshotting: bool,
+    pub streaming: bool,
+    /// Counts Multi-AZ failovers: connections to an earlier host are never answered again.
+    pub host: u32,
+    pub next_groups: Option<Vec<String>>,
+    pub silent_for: BTreeSet<String>,
+    pub forced_status: Option<String>,
+    pub writable_at: Option<SystemTime>,
+}
+
+#[derive(Clone)]
+pub struct Cluster {
+    pub id: String,
+    pub region: String,
+    pub members: Vec<Key>,
+    pub writer: Key,
+    pub failing_over: bool,
+    pub endpoint: SocketAddr,
+    pub reader_endpoint: SocketAddr,
+}
+
+pub struct Event {
+    pub region: String,
+    pub id: String,
+    pub of_cluster: bool,
+    /// Empty for the events that have none.
+    pub category: &'static str,
+    pub message: String,
+    pub at: Timestamp,
+}
+
+pub fn arn(region: &str, kind: &str, id: &str) -> String {
+    format!("arn:aws:rds:{region}:{ACCOUNT}:{kind}:{id}")
+}
+
+impl Cloud {
+    pub fn new(options: Options, address: SocketAddr, runtime: tokio::runtime::Handle) -> Result<Self> {
+        let programs = Programs::find(&options.pg_bin)?;
+        let directory = tempfile::Builder::new().prefix("fake-aws-").tempdir()?;
+        std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755))?;
+        let root = tls::Root::new().map_err(Error::internal)?;
+        std::fs::write(directory.path().join(ROOT_FILE), root.pem())?;
+        let world = Mutex::new(World { options, ..World::default() });
+        Ok(Self { world, changed: Default::default(), address, runtime, root, programs, directory })
+    }
+
+    pub fn read(&self) -> MutexGuard<'_, World> {
+        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Like `read`, and whoever waits in `until` looks again once the lock is free.
+    pub fn change(&self) -> MutexGuard<'_, World> {
+        let world = self.read();
+        self.changed.notify_waiters();
+        world
+    }
+
+    /// Has no bound: a fault lasts until it is healed or the fake ends.
+    pub async fn until(&self, holds: impl Fn(&World) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.read()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub async fn pause(&self, timing: impl Fn(&Timings) -> u64) {
+        let ms = timing(&self.read().options.timings);
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+    }
+
+    pub fn instance(&self, key: Key) -> Instance {
+        self.read().fleet[key].clone()
+    }
+
+    pub fn edit<T>(&self, key: Key, edit: impl FnOnce(&mut Instance) -> T) -> T {
+        edit(&mut self.change().fleet.instances[key])
+    }
+
+    pub fn event(&self, key: Key, category: &'static str, message: &str) {
+        let Instance { region, id, .. } = self.instance(key);
+        let (message, at) = (message.into(), Timestamp::now());
+        self.change().events.push(Event { region, id, of_cluster: false, category, message, at });
+    }
+}
+
+impl std::ops::Index<Key> for Fleet {
+    type Output = Instance;
+
+    fn index(&self, key: Key) -> &Instance {
+        &self.instances[key]
+    }
+}
+
+impl Fleet {
+    pub fn keys(&self) -> impl Iterator<Item = Key> {
+        (0..self.instances.len()).filter(|&key| !self[key].is_deleted())
+    }
+
+    pub fn replicas(&self, source: Key) -> impl Iterator<Item = Key> {
+        self.keys().filter(move |&key| self[key].source == Some(source))
+    }
+
+    /// Whom the server streams from: a replica's source, or its cluster's writer.
+    pub fn upstream(&self, key: Key) -> Option<Key> {
+        let writer = self[key].cluster.map(|cluster| self.clusters[cluster].writer);
+        self[key].source.or(writer.filter(|&writer| writer != key))
+    }
+
+    pub fn find(&self, region: &str, name: &str) -> Result<Key> {
+        if name.starts_with("arn:") && name.split(':').nth(3) != Some(region) {
+            return Err(Error::value(format!("The ARN {name} does not belong to the region {region}.")));
+        }
+        self.keys()
+            .find(|&key| self[key].region == region && self[key].is_called(name))
+            .ok_or_else(|| not_found(name))
+    }
+
+    pub fn find_anywhere(&self, name: &str) -> Result<Key> {
+        match self.keys().filter(|&key| self[key].is_called(name)).collect::<Vec<_>>()[..] {
+            [] => self.keys().find(|&key| self[key].first_id == name).ok_or_else(|| not_found(name)),
+            [key] => Ok(key),
+            _ => Err(Error::value(format!("{name} exists in several regions: give its ARN."))),
+        }
+    }
+
+    pub fn find_cluster(&self, region: &str, name: &str) -> Result<usize> {
+        let called = |id: &str| id.eq_ignore_ascii_case(name) || arn(region, "cluster", id) == name;
+        let found = self.clusters.iter().position(|cluster| cluster.region == region && called(&cluster.id));
+        found.ok_or_else(|| Error::new(404, "DBClusterNotFoundFault", format!("DBCluster {name} not found.")))
+    }
+
+    pub fn status(&self, key: Key) -> &str {
+        let Instance { condition, status, .. } = &self[key];
+        match &condition.forced_status {
+            _ if condition.doomed => "deleting",
+            Some(forced) => forced,
+            None if *status == "available" && self.replicas(key).any(|r| self[r].condition.snapshotting) => {
+                "modifying"
+            }
+            None => status,
+        }
+    }
+
+    pub fn truths(&self) -> Vec<Truth> {
+        self.keys().map(|key| self.truth(key)).collect()
+    }
+
+    pub fn truth(&self, key: Key) -> Truth {
+        let instance = &self[key];
+        Truth {
+            id: instance.id.clone(),
+            arn: instance.arn(),
+            status: self.status(key).into(),
+            endpoint: instance.endpoint,
+            source: instance.source.map(|source| self[source].id.clone()),
+            fenced: instance.is_fenced(),
+            writable_at: instance.condition.writable_at,
+            directory: instance.server.directory.clone(),
+        }
+    }
+}
+
+fn not_found(name: &str) -> Error {
+    Error::new(404, "DBInstanceNotFound", format!("DBInstance {name} not found."))
+}
+
+impl Instance {
+    pub fn arn(&self) -> String {
+        arn(&self.region, "db", &self.id)
+    }
+
+    pub fn is_called(&self, name: &str) -> bool {
+        self.id.eq_ignore_ascii_case(name) || self.arn().eq_ignore_ascii_case(name)
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.status == "deleted"
+    }
+
+    /// Groups only ever allow, so a fence beside another group keeps nobody out.
+    pub fn is_fenced(&self) -> bool {
+        self.settings.groups.iter().all(|group| group.contains("fence"))
+    }
+}
+
+impl Settings {
+    pub fn set_multi_az(&mut self, on: bool) {
+        let (region, letter) = self.zone.split_at(self.zone.len() - 1);
+        self.secondary_zone = on.then(|| format!("{region}{}", if letter == "b" { 'a' } else { 'b' }));
+    }
+}
