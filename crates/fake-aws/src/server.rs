@@ -114,7 +114,7 @@ impl Server {
 
     /// Replaces the data by a standby's copy of `source`.
     pub async fn copy(&self, source: &Server) -> Result<()> {
-        self.erase();
+        self.erase().await;
         let host = source.directory.to_string_lossy();
         self.run(
             "pg_basebackup",
@@ -125,8 +125,9 @@ impl Server {
         self.hand_over("data/standby.signal")
     }
 
-    pub fn erase(&self) {
-        let _ = fs::remove_dir_all(self.directory.join("data"));
+    /// Can take seconds on a busy disk, so not on the thread that serves every call and connection.
+    pub async fn erase(&self) {
+        let _ = tokio::fs::remove_dir_all(self.directory.join("data")).await;
     }
 
     /// Starts the server unless it runs, and waits until it answers.
@@ -154,7 +155,10 @@ impl Server {
         let mut postmaster = self.postmaster.lock().await;
         if let Some(mut process) = postmaster.take() {
             let _ = kill(process.pid(), how);
-            let _ = timeout(SHUTDOWN_MAX, process.exit()).await;
+            if timeout(SHUTDOWN_MAX, process.exit()).await.is_err() {
+                let _ = kill(process.pid(), Signal::SIGQUIT);
+                let _ = timeout(START_MAX, process.exit()).await;
+            }
         }
     }
 

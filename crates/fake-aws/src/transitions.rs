@@ -256,7 +256,7 @@ impl Run {
         cloud.pause(|t| t.delete_ms).await;
         down(cloud, *key, SIGINT).await;
         let fleet = cloud.read().fleet.clone();
-        fleet[*key].server.erase();
+        fleet[*key].server.erase().await;
         self.event("deletion", "DB instance deleted");
         // RDS promotes the replicas in the source's region. Those elsewhere stay, with replication terminated.
         for replica in fleet.replicas(*key).filter(|&replica| fleet[replica].region == fleet[*key].region) {
