@@ -77,6 +77,9 @@ function drawText(s, now) {
     say(who.children[2], does(m, s));
     figures(m, s, now).forEach((text, i) => say(how.children[i], text));
   });
+  // A newcomer is appended, and the marks beside the rows are drawn in the members' order.
+  const rows = s.members.map((m) => list.kept.get(m.name));
+  if (rows.some((li, i) => list.children[i] !== li)) list.append(...rows);
 }
 
 function target(m, width) {
