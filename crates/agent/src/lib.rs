@@ -33,6 +33,7 @@ mod slot_copies;
 pub mod source;
 pub mod standby;
 pub mod start;
+mod timer;
 pub mod token;
 pub mod traces;
 pub mod verifier;

@@ -22,13 +22,14 @@ use postgres::guard::protocol::Hold;
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::clock;
 use crate::executor::{Executor, Tools};
 use crate::keeper::Keeper;
 use crate::routing;
 use crate::shared::Shared;
+use crate::timer::Timer;
 use failover::pace::{Pace, TICK};
 
 /// A leader whose heartbeat is this late is looked at directly.
@@ -114,10 +115,10 @@ impl Agent {
 
     /// Runs until every sender of events is gone.
     pub async fn run(mut self, mut wires: Wires) {
-        let (mut turned, mut tick) = (Instant::now(), TICK);
+        let (mut turned, mut tick, mut timer) = (Instant::now(), TICK, Timer::new());
         loop {
             let event = tokio::select! {
-                () = sleep_until(turned + tick) => Event::Tick,
+                () = timer.sleep_until(turned + tick) => Event::Tick,
                 changed = wires.state.changed() => {
                     if changed.is_err() { return }
                     self.learn(&wires)

@@ -41,9 +41,9 @@ async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) ->
     let state = &picture.state;
     let streams = picture.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
-    let has_slots = hands.config().is_logical() || hands.site().dir.shared_slots().next().is_some();
+    let has_slots = || hands.config().is_logical() || hands.site().dir.shared_slots().next().is_some();
     let Some(leader) =
-        state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots)
+        state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {
         hands.forget_uncopied_slots();
         return Ok(());

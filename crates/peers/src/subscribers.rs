@@ -75,6 +75,8 @@ pub struct LeaseAsk {
 struct Picture {
     body: Bytes,
     at: Instant,
+    /// When subscribers were last woken for one.
+    told: Instant,
 }
 
 impl Default for Subscribers {
@@ -109,11 +111,15 @@ impl Subscribers {
         (Subscribers(Arc::new(Inner { newest, present, next, asks, answers })), asked)
     }
 
-    /// The newest picture: told at once if it is urgent, else with the next keep-alive.
+    /// The newest picture: told at once if it is urgent, else with the next keep-alive. One that is half due
+    /// goes now, as the agent is awake anyhow.
     pub fn publish(&self, body: Bytes, urgent: bool) {
         self.0.newest.send_if_modified(|newest| {
-            *newest = Some(Picture { body, at: Instant::now() });
-            urgent
+            let at = Instant::now();
+            let lately =
+                newest.as_ref().map(|old| old.told).filter(|told| !urgent && at - *told < KEEP_ALIVE / 2);
+            *newest = Some(Picture { body, at, told: lately.unwrap_or(at) });
+            lately.is_none()
         });
     }
 
