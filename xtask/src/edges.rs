@@ -1,8 +1,7 @@
 //! Which of our crates may use which: the arrows of ARCHITECTURE.md, as a table.
 //!
 //! A new arrow fails here until this table changes, so it is seen in review as
-//! the rare thing it is. Crates that are drawn but not yet written stand here
-//! already: their place is decided.
+//! the rare thing it is.
 
 /// A crate, and those of ours that it may name in its Cargo.toml (tests included).
 pub const EDGES: &[(&str, &[&str])] = &[
@@ -25,7 +24,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("doctor", &["api"]),
     // Programs.
     ("agent", &["failover", "store", "peers", "postgres", "rds", "neighbours", "api", "cluster"]),
-    ("proxy", &["route", "wire", "peers", "api", "cluster"]),
+    ("proxy", &["route", "wire", "peers", "rds", "api", "cluster"]),
     // Stages. `drill` uses `peers` for the certificates and `postgres` for the passwords and processes of the
     // nodes that its stage sets up.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),

@@ -15,7 +15,6 @@ use std::time::Duration;
 use api::HostConfig;
 use api::certificates::{Believed, HostCertificate};
 use cluster::NodeId;
-use cluster::command::Kind;
 use peers::{Authorities, Identity, Peers, certs, identity};
 use postgres::perform::Hands;
 use tokio::sync::Mutex;
@@ -128,7 +127,7 @@ impl Certificates {
     async fn ask_others(&self, call: Call, mut why: String) -> Result<String, String> {
         let state = self.shared.picture().state.clone();
         let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_seat());
-        for (node, member) in others.filter(|(_, m)| m.kind == Kind::Data) {
+        for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
             match ask(&self.peers, &member.addresses.peers, &call).await {
                 Ok(certificate) => return Ok(certificate),
                 Err(said) => why = format!("{node}: {said}"),
@@ -154,7 +153,7 @@ impl Certificates {
     /// In words.
     pub fn must_sign(&self, who: &NodeId) -> Result<(), String> {
         let state = &self.shared.picture().state;
-        let signs = state.members.get(who).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
+        let signs = state.members.get(who).is_some_and(|m| state.signs(m.kind) && m.has_seat());
         if signs { Ok(()) } else { Err(format!("{who} has no say about authorities")) }
     }
 
@@ -163,7 +162,7 @@ impl Certificates {
     /// # Errors
     /// In words.
     pub async fn believe(&self, certificates: &str, keys: &str) -> Result<(), String> {
-        let keys = if self.config.kind == Kind::Data { keys } else { "" };
+        let keys = if self.shared.picture().state.signs(self.config.kind) { keys } else { "" };
         let more = Authorities::parse(certificates, keys).map_err(|e| e.to_string())?;
         self.change(|all| all.with(more)).await
     }

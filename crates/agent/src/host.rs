@@ -22,6 +22,7 @@ use api::standby::Link;
 use api::{HostConfig, host_file};
 use cluster::NodeId;
 use cluster::command::Kind;
+use cluster::rds::Fleet;
 use peers::Authorities;
 use peers::certs::{self, Authority};
 use postgres::secrets::Password;
@@ -138,7 +139,7 @@ pub(crate) struct Common {
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
 pub fn init(place: &Place, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
-    found(place, cluster, name, b"", None)
+    found(place, cluster, (name, Kind::Data), b"", None)
 }
 
 /// A new standby cluster of one, which follows where `link` leads.
@@ -160,19 +161,32 @@ pub fn init_standby(place: &Place, cluster: &str, name: &NodeId, link: &Link) ->
         return Err(HostError::Link(why));
     }
     let first = serde_json::to_vec(link).map_err(|e| HostError::Link(e.to_string()))?;
-    found(place, cluster, name, &first, None)
+    found(place, cluster, (name, Kind::Data), &first, None)
 }
 
-/// The same, with `first` as the cluster's first settings, while somebody else still listens on the port `taken`.
-fn found(
+/// A new cluster of one observer, for `fleet`; where its configuration is.
+///
+/// # Errors
+/// As `init`.
+pub fn init_over_rds(
     place: &Place,
     cluster: &str,
     name: &NodeId,
+    fleet: &Fleet,
+) -> Result<PathBuf, HostError> {
+    found(place, cluster, (name, Kind::Witness), &serde_json::to_vec(fleet).unwrap_or_default(), None)
+}
+
+/// With `first` as the cluster's first settings or its fleet, while somebody else still listens on the port `taken`.
+fn found(
+    place: &Place,
+    cluster: &str,
+    (name, kind): (&NodeId, Kind),
     first: &[u8],
     taken: Option<u16>,
 ) -> Result<PathBuf, HostError> {
     place.must_be_free()?;
-    let mut config = place.config(cluster, name, Kind::Data)?;
+    let mut config = place.config(cluster, name, kind)?;
     config.bootstrap = Some(place.data_dir.join("bootstrap"));
     let etcd = Access::read(place.store.as_ref())?;
     config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
@@ -198,7 +212,7 @@ fn settle(
     (certificate, key): (&str, &str),
     first: &[u8],
 ) -> Result<PathBuf, HostError> {
-    let (server, own) = (RunAs::for_server()?, RunAs::current());
+    let (server, own) = (crate::start::owner(config)?, RunAs::current());
     durable::make_dir(dir, 0o755, own)?;
     let home = NodeDir::new(&config.data_dir)?;
     home.create(server)?;

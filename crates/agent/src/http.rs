@@ -14,6 +14,7 @@ mod informed;
 mod marks;
 mod origin;
 mod patroni;
+mod rds;
 mod secrets;
 mod session;
 mod settings;
@@ -35,7 +36,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post};
+use axum::routing::{delete, get, post, put};
 use peers::Peers;
 use postgres::guard::client::Client as Guard;
 use serde::Deserialize;
@@ -151,6 +152,7 @@ fn router(desk: Desk) -> Router {
         .route("/v1/secrets/rotate", post(secrets::rotate))
         .route("/v1/switchover", post(verbs::switchover).delete(verbs::cancel))
         .route("/v1/failover", post(verbs::failover))
+        .route("/v1/rds/policy", put(rds::set_policy))
         .route("/v1/site/link", post(standby::link))
         .route("/v1/site/follow", post(standby::follow))
         .route("/v1/site/promote", post(standby::promote))
@@ -178,6 +180,7 @@ fn router(desk: Desk) -> Router {
         .route("/v1/drill/fault", post(drill::fault))
         .route("/v1/drill/faults", get(drill::abilities));
     patroni::health_checks(router)
+        .layer(from_fn_with_state(desk.clone(), rds::refuse_others))
         .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
         .fallback(|| async {
             problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")

@@ -21,6 +21,7 @@ pub mod keeper;
 mod kept_in;
 mod listen;
 pub mod metrics;
+mod observer;
 pub mod other_store;
 pub mod overrides;
 pub mod routing;

@@ -309,7 +309,8 @@ impl Agent {
     fn speak(&mut self, wires: &Wires) {
         let now = clock::now();
         self.spoke = now;
-        if let Some(report) = self.controller.next_report(now) {
+        if let Some(mut report) = self.controller.next_report(now) {
+            report.rds = self.shared.observed().map(|(observation, _)| Box::new(observation));
             self.said = Some(report.clone());
             // A full queue means that the last report is not out yet; the next will be newer.
             let _ = wires.outbox.try_send(report);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::HostConfig;
 use api::standby::Link;
 use bytes::Bytes;
-use cluster::command::{Addresses, Change, Command, Member, MemberState};
+use cluster::command::{Addresses, Change, Command, Kind, Member, MemberState};
 use cluster::refounded::Store as Standing;
 use cluster::standby::Step;
 use cluster::{ClusterState, NodeId, StoreId};
@@ -235,7 +235,11 @@ const MOVED_AGAIN: Duration = Duration::from_secs(5);
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
     // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
-    let first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
+    // An observer finds its fleet there.
+    let mut first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
+    let rds = (config.kind == Kind::Witness)
+        .then(|| serde_json::from_slice(&std::mem::take(&mut first)).ok())
+        .flatten();
     let pgdata = crate::start::pgdata(config);
     let link = serde_json::from_slice::<Link>(&first).ok();
     let keep =
@@ -263,6 +267,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         members,
         store: random_number(),
         adopts: there.ok().map(|found| found.timeline),
+        rds,
     };
     let change = match link {
         Some(Link { source, .. }) => Change::Standby(Step::Begin { claim: Box::new(change), source }),

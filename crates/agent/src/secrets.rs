@@ -144,7 +144,7 @@ fn other(known: &Known) -> postgres::Result<Option<Secrets>> {
 
 /// The files that people, programs and the next start read have what is in use.
 fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
-    known.used.secrets()?.store(&server_dir(config)?.secrets(), RunAs::for_server()?)?;
+    known.used.secrets()?.store(&server_dir(config)?.secrets(), crate::start::owner(config)?)?;
     let token = format!("{}\n", known.used.token);
     durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)
 }

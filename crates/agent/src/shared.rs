@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::Status;
 use api::proxies::ProxyStatus;
 use api::status::EtcdStatus;
+use cluster::rds::seen::Observation;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
+use failover::rds::Ages;
 use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
 
@@ -20,6 +22,10 @@ use crate::clock;
 pub const STILL_MS: u64 = 3_000;
 /// What a proxy said is over after so long: it tells every second.
 pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
+/// An observation that is older is not told any more: its ages would be wrong by as much.
+const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
+/// Between two looks at a picture that is waited for.
+const LOOK: Duration = Duration::from_millis(5);
 
 /// A picture of the agent's knowledge, replaced whole on every turn.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +54,7 @@ pub struct Shared {
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
     subscribers: OnceLock<Subscribers>,
+    observed: RwLock<Option<(Observation, Ages, Instant)>>,
 }
 
 impl Shared {
@@ -69,6 +76,32 @@ impl Shared {
         let mut old = Picture::clone(&picture);
         old.reports.values_mut().for_each(|(_, age)| *age = age.saturating_add(still_ms));
         Arc::new(old)
+    }
+
+    /// The first picture of which `holds`, or the one that there is after `limit`.
+    pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Picture) -> bool) -> Arc<Picture> {
+        let began = Instant::now();
+        loop {
+            let picture = self.aged();
+            if holds(&picture) || began.elapsed() >= limit {
+                return picture;
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// What this agent sees of RDS now, for its next report.
+    pub fn observe(&self, observation: Observation, ages: Ages) {
+        *self.observed.write().unwrap_or_else(PoisonError::into_inner) =
+            Some((observation, ages, Instant::now()));
+    }
+
+    /// What `observe` was last given, if that was of late.
+    #[must_use]
+    pub fn observed(&self) -> Option<(Observation, Ages)> {
+        let last = self.observed.read().unwrap_or_else(PoisonError::into_inner).clone();
+        last.filter(|(.., at)| at.elapsed() < OBSERVATION_AGE_MAX)
+            .map(|(observation, ages, _)| (observation, ages))
     }
 
     /// Lets it be known who follows this agent.

@@ -48,7 +48,7 @@ use crate::shared::Shared;
 use crate::source::Source;
 use crate::traces;
 use crate::wal_witness::WalHands;
-use crate::{listen, standby, wal_house, watchers, welcome};
+use crate::{listen, observer, standby, wal_house, watchers, welcome};
 
 /// Reports that may wait to be sent; an older one is dropped for a newer.
 const OUTBOX: usize = 4;
@@ -160,7 +160,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     if let Some(guests) = peers.guests() {
         tokio::spawn(welcome::serve(guests, config.clone(), store.clone(), shared.clone()));
     }
-    mind_members(&config, &peers, &store, &hands, &deeds);
+    mind_members(&config, &peers, (&store, &shared), &hands, &deeds);
     let (outbox, outbox_rx) = mpsc::channel(OUTBOX);
     tokio::spawn(speak(outbox_rx, peers.clone()));
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
@@ -241,8 +241,15 @@ async fn no_part(config: &HostConfig, guard: &Guard, store: &Store, why: Unfit) 
     anew.map_or_else(StartError::Store, |()| why)
 }
 
-/// Our seat, the others' addresses, and what is agreed, for whoever collects it.
-fn mind_members(config: &HostConfig, peers: &Peers, store: &Store, hands: &Arc<Hands>, deeds: &Handle) {
+/// Our seat, the others' addresses, instances of RDS, and what is agreed, for whoever collects it.
+fn mind_members(
+    config: &HostConfig,
+    peers: &Peers,
+    (store, shared): (&Store, &Arc<Shared>),
+    hands: &Arc<Hands>,
+    deeds: &Handle,
+) {
+    deeds.spawn(observer::observe(config.name.clone(), store.clone(), shared.clone()));
     // It reads whom to ask from a disk that may hang.
     deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
@@ -302,6 +309,11 @@ pub(crate) fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error
     }
 }
 
+/// Whose the folder of our server is. A host without PostgreSQL need not have its user.
+pub(crate) fn owner(config: &HostConfig) -> Result<RunAs, postgres::Error> {
+    RunAs::for_server().or_else(|why| if config.kind == Kind::Data { Err(why) } else { Ok(RunAs::current()) })
+}
+
 /// As tells boots, requests and stores apart.
 pub(crate) fn random_number() -> u64 {
     let mut bytes = [0u8; 8];
@@ -316,7 +328,7 @@ fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, 
         None => (PathBuf::new(), 0, Vec::new()),
     };
     let dir = server_dir(config)?;
-    let run_as = RunAs::for_server()?;
+    let run_as = owner(config)?;
     let programs = if config.kind == Kind::Data { Programs::find(&bin_dir)? } else { Programs::none() };
     dir.create(run_as)?;
     let server = ServerConfig {

@@ -189,7 +189,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind:
         kind,
         certificate,
         authorities: authorities.certificates(),
-        keys: if kind == Kind::Data { authorities.keys() } else { String::new() },
+        keys: if state.signs(kind) { authorities.keys() } else { String::new() },
         passwords: secrets.reveal(),
         api_token: api_token.trim().to_string(),
         agents: agents(state, &asked.name),

@@ -174,4 +174,6 @@ export function keys() {
 
 export function nameActions(state) {
   say(by("pause"), state.status?.paused ? "Resume failover" : "Pause failover");
+  // They are for servers of our own.
+  for (const id of ["switchover", "maintain"]) by(id).hidden = Boolean(state.status?.rds);
 }

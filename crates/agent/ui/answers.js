@@ -82,7 +82,7 @@ export function drawAnswers(state, now) {
   set(by("write"), "title", answer.title ?? "");
   say(by("aloud"), answer.aloud);
   say(by("cost"), cost(state));
-  by("cost").classList.toggle("grave", Boolean(state.status?.outlook.at_risk_bytes));
+  by("cost").classList.toggle("grave", Boolean(state.status?.rds ? !state.status.outlook.may_fail : state.status?.outlook.at_risk_bytes));
   say(by("rule"), state.status ? rule(state.status) : "");
   const word = { writable: "Writable", standby: "Standby", stopped: "Not writable", unknown: "Not known", blind: "Blind" }[answer.kind];
   const title = `${word}: ${state.status?.cluster ?? "Tanist"}`;

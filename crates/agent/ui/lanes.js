@@ -61,6 +61,7 @@ function figures(m, s, now) {
   if (m.role === "witness") return ["keeps no data", "a vote in elections"];
   const late = m.replay_lag_ms > 100 ? `, ${lasted(m.replay_lag_ms)}` : "";
   const lag = AWAY.has(m.state) ? (m.trouble ?? "lag not known") : behind(m) === null ? "lag not known" : `${bytes(behind(m))}${late} behind`;
+  if (s.rds) return [lag, m.note];
   const note = m.note ? `, ${m.note}` : "";
   const part = m.sync ? "acknowledges commits" : m.standing === "voter" ? "commits don’t wait for it" : `standing: ${m.standing}`;
   return [lag, (s.outlook.successor === m.name ? `${part}, next to lead` : part) + note];

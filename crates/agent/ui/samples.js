@@ -32,11 +32,13 @@ function wait(streams, { names, acks }) {
   return all.filter((ms) => ms !== null).sort((a, b) => a - b)[acks - 1] ?? null;
 }
 
-export function take(vitals, { leader, sync }, at) {
+export function take(vitals, { leader, sync, members, rds }, at) {
   const row = { at, leader, of: {}, lag: {}, wait: null };
   for (const [node, v] of Object.entries(vitals)) if (v.server) row.of[node] = measured(node, v);
   const streams = vitals[leader]?.server?.streams ?? [];
   for (const stream of streams) row.lag[stream.name] = stream.replay_lag_bytes;
+  // Instances of RDS have no agent that would measure them.
+  for (const m of rds ? members : []) if (m.role === "standby" && m.lag_bytes !== null) row.lag[m.name] = m.lag_bytes;
   row.wait = wait(streams, sync);
   rows.push(row);
   newest = row;

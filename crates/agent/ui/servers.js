@@ -45,14 +45,25 @@ function slots(vitals) {
 function settings(s) {
   if (!s) return null;
   const t = s.timing;
-  const pairs = [
+  return listed([
     ["Durability", s.durability],
     ["Acknowledgements a commit", s.acks],
     ["A leader is missed after", lasted(t.suspicion_ms)],
     ["A silent standby is dropped after", lasted(t.shrink_ms)],
     ["A host cut off stops after", lasted(t.guard_deadline_ms)],
     ...Object.entries(s.parameters),
-  ];
+  ]);
+}
+
+function policy(p) {
+  return listed([
+    ["Loss bound", lasted(p.loss_bound_ms)],
+    ["A primary is missed after", lasted(p.gone_after_ms)],
+    ["Multi-AZ is waited for", lasted(p.patience_ms)],
+  ]);
+}
+
+function listed(pairs) {
   const rows = pairs.map(([name, value]) => el("tr", {}, el("th", { scope: "row" }, name), el("td", {}, String(value))));
   return table("Settings of the cluster", ["", ""], rows);
 }
@@ -61,7 +72,7 @@ let shown = "";
 
 export function drawFacts(state) {
   if (!state.status) return;
-  const all = [hosts(state.status, state.vitals), slots(state.vitals), settings(state.settings)].filter(Boolean);
+  const all = state.status.rds ? [policy(state.status.rds)] : [hosts(state.status, state.vitals), slots(state.vitals), settings(state.settings)].filter(Boolean);
   // Replaced only if some word differs, and not under the reader's hands.
   const words = all.map((part) => part.textContent).join("\n");
   if (words === shown || by("facts").contains(document.activeElement)) return;

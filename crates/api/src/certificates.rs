@@ -69,4 +69,7 @@ pub struct ForProxy {
     pub agents: Vec<String>,
     /// Whether servers are asked for by TLS.
     pub server_tls: bool,
+    /// Over RDS: the file in which observers have its root certificates.
+    #[serde(default)]
+    pub rds_ca: Option<String>,
 }

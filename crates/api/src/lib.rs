@@ -18,6 +18,7 @@ pub mod replica;
 pub mod settings;
 pub mod standby;
 pub mod status;
+mod status_over_rds;
 pub mod store_config;
 pub mod units;
 pub mod upkeep;

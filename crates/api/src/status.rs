@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Kind, Member, MemberState};
+use cluster::rds::Policy;
+use cluster::rds::seen::Panel;
+use cluster::rds::step::Step;
 use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
@@ -78,6 +81,9 @@ pub struct Status {
     /// The etcd that keeps what is agreed; none where the members do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<EtcdStatus>,
+    /// The policy of a cluster over RDS, whose members without `api` are its instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rds: Option<Policy>,
 }
 
 /// How the answering agent fares with the cluster's etcd.
@@ -142,6 +148,19 @@ pub struct MemberStatus {
 /// The picture of one agent, whose own report is among `reports` with age 0.
 #[must_use]
 pub fn status(
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
+) -> Status {
+    let mut status = of_members(state, reports, waiting, etcd);
+    if let Some(panel) = Panel::of(state, reports) {
+        crate::status_over_rds::complete(&mut status, &panel);
+    }
+    status
+}
+
+fn of_members(
     state: &ClusterState,
     reports: &BTreeMap<NodeId, (Report, u64)>,
     waiting: Option<String>,
@@ -230,8 +249,13 @@ fn phase(phase: Phase) -> &'static str {
 #[must_use]
 pub fn why(state: &ClusterState) -> String {
     use cluster::Reason as R;
-    let telling =
-        |r: &R| matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_));
+    let over_rds = |step: &Step| {
+        matches!(step, Step::Revoke { .. } | Step::Ask { .. } | Step::Abandon(_) | Step::Elect { .. })
+    };
+    let telling = |r: &R| {
+        matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_))
+            || matches!(r, R::Rds(step) if over_rds(step))
+    };
     let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
     let all: Vec<String> = mine.map(|e| e.reason.to_string()).collect();
     all.join("; ")

@@ -106,6 +106,10 @@ enum Verb {
     Site(verb::site::Args),
     /// Add or remove members.
     Member(verb::change::MemberArgs),
+    /// AWS RDS: read replicas, Multi-AZ, metrics, and observers that fail over to a replica.
+    Rds(verb::rds::Args),
+    /// Publish this cluster's lag and health to CloudWatch.
+    Cloudwatch(verb::cloudwatch::Args),
     /// What your shell completes after 'tanist'.
     Completions(verb::paper::CompletionsArgs),
     /// The manual, for 'man'.
@@ -121,7 +125,7 @@ fn main() -> ExitCode {
         Verb::Postmaster(args) => verb::run::postmaster(args),
         Verb::Proxy(args) => verb::proxy::run(args),
         Verb::Import(args) => verb::import::run(args, cli.json),
-        Verb::Init(args) => verb::host::init(args, cli.json),
+        Verb::Init(args) => verb::host::init(args, None, cli.json),
         Verb::Completions(args) => Ok(verb::paper::completions(args, Cli::command())),
         Verb::Man(args) => verb::paper::man(args, Cli::command()),
         _ => asking(&cli),
@@ -176,6 +180,8 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
             Verb::Settings(args) => verb::settings::run(&client()?, args, cli.json).await,
             Verb::Certs(args) => verb::certs::run(&client()?, args, cli.json).await,
             Verb::Site(args) => verb::site::run(&client()?, args, cli.yes, cli.json).await,
+            Verb::Rds(args) => Box::pin(verb::rds::run(args, client, cli.yes, cli.json)).await,
+            Verb::Cloudwatch(args) => verb::cloudwatch::run(&client()?, args, cli.json).await,
             Verb::Member(args) => verb::change::member(&client()?, args, cli.json).await,
         }
     })

@@ -25,6 +25,7 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
     let leads = |who: &str| format!("{who} leads since {at} {zone} (term {term})");
     match (leader, s.phase.as_str()) {
         (Some(who), _) if s.writable => format!("Writable. {}, for {lasts}.", leads(who)),
+        (Some(who), "open") if s.rds.is_some() => format!("Not seen to be writable: {}.", leads(who)),
         (Some(who), "open") if s.members.iter().any(|m| m.name == who && m.state == "unreachable") => {
             format!("Not known whether writes are taken: {}, and its agent is not heard.", leads(who))
         }
@@ -61,6 +62,12 @@ pub fn outlook(s: &Status) -> Option<String> {
 
 /// Whom commits wait for.
 pub fn rule(s: &Status) -> String {
+    if let Some(policy) = &s.rds {
+        return format!(
+            "Over RDS: commits wait for no read replica (loss bound {} s).",
+            policy.loss_bound_ms / 1000
+        );
+    }
     if s.source.is_some() {
         return "No commit waits for this cluster; it takes writes only after 'tanist site promote'.".into();
     }

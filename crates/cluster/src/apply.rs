@@ -10,6 +10,7 @@ mod invitation;
 mod members;
 mod operator;
 mod plans;
+mod rds;
 mod rules;
 mod standby;
 mod trigger;
@@ -36,6 +37,9 @@ impl ClusterState {
         if let Some(rival) = self.contested {
             return Err(Refused::Contested { own: self.store, rival });
         }
+        if self.rds.is_some() && !rds::admits(&command.change) {
+            return Err(Refused::OverRds);
+        }
         let (level, agreed) = (command.change.level(), self.level.max(FIRST_LEVEL));
         if !claims && level > agreed {
             return Err(Refused::TooNew { level, agreed });
@@ -48,10 +52,15 @@ impl ClusterState {
     fn change(&mut self, c: &Command) -> Result<(), Refused> {
         standby::admit(self, &c.change)?;
         match &c.change {
-            Change::Claim { cluster, settings, members, store, adopts } => {
+            Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
+                if let Some(fleet) = rds {
+                    return rds::claim(self, c, fleet);
+                }
+                members::elect_claimer(self, c)?;
                 members::grow_from(self, *adopts)
             }
+            Change::Rds { revision, step } => rds::step(self, c, *revision, step),
             Change::BeginTerm { term, trigger } => election::begin(self, c, *term, trigger),
             Change::Elect(ballot) => election::elect(self, c, ballot, false),
             Change::BeginAndElect(ballot) => election::begin_and_elect(self, c, ballot),

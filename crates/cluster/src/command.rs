@@ -13,6 +13,7 @@ use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
 use crate::plan::Task;
 use crate::policy::Settings;
+use crate::rds::{self, Fleet};
 use crate::rule::Rule;
 use crate::standby::Step;
 use crate::state::{FIRST_LEVEL, Phase, StoreId};
@@ -46,6 +47,16 @@ pub enum Change {
         store: u64,
         /// The timeline of a database that is there already; without one it is made.
         adopts: Option<Timeline>,
+        /// The servers, if they are Amazon's: the claimer is an observer then.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rds: Option<Box<Fleet>>,
+    },
+    /// A step of a cluster over RDS.
+    Rds {
+        /// Of the state that it was decided on; refused on any other.
+        revision: u64,
+        /// Which.
+        step: Box<rds::step::Step>,
     },
     /// End the current term and recruit for the next.
     BeginTerm {

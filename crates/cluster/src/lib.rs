@@ -23,6 +23,7 @@ pub mod mutant;
 pub mod node;
 pub mod plan;
 pub mod policy;
+pub mod rds;
 pub mod reason;
 pub mod recruited;
 pub mod refounded;

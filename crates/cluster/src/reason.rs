@@ -1,6 +1,7 @@
 //! Why things happen: one closed list behind every log line, metric, history
 //! entry and status row, so they always agree.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,6 +14,7 @@ use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
 use crate::policy::Durability;
+use crate::rds::step::Step;
 use crate::rule::Rule;
 use crate::standby::News;
 use crate::state::StoreId;
@@ -105,6 +107,8 @@ pub enum Reason {
     Paused,
     /// And on again.
     Resumed,
+    /// A step of a cluster over RDS.
+    Rds(Box<Step>),
     /// Settings changed.
     SettingsChanged {
         /// Which, and how.
@@ -259,6 +263,7 @@ impl fmt::Display for Reason {
             Reason::SwitchoverAsked { to: None, .. } => f.write_str("a switchover was asked for"),
             Reason::SwitchoverCancelled(why) => write!(f, "the switchover was called off: {why}"),
             Reason::Paused => f.write_str("automatic failover was paused"),
+            Reason::Rds(step) => step.fmt(f),
             Reason::Resumed => f.write_str("automatic failover was resumed"),
             Reason::SettingsChanged { what } => write!(f, "settings changed: {}", what.join("; ")),
             Reason::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),

@@ -110,6 +110,11 @@ pub enum Refused {
     /// A scheduled or running one is there.
     #[error("a switchover is planned already; cancel it first")]
     SwitchoverPlanned,
+    /// It is for servers of our own.
+    #[error(
+        "the servers of this cluster are Amazon's: 'tanist failover' and 'tanist rds' are the verbs for them"
+    )]
+    OverRds,
     /// It would change nothing.
     #[error("nothing to do: {0}")]
     NothingToDo(Text),
@@ -202,6 +207,7 @@ impl Refused {
             Refused::NoSwitchover => "TAN0119",
             Refused::BadSettings(_) => "TAN0120",
             Refused::SwitchoverPlanned => "TAN0121",
+            Refused::OverRds => "TAN0920",
             Refused::NothingToDo(_) => "TAN0122",
             Refused::RuleBroken { .. } => "TAN0125",
             Refused::BadTags { .. } => "TAN0126",

@@ -4,6 +4,7 @@
 //! its sender only; orders travel as agreed state. The durable part is sent
 //! only after it is on disk: persist, then speak.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,6 +15,7 @@ use crate::lineage::Lineage;
 use crate::local::Vows;
 use crate::lsn::{Lsn, Position};
 use crate::node::{MemberId, NodeId};
+use crate::rds::seen::Observation;
 use crate::standby::Look;
 use crate::state::{LEVEL, StoreId};
 use crate::term::Term;
@@ -74,6 +76,9 @@ pub struct Report {
     pub build: String,
     /// The store that the sender's state comes from.
     pub store: StoreId,
+    /// What an observer sees of instances of RDS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rds: Option<Box<Observation>>,
 }
 
 impl Report {
@@ -103,6 +108,7 @@ impl Report {
             level: LEVEL,
             build: String::new(),
             store: StoreId::default(),
+            rds: None,
         }
     }
 }

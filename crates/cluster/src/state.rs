@@ -16,6 +16,7 @@ use crate::mutant::{Mutant, on};
 use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
 use crate::policy::{Durability, Settings};
+use crate::rds::Fleet;
 use crate::reason::Reason;
 use crate::rule::{ActiveRule, Rule};
 use crate::standby::{Follows, Promoted};
@@ -94,6 +95,9 @@ pub struct ClusterState {
     pub contested: Option<StoreId>,
     /// What every member understands.
     pub level: u32,
+    /// The servers, where Amazon runs them; there are no rules and no elections then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rds: Option<Box<Fleet>>,
     /// The last events, oldest first.
     pub history: VecDeque<Event>,
 }
@@ -221,6 +225,13 @@ impl ClusterState {
     #[must_use]
     pub fn exists(&self) -> bool {
         self.ctl.term > Term(0)
+    }
+
+    /// Whether members of `kind` have the key of the cluster's authority: a witness may stand in a place that is
+    /// trusted less, but over RDS there is nobody else.
+    #[must_use]
+    pub fn signs(&self, kind: Kind) -> bool {
+        kind == Kind::Data || self.rds.is_some()
     }
 
     /// The member record behind `id`, if that incarnation is the current one.

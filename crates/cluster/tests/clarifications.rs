@@ -452,7 +452,7 @@ fn c13_a_witness_that_keeps_wal_is_dropped_on_anothers_word_only() {
 fn c2_the_past_of_an_adopted_database_is_legal_from_its_own_timeline_on() {
     let claim = match common::claim(&["n1"], Durability::Quorum) {
         Change::Claim { cluster, settings, members, store, .. } => {
-            Change::Claim { cluster, settings, members, store, adopts: Some(Timeline(7)) }
+            Change::Claim { cluster, settings, members, store, rds: None, adopts: Some(Timeline(7)) }
         }
         other => other,
     };

@@ -129,6 +129,10 @@ fn witness(view: &View<'_>) -> Option<Verdict> {
     if view.me.kind.keeps_wal() {
         return None;
     }
+    if view.state.rds.is_some() {
+        // Its terms are decided in `rds`, and there is no leader who would raise the level.
+        return Some(Verdict { command: level::raise(view), ..Verdict::default() });
+    }
     let promise = (view.me.vows.promise < view.term()).then_some(view.term());
     if view.state.standby().is_some() {
         return Some(Verdict { promise, ..Verdict::default() });

@@ -28,6 +28,7 @@ pub mod lease;
 pub mod level;
 pub mod pace;
 pub mod plans;
+pub mod rds;
 pub mod rejoin;
 pub mod restart;
 pub mod retry;

@@ -71,6 +71,7 @@ impl Controller {
             level: self.facts.level,
             build: self.facts.build.clone(),
             store: self.state.store,
+            rds: None,
         }
     }
 

@@ -326,6 +326,7 @@ impl Store {
                 settings: Box::new(settings),
                 members,
                 store: 1,
+                rds: None,
                 adopts: None,
             },
         )];

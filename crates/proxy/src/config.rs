@@ -12,6 +12,7 @@ use crate::client_tls::{ClientTls, Verify};
 use crate::hba;
 use crate::limits::{self, Database, UserLimits};
 use crate::network::Network;
+use crate::over_rds::{self, Rds};
 use crate::peering::{self, Peer};
 use crate::pgbouncer;
 use crate::strict;
@@ -91,6 +92,9 @@ pub struct Config {
     /// Servers that no cluster manages, instead.
     #[serde(default, rename = "server")]
     pub servers: Vec<FixedServer>,
+    /// The servers are Amazon's.
+    #[serde(default)]
+    pub rds: Option<Rds>,
     /// Who may come in.
     #[serde(default)]
     pub auth: Auth,
@@ -318,6 +322,7 @@ impl Config {
             peers: Vec::new(),
             cluster: Some(cluster),
             servers: Vec::new(),
+            rds: None,
             auth: Auth::default(),
             hba: Vec::new(),
             idents: Vec::new(),
@@ -363,6 +368,7 @@ impl Config {
         peering::check(self.peer_id, &self.peers)?;
         lookup::check(self)?;
         forced::check(self)?;
+        over_rds::check(self)?;
         strict::check(self)?;
         limits::check(self)
     }

@@ -39,6 +39,7 @@ pub mod lookup;
 pub mod metrics;
 pub mod network;
 pub mod origin;
+pub mod over_rds;
 pub mod patience;
 pub mod peering;
 pub mod pgbouncer;

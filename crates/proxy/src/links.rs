@@ -80,11 +80,11 @@ impl Links {
     }
 }
 
-/// Standbys, and whether their agents are silent.
+/// Standbys, and whether their agents are silent. Those of RDS have none.
 fn standbys(merged: &Merged) -> impl Iterator<Item = (Rc<str>, bool)> {
     let silent = |name| merged.heard.get(name).is_none_or(|age| *age >= SILENCE);
     let all = merged.members.iter().filter(|m| m.role == Role::Standby && !m.postgres.is_empty());
-    all.map(move |m| (Rc::from(m.postgres.as_str()), m.unreachable || silent(&m.name)))
+    all.map(move |m| (Rc::from(m.postgres.as_str()), m.unreachable || !m.agent.is_empty() && silent(&m.name)))
 }
 
 impl Reactor {

@@ -65,6 +65,7 @@ pub fn read_again(old: &Config) -> Result<Config, String> {
     keep_old("listen", &old.listen, &mut new.listen, &mut stays);
     keep_old("listen_read", &old.listen_read, &mut new.listen_read, &mut stays);
     keep_old("cluster", &old.cluster, &mut new.cluster, &mut stays);
+    keep_old("rds", &old.rds, &mut new.rds, &mut stays);
     keep_old("metrics", &old.metrics, &mut new.metrics, &mut stays);
     keep_old("listener", &old.listeners, &mut new.listeners, &mut stays);
     keep_old("unix_socket", &old.unix_socket, &mut new.unix_socket, &mut stays);

@@ -5,6 +5,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use rds::tls::host_and_port;
 use route::Backend;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
@@ -17,6 +18,7 @@ use wire::start::ask::{self, SslAnswer};
 
 use crate::connect_query;
 use crate::line::Line;
+use crate::over_rds;
 use crate::pool::Pool;
 use crate::reactor::Reactor;
 use crate::routing::Target;
@@ -119,7 +121,9 @@ pub async fn connect(reactor: &Reactor, address: &str) -> io::Result<Stream> {
     socket.read_exact(&mut answer).await?;
     match SslAnswer::look(&answer).map_err(io::Error::other)? {
         Some(SslAnswer::Willing) => {
-            let name = ServerName::try_from(peers::certs::COMMON_NAME).map_err(io::Error::other)?;
+            let name =
+                reactor.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
+            let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
             Ok(Stream::Connected(Box::new(tls.connect(name, socket).await?)))
         }
         Some(SslAnswer::Unwilling) | None => Err(io::Error::other("the server speaks no TLS")),
@@ -195,7 +199,7 @@ async fn authenticate(line: &mut Line, pool: &Pool, body: &[u8], address: &str) 
             Some(response) => bytes.extend(response.bytes().chain([0])),
             None => return Err(no_secret(address)),
         },
-        Some(Authentication::Cleartext) => match credential {
+        Some(Authentication::Cleartext) => match over_rds::token(pool, address).await?.or(credential) {
             // In clear to anybody who listens: only where nobody can.
             Some(Proof::Password(password)) if line.stream().is_tls() || line.stream().is_local() => {
                 bytes.extend(password.into_iter().chain([0]))

@@ -134,11 +134,13 @@ impl Reactor {
         routing: Routing,
     ) -> Rc<Reactor> {
         let rides = config.cluster.is_some();
+        // RDS may restart a server within a term, which then gives a lost transaction's number to another.
+        let settles = rides && config.rds.is_none();
         let rules = Rules {
             mode: config.pool.mode.into(),
             rides,
-            settle_commits: rides && config.pool.settle_commits,
-            settle_autocommit: rides && config.pool.resolve_autocommit,
+            settle_commits: settles && config.pool.settle_commits,
+            settle_autocommit: settles && config.pool.resolve_autocommit,
         };
         let routes = threads.follower().map(|follower| follower.routes());
         let shelf = Shelf::new(index as u64, threads.count() as u64);
@@ -259,7 +261,8 @@ impl Reactor {
             if old.primary != new.primary || old.holding != new.holding || old.term != new.term {
                 tracing::info!(term = new.term, primary = ?new.primary, holding = new.holding, "routes");
             }
-            let led_away = old.primary != new.primary && new.primary.is_some();
+            // Over RDS nothing but our letting go keeps a deposed primary from acknowledging.
+            let led_away = old.primary != new.primary && (new.primary.is_some() || self.config.rds.is_some());
             (led_away || !old.standing.is_subset(&new.standing), new.holding)
         };
         if !holds {

@@ -45,6 +45,9 @@ pub enum RunError {
     /// A file that it needs is not as it must be.
     #[error("TAN0802: {0}. Nothing was started or changed")]
     File(String),
+    /// IAM tokens are asked for.
+    #[error(transparent)]
+    Aws(#[from] rds::Error),
 }
 
 /// Runs until it is told to stop. The calling thread is the first reactor; the others are made here.
@@ -58,6 +61,7 @@ pub async fn run(config: Config) -> Result<(), RunError> {
 
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     let parts = Parts::of(config.clone())?;
+    crate::over_rds::prepare(&config).await?;
     let listeners = listen_all(&config).await?;
     let unix = unix_door::open_all(&config)?;
     let follower = match (&parts.identity, &config.cluster) {
@@ -127,8 +131,9 @@ impl Parts {
     fn of(config: Arc<Config>) -> Result<Parts, RunError> {
         let identity = config.cluster.as_ref().map(identity).transpose()?;
         let common = Common::load(&config).map_err(RunError::File)?;
-        let server_tls = match (&identity, &config.cluster) {
-            (Some(identity), Some(cluster)) if cluster.server_tls => Some(identity.connector()),
+        let server_tls = match (&config.rds, &identity, &config.cluster) {
+            (Some(rds), _, _) => Some(rds.connector().map_err(RunError::File)?),
+            (None, Some(identity), Some(cluster)) if cluster.server_tls => Some(identity.connector()),
             _ => None,
         };
         let mut mock = [0; 32];

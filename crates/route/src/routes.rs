@@ -11,6 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use cluster::command::{Kind, Member, MemberState};
+use cluster::rds::seen::Panel;
 use cluster::report::{Leading, Report, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
@@ -197,7 +198,7 @@ pub fn routes(
         None => false,
     };
     let seated = state.members.iter().filter(|(_, m)| m.has_seat());
-    Routes {
+    let mut routes = Routes {
         cluster: state.cluster.clone(),
         from: me.clone(),
         term: ctl.term.0,
@@ -208,7 +209,11 @@ pub fn routes(
         paused: ctl.paused,
         members: seated.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
+    };
+    if let Some(panel) = Panel::of(state, reports) {
+        crate::routes_over_rds::complete(&mut routes, &panel);
     }
+    routes
 }
 
 fn member(
@@ -290,11 +295,31 @@ impl Routes {
     /// Whether `other` would route anybody otherwise: lags, which move all the time, don't count.
     #[must_use]
     pub fn routes_as(&self, other: &Routes) -> bool {
-        let steady = |r: &Routes| {
-            let still = |m: &RouteMember| RouteMember { replay_lag_ms: None, lag_bytes: None, ..m.clone() };
-            Routes { members: r.members.iter().map(still).collect(), ..r.clone() }
-        };
-        steady(self) == steady(other)
+        let Routes { cluster, from, term, phase, since_ms, leader, handing_over, paused, members, openings } =
+            self;
+        (cluster, from, leader, openings) == (&other.cluster, &other.from, &other.leader, &other.openings)
+            && (*term, *phase, *since_ms) == (other.term, other.phase, other.since_ms)
+            && (*handing_over, *paused) == (other.handing_over, other.paused)
+            && members.iter().map(RouteMember::steady).eq(other.members.iter().map(RouteMember::steady))
+    }
+}
+
+impl RouteMember {
+    /// All but its lags.
+    fn steady(&self) -> impl PartialEq {
+        let RouteMember {
+            name,
+            postgres,
+            agent,
+            zone,
+            role,
+            streaming,
+            maintenance,
+            unreachable,
+            replay_lag_ms: _,
+            lag_bytes: _,
+        } = self;
+        (name, postgres, agent, zone, role, streaming, maintenance, unreachable)
     }
 }
 

@@ -74,6 +74,7 @@ impl Late<'_> {
             settings: Box::new(settings.clone()),
             members,
             store: 1,
+            rds: None,
             adopts: None,
         };
         let first = self.record();

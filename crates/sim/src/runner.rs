@@ -257,7 +257,14 @@ impl Teller {
             self.world.hosts.iter().map(|n| (n.name.clone(), register(n))).collect();
         let (cluster, settings) = ("story".to_string(), self.settings.clone());
         fault::nonsense::before_the_claim(&mut self.world, &leader);
-        let claim = Change::Claim { cluster, settings: Box::new(settings), members, store: 1, adopts: None };
+        let claim = Change::Claim {
+            cluster,
+            settings: Box::new(settings),
+            members,
+            store: 1,
+            rds: None,
+            adopts: None,
+        };
         self.world.ask(&leader, claim).map_err(|e| e.to_string())?;
         fault::nonsense::before_joining(&mut self.world, &leader);
         let others: Vec<NodeId> = self.world.places.keys().filter(|n| **n != leader).cloned().collect();

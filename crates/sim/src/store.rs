@@ -279,6 +279,7 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Invite { .. } => "invite",
         Change::Redeem { .. } => "redeem",
         Change::Raise { .. } => "raise",
+        Change::Rds { .. } => "rds",
         Change::Contest { .. } => "contest",
     }
 }

@@ -23,6 +23,7 @@ pub fn claim(names: &[&str]) -> Command {
         settings: Box::default(),
         members,
         store: 1,
+        rds: None,
         adopts: None,
     };
     Command { at_ms: 0, by: node(&names[0]), change }

@@ -14,7 +14,7 @@ use crate::tree::{File, Tree};
 pub const INDEX: &str = "errors/README.md";
 const HEADINGS: [&str; 3] = ["What happened", "Why", "What to do"];
 /// Where each hundred of codes comes from.
-const RANGES: [(&str, &str); 9] = [
+const RANGES: [(&str, &str); 10] = [
     ("TAN00", "Usage, configuration, command line"),
     ("TAN01", "Refusals of the cluster state"),
     ("TAN02", "Store and consensus"),
@@ -24,6 +24,7 @@ const RANGES: [(&str, &str); 9] = [
     ("TAN06", "Agent and API"),
     ("TAN07", "Stage, drill, demo"),
     ("TAN08", "Proxy, and neighbours"),
+    ("TAN09", "AWS"),
 ];
 
 /// Codes without a page, pages without a code, pages without their headings, and a stale index.

@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use api::HostConfig;
+use cluster::command::Kind;
 use cluster::{NodeId, Settings};
 use postgres::control_file::ControlFile;
 use postgres::{NodeDir, Programs, RunAs, durable};
@@ -193,7 +194,7 @@ pub fn adopt(
     }
     running.check(place)?;
     let first = serde_json::to_vec(first).unwrap_or_default();
-    let path = found(&running.place(place), cluster, name, &first, Some(running.port))?;
+    let path = found(&running.place(place), cluster, (name, Kind::Data), &first, Some(running.port))?;
     running.take(&place.data_dir)?;
     Ok(path)
 }

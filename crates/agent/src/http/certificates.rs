@@ -132,5 +132,7 @@ pub(super) async fn proxy(State(desk): State<Desk>, headers: HeaderMap, Path(nam
     let server_tls = desk.callee.hands.config().tls.is_some();
     tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
-    Ok(Json(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls }).into_response())
+    let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());
+    Ok(Json(ForProxy { certificate, key, authorities, agents: agents.collect(), server_tls, rds_ca })
+        .into_response())
 }

@@ -3,8 +3,7 @@
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::verbs::FoundingBody;
 use axum::body::Bytes;
@@ -21,13 +20,11 @@ use crate::{clock, founding};
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
-/// Between two looks meanwhile.
-const LOOK: Duration = Duration::from_millis(20);
 
 pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     let asked: FoundingBody = body(&bytes)?;
-    let picture = wait_for_positions(&desk).await;
+    let picture = desk.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
     let voters = desk.store.health().voters;
@@ -51,16 +48,7 @@ pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: B
 }
 
 /// A standby that has lost its stream restarts its server once, and can't tell meanwhile where its WAL ends.
-async fn wait_for_positions(desk: &Desk) -> Arc<Picture> {
-    let began = Instant::now();
-    loop {
-        let picture = desk.shared.aged();
-        let alive = picture.reports.values().filter(|(_, age)| *age < forecast::ALIVE_MS);
-        let known =
-            alive.filter_map(|(report, _)| report.server.as_ref()).all(|server| server.end > Lsn::ZERO);
-        if known || began.elapsed() > POSITIONS_LIMIT {
-            return picture;
-        }
-        tokio::time::sleep(LOOK).await;
-    }
+fn has_positions(picture: &Picture) -> bool {
+    let alive = picture.reports.values().filter(|(_, age)| *age < forecast::ALIVE_MS);
+    alive.filter_map(|(report, _)| report.server.as_ref()).all(|server| server.end > Lsn::ZERO)
 }

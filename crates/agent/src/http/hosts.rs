@@ -1,7 +1,6 @@
 //! One-time tokens for new hosts.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::hosts::{InviteBody, Invited};
 use axum::Json;
@@ -10,15 +9,13 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use cluster::NodeId;
-use cluster::command::{Change, Kind, MemberState, Registration, Ticket};
+use cluster::command::{Change, MemberState, Registration, Ticket};
 use peers::{Authorities, identity};
-use tokio::time::sleep;
 
 use super::verbs::{Answer, authorise, body, parse_node, submit};
 use super::{Desk, problem};
 use crate::clock;
 use crate::seat::{HEARD_LATELY_MS, is_heard};
-use crate::shared::Picture;
 use crate::token::Token;
 use crate::welcome::agents;
 
@@ -29,19 +26,6 @@ pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 /// Agents that a token names: enough for one to be there, and it stays a line.
 const ASK_MAX: usize = 4;
 
-/// A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
-/// is waited out, so that only one that goes on speaking is refused.
-async fn wait_for_echoes(desk: &Desk, name: &NodeId) -> Arc<Picture> {
-    let began = Instant::now();
-    loop {
-        let picture = desk.shared.picture();
-        if !is_heard(&picture, name) || began.elapsed() > ECHO {
-            return picture;
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
 pub(super) async fn invite(
     State(desk): State<Desk>,
@@ -51,7 +35,9 @@ pub(super) async fn invite(
 ) -> Answer {
     authorise(&desk, &headers)?;
     let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
-    let picture = wait_for_echoes(&desk, &name).await;
+    // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
+    // is waited out, so that only one that goes on speaking is refused.
+    let picture = desk.shared.wait_for(ECHO, |picture| !is_heard(picture, &name)).await;
     if is_heard(&picture, &name) {
         let what =
             format!("a member named '{name}' is running and heard, so nobody else can join by that name");
@@ -81,9 +67,10 @@ pub(super) async fn invite(
 
 /// Members that can answer: ourselves first, if we can.
 fn ask(desk: &Desk) -> Vec<String> {
-    let mut state = desk.shared.picture().state.as_ref().clone();
-    state.members.retain(|_, m| m.kind == Kind::Data);
-    let own = (desk.config.kind == Kind::Data).then(|| desk.config.addresses().peers);
+    let agreed = desk.shared.picture().state.clone();
+    let mut state = agreed.as_ref().clone();
+    state.members.retain(|_, m| agreed.signs(m.kind));
+    let own = agreed.signs(desk.config.kind).then(|| desk.config.addresses().peers);
     own.into_iter().chain(agents(&state, &desk.config.name)).take(ASK_MAX).collect()
 }
 

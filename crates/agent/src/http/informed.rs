@@ -12,24 +12,22 @@ use axum::middleware::Next;
 use axum::response::Response;
 use cluster::NodeId;
 use cluster::command::Kind;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Desk;
 use super::verbs::authorise;
-use crate::shared::{Picture, Shared};
+use crate::shared::Picture;
 
 /// After so long an agent has heard whoever is there.
 const YOUNG: Duration = Duration::from_millis(1500);
 /// Longest that a verb waits for the newest state: without a majority there is none to be had.
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
-/// Between two looks at the picture.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// The layer before what people and scripts ask. Health checks and metrics don't pass it: they must not wait.
 pub(super) async fn wait(State(desk): State<Desk>, request: Request, next: Next) -> Response {
     let young = YOUNG.saturating_sub(desk.began.elapsed());
     if !young.is_zero() {
-        let _ = timeout(young, until(&desk.shared, |p| has_heard_everybody(p, &desk.config.name))).await;
+        desk.shared.wait_for(young, |p| has_heard_everybody(p, &desk.config.name)).await;
     }
     // Strangers cause no reads of the store.
     if !request.method().is_safe() && authorise(&desk, request.headers()).is_ok() {
@@ -41,13 +39,7 @@ pub(super) async fn wait(State(desk): State<Desk>, request: Request, next: Next)
 /// Returns when the picture shows all that was agreed before now.
 async fn catch_up(desk: &Desk) {
     if let Ok(agreed) = desk.store.read().await {
-        until(&desk.shared, |p| p.state.revision >= agreed.revision).await;
-    }
-}
-
-async fn until(shared: &Shared, holds: impl Fn(&Picture) -> bool) {
-    while !holds(&shared.picture()) {
-        sleep(LOOK).await;
+        desk.shared.wait_for(CATCH_UP_LIMIT, |p| p.state.revision >= agreed.revision).await;
     }
 }
 

@@ -4,8 +4,10 @@
 use std::collections::VecDeque;
 
 use api::history::Entry;
+use cluster::NodeId;
 use cluster::Reason;
 use cluster::command::Trigger;
+use cluster::rds::step::Step;
 use cluster::state::Event;
 use serde::Serialize;
 
@@ -45,6 +47,11 @@ fn silent_ms(reason: &Reason) -> u64 {
     if let Reason::TermBegan { trigger: Trigger::Missed { silent_ms, .. }, .. } = reason {
         return *silent_ms;
     }
+    if let Reason::Rds(step) = reason
+        && let Step::Revoke { silent_ms, .. } = **step
+    {
+        return silent_ms;
+    }
     0
 }
 
@@ -63,6 +70,7 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::MemberJoined(m) | R::MemberNow { member: m, .. } => ("member", Some(&m.node)),
         R::SwitchoverAsked { to, .. } => ("asked", to.as_ref()),
         R::SwitchoverCancelled(_) => ("called-off", None),
+        R::Rds(step) => over_rds(step),
         R::Standby(_) => ("asked", None),
         R::Paused => ("paused", None),
         R::Resumed => ("resumed", None),
@@ -78,6 +86,17 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::Refounded { .. } | R::Contested { .. } => ("loss", None),
     };
     (mark, node.map(ToString::to_string))
+}
+
+fn over_rds(step: &Step) -> (&'static str, Option<&NodeId>) {
+    match step {
+        Step::Revoke { .. } | Step::Abandon(_) => ("failure", None),
+        Step::Ask { .. } | Step::Reinstate => ("forced", None),
+        Step::Elect { candidate, .. } => ("elected", Some(candidate)),
+        Step::Open(primary) => ("opened", Some(primary)),
+        Step::Set(_) => ("settings", None),
+        Step::Try | Step::Depose | Step::Survey(_) | Step::Ordered(_) => ("member", None),
+    }
 }
 
 /// A term that begins as planned is a switchover, any other a failure.

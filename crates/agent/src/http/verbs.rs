@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cluster::command::{Addresses, Change, Command, MemberState};
+use cluster::rds::seen::Panel;
 use cluster::{ClusterState, NodeId, Term};
 use failover::forecast::{self, Asked, Scene, Unwise};
 use serde::de::DeserializeOwned;
@@ -182,6 +183,9 @@ pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes
     has_seat(&desk)?;
     let asked: FailoverBody = body(&bytes)?;
     let picture = desk.shared.picture();
+    if let Some(panel) = Panel::of(&picture.state, &picture.reports) {
+        return super::rds::failover(&desk, &panel, asked).await;
+    }
     let asked_for = Asked {
         by: desk.config.name.clone(),
         term: asked.term.map_or(picture.state.ctl.term, Term).next(),

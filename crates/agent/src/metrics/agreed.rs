@@ -85,7 +85,9 @@ fn outlook(page: &mut Page, s: &Status) {
 fn members(page: &mut Page, s: &Status, picture: &Picture, me: &str) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&MemberStatus) -> f64| {
         page.family(name, "gauge", help);
-        s.members.iter().for_each(|m| page.value(name, &[("member", &m.name)], of(m)));
+        // Instances of RDS have no agent.
+        let agents = s.members.iter().filter(|m| s.rds.is_none() || m.role == "witness");
+        agents.for_each(|m| page.value(name, &[("member", &m.name)], of(m)));
     };
     let age = |node: &str| picture.reports.iter().find(|(n, _)| n.as_str() == node).map(|(_, (_, age))| *age);
     // Whoever was never heard has been silent for as long as this agent listens, at least.

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
+mod over_rds;
 mod samples;
 
 use std::path::{Path, PathBuf};

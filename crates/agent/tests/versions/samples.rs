@@ -52,6 +52,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
     );
     all.extend(asks().into_iter().map(|ask| said("to the guard", &Request { number: 3, ask })));
     all.extend(told().iter().map(|event| said("from the guard", event)));
+    all.extend(crate::over_rds::all());
     all
 }
 
@@ -161,6 +162,7 @@ fn changes() -> Vec<Change> {
             settings: Box::new(settings()),
             members,
             store: 5,
+            rds: None,
             adopts: Some(Timeline(7)),
         },
         Change::Elect(ballot()),

@@ -8,7 +8,7 @@ mod doing;
 mod events;
 pub mod frame;
 mod paint;
-mod pulse;
+pub mod pulse;
 pub mod run;
 pub mod screen;
 mod servers;

@@ -139,15 +139,23 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
 }
 
 fn text(folder: &std::path::Path, given: &ForProxy) -> String {
+    let over_rds = given.rds_ca.as_ref().map_or(String::new(), |ca| {
+        format!(
+            "\n# RDS's root certificates, and for whom the proxy logs in with IAM tokens.\n[rds]\nca = {ca:?}\niam_users = []\n\n\
+             # Write this file, mode 0600: a line \"name\" \"password\" for each user.\n[auth]\nkind = \"file\"\nfile = {:?}\n\n\
+             # RDS takes minutes to fail over or to promote.\n[hold]\ntimeout_s = 300\n",
+            folder.join("userlist.txt")
+        )
+    });
     format!(
         "# A proxy on a host of its own. Applications beside it connect to 127.0.0.1.\n\
          listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n\n\
-         [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n",
+         [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n{over_rds}",
         given.agents,
         folder.join("ca.crt"),
         folder.join("proxy.crt"),
         folder.join("proxy.key"),
-        given.server_tls,
+        given.server_tls || given.rds_ca.is_some(),
     )
 }
 

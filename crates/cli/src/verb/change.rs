@@ -131,7 +131,7 @@ pub async fn failover(client: &Client, args: &FailoverArgs, yes: bool, json: boo
     let before = current(client).await?;
     let (to, accept_loss) = (args.to.clone(), args.accept_loss.clone());
     let mut body = FailoverBody { term: Some(before.term), to, accept_loss, dry_run: true };
-    if !args.dry_run && !args.accept_loss.is_empty() && !yes {
+    if !args.dry_run && (!args.accept_loss.is_empty() || before.rds.is_some()) && !yes {
         let foreseen: Done = client.send("POST", "/v1/failover", &body).await?;
         confirm(&foreseen.said)?;
     }

@@ -42,6 +42,11 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
 
 async fn gather(client: &Client) -> Result<Facts> {
     let before = current(client).await?;
+    if before.rds.is_some() {
+        anyhow::bail!(
+            "TAN0920: the servers of this cluster are Amazon's. 'tanist status' and 'tanist rds status' say what would hurt"
+        );
+    }
     let mut asked = JoinSet::new();
     for member in &before.members {
         let (name, url) = (member.name.clone(), format!("http://{}", member.api));

@@ -207,7 +207,11 @@ async fn found(args: &Args, client: impl FnOnce() -> Result<Client>) -> Result<C
     };
     let Some(stage) = stage else {
         // That nobody answers is the more useful answer.
-        current(&named).await?;
+        if current(&named).await?.rds.is_some() {
+            anyhow::bail!(
+                "TAN0920: the servers of this cluster are Amazon's. 'tanist failover' and 'tanist rds failover' rehearse there"
+            );
+        }
         let url =
             args.url.clone().ok_or(DrillError::NoWrites("this cluster is no playground".to_string()))?;
         let read_url = args.read_url.clone().unwrap_or_else(|| url.clone());

@@ -11,6 +11,7 @@ use agent::token::Token;
 use anyhow::{Context, Result, anyhow};
 use api::store_config::{Kind, Store};
 use cluster::NodeId;
+use cluster::rds::Fleet;
 use serde_json::json;
 
 use crate::say;
@@ -27,7 +28,7 @@ pub const CONFIG: &str = "/etc/tanist/tanist.toml";
 pub struct InitArgs {
     /// This host's name in the cluster.
     #[arg(long)]
-    name: NodeId,
+    pub name: NodeId,
     /// The cluster's name.
     #[arg(long, default_value = "main")]
     cluster: String,
@@ -208,11 +209,16 @@ fn start(path: &Path) -> String {
     }
 }
 
-pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
+/// With a `fleet`, this host is its first observer.
+pub fn init(args: &InitArgs, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> {
     let place = Place { store: args.store.store()?, ..args.place.place(None)? };
-    let path = match &args.follow {
-        Some(file) => host::init_standby(&place, &args.cluster, &args.name, &read_link(file)?)?,
-        None => host::init(&place, &args.cluster, &args.name)?,
+    let path = match (fleet, &args.follow) {
+        (Some(_), Some(_)) => {
+            anyhow::bail!("TAN0905: --follow is for servers of our own. Nothing was changed")
+        }
+        (Some(fleet), None) => host::init_over_rds(&place, &args.cluster, &args.name, fleet)?,
+        (None, Some(file)) => host::init_standby(&place, &args.cluster, &args.name, &read_link(file)?)?,
+        (None, None) => host::init(&place, &args.cluster, &args.name)?,
     };
     drive(&path)?;
     if json {

@@ -86,7 +86,8 @@ fn members(s: &Status) -> String {
         let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(", ");
         let acks = if m.sync { "yes" } else { "" };
         let (role, state) = (m.role.clone(), m.state.clone());
-        let (timeline, lsn) = (m.timeline.to_string(), m.lsn.clone());
+        let told = |text: String, none: &str| if text == none { "-".to_string() } else { text };
+        let (timeline, lsn) = (told(m.timeline.to_string(), "0"), told(m.lsn.clone(), "0/0"));
         rows.push(vec![m.name.clone(), role, state, timeline, lsn, lag, behind, acks.into(), doing]);
     }
     say::table(&rows)

@@ -3,6 +3,7 @@
 pub mod app;
 pub mod certs;
 pub mod change;
+pub mod cloudwatch;
 pub mod demo;
 pub mod doctor;
 pub mod drill;
@@ -16,6 +17,7 @@ pub mod moment;
 pub mod paper;
 pub mod playground;
 pub mod proxy;
+pub mod rds;
 pub mod release;
 pub mod run;
 pub mod settings;

@@ -35,10 +35,18 @@ impl Verb {
 /// Waits until a later term takes writes, or the switchover was called off.
 pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&NodeId>) -> Result<Done> {
     let (began, what) = (Instant::now(), verb.word());
-    while began.elapsed() < SETTLED_LIMIT {
+    let limit =
+        before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
+    let mut waited = None;
+    while began.elapsed() < limit {
         tokio::time::sleep(LOOK).await;
         // While leaders change an agent may have nothing to say.
         let Ok(now) = current(client).await else { continue };
+        // RDS takes minutes.
+        if let Some(why) = now.waiting.as_ref().filter(|_| now.rds.is_some() && now.waiting != waited) {
+            eprintln!("{:>6} s  waits {why}", began.elapsed().as_secs());
+            waited = Some(why.clone());
+        }
         if now.term > before.term && now.writable {
             let leader = led_by(before, &now, verb, to)?;
             let said = format!(
@@ -57,15 +65,15 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
         }
     }
     bail!(
-        "TAN0007: the {what} was not done within {SETTLED_LIMIT:?}. It may still be; 'tanist status' tells what it waits for"
+        "TAN0007: the {what} was not done within {limit:?}. It may still be; 'tanist status' tells what it waits for"
     )
 }
 
 /// Who leads `now`, if that is what was asked for.
 fn led_by(before: &Status, now: &Status, verb: Verb, to: Option<&NodeId>) -> Result<String> {
     let (leader, what) = (now.leader.clone().unwrap_or_default(), verb.word());
-    // A forced failover may rightly end with the one that was.
-    if before.leader == now.leader && verb == Verb::Switchover {
+    // A forced failover may rightly end with the one that was, unless a promotion was meant.
+    if before.leader == now.leader && (verb == Verb::Switchover || now.rds.is_some()) {
         bail!(
             "TAN0008: after the {what} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
             now.term,

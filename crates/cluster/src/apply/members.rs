@@ -25,8 +25,7 @@ fn registered(r: &Registration) -> Member {
     Member { kind, addresses, tags, ..Member::default() }
 }
 
-/// C-16, O-13: the claim is term 1's election, completed by `Opened`. Term 1
-/// opens timeline 2, because every opening is a promotion, the first one too.
+/// The cluster begins, with a seat for whoever claims it.
 pub(super) fn claim(
     s: &mut ClusterState,
     c: &Command,
@@ -41,10 +40,6 @@ pub(super) fn claim(
     settings.check().map_err(|why| Refused::BadSettings(why.to_string()))?;
     match members.get(&c.by) {
         None => return Err(Refused::NoSuchNode(c.by.clone())),
-        Some(r) if r.kind != Kind::Data => {
-            let why = "it is a witness and has no database".into();
-            return Err(Refused::CandidateUnfit { node: c.by.clone(), why });
-        }
         Some(_) if members.len() > MEMBERS_MAX => {
             return Err(Refused::BadSettings("too many members".to_string()));
         }
@@ -58,8 +53,18 @@ pub(super) fn claim(
         (m.incarnation, m.raft_id, m.state) = (1, 1, MemberState::Voter);
     }
     s.raft_id_next = 2;
-    let leader = MemberId::new(c.by.clone(), 1);
     s.ctl.term = Term(1);
+    Ok(())
+}
+
+/// C-16, O-13: the claim is term 1's election, completed by `Opened`. Term 1
+/// opens timeline 2, because every opening is a promotion, the first one too.
+pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
+    let leader = MemberId::new(c.by.clone(), 1);
+    if s.member(&leader).is_none_or(|m| m.kind != Kind::Data) {
+        let why = "it is a witness and has no database".into();
+        return Err(Refused::CandidateUnfit { node: c.by.clone(), why });
+    }
     s.ctl.phase = Phase::Elected;
     s.ctl.leader = Some(leader.clone());
     s.ctl.since_ms = c.at_ms;
@@ -73,7 +78,7 @@ pub(super) fn claim(
         opened: None,
     }];
     push_rule(s, &leader, Rule::leader_only());
-    s.note(c, Reason::Claimed { leader: c.by.clone(), durability: settings.durability });
+    s.note(c, Reason::Claimed { leader: c.by.clone(), durability: s.settings.durability });
     Ok(())
 }
 
@@ -99,6 +104,12 @@ pub(super) fn add(s: &mut ClusterState, c: &Command, node: &NodeId, r: &Registra
         return Err(Refused::BadSettings("too many members".to_string()));
     }
     let mut member = registered(r);
+    if let Some(fleet) = &s.rds {
+        if fleet.instances.contains_key(node) {
+            return Err(Refused::MemberExists(node.clone()));
+        }
+        member.kind = Kind::Witness;
+    }
     member.incarnation = old.map_or(0, |m| m.incarnation);
     s.members.insert(node.clone(), member);
     s.note(c, Reason::MemberAdded(node.clone()));
@@ -110,6 +121,9 @@ pub(super) fn remove(s: &mut ClusterState, c: &Command, node: &NodeId) -> Result
         return Err(Refused::LeaderStays(node.clone()));
     }
     let id = s.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
+    if s.rds.is_some() && !s.members.iter().any(|(other, m)| other != node && m.votes()) {
+        return Err(Refused::NothingToDo("the last observer is stopped, not taken out".into()));
+    }
     // The leader of a rule that no later term has overcome may be needed too:
     // its log can be the only other proof of what was acknowledged.
     let in_rules = s.is_needed(&id);

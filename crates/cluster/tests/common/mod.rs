@@ -48,6 +48,7 @@ pub fn claim(names: &[&str], durability: Durability) -> Change {
         settings: Box::new(Settings { durability, ..Settings::default() }),
         members: names.iter().map(registration).collect(),
         store: 1,
+        rds: None,
         adopts: None,
     }
 }

@@ -3,5 +3,6 @@
 mod address;
 mod clarifications;
 mod leases;
+mod rds;
 mod reinit;
 mod standby;

@@ -57,6 +57,7 @@ pub(crate) fn before_the_claim(world: &mut World, claimer: &NodeId) {
         settings: Box::new(settings),
         members,
         store: 1,
+        rds: None,
         adopts: None,
     };
     let one = |kind| BTreeMap::from([(claimer.clone(), Registration { kind, ..Registration::default() })]);

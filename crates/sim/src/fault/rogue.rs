@@ -143,6 +143,7 @@ fn draw(world: &World, rng: &mut Rng, at: At) -> Change {
             settings: Box::default(),
             members: names.iter().map(|n| (n.clone(), Registration::default())).collect(),
             store: 1,
+            rds: None,
             adopts: None,
         },
     }

@@ -62,6 +62,11 @@ fn is_local(address: &Address) -> bool {
 
 /// Members with a database whose addresses are known.
 fn servers(status: &Status) -> Result<Vec<Server>> {
+    if status.rds.is_some() {
+        bail!(
+            "TAN0920: the servers of this cluster are Amazon's, and only our proxy lets go of a deposed one in time: 'tanist certs proxy'"
+        );
+    }
     let data = status.members.iter().filter(|m| matches!(m.role.as_str(), "leader" | "standby"));
     let server = |m: &api::status::MemberStatus| {
         let postgres = Address::parse(&m.postgres)?;

@@ -1,0 +1,105 @@
+//! The verbs of a cluster over RDS, and the refusal of those that are for servers of our own.
+
+use api::verbs::FailoverBody;
+use axum::body::Bytes;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use cluster::command::Change;
+use cluster::rds::seen::Panel;
+use cluster::rds::step::Step;
+use cluster::state::Phase;
+use cluster::{Refused, Term};
+
+use super::verbs::{Answer, authorise, body, done, submit};
+use super::{Desk, problem};
+
+/// What may be changed over RDS, by the beginning of its path.
+const VERBS: [&str; 8] = [
+    "/v1/failover",
+    "/v1/pause",
+    "/v1/resume",
+    "/v1/members",
+    "/v1/certificates",
+    "/v1/secrets",
+    "/v1/session",
+    "/v1/rds",
+];
+
+/// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
+pub(super) async fn refuse_others(State(desk): State<Desk>, request: Request, next: Next) -> Response {
+    let applies =
+        request.method().is_safe() || VERBS.iter().any(|verb| request.uri().path().starts_with(verb));
+    if applies || desk.store.state().rds.is_none() {
+        next.run(request).await
+    } else {
+        refused(&Refused::OverRds)
+    }
+}
+
+pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
+    let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
+    if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
+        return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
+    }
+    if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
+        if !asked.dry_run {
+            submit(desk, Change::Rds { revision: panel.state.revision, step: Box::new(Step::Reinstate) })
+                .await?;
+        }
+        return Ok(done(panel.state, Step::Reinstate.to_string(), asked.dry_run));
+    }
+    let any_loss = !asked.accept_loss.is_empty();
+    let forecast = match &panel.fleet.candidate {
+        Some(name)
+            if ctl.phase == Phase::Elected
+                && (!any_loss || asked.to.as_ref().is_none_or(|to| to == name)) =>
+        {
+            Err(format!(
+                "{name} is being promoted already; --to another, with --accept-loss {old}, gives that up"
+            ))
+        }
+        _ if asked.accept_loss.iter().any(|name| name != old) => {
+            Err(format!("--accept-loss must name the primary, {old}"))
+        }
+        _ => failover::rds::forecast(
+            panel,
+            asked.to.as_ref(),
+            any_loss,
+            desk.shared.observed().unwrap_or_default().1,
+        ),
+    };
+    let forecast = forecast.map_err(|why| {
+        let what = format!("no replica can be promoted: {why}");
+        problem(
+            StatusCode::CONFLICT,
+            "TAN0922",
+            &what,
+            "Nothing was changed; 'tanist status' shows the replicas",
+        )
+    })?;
+    if asked.dry_run {
+        let waiting = panel.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
+        let instead = waiting.map_or(String::new(), |why| format!(". Left alone, the observers wait {why}"));
+        let said = format!(
+            "{forecast}. Clients wait for the minutes that RDS takes. It can't be taken back: {old} is fenced, and new replicas are made, which are billed{instead}"
+        );
+        return Ok(done(panel.state, said, true));
+    }
+    let step = Box::new(Step::Ask { to: asked.to, any_loss });
+    let state = submit(desk, Change::Rds { revision: panel.state.revision, step }).await?;
+    Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
+}
+
+pub(super) async fn set_policy(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    let step = Box::new(Step::Set(body(&bytes)?));
+    let said = step.to_string();
+    let state = submit(&desk, Change::Rds { revision: desk.store.state().revision, step }).await?;
+    Ok(done(&state, said, false))
+}
+
+fn refused(why: &Refused) -> Response {
+    problem(StatusCode::CONFLICT, why.code(), &why.to_string(), "Nothing was changed")
+}

@@ -1,0 +1,168 @@
+//! What an agent does in a cluster over RDS, beside being a witness (docs/rds.md).
+//!
+//! ```text
+//!   SQL, RDS, CloudWatch ─▶ Watch, one for each instance ─▶ our report ─▶ every observer's Panel
+//!                                         RDS ◀─ orders ◀─ store ◀─ steps ◀─ failover::rds ◀─┘
+//! ```
+//! Decides nothing. No wait for Amazon holds up a turn.
+
+mod orders;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::command::{Change, Command};
+use cluster::rds::seen::{Observation, Panel};
+use cluster::rds::step::Step;
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId, Term};
+use failover::rds::upkeep::{self, Described};
+use failover::rds::{Ages, decide};
+use rds::Aws;
+use store::Store;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::sleep;
+
+use crate::clock;
+use crate::shared::Shared;
+use watch::Watch;
+
+/// Between two turns.
+const TURN: Duration = Duration::from_millis(50);
+
+/// What the tasks of an observer share.
+struct Observer {
+    me: NodeId,
+    aws: Aws,
+    store: Store,
+    shared: Arc<Shared>,
+    watches: Mutex<BTreeMap<NodeId, Watch>>,
+}
+
+/// Runs as long as the agent does; ends at once in a cluster with servers of its own.
+pub(crate) async fn observe(me: NodeId, store: Store, shared: Arc<Shared>) {
+    let first = store.watch().wait_for(|state| state.exists()).await.map(|state| state.rds.clone());
+    let Ok(Some(fleet)) = first else { return };
+    // Roles are assumed in a region; this host's own is the one that lives as long as it does.
+    let aws = match Aws::load(None).await {
+        Ok(aws) if aws.region().is_ok() => Ok(aws),
+        Ok(_) => Aws::load(fleet.instances.get(&fleet.primary).map(|i| i.id.region.as_str())).await,
+        Err(why) => Err(why),
+    };
+    match aws {
+        Ok(aws) => Arc::new(Observer { me, aws, store, shared, watches: Mutex::default() }).run().await,
+        Err(why) => tracing::error!("{why}"),
+    }
+}
+
+impl Observer {
+    async fn run(self: Arc<Self>) {
+        let (mut tasks, mut clocks) = (BTreeMap::new(), Clocks::default());
+        let (mut stepping, mut waiting) = (None::<JoinHandle<()>>, None);
+        let mut turned = Instant::now();
+        loop {
+            sleep(TURN).await;
+            let picture = self.shared.aged();
+            let Some(panel) = Panel::of(&picture.state, &picture.reports) else { continue };
+            self.keep_tasks(&panel, &mut tasks);
+            let ages = clocks.read(&panel);
+            let decided = decide(&panel, &self.me, ages);
+            let waited = std::mem::replace(&mut waiting, decided.clone().err());
+            if let Some(why) = waiting.as_ref().filter(|_| waited != waiting) {
+                tracing::warn!("waits {why}");
+            }
+            let passed = std::mem::replace(&mut turned, Instant::now()).elapsed();
+            let sightings =
+                self.watches().iter_mut().map(|(name, w)| (name.clone(), w.sighting(passed))).collect();
+            self.shared.observe(
+                Observation { term: panel.state.ctl.term, sightings, waiting: waiting.clone() },
+                ages,
+            );
+            let step = decided.ok().flatten().or_else(|| self.survey(&panel));
+            if let Some(step) = step.filter(|_| stepping.as_ref().is_none_or(JoinHandle::is_finished)) {
+                stepping = Some(tokio::spawn(self.clone().take(picture.state.revision, step)));
+            }
+        }
+    }
+
+    fn keep_tasks(self: &Arc<Self>, panel: &Panel<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
+        let all = &panel.fleet.instances;
+        tasks.retain(|name, _| all.contains_key(name));
+        self.watches().retain(|name, _| all.contains_key(name));
+        for name in all.keys() {
+            tasks.entry(name.clone()).or_insert_with(|| {
+                let mut set = JoinSet::new();
+                set.spawn(self.clone().probe(name.clone()));
+                set.spawn(self.clone().describe(name.clone()));
+                set.spawn(self.clone().look_after(name.clone()));
+                set
+            });
+        }
+    }
+
+    /// By one observer: two whose descriptions are of different ages would undo each other's.
+    fn survey(&self, panel: &Panel<'_>) -> Option<Step> {
+        upkeep::is_ours(panel, &self.me, &panel.fleet.primary)
+            .then(|| upkeep::survey(panel, &self.described()))?
+    }
+
+    async fn take(self: Arc<Self>, revision: u64, step: Step) {
+        if let Some(state) = self.submit(revision, &step).await.filter(|_| step == Step::Try) {
+            tokio::spawn(async move { self.promote(&state).await });
+        }
+    }
+
+    /// The state after `step`, if that is known to have been taken on `revision`.
+    async fn submit(&self, revision: u64, step: &Step) -> Option<Arc<ClusterState>> {
+        let change = Change::Rds { revision, step: Box::new(step.clone()) };
+        let taken = self.store.submit(Command { at_ms: clock::unix_ms(), by: self.me.clone(), change }).await;
+        let taken = taken.inspect(|state| tracing::info!(term = %state.ctl.term, "{step}"));
+        taken.inspect_err(|why| tracing::debug!(%step, %why, "not accepted")).ok()
+    }
+
+    fn described(&self) -> Described {
+        self.watches()
+            .iter()
+            .filter_map(|(name, watch)| Some((name.clone(), watch.description()?.clone())))
+            .collect()
+    }
+
+    fn watch<T>(&self, name: &NodeId, with: impl FnOnce(&mut Watch) -> T) -> T {
+        with(self.watches().entry(name.clone()).or_default())
+    }
+
+    fn watches(&self) -> MutexGuard<'_, BTreeMap<NodeId, Watch>> {
+        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Since when this process knows things as they are. A restart makes each wait longer and each loss greater.
+#[derive(Default)]
+struct Clocks {
+    closed: Option<((Term, bool), Instant)>,
+    phase: Option<((Term, Phase), Instant)>,
+    tried: Option<((Term, u32), Instant)>,
+}
+
+impl Clocks {
+    fn read(&mut self, panel: &Panel<'_>) -> Ages {
+        let (ctl, fleet) = (&panel.state.ctl, panel.fleet);
+        let closed = age(&mut self.closed, (fleet.opened, ctl.phase == Phase::Open));
+        Ages {
+            closed: if ctl.phase == Phase::Open { 0 } else { closed },
+            phase: age(&mut self.phase, (ctl.term, ctl.phase)),
+            tried: age(&mut self.tried, (ctl.term, fleet.tries)),
+        }
+    }
+}
+
+fn age<T: PartialEq>(known: &mut Option<(T, Instant)>, now: T) -> u64 {
+    known.take_if(|(was, _)| *was != now);
+    ms(known.get_or_insert_with(|| (now, Instant::now())).1.elapsed())
+}
+
+fn ms(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}

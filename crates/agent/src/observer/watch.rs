@@ -1,0 +1,268 @@
+//! Looks at one instance, by SQL and by Amazon's APIs, and keeps what was seen.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::NodeId;
+use cluster::rds::seen::{Answer, Description, NOT_FOUND, REACH_MS, Said, Sighting};
+use cluster::rds::{Instance, InstanceId, Policy, Standing};
+use cluster::state::Phase;
+use rds::probe::{Failure, Login, Probe};
+use rds::{Error, Event, Point, Stage};
+use tokio::time::{sleep, timeout};
+
+use super::{Observer, TURN, ms};
+use crate::clock;
+
+/// Between two questions by SQL: at rest, and while the primary is in doubt.
+const PROBE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(150));
+/// Likewise between two descriptions. The whole account shares RDS's rate limit.
+const DESCRIBE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+/// Longest wait for Amazon.
+const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// A primary that is silent for so long is in doubt.
+const DOUBT: Duration = Duration::from_secs(1);
+/// Of a longer turn no more counts as silence: it was we who stood still.
+const TURN_MAX: Duration = Duration::from_millis(250);
+/// CloudWatch's period for RDS, and so the time between two questions to it; each costs money.
+const MINUTE: Duration = Duration::from_secs(60);
+/// So long after RDS calls a failover completed, DNS and crash recovery may still be at it.
+const AFTER_FAILOVER_MS: u64 = 60_000;
+/// The event of a shutdown may be dated so long before the last answer.
+const SHUTDOWN: Duration = Duration::from_secs(2);
+/// One that is being renamed or promoted may not be found for a while.
+const MISSES_MAX: u32 = 12;
+
+/// What is known of one instance.
+#[derive(Default)]
+pub(super) struct Watch {
+    silent: Duration,
+    answer: Option<(Answer, Instant)>,
+    moved: Option<Instant>,
+    recovering: Option<Instant>,
+    described: Option<(Description, Said, Instant)>,
+    /// The newest point of a metric, and when CloudWatch was asked.
+    points: BTreeMap<&'static str, (Option<Point>, Instant)>,
+    /// A login is being prepared, so the server has not been asked.
+    is_preparing: bool,
+    troubles: BTreeMap<&'static str, String>,
+}
+
+impl Watch {
+    /// As of now, `passed` after the last.
+    pub fn sighting(&mut self, passed: Duration) -> Sighting {
+        if !self.is_preparing {
+            self.silent += passed.min(TURN_MAX);
+        }
+        Sighting {
+            silent_ms: ms(self.silent),
+            answer: self.answer.map(|(answer, at)| (answer, ms(at.elapsed()))),
+            moved_ms: self.moved.map(|at| ms(at.elapsed())),
+            recovering_ms: self.recovering.map(|at| ms(at.elapsed())),
+            said: self.described.as_ref().map(|(_, said, at)| (said.clone(), ms(at.elapsed()))),
+            troubles: self.troubles.values().cloned().collect(),
+        }
+    }
+
+    /// RDS's, if it is of late.
+    pub fn description(&self) -> Option<&Description> {
+        self.described
+            .as_ref()
+            .filter(|(.., at)| ms(at.elapsed()) < REACH_MS)
+            .map(|(description, ..)| description)
+    }
+}
+
+impl Observer {
+    /// What fails of `kind` for instance `name`, or that nothing does; logged when it is news.
+    pub(super) fn trouble(&self, name: &NodeId, kind: &'static str, why: Option<String>) {
+        let Some(why) = why else { return drop(self.watch(name, |w| w.troubles.remove(kind))) };
+        if self.watch(name, |w| w.troubles.insert(kind, why.clone())).as_ref() != Some(&why) {
+            tracing::warn!(instance = %name, "{why}");
+        }
+    }
+
+    fn agreed(&self, name: &NodeId) -> Option<(Instance, Policy)> {
+        let state = self.store.state();
+        state.rds.as_ref().and_then(|fleet| Some((fleet.instances.get(name)?.clone(), fleet.policy.clone())))
+    }
+
+    /// Waits for the first of the two times, or only for the second as soon as the primary is in doubt.
+    async fn pause(&self, (at_rest, in_doubt): (Duration, Duration)) {
+        let is_in_doubt = || {
+            let state = self.store.state();
+            state.ctl.phase != Phase::Open
+                || state.rds.iter().any(|f| self.watch(&f.primary, |w| w.silent >= DOUBT))
+        };
+        let began = Instant::now();
+        sleep(in_doubt).await;
+        while began.elapsed() < at_rest && !is_in_doubt() {
+            sleep(at_rest.saturating_sub(began.elapsed()).min(TURN * 8)).await;
+        }
+    }
+
+    /// By SQL, for ever.
+    pub(super) async fn probe(self: Arc<Self>, name: NodeId) {
+        loop {
+            match self.agreed(&name).filter(|(i, _)| i.standing == Standing::Serving && !i.address.is_empty())
+            {
+                Some(agreed) => {
+                    if let Err(failure) = self.keep_asking(&name, agreed).await {
+                        self.watch(&name, |w| match failure {
+                            Failure::Trouble(_) => w.silent = Duration::ZERO,
+                            Failure::Recovering(_) => w.recovering = Some(Instant::now()),
+                            Failure::Silent(_) => {}
+                        });
+                        self.trouble(&name, "sql", Some(failure.to_string()));
+                    }
+                }
+                None => {
+                    // Who is not asked is not silent.
+                    self.watch(&name, |w| w.silent = Duration::ZERO);
+                    self.trouble(&name, "sql", None);
+                }
+            }
+            self.pause(PROBE).await;
+        }
+    }
+
+    /// Over one connection, as long as instance and policy are as `agreed`.
+    async fn keep_asking(&self, name: &NodeId, agreed: (Instance, Policy)) -> Result<(), Failure> {
+        self.watch(name, |w| w.is_preparing = true);
+        let login = Login::prepare(&self.aws, &agreed.1, &agreed.0, self.me.as_str()).await;
+        self.watch(name, |w| w.is_preparing = false);
+        let probe: Probe = login?.connect().await?;
+        // One that lets us in and is slow to commit is overloaded, and a promotion would not help.
+        self.watch(name, |w| w.silent = Duration::ZERO);
+        while self.agreed(name).as_ref() == Some(&agreed) {
+            let asked = Instant::now();
+            let answer = probe.ask().await?;
+            self.trouble(name, "sql", None);
+            self.watch(name, |w| {
+                let before = w.answer.replace((answer, asked));
+                if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
+                    w.moved = Some(asked);
+                }
+                w.silent = Duration::ZERO;
+            });
+            self.pause(PROBE).await;
+        }
+        Ok(())
+    }
+
+    /// By Amazon's APIs, for ever.
+    pub(super) async fn describe(self: Arc<Self>, name: NodeId) {
+        let mut misses = 0;
+        loop {
+            let asked = Instant::now();
+            if let Some((instance, policy)) = self.agreed(&name)
+                && let (Some(found), events) = tokio::join!(
+                    self.ask(&name, "describe", self.find(&instance)),
+                    self.events(&name, &instance, &policy)
+                )
+            {
+                let is_missed = found.status == NOT_FOUND
+                    && (instance.was_tried || matches!(instance.standing, Standing::Deposed(_)));
+                misses = if is_missed { misses + 1 } else { 0 };
+                if !(1..MISSES_MAX).contains(&misses) {
+                    let said = self.said(&name, &found, events).await;
+                    self.watch(&name, |w| w.described = Some((found, said, asked)));
+                }
+            }
+            self.pause(DESCRIBE).await;
+        }
+    }
+
+    async fn find(&self, instance: &Instance) -> Result<Description, Error> {
+        let renamed = match instance.standing {
+            Standing::Deposed(term) => Some(instance.id.deposed(term)).filter(|id| *id != instance.id),
+            Standing::Serving | Standing::Wanted | Standing::Orphan => None,
+        };
+        for id in renamed.iter().chain([&instance.id]) {
+            match self.aws.instance(id).await {
+                Err(why) if why.is_not_found() => {}
+                // That name may be left over from an earlier cluster.
+                Ok(other) if *id != instance.id && other.instance.resource != instance.resource => {}
+                found => return found,
+            }
+        }
+        Ok(Description { instance: instance.clone(), status: NOT_FOUND.into(), ..Description::default() })
+    }
+
+    /// Those of a primary that is silent; `None` if RDS does not tell.
+    async fn events(&self, name: &NodeId, instance: &Instance, policy: &Policy) -> Option<Vec<Event>> {
+        if !self.leads(name) || self.watch(name, |w| w.silent < PROBE.0) {
+            self.trouble(name, "events", None);
+            return Some(Vec::new());
+        }
+        let (id, last) = (&instance.id, Duration::from_millis(policy.work_limit_ms()));
+        self.ask(name, "events", self.aws.events(&id.region, Some(&id.name), last)).await
+    }
+
+    fn leads(&self, name: &NodeId) -> bool {
+        self.store.state().rds.as_ref().is_some_and(|f| f.primary == *name && !f.is_deposed())
+    }
+
+    /// CloudWatch is asked only where SQL leaves a question open.
+    async fn said(&self, name: &NodeId, found: &Description, events: Option<Vec<Event>>) -> Said {
+        let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
+        let mut said = Said { status: found.status.clone(), multi_az, ..Said::default() };
+        let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));
+        (said.failing_over, said.restarting) = match &events {
+            Some(events) => {
+                let is_recent = |event: &Event, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
+                let last = events.iter().rfind(|event| event.failover().is_some());
+                (
+                    last.is_some_and(|last| {
+                        last.failover() == Some(Stage::Started) || is_recent(last, AFTER_FAILOVER_MS)
+                    }),
+                    events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
+                )
+            }
+            None => self
+                .watch(name, |w| w.described.as_ref().map(|(_, was, _)| (was.failing_over, was.restarting)))
+                .unwrap_or_default(),
+        };
+        let age = |point: &Point| now_ms.saturating_sub(point.at_ms);
+        if self.leads(name) && silent >= MINUTE {
+            let point = self.newest(name, id, "DatabaseConnections").await;
+            said.has_clients =
+                point.is_some_and(|point| point.value > 0.0 && age(&point) + ms(DOUBT) < ms(silent));
+        } else if silent < DOUBT && answer.is_some_and(|(answer, _)| !answer.wrote && answer.lag_ms.is_none())
+        {
+            // RDS says -1 while it does not know.
+            let point = self.newest(name, id, "ReplicaLag").await.filter(|point| point.value >= 0.0);
+            said.lag_ms = point.map(|point| age(&point).saturating_add((point.value * 1e3) as u64));
+        } else {
+            self.trouble(name, "cloudwatch", None);
+        }
+        said
+    }
+
+    async fn newest(&self, name: &NodeId, id: &InstanceId, metric: &'static str) -> Option<Point> {
+        if let Some((point, _)) =
+            self.watch(name, |w| w.points.get(metric).copied()).filter(|(_, at)| at.elapsed() < MINUTE)
+        {
+            return point;
+        }
+        let series = self.ask(name, "cloudwatch", self.aws.series(id, metric, MINUTE * 3, MINUTE)).await;
+        let point = series.and_then(|mut all| all.pop());
+        self.watch(name, |w| w.points.insert(metric, (point, Instant::now())));
+        point
+    }
+
+    async fn ask<T>(
+        &self,
+        name: &NodeId,
+        kind: &'static str,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Option<T> {
+        let answer = timeout(ANSWER_LIMIT, call)
+            .await
+            .map_err(|_| format!("AWS does not answer within {ANSWER_LIMIT:?}"));
+        let answer = answer.and_then(|answer| answer.map_err(|why| why.to_string()));
+        self.trouble(name, kind, answer.as_ref().err().cloned());
+        answer.ok()
+    }
+}

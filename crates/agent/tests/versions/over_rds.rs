@@ -1,0 +1,51 @@
+//! One of everything that observers say to each other.
+
+use cluster::command::Change;
+use cluster::rds::seen::{Answer, Observation, Said, Sighting};
+use cluster::rds::step::{Deed, Order, Step};
+use cluster::rds::{Fleet, Instance, InstanceId, Policy, Shape, Standing};
+use cluster::{ClusterState, Command, MemberId, NodeId, Report, Term};
+use serde_json::{Value, json};
+
+pub fn all() -> Vec<(&'static str, Value)> {
+    let (me, id): (NodeId, _) = ("o1".parse().unwrap(), InstanceId::parse("shop", "us-east-1"));
+    let instance = Instance { id: id.clone(), standing: Standing::Deposed(Term(2)), ..Instance::default() };
+    let fleet = Fleet::of(Policy::default(), instance, &me).unwrap();
+    let shop = || fleet.primary.clone();
+    let steps = [
+        Step::Revoke { missed_by: [me.clone()].into(), silent_ms: 3000 },
+        Step::Ask { to: Some(shop()), any_loss: true },
+        Step::Elect { candidate: shop(), loss_ms: Some(5000) },
+        Step::Try,
+        Step::Depose,
+        Step::Reinstate,
+        Step::Abandon("why".into()),
+        Step::Open(shop()),
+        Step::Survey(fleet.instances.clone()),
+        Step::Set(Policy::default()),
+    ];
+    let deeds = [
+        Deed::Create("a".into(), Shape::default()),
+        Deed::Isolate("sg-1".into()),
+        Deed::Rename("b".into()),
+        Deed::Stop,
+    ];
+    let steps = steps.into_iter().chain(deeds.map(|deed| Step::Ordered(Order { id: id.clone(), deed })));
+    let command = |step| Command {
+        at_ms: 9,
+        by: me.clone(),
+        change: Change::Rds { revision: 4, step: Box::new(step) },
+    };
+    let sighting = Sighting {
+        answer: Some((Answer::default(), 1)),
+        said: Some((Said::default(), 1)),
+        ..Sighting::default()
+    };
+    let seen = Observation { term: Term(2), sightings: [(shop(), sighting)].into(), waiting: None };
+    let report = Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(me.clone(), 1)) };
+    let state = ClusterState { rds: Some(Box::new(fleet)), ..ClusterState::default() };
+    steps
+        .map(|step| ("command", json!(command(step))))
+        .chain([("report", json!(report)), ("state", json!(state))])
+        .collect()
+}

@@ -1,0 +1,185 @@
+//! `/v1/status` of a cluster whose servers are Amazon's: the same document, from what observers see.
+
+use std::collections::BTreeSet;
+
+use cluster::NodeId;
+use cluster::rds::seen::{Panel, REACH_MS};
+use cluster::rds::{Instance, OBSERVERS_MIN, Standing};
+use cluster::state::Phase;
+
+use crate::outlook::Outlook;
+use crate::status::{MemberStatus, Status};
+use crate::verbs::Problem;
+
+/// Adds the instances to `status`, which has the observers.
+pub(crate) fn complete(status: &mut Status, panel: &Panel<'_>) {
+    let (fleet, phase) = (panel.fleet, panel.state.ctl.phase);
+    let leader = match phase {
+        Phase::Open => Some(&fleet.primary),
+        Phase::Elected => fleet.candidate.as_ref(),
+        Phase::Revoking => None,
+    };
+    status.leader = leader.map(ToString::to_string);
+    status.writable = phase == Phase::Open && panel.writes(&fleet.primary) && panel.vouches();
+    status.waiting = panel.heard.values().find_map(|(observation, _)| observation.waiting.clone());
+    status.rds = Some(fleet.policy.clone());
+    // Their advice is for servers of our own.
+    status.problems.retain(|p| !["TAN0610", "TAN0612"].contains(&p.code.as_str()));
+    status.problems.extend(of_observers(panel));
+    if status.writable {
+        status.outlook = outlook(panel);
+        if status.outlook.successor.is_none() {
+            let advice = "'tanist rds replica list' and 'tanist rds metrics' tell why; 'tanist rds replica create' adds one";
+            status.problems.push(problem(
+                "TAN0922",
+                "no read replica is within the loss bound and available".into(),
+                advice,
+            ));
+        }
+    } else {
+        let advice = "see what the observers wait for, and 'tanist rds events'; 'tanist failover --dry-run' says what a promotion would lose";
+        status.problems.push(problem("TAN0610", "no writes are seen to be taken".into(), advice));
+    }
+    status.problems.extend(fleet.instances.iter().flat_map(|(name, i)| of_instance(panel, name, i)));
+    status
+        .members
+        .splice(..0, fleet.instances.iter().map(|(name, i)| member(panel, name, i, leader == Some(name))));
+}
+
+fn problem(code: &str, what: String, advice: &str) -> Problem {
+    Problem { code: code.into(), what, advice: advice.into() }
+}
+
+fn outlook(panel: &Panel<'_>) -> Outlook {
+    let (fleet, policy) = (panel.fleet, &panel.fleet.policy);
+    let loss = |(name, _)| Some((panel.complete_ms(name)?.saturating_add(policy.least_loss_ms()), name));
+    let fit = fleet
+        .replicas()
+        .filter(|(name, _)| panel.promotable(name, REACH_MS).is_ok())
+        .filter_map(loss)
+        .filter(|(ms, _)| *ms <= policy.loss_bound_ms);
+    // Lags of less than a second tell who was asked last.
+    let region = |name| fleet.instances.get(name).map(|i| &i.id.region);
+    let best = fit.map(|(ms, name)| (ms.div_ceil(1000), region(name) != region(&fleet.primary), name)).min();
+    let acts =
+        !panel.state.ctl.paused && panel.seats() >= OBSERVERS_MIN && panel.is_majority(panel.heard.len());
+    let ours = match best.filter(|_| acts) {
+        Some((s, ..)) => format!(
+            "replica is promoted, and commits of up to {s} s are lost (bound: {} s).",
+            policy.loss_bound_ms / 1000
+        ),
+        None => "replica is not promoted unless you ask for it.".into(),
+    };
+    let multi_az = fleet.instances.get(&fleet.primary).is_some_and(|i| i.shape.multi_az);
+    Outlook {
+        words: format!(
+            "If the primary is lost, {} {ours}",
+            if multi_az { "RDS fails over to its Multi-AZ standby. If not, a" } else { "a" }
+        ),
+        may_fail: (acts && best.is_some()).into(),
+        successor: best.map(|(.., name)| name.to_string()),
+        at_risk_bytes: best.and_then(|(.., name)| lag_bytes(panel, name)).unwrap_or(0),
+        ..Outlook::default()
+    }
+}
+
+fn lag_bytes(panel: &Panel<'_>, name: &NodeId) -> Option<u64> {
+    Some(panel.answer(&panel.fleet.primary)?.0.lsn.bytes_past(panel.answer(name)?.0.lsn))
+}
+
+fn of_observers(panel: &Panel<'_>) -> Vec<Problem> {
+    let voters = || panel.state.members.iter().filter(|(_, m)| m.votes());
+    let away = voters().filter(|(name, _)| !panel.heard.contains_key(name));
+    let advice = "look at its host and its agent's log";
+    let mut all: Vec<_> =
+        away.map(|(name, _)| problem("TAN0612", format!("{name} is unreachable"), advice)).collect();
+    let zones = || voters().map(|(_, m)| &m.tags.zone).filter(|zone| !zone.is_empty());
+    let is_needed =
+        |zone: &&String| !panel.is_majority(panel.seats() - zones().filter(|z| z == zone).count());
+    let what = match zones().find(is_needed) {
+        _ if panel.seats() < OBSERVERS_MIN => {
+            format!("nothing is promoted unasked with fewer than {OBSERVERS_MIN} observers")
+        }
+        _ if !panel.is_majority(panel.heard.len()) => {
+            "most observers are not heard here, and without a majority proxies hold their clients".into()
+        }
+        Some(zone) => format!("without zone {zone} too few observers are left to promote a replica"),
+        None => return all,
+    };
+    all.push(problem(
+        "TAN0921",
+        what,
+        "bring them back, or add one in another zone: 'tanist member add NAME'",
+    ));
+    all
+}
+
+fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Problem> {
+    let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
+    let told = |trouble: &String| {
+        let who = panel.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
+        let who: Vec<&str> = who.map(|(who, ..)| who.as_str()).collect();
+        problem(
+            "TAN0923",
+            format!("{name} for {}: {trouble}", who.join(", ")),
+            "it is tried again; if it lasts, mend what is named",
+        )
+    };
+    let id = &instance.id;
+    let left = match instance.standing {
+        Standing::Serving | Standing::Wanted => None,
+        Standing::Orphan => Some((
+            format!("{name} follows a deposed primary, and keeps RDS from stopping that"),
+            format!("'tanist rds replica delete {} --region {}'", id.name, id.region),
+        )),
+        Standing::Deposed(term) => Some((
+            match *id == id.deposed(term) {
+                true => format!("{name} was deposed, and is {id} now"),
+                false => format!(
+                    "{name} was deposed and may still have its endpoint: what is written there directly is lost"
+                ),
+            },
+            "it may hold commits that the failover lost; delete it at RDS when you have what you need".into(),
+        )),
+    };
+    troubles
+        .into_iter()
+        .map(told)
+        .chain(left.map(|(what, advice)| problem("TAN0924", what, &advice)))
+        .collect()
+}
+
+fn member(panel: &Panel<'_>, name: &NodeId, instance: &Instance, leads: bool) -> MemberStatus {
+    let answer = panel.answer(name).map(|(answer, _)| answer);
+    let status = panel.said(name).map_or("not described", |(said, _)| &said.status);
+    let (standing, state) = match (instance.standing, answer) {
+        (Standing::Deposed(_), _) => ("deposed", "quarantined"),
+        (Standing::Orphan, _) => ("orphan", "quarantined"),
+        (Standing::Wanted, _) => ("wanted", "cloning"),
+        (Standing::Serving, None) if status == "creating" => ("voter", "cloning"),
+        (Standing::Serving, None) => ("voter", "unreachable"),
+        (Standing::Serving, Some(answer)) if answer.wrote => ("voter", "running"),
+        (Standing::Serving, Some(_)) if panel.has_moved(name, panel.fleet.policy.gone_after_ms) => {
+            ("voter", "streaming")
+        }
+        (Standing::Serving, Some(_)) => ("voter", "catching-up"),
+    };
+    let zone = instance.shape.zone.as_ref().unwrap_or(&instance.id.region);
+    MemberStatus {
+        name: name.to_string(),
+        role: if leads { "leader" } else { "standby" }.into(),
+        state: state.into(),
+        lsn: answer.unwrap_or_default().lsn.to_string(),
+        lag_bytes: lag_bytes(panel, name),
+        replay_lag_ms: answer.and_then(|answer| answer.lag_ms),
+        postgres: instance.address.clone(),
+        standing: standing.into(),
+        tags: [("zone".to_string(), zone.clone())].into(),
+        note: format!(
+            "{}RDS: {status}, {zone}{}",
+            if instance.standing == Standing::Serving { String::new() } else { format!("{standing}; ") },
+            if instance.shape.multi_az { ", Multi-AZ" } else { "" }
+        ),
+        ..MemberStatus::default()
+    }
+}

@@ -1,0 +1,119 @@
+//! `cloudwatch`: a cluster's lag and health as custom metrics.
+//!
+//! A process of its own, so that no agent of a self-run cluster needs credentials or waits for Amazon.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use api::{Client, Status};
+use rds::{Aws, Datum};
+use serde_json::json;
+use tokio::time::MissedTickBehavior;
+
+use crate::say;
+use crate::verb::change::current;
+
+/// List prices in us-east-1, US dollars (aws.amazon.com/cloudwatch/pricing): a metric for a month, and a call.
+const PRICES: (f64, f64) = (0.30, 0.01 / 1000.0);
+const MONTH: Duration = Duration::from_secs(30 * 86_400);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Without it: that of AWS_REGION, or of the profile.
+    #[arg(long)]
+    region: Option<String>,
+    /// Of the metrics.
+    #[arg(long, default_value = "Tanist")]
+    namespace: String,
+    /// Between two calls. CloudWatch keeps the least, most and mean of each minute.
+    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = super::rds::span)]
+    every: Duration,
+    /// Publish once, and end.
+    #[arg(long)]
+    once: bool,
+    /// Only say what would be published, and what it costs.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The first round must succeed, so that what is set up wrongly is seen at once; later ones may fail.
+pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+    let status = current(client).await?;
+    let first = data(&status);
+    if args.dry_run {
+        say::out(&told(&first, args, json));
+        return Ok(ExitCode::SUCCESS);
+    }
+    let aws = Aws::load(args.region.as_deref()).await?;
+    aws.publish(&args.namespace, &first).await?;
+    say::out(&told(&first, args, json));
+    if args.once {
+        return Ok(ExitCode::SUCCESS);
+    }
+    super::run::log_to_stderr();
+    let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + args.every, args.every);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        rounds.tick().await;
+        let now = current(client).await.map(|now| data(&now)).unwrap_or_else(|why| {
+            tracing::warn!("{why}");
+            vec![datum(&status.cluster, None, ("Writable", "None", 0.0))]
+        });
+        if let Err(why) = aws.publish(&args.namespace, &now).await {
+            tracing::warn!("{why}");
+        }
+    }
+}
+
+/// A lag that is not known is left out, never told as 0.
+fn data(s: &Status) -> Vec<Datum> {
+    let whole = [
+        ("Writable", "None", f64::from(u8::from(s.writable))),
+        ("Term", "Count", s.term as f64),
+        ("Problems", "Count", s.problems.len() as f64),
+        ("FailuresSurvivable", "Count", s.outlook.may_fail as f64),
+    ];
+    let members = s.members.iter().flat_map(|m| {
+        let each = [
+            Some((
+                "Healthy",
+                "None",
+                f64::from(u8::from(["running", "streaming"].contains(&m.state.as_str()))),
+            )),
+            m.replay_lag_ms.map(|ms| ("ReplicaLag", "Seconds", ms as f64 / 1e3)),
+            m.lag_bytes.map(|bytes| ("ReplicaLagBytes", "Bytes", bytes as f64)),
+        ];
+        each.into_iter().flatten().map(|figure| datum(&s.cluster, Some(&m.name), figure))
+    });
+    whole.into_iter().map(|figure| datum(&s.cluster, None, figure)).chain(members).collect()
+}
+
+fn datum(
+    cluster: &str,
+    member: Option<&str>,
+    (name, unit, value): (&'static str, &'static str, f64),
+) -> Datum {
+    let dimensions = [("Cluster", cluster.into())].into_iter().chain(member.map(|m| ("Member", m.into())));
+    Datum { name, dimensions: dimensions.collect(), unit, value }
+}
+
+fn told(data: &[Datum], args: &Args, json: bool) -> String {
+    let dollars = data.len() as f64 * PRICES.0 + MONTH.div_duration_f64(args.every) * PRICES.1;
+    let (namespace, every) = (&args.namespace, args.every.as_secs());
+    if json {
+        return json!({ "namespace": namespace, "every_seconds": every, "usd_a_month": dollars, "metrics": data, "dry_run": args.dry_run }).to_string();
+    }
+    let row = |d: &Datum| {
+        vec![
+            d.dimensions.last().map(|(_, of)| of.clone()).unwrap_or_default(),
+            d.name.into(),
+            d.value.to_string(),
+        ]
+    };
+    format!(
+        "{}\n\n{} metrics in {namespace}, in one call every {every} s: about {dollars:.2} USD a month at the list prices of us-east-1.",
+        say::table(&data.iter().map(row).collect::<Vec<_>>()),
+        data.len()
+    )
+}

@@ -1,0 +1,171 @@
+//! Tells a plan, asks, gives the order, and follows RDS's states until its effect is seen or the time is up.
+//!
+//! `available` alone proves nothing: an instance stays so for a while after an order was accepted.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use cluster::rds::seen::NOT_FOUND;
+use cluster::rds::step::Deed;
+use rds::{Aws, Error, Stage};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::plan::Plan;
+use crate::verb::change::confirm;
+use crate::{say, words};
+
+/// How far back events tell of an operation that may still be under way.
+pub const RECENT: Duration = Duration::from_secs(3600);
+/// Between two looks, at first and at most.
+const LOOK: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+
+#[derive(clap::Args)]
+pub struct Manner {
+    /// Only say what would happen, and what it costs.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait until it is done. While RDS is at it, the same command follows it again.
+    #[arg(long)]
+    no_wait: bool,
+    /// Longest wait, such as 90s or 2h [default: 5m for a failover, 30m to promote or delete, else 2h].
+    #[arg(long, value_name = "TIME", value_parser = super::span)]
+    timeout: Option<Duration>,
+}
+
+pub async fn carry_out(aws: &Aws, plan: &Plan, manner: &Manner, yes: bool, json: bool) -> Result<ExitCode> {
+    let what = plan.order.to_string();
+    let told = match plan.is_begun {
+        true => {
+            format!("RDS seems to have been told already to {what}: nothing is ordered, and it is followed.")
+        }
+        false => format!("{}\n  Time: {}\n  Data: {}", words::sentence(&what), plan.time, plan.data),
+    };
+    // Whoever is asked must have seen it.
+    if json {
+        eprintln!("{told}")
+    } else {
+        say::out(&told)
+    }
+    if !manner.dry_run && !plan.is_begun {
+        if !yes {
+            confirm("RDS is told now")?;
+        }
+        aws.order(&plan.order, || true).await?;
+    }
+    let mut states = Vec::new();
+    let said = match (manner.dry_run, manner.no_wait) {
+        (true, _) => "Nothing was changed".to_string(),
+        (false, true) if plan.is_begun && matches!(plan.order.deed, Deed::Promote(_) | Deed::FailOver) => {
+            bail!(
+                "TAN0906: nothing was ordered, and RDS does not say what it is busy with. Without --no-wait that is found out"
+            )
+        }
+        (false, true) => "RDS has it; 'tanist rds status' shows how far it is".to_string(),
+        (false, false) => wait(aws, plan, manner.timeout, &mut states).await?,
+    };
+    let document = json!({
+        "what": what, "time": plan.time, "data": plan.data, "states": states, "said": said,
+        "dry_run": manner.dry_run, "ordered": !manner.dry_run && !plan.is_begun, "done": !manner.dry_run && !manner.no_wait,
+    });
+    say::out(&if json { document.to_string() } else { format!("{said}.") });
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Its name, what shows that it is done, and the usual limit in minutes.
+fn expected(deed: &Deed) -> (&'static str, &'static str, u64) {
+    match deed {
+        Deed::Create(..) => ("creation", "available replica", 120),
+        Deed::Promote(_) => ("promotion", "available instance without a source", 30),
+        Deed::Delete => ("deletion", "end of it", 30),
+        Deed::FailOver => ("reboot", "zone change", 5),
+        Deed::FailOverCluster(_) => ("failover", "new writer", 5),
+        Deed::MultiAz(_) | Deed::Isolate(_) | Deed::Rename(_) | Deed::Stop => ("change", "end of it", 120),
+    }
+}
+
+async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<String>) -> Result<String> {
+    let (name, sign, minutes) = expected(&plan.order.deed);
+    let (began, limit) = (Instant::now(), limit.unwrap_or(Duration::from_secs(60 * minutes)));
+    let watching = async {
+        loop {
+            // RDS goes on while it does not answer us.
+            let (state, done) = look(aws, plan).await.unwrap_or_else(|why| (why.to_string(), None));
+            if states.last() != Some(&state) {
+                eprintln!("{:>6} s  {state}", began.elapsed().as_secs());
+                states.push(state.clone());
+            }
+            let has_failed =
+                ["failed", "incompatible-", "inaccessible-"].iter().any(|word| state.starts_with(word));
+            // What RDS was busy with was something else.
+            let was_other =
+                plan.is_begun && state == "available" && matches!(plan.order.deed, Deed::Promote(_));
+            if done.is_some() || was_other || has_failed && plan.order.deed != Deed::Delete {
+                return done;
+            }
+            sleep((began.elapsed() / 10).clamp(LOOK.0, LOOK.1)).await;
+        }
+    };
+    if let Ok(Some(said)) = timeout(limit, watching).await {
+        return Ok(said);
+    }
+    let before = if plan.is_begun {
+        format!("no {name} was ordered, as RDS was busy there")
+    } else {
+        format!("RDS accepted the {name}")
+    };
+    let (id, last) = (&plan.order.id, states.last().map_or("no answer", String::as_str));
+    bail!(
+        "TAN0906: {before}, no {sign} seen in {} s; last seen of {id}: {last}. It may still come: see 'tanist rds status' and 'tanist rds events'",
+        began.elapsed().as_secs()
+    )
+}
+
+/// RDS's state, and what to say if it is done.
+async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error> {
+    let (id, deed) = (&plan.order.id, &plan.order.deed);
+    if let Deed::FailOverCluster(to) = deed {
+        let now = aws.cluster(id).await?;
+        let has_moved =
+            if to.is_some() { now.writer == *to } else { now.writer != plan.from || plan.is_begun };
+        let writer = now.writer.filter(|_| has_moved && now.status == "available");
+        return Ok((now.status, writer.map(|writer| format!("{writer} is the writer of {id}"))));
+    }
+    let now = match aws.instance(id).await {
+        // A new one may be unknown for a moment.
+        Err(why) if why.is_not_found() => {
+            return Ok((NOT_FOUND.into(), (*deed == Deed::Delete).then(|| format!("{id} is deleted"))));
+        }
+        found => found?,
+    };
+    let (shape, address) = (&now.instance.shape, &now.instance.address);
+    let done = match deed {
+        _ if now.status != "available" => None,
+        Deed::Create(..) => Some(format!("{id} is available, at {address}")),
+        Deed::Promote(_) => {
+            now.source.is_none().then(|| format!("{id} is a primary of its own, at {address}"))
+        }
+        Deed::MultiAz(on) if shape.multi_az == *on && now.pending_multi_az.is_none() => {
+            Some(format!("{id} is {}Multi-AZ", if *on { "" } else { "not " }))
+        }
+        // After an earlier failover, it may be the zone of that one which shows now.
+        Deed::FailOver if shape.zone != plan.from && [0, u64::MAX].contains(&plan.after_ms) => {
+            shape.zone.as_ref().map(|zone| format!("{id} has failed over to {zone}"))
+        }
+        Deed::FailOver => {
+            let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
+            let is_over = events
+                .iter()
+                .any(|event| event.at_ms > plan.after_ms && event.failover() == Some(Stage::Completed));
+            is_over.then(|| format!("{id} has failed over, by RDS's events; its new zone may show later"))
+        }
+        Deed::MultiAz(_)
+        | Deed::Delete
+        | Deed::FailOverCluster(_)
+        | Deed::Isolate(_)
+        | Deed::Rename(_)
+        | Deed::Stop => None,
+    };
+    Ok((now.status, done))
+}

@@ -1,0 +1,176 @@
+//! `rds list`, `status`, `replica list` and `events`.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use cluster::rds::InstanceId;
+use cluster::rds::seen::Description;
+use rds::{Aws, Error};
+use serde::Serialize;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use super::metrics::lag_seconds;
+use crate::say;
+use crate::when::Clock;
+
+/// Longest wait for what a verb can do without.
+const SOON: Duration = Duration::from_secs(5);
+/// Of sources and replicas that are followed from one instance: RDS cascades three deep.
+const HOPS_MAX: usize = 6;
+
+#[derive(Serialize)]
+struct Row {
+    #[serde(flatten)]
+    described: Description,
+    lag_seconds: Option<f64>,
+}
+
+/// An answer from a region that may be down, or why there is none.
+pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    tokio::time::timeout(SOON, call)
+        .await
+        .map_err(|_| format!("no answer within {SOON:?}"))?
+        .map_err(|e| e.to_string())
+}
+
+pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
+    let all = aws.instances(aws.region()?).await?;
+    let rows: Vec<Row> = all.into_iter().map(|described| Row { described, lag_seconds: None }).collect();
+    Ok(print(&rows, &[], &format!("There is no instance in {}.", aws.region()?), json))
+}
+
+pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
+    let (rows, mut problems) = related(aws, id.as_ref()).await?;
+    let place =
+        id.map_or_else(|| aws.region().unwrap_or_default().to_string(), |id| format!("DB cluster {id}"));
+    problems.extend(rows.iter().flat_map(|row| problems_of(&row.described)));
+    Ok(print(&rows, &problems, &format!("There is no instance in {place}."), json))
+}
+
+pub async fn replicas(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<ExitCode> {
+    let (mut rows, problems) = related(aws, id.as_ref()).await?;
+    rows.retain(|row| row.described.source.is_some() && (id.is_none() || row.described.source == id));
+    Ok(print(&rows, &problems, "There is no read replica.", json))
+}
+
+/// An instance, the members of a DB cluster, or all of the region.
+async fn named(aws: &Aws, id: Option<&InstanceId>) -> Result<Vec<Description>, Error> {
+    let Some(id) = id else { return aws.instances(aws.region()?).await };
+    match aws.instance(id).await {
+        Err(why) if why.is_not_found() => {
+            let mut members = aws.instances(&id.region).await?;
+            members.retain(|one| one.cluster.as_ref() == Some(&id.name));
+            if members.is_empty() && aws.cluster(id).await.is_err() { Err(why) } else { Ok(members) }
+        }
+        found => Ok(vec![found?]),
+    }
+}
+
+/// Those that are `named` with their sources and replicas, each replica below its source; and who could not be asked.
+async fn related(aws: &Aws, id: Option<&InstanceId>) -> Result<(Vec<Row>, Vec<String>)> {
+    let mut all: BTreeMap<_, _> =
+        named(aws, id).await?.into_iter().map(|d| (d.instance.id.clone(), Ok(d))).collect();
+    for _ in 0..HOPS_MAX {
+        let kin: Vec<InstanceId> =
+            all.values().flatten().flat_map(|d| d.source.iter().chain(&d.replicas)).cloned().collect();
+        for id in kin {
+            if !all.contains_key(&id) {
+                all.insert(id.clone(), soon(aws.instance(&id)).await);
+            }
+        }
+    }
+    let problems = all
+        .iter()
+        .filter_map(|(id, found)| Some(format!("{id} is left out: {}", found.as_ref().err()?)))
+        .collect();
+    let row = |(described, aws): (Description, Aws)| async move {
+        let lag_seconds =
+            if described.source.is_some() { lag_seconds(&aws, &described.instance.id).await } else { None };
+        Row { described, lag_seconds }
+    };
+    let asked: JoinSet<Row> = all.into_values().flatten().map(|d| row((d, aws.clone()))).collect();
+    let mut rows = asked.join_all().await;
+    rows.sort_by_key(|Row { described: d, .. }| {
+        d.source.iter().chain([&d.instance.id]).cloned().collect::<Vec<_>>()
+    });
+    Ok((rows, problems))
+}
+
+fn problems_of(one: &Description) -> Vec<String> {
+    let (name, shape) = (&one.instance.id.name, &one.instance.shape);
+    let is_primary = one.source.is_none() && one.cluster.is_none();
+    let all = [
+        (one.status != "available")
+            .then(|| format!("is '{}': 'tanist rds events {name}' tells since when", one.status)),
+        one.replication_trouble.as_ref().map(|why| format!("does not replicate: {why}")),
+        one.pending_multi_az
+            .map(|on| format!("is about to {} its Multi-AZ standby", if on { "get" } else { "lose" })),
+        (is_primary && !shape.multi_az)
+            .then(|| format!("is not failed over by RDS: 'tanist rds multi-az enable {name}'")),
+        (is_primary && shape.backup_days == 0)
+            .then(|| "has no backups, and so can have no read replica".to_string()),
+    ];
+    all.into_iter().flatten().map(|what| format!("{name} {what}")).collect()
+}
+
+fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> ExitCode {
+    if json {
+        say::out(&json!({ "instances": rows, "problems": problems }).to_string());
+        return ExitCode::SUCCESS;
+    }
+    let head = ["instance", "role", "status", "zone", "Multi-AZ", "class", "engine", "endpoint"]
+        .map(String::from)
+        .to_vec();
+    let table: Vec<_> = std::iter::once(head).chain(rows.iter().map(cells)).collect();
+    say::out(&if rows.is_empty() { none.to_string() } else { say::table(&table) });
+    problems.iter().for_each(|problem| say::out(&format!("! {}.", problem.trim_end_matches('.'))));
+    ExitCode::SUCCESS
+}
+
+fn cells(Row { described: one, lag_seconds }: &Row) -> Vec<String> {
+    let (id, shape) = (&one.instance.id, &one.instance.shape);
+    let lag = lag_seconds.map_or(String::new(), |s| format!(", lag {s:.0} s"));
+    let role = match (&one.source, &one.cluster) {
+        (Some(source), _) => format!("replica of {}{lag}", source.name),
+        (None, Some(cluster)) => format!("in cluster {cluster}"),
+        (None, None) => "primary".into(),
+    };
+    vec![
+        id.name.clone(),
+        role,
+        one.status.clone(),
+        shape.zone.clone().unwrap_or_else(|| id.region.clone()),
+        if shape.multi_az { one.standby_zone.clone().unwrap_or("yes".into()) } else { "no".into() },
+        shape.class.clone().unwrap_or_default(),
+        format!("{} {}", one.engine, one.version),
+        one.instance.address.clone(),
+    ]
+}
+
+/// Of all the region, and chosen here: the name may be a DB cluster's, or of an instance that is gone.
+pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: bool) -> Result<ExitCode> {
+    let region = id.as_ref().map_or_else(|| aws.region(), |id| Ok(&id.region))?;
+    let mut events = aws.events(region, None, last).await?;
+    events.retain(|event| id.as_ref().is_none_or(|id| id.name == event.source));
+    if events.is_empty() && id.is_some() {
+        // A name that is mistyped must not read as a quiet night.
+        named(aws, id.as_ref()).await?;
+    }
+    let clock = Clock::here();
+    let line = |e: &rds::Event| {
+        vec![
+            format!("{} {}", clock.moment(e.at_ms), clock.zone(e.at_ms)),
+            e.source.clone(),
+            e.message.clone(),
+        ]
+    };
+    say::out(&match events.is_empty() {
+        _ if json => json!({ "events": events }).to_string(),
+        true => format!("No event in {region} in that time."),
+        false => say::table(&events.iter().map(line).collect::<Vec<_>>()),
+    });
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,83 @@
+//! `rds metrics`: an instance's health, and what CloudWatch has of it, plotted.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use cluster::rds::InstanceId;
+use rds::{Aws, Point};
+use serde_json::json;
+
+use crate::say;
+use crate::top::pulse::sparkline;
+use crate::when::{lasted, now_ms};
+
+const MINUTE: Duration = Duration::from_secs(60);
+/// Of a plot, at most.
+const COLUMNS: u64 = 30;
+const LAG: &str = "ReplicaLag";
+
+/// By CloudWatch, if it has a value of the last minutes. RDS says -1 while it does not know.
+pub async fn lag_seconds(aws: &Aws, id: &InstanceId) -> Option<f64> {
+    let newest = super::look::soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
+    Some(newest.value).filter(|seconds| *seconds >= 0.0)
+}
+
+pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Result<ExitCode> {
+    let described = aws.instance(id).await?;
+    let health = described.replication_trouble.as_ref().map_or(described.status.clone(), |why| {
+        format!("{}, and does not replicate: {why}", described.status)
+    });
+    let period_s = last.as_secs().div_ceil(60 * COLUMNS) * 60;
+    if !json {
+        say::out(&format!(
+            "{id} is {health}. The worst of each {}, oldest first:\n",
+            lasted(period_s * 1000)
+        ));
+    }
+    let own = ["DatabaseConnections", "CPUUtilization", "FreeStorageSpace"].map(|metric| (id, metric));
+    let follows = described.source.is_some() || described.cluster.is_some();
+    let lags = follows.then_some(id).into_iter().chain(&described.replicas).map(|id| (id, LAG));
+    let (mut rows, mut documents) =
+        (vec![["", "", "last", "least", "most"].map(String::from).to_vec()], Vec::new());
+    for (of, metric) in own.into_iter().chain(lags) {
+        let asked = aws.series(of, metric, last, Duration::from_secs(period_s));
+        let points = match of.region == id.region {
+            true => asked.await?,
+            false => {
+                super::look::soon(asked).await.inspect_err(|why| eprintln!("{of}: {why}")).unwrap_or_default()
+            }
+        };
+        let title = if of == id { metric.to_string() } else { format!("{metric} {}", of.name) };
+        rows.push(
+            [vec![title], plotted(metric, &points, last.as_secs().div_ceil(period_s), period_s)].concat(),
+        );
+        documents.push(json!({ "instance": of, "metric": metric, "points": points }));
+    }
+    let document =
+        json!({ "instance": id, "health": health, "period_seconds": period_s, "metrics": documents });
+    say::out(&if json { document.to_string() } else { say::table(&rows) });
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A period without a point stays empty: that is when the instance was down.
+fn plotted(metric: &str, points: &[Point], columns: u64, period_s: u64) -> Vec<String> {
+    let (Some(last), now) = (points.last(), now_ms()) else { return vec!["no data".into()] };
+    let known = || points.iter().filter(|point| point.value >= 0.0);
+    let column = |ago| {
+        known().find(|point| now.saturating_sub(point.at_ms) / (period_s * 1000) == ago).map(|p| p.value)
+    };
+    let plot = sparkline((0..columns).rev().map(column), columns as usize, false);
+    let values = || known().map(|point| point.value);
+    let written =
+        [Some(last.value), values().reduce(f64::min), values().reduce(f64::max)].map(|value| {
+            match (metric, value.filter(|v| *v >= 0.0)) {
+                (_, None) => "unknown".into(),
+                (LAG, Some(value)) => format!("{value:.1} s"),
+                ("CPUUtilization", Some(value)) => format!("{value:.0} %"),
+                ("FreeStorageSpace", Some(value)) => say::bytes(value as u64),
+                (_, Some(value)) => format!("{value:.0}"),
+            }
+        });
+    std::iter::once(plot).chain(written).collect()
+}

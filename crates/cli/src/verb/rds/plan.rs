@@ -1,0 +1,268 @@
+//! What a changing verb would order and what that costs, by how things are at RDS. Changes nothing.
+//!
+//! Nothing is remembered between two runs: that an operation is under way, or done, is read from RDS.
+
+use anyhow::{Result, anyhow};
+use cluster::rds::seen::Description;
+use cluster::rds::step::{Deed, Order};
+use cluster::rds::{InstanceId, Shape};
+use rds::{Aws, Stage};
+
+use super::follow::{Manner, RECENT};
+use super::metrics::lag_seconds;
+
+/// One change.
+pub struct Plan {
+    pub order: Order,
+    /// What it costs in time.
+    pub time: String,
+    /// In data, and in money.
+    pub data: String,
+    /// RDS is at it already, or through: it is only followed.
+    pub is_begun: bool,
+    /// Of a failover: the zone or the writer that is left.
+    pub from: Option<String>,
+    /// Of a failover: events up to this moment of Amazon's are of earlier ones.
+    pub after_ms: u64,
+}
+
+#[derive(clap::Args)]
+pub struct CreateArgs {
+    /// The new replica's identifier.
+    pub name: String,
+    /// Whose replica: an identifier or an ARN.
+    #[arg(long, visible_alias = "source", value_name = "ID")]
+    source_db_instance_identifier: String,
+    /// Where the source is, if not in --region.
+    #[arg(long, value_name = "REGION")]
+    source_region: Option<String>,
+    /// Without it, the source's.
+    #[arg(long, visible_alias = "class", value_name = "CLASS")]
+    db_instance_class: Option<String>,
+    /// Without it, RDS chooses.
+    #[arg(long, visible_alias = "zone", value_name = "ZONE")]
+    availability_zone: Option<String>,
+    /// Without it, the source's; in another region that of the default VPC.
+    #[arg(long, value_name = "NAME")]
+    db_subnet_group_name: Option<String>,
+    /// Separated by commas. Without it, the source's; in another region the VPC's default.
+    #[arg(long, value_delimiter = ',', value_name = "ID")]
+    vpc_security_group_ids: Vec<String>,
+    /// A key of the replica's region, for an encrypted source in another.
+    #[arg(long, value_name = "KEY")]
+    kms_key_id: Option<String>,
+    #[command(flatten)]
+    pub manner: Manner,
+}
+
+/// What is refused before RDS is asked.
+pub fn unfit(why: String) -> anyhow::Error {
+    anyhow!("TAN0905: {why}. Nothing was changed")
+}
+
+fn plan(id: &InstanceId, deed: Deed, is_begun: bool, time: &str, data: &str) -> Plan {
+    Plan {
+        order: Order { id: id.clone(), deed },
+        time: time.into(),
+        data: data.into(),
+        is_begun,
+        from: None,
+        after_ms: 0,
+    }
+}
+
+impl Plan {
+    /// RDS has the last word on what a state allows; a dry run should not promise more than it will.
+    fn needing(mut self, instance: &Description) -> Plan {
+        if instance.status != "available" && !self.is_begun {
+            self.time +=
+                &format!(" RDS may refuse: {} is '{}' now.", instance.instance.id.name, instance.status);
+        }
+        self
+    }
+}
+
+pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan> {
+    let source = super::identify(
+        aws,
+        &args.source_db_instance_identifier,
+        Ok(args.source_region.as_ref().unwrap_or(&id.region)),
+    )
+    .await?;
+    if let Some(zone) = args.availability_zone.as_ref().filter(|zone| !zone.starts_with(&id.region)) {
+        return Err(unfit(format!(
+            "zone {zone} is not in {}: give the replica's --region, and --source-region",
+            id.region
+        )));
+    }
+    let described = aws.instance(&source).await?;
+    let fits = |asked: &Option<String>, is: &Option<String>| asked.is_none() || asked == is;
+    let is_begun = match aws.instance(&id).await {
+        Ok(there)
+            if there.source.as_ref() == Some(&source)
+                && there.status != "deleting"
+                && fits(&args.db_instance_class, &there.instance.shape.class) =>
+        {
+            true
+        }
+        Ok(there) => {
+            return Err(unfit(format!(
+                "{id} exists ('{}'), and is not that replica of {source}: choose another name",
+                there.status
+            )));
+        }
+        Err(why) if why.is_not_found() => false,
+        Err(why) => return Err(why.into()),
+    };
+    let (like, is_near) = (described.instance.shape.clone(), source.region == id.region);
+    let inherits = is_near && args.vpc_security_group_ids.is_empty() && args.db_subnet_group_name.is_none();
+    let shape = Shape {
+        class: args.db_instance_class.clone().or(like.class),
+        zone: args.availability_zone.clone(),
+        multi_az: false,
+        subnet_group: args.db_subnet_group_name.clone(),
+        security_groups: if inherits { like.security_groups } else { args.vpc_security_group_ids.clone() },
+        kms_key: args.kms_key_id.clone(),
+        ..like
+    };
+    let pause = if like.multi_az { "" } else { " The source's I/O pauses briefly for the snapshot." };
+    let time = format!("minutes to hours, by the database's size.{pause}");
+    let transfer = if is_near { "" } else { ", and so is all WAL that goes between the regions" };
+    let data = format!(
+        "none is lost. One more {} is billed{transfer}.",
+        shape.class.as_deref().unwrap_or("instance")
+    );
+    Ok(plan(&id, described.replica(&id, shape), is_begun, &time, &data).needing(&described))
+}
+
+pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
+    let replica = aws.instance(id).await?;
+    let time = "some minutes, with a reboot that ends its sessions.";
+    let Some(source) = &replica.source else {
+        if was_promoted(aws, id).await {
+            return Ok(plan(id, Deed::Promote(1), true, time, "it follows nobody any more."));
+        }
+        return Err(unfit(format!(
+            "{id} is no read replica, or none any more: 'tanist rds replica list' shows them"
+        )));
+    };
+    // The source's region may be what has failed.
+    let (described, lag) = tokio::join!(super::look::soon(aws.instance(source)), lag_seconds(aws, id));
+    let days = described
+        .map_or(0, |source| source.instance.shape.backup_days)
+        .max(replica.instance.shape.backup_days)
+        .max(1);
+    let lag = lag
+        .map_or("CloudWatch does not tell its lag".into(), |s| format!("its lag was {s:.0} s by CloudWatch"));
+    let data = format!(
+        "it never gets what it lacks of {source} ({lag}), and can't follow again. The source is not fenced and goes on taking writes; where observers manage it, use 'tanist failover' instead."
+    );
+    // RDS does not say what it modifies; if it is something else, the wait ends in that.
+    let is_begun = ["modifying", "rebooting"].contains(&replica.status.as_str());
+    Ok(plan(id, Deed::Promote(days), is_begun, time, &data).needing(&replica))
+}
+
+/// Of late, by its events, which may be ahead of its description. Those before a deletion are of a namesake.
+async fn was_promoted(aws: &Aws, id: &InstanceId) -> bool {
+    let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
+    let messages = events.iter().rev().map(|event| event.message.to_lowercase());
+    messages.take_while(|message| !message.contains("deleted")).any(|message| message.contains("promot"))
+}
+
+pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<Plan> {
+    let replica = aws.instance(id).await?;
+    let is_begun = replica.status == "deleting";
+    if !is_begun && (replica.source.is_none() || was_promoted(aws, id).await) {
+        return Err(unfit(format!(
+            "{id} is no read replica, and may have the only copy of its data: delete it at RDS if you mean it"
+        )));
+    }
+    if !is_begun && ["modifying", "rebooting"].contains(&replica.status.as_str()) {
+        return Err(unfit(format!(
+            "{id} is '{}', and may be in the middle of its promotion: wait until it is 'available'",
+            replica.status
+        )));
+    }
+    let below = if replica.replicas.is_empty() { "" } else { " Its own replicas follow nobody then." };
+    let data = format!("this copy is gone, without a snapshot.{below}");
+    Ok(plan(id, Deed::Delete, is_begun, "some minutes; its sessions end at once.", &data))
+}
+
+pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
+    let now = aws.instance(id).await?;
+    let is_begun = now
+        .pending_multi_az
+        .map_or(now.instance.shape.multi_az == on, |to| to == on && now.status != "available");
+    let (time, data) = match on {
+        true => (
+            "minutes to hours, without an outage; commits are slower meanwhile.",
+            "none is lost. The price doubles.",
+        ),
+        false => {
+            ("some minutes, without an outage.", "none is lost now, but RDS does not fail over any more.")
+        }
+    };
+    let others = if now.pending_other {
+        " Other changes that wait for the maintenance window are applied too, and may reboot it."
+    } else {
+        ""
+    };
+    Ok(plan(id, Deed::MultiAz(on), is_begun, &format!("{time}{others}"), data).needing(&now))
+}
+
+pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan> {
+    let now = match aws.instance(id).await {
+        Err(why) if why.is_not_found() => {
+            let is_unknown = |e: &anyhow::Error| e.downcast_ref().is_some_and(rds::Error::is_not_found);
+            return of_cluster(aws, id, to).await.map_err(|e| if is_unknown(&e) { why.into() } else { e });
+        }
+        found => found?,
+    };
+    if let Some(cluster) = &now.cluster {
+        return of_cluster(aws, &InstanceId::parse(cluster, &id.region), to).await;
+    }
+    if let Some(to) = to {
+        let named = InstanceId::parse(to, &id.region);
+        let replica =
+            now.replicas.iter().find(|r| **r == named).or_else(|| now.replicas.iter().find(|r| r.name == to));
+        return promote(aws, replica.ok_or_else(|| unfit(format!("{to} is no read replica of {id}")))?).await;
+    }
+    if now.instance.shape.multi_az {
+        return of_multi_az(aws, &now).await;
+    }
+    if now.source.is_some() {
+        return promote(aws, id).await;
+    }
+    let names: Vec<&str> = now.replicas.iter().map(|replica| replica.name.as_str()).collect();
+    let other = match names.is_empty() {
+        true => "and it has no read replica".to_string(),
+        false => format!("or --to promotes a read replica, which can't be taken back: {}", names.join(", ")),
+    };
+    Err(unfit(format!("{id} is not Multi-AZ: 'tanist rds multi-az enable' makes it so, {other}")))
+}
+
+async fn of_multi_az(aws: &Aws, now: &Description) -> Result<Plan> {
+    let id = &now.instance.id;
+    let events = aws.events(&id.region, Some(&id.name), RECENT).await;
+    let last = events.iter().flatten().rfind(|event| event.failover().is_some());
+    let is_begun =
+        now.status == "rebooting" || last.is_some_and(|event| event.failover() == Some(Stage::Started));
+    let time = "no connection for 60 to 120 s as a rule, says Amazon.";
+    let plan =
+        plan(id, Deed::FailOver, is_begun, time, "no commit is lost; open transactions are.").needing(now);
+    // Without the events before, none that comes later is known to be new.
+    let after_ms = if events.is_ok() { last.map_or(0, |event| event.at_ms) } else { u64::MAX };
+    Ok(Plan { from: now.instance.shape.zone.clone(), after_ms, ..plan })
+}
+
+async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan> {
+    let (now, to) = (aws.cluster(id).await?, to.map(|to| InstanceId::parse(to, "").name));
+    let is_begun = now.status == "failing-over" || to.is_some() && to == now.writer;
+    if let Some(to) = to.as_ref().filter(|to| !is_begun && !now.readers.contains(to)) {
+        return Err(unfit(format!("{to} is no reader of {id}, which has [{}]", now.readers.join(", "))));
+    }
+    let time = "no writes for under 35 s as a rule, says Amazon.";
+    let plan =
+        plan(id, Deed::FailOverCluster(to), is_begun, time, "no commit is lost; open transactions are.");
+    Ok(Plan { from: now.writer, ..plan })
+}

@@ -1,0 +1,154 @@
+//! Judges the steps of a cluster over RDS.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use crate::command::{Change, Command};
+use crate::node::NodeId;
+use crate::rds::step::Step;
+use crate::rds::{Fleet, INSTANCES_MAX, Instance, OBSERVERS_MIN, Shape, Standing};
+use crate::reason::Reason;
+use crate::refused::Refused;
+use crate::state::{ClusterState, Phase};
+
+/// Whether `change` means anything where no member has a server.
+pub(super) fn admits(change: &Change) -> bool {
+    use Change as C;
+    matches!(change, C::Claim { .. } | C::Rds { .. } | C::Pause | C::Resume | C::Raise { .. })
+        || matches!(change, C::AddMember { .. } | C::RemoveMember { .. } | C::SetTags { .. })
+        || matches!(change, C::Invite { .. } | C::Redeem { .. } | C::Join { .. })
+}
+
+/// Term 1 is open at once: the primary was there before us.
+pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<(), Refused> {
+    fleet.policy.check().map_err(Refused::BadSettings)?;
+    s.settings.durability = crate::Durability::Async;
+    s.rds = Some(Box::new(fleet.clone()));
+    enter(s, c, Phase::Open);
+    s.note(c, Reason::Rds(Box::new(Step::Open(fleet.primary.clone()))));
+    Ok(())
+}
+
+pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &Step) -> Result<(), Refused> {
+    let mut fleet =
+        s.rds.take().ok_or_else(|| Refused::NothingToDo("this cluster is not over RDS".into()))?;
+    if revision.saturating_add(1) != s.revision {
+        return Err(Refused::NothingToDo("the cluster has changed meanwhile, so look again".into()));
+    }
+    match (step, s.ctl.phase) {
+        (Step::Revoke { missed_by, .. }, Phase::Open) => {
+            let voters = || s.members.iter().filter(|(_, m)| m.votes());
+            let (seats, votes) = (voters().count(), voters().filter(|(n, _)| missed_by.contains(n)).count());
+            if s.ctl.paused || seats < OBSERVERS_MIN || votes * 2 <= seats {
+                return Err(Refused::NoTrigger("it is paused, or too few observers miss the primary".into()));
+            }
+            enter(s, c, Phase::Revoking);
+        }
+        (Step::Ask { to, any_loss }, phase) if phase != Phase::Elected || *any_loss => {
+            enter(s, c, Phase::Revoking);
+            (s.ctl.asked, s.ctl.preferred) = (true, to.clone());
+            (fleet.any_loss, fleet.candidate) = (*any_loss, None);
+        }
+        (Step::Elect { candidate, loss_ms }, Phase::Revoking) => {
+            must_be_fit(s, &fleet, candidate, *loss_ms)?;
+            (fleet.candidate, fleet.tries) = (Some(candidate.clone()), 0);
+            enter(s, c, Phase::Elected);
+        }
+        (Step::Try, Phase::Elected) => count_try(&mut fleet),
+        (Step::Reinstate, Phase::Revoking) => reinstate(s, c, &mut fleet),
+        (Step::Depose, Phase::Elected) => depose(s, &mut fleet),
+        (Step::Abandon(_), Phase::Elected) => {
+            enter(s, c, Phase::Revoking);
+            fleet.any_loss = false;
+        }
+        (Step::Open(name), Phase::Revoking) if *name == fleet.primary && !fleet.is_deposed() => {
+            enter(s, c, Phase::Open);
+        }
+        (Step::Open(name), Phase::Elected) if fleet.candidate.as_ref() == Some(name) => {
+            succeed(s, &mut fleet, name);
+            enter(s, c, Phase::Open);
+        }
+        (Step::Survey(all), _) if all.contains_key(&fleet.primary) && all.len() <= INSTANCES_MAX => {
+            fleet.instances = all.clone();
+        }
+        (Step::Set(policy), _) => {
+            policy.check().map_err(Refused::BadSettings)?;
+            fleet.policy = policy.clone();
+        }
+        (Step::Ordered(_), _) => {}
+        (_, phase) => return Err(Refused::WrongPhase { term: s.ctl.term, phase }),
+    }
+    if s.ctl.phase == Phase::Open {
+        (fleet.opened, fleet.candidate, fleet.any_loss) = (s.ctl.term, None, false);
+    }
+    s.rds = Some(fleet);
+    if !matches!(step, Step::Survey(_)) {
+        s.note(c, Reason::Rds(Box::new(step.clone())));
+    }
+    Ok(())
+}
+
+fn enter(s: &mut ClusterState, c: &Command, phase: Phase) {
+    if phase == Phase::Revoking {
+        s.ctl.term = s.ctl.term.next();
+    }
+    if phase != Phase::Elected {
+        (s.ctl.asked, s.ctl.preferred) = (false, None);
+    }
+    (s.ctl.phase, s.ctl.since_ms) = (phase, c.at_ms);
+}
+
+fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u64>) -> Result<(), Refused> {
+    let why = if !fleet.replicas().any(|(replica, _)| replica == name) {
+        "it is no replica of the primary"
+    } else if !fleet.any_loss && loss_ms.is_none_or(|ms| ms > fleet.policy.loss_bound_ms) {
+        "it is beyond the loss bound"
+    } else if s.ctl.paused && !s.ctl.asked {
+        "automatic failover is paused"
+    } else {
+        return Ok(());
+    };
+    Err(Refused::CandidateUnfit { node: name.clone(), why: why.into() })
+}
+
+fn count_try(fleet: &mut Fleet) {
+    fleet.tries = fleet.tries.saturating_add(1);
+    if let Some(candidate) = fleet.candidate.as_ref().and_then(|name| fleet.instances.get_mut(name)) {
+        candidate.was_tried = true;
+    }
+}
+
+/// Nothing is lost by it: no other has been routed to since.
+fn reinstate(s: &mut ClusterState, c: &Command, fleet: &mut Fleet) {
+    if let Some(primary) = fleet.instances.get_mut(&fleet.primary) {
+        primary.standing = Standing::Serving;
+    }
+    fleet.any_loss = false;
+    enter(s, c, Phase::Revoking);
+}
+
+fn depose(s: &ClusterState, fleet: &mut Fleet) {
+    if let Some(old) = fleet.instances.get_mut(&fleet.primary).filter(|i| i.standing == Standing::Serving) {
+        old.standing = Standing::Deposed(s.ctl.term);
+    }
+}
+
+/// `name` is the primary now, and each of the others is to be replaced by a replica of it.
+fn succeed(s: &ClusterState, fleet: &mut Fleet, name: &NodeId) {
+    depose(s, fleet);
+    let mut wanted = Vec::new();
+    for (other, old) in fleet.instances.iter_mut().filter(|(other, _)| *other != name) {
+        // The zone of the primary may be what has failed.
+        let zone = old.shape.zone.clone().filter(|_| *other != fleet.primary);
+        match old.standing {
+            // One that was wanted may be in the making, from the old primary.
+            Standing::Serving | Standing::Wanted => old.standing = Standing::Orphan,
+            Standing::Deposed(_) if *other == fleet.primary => {}
+            Standing::Deposed(_) | Standing::Orphan => continue,
+        }
+        let (id, shape) = (old.id.successor(s.ctl.term), Shape { zone, ..old.shape.clone() });
+        wanted.push(Instance { id, shape, standing: Standing::Wanted, ..Instance::default() });
+    }
+    wanted.into_iter().for_each(|instance| fleet.add(instance, s));
+    fleet.primary = name.clone();
+}

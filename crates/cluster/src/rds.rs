@@ -1,0 +1,298 @@
+//! A cluster whose servers Amazon runs: what its observers agree on (docs/rds.md).
+//!
+//! ```text
+//!   Open ── Revoke ─▶ Revoking ── Elect ─▶ Elected ── Try, Depose, Open ─▶ Open, with another primary
+//!    ▲                 │   ▲                  │
+//!    └───── Open ──────┘   └──── Abandon ─────┘          Revoke and Abandon begin a term
+//! ```
+//! Observers are the `members` of the state, all of them witnesses. Instances have no agent and no seat.
+
+pub mod seen;
+pub mod step;
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::{NODE_NAME_LENGTH_MAX, NodeId};
+use crate::state::ClusterState;
+use crate::term::Term;
+
+/// With fewer, nothing is done unasked: one zone's view would decide.
+pub const OBSERVERS_MIN: usize = 3;
+/// RDS gives an instance 15 read replicas; the rest is for what failovers leave behind.
+pub const INSTANCES_MAX: usize = 64;
+/// A proxy that is cut off sends writes for so long after the others could have agreed on a new term.
+pub const PROXY_LEASE_MS: u64 = 2_000;
+/// Longest `DBInstanceIdentifier`.
+const IDENTIFIER_MAX: usize = 63;
+
+/// The instances, and how far a change of primaries is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fleet {
+    /// What the operator wants.
+    pub policy: Policy,
+    /// By their names in routes and in `status`: see `label`.
+    pub instances: BTreeMap<NodeId, Instance>,
+    /// The last term that opened.
+    pub opened: Term,
+    /// Of that term.
+    pub primary: NodeId,
+    /// Who is being promoted; while revoking, whose promotion was abandoned.
+    pub candidate: Option<NodeId>,
+    /// How often an observer has set out to ask RDS for that.
+    pub tries: u32,
+    /// An operator has lifted the loss bound for this failover.
+    pub any_loss: bool,
+}
+
+/// How observers log in, and when they act.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    /// Any role that may log in.
+    pub user: String,
+    /// Any database that it may connect to.
+    pub database: String,
+    /// On each observer's host, mode 0600; without it IAM tokens are used.
+    pub password_file: Option<String>,
+    /// RDS's root certificates on each observer's host, PEM.
+    pub ca_file: String,
+    /// No replica is promoted unasked that may lack commits of a longer time than this.
+    pub loss_bound_ms: u64,
+    /// A primary that answers nothing for so long is missed.
+    pub gone_after_ms: u64,
+    /// How long RDS has to begin the failover of a Multi-AZ primary.
+    pub patience_ms: u64,
+    /// By region: a security group without rules, for a deposed primary.
+    pub fence_groups: BTreeMap<String, String>,
+}
+
+impl Default for Policy {
+    fn default() -> Policy {
+        Policy {
+            user: "tanist".into(),
+            database: "postgres".into(),
+            password_file: None,
+            ca_file: String::new(),
+            loss_bound_ms: 30_000,
+            gone_after_ms: 3_000,
+            patience_ms: 300_000,
+            fence_groups: BTreeMap::new(),
+        }
+    }
+}
+
+impl Policy {
+    /// How long RDS has to end what it says that it is doing: a failover, a reboot, a promotion.
+    #[must_use]
+    pub fn work_limit_ms(&self) -> u64 {
+        self.patience_ms.saturating_mul(4).max(1_200_000)
+    }
+
+    /// What a failover may lose with no lag at all: nobody knows when a silent primary took its last write.
+    #[must_use]
+    pub fn least_loss_ms(&self) -> u64 {
+        self.gone_after_ms.saturating_add(PROXY_LEASE_MS)
+    }
+
+    /// # Errors
+    /// What can't be, in words.
+    pub fn check(&self) -> Result<(), String> {
+        let least_s = self.least_loss_ms().div_ceil(1000) + 1;
+        if !(2_000..=600_000).contains(&self.gone_after_ms) {
+            return Err("a primary is missed after 2 to 600 s".into());
+        }
+        if self.patience_ms > 86_400_000 {
+            return Err("RDS is waited for a day at most".into());
+        }
+        if self.loss_bound_ms < least_s * 1000 {
+            return Err(format!("a loss bound under {least_s} s is used up before a failure is noticed"));
+        }
+        if [&self.user, &self.database, &self.ca_file].iter().any(|word| word.is_empty()) {
+            return Err(
+                "--ca-file (RDS's root certificates), --user and --database must name something".into()
+            );
+        }
+        Ok(())
+    }
+}
+
+/// An instance, or a DB cluster, of this account.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct InstanceId {
+    /// Such as `eu-west-1`.
+    pub region: String,
+    /// Its identifier, in lower case.
+    pub name: String,
+}
+
+impl InstanceId {
+    /// Of an ARN, or of an identifier in `region`.
+    #[must_use]
+    pub fn parse(text: &str, region: &str) -> InstanceId {
+        let (region, name) = match text.split(':').collect::<Vec<_>>()[..] {
+            ["arn", _, "rds", region, _, "db" | "cluster", name] => (region, name),
+            _ => (region, text),
+        };
+        InstanceId { region: region.into(), name: name.to_lowercase() }
+    }
+
+    /// What it is renamed to when it is deposed in `term`; the same, if it is called so already.
+    #[must_use]
+    pub fn deposed(&self, term: Term) -> InstanceId {
+        let suffix = format!("-deposed-{term}");
+        self.called(self.name.strip_suffix(&suffix).unwrap_or(&self.name), &suffix)
+    }
+
+    /// The replica that takes its place in `term`: `shop-t2` for `shop`, and `shop-t5` for that.
+    #[must_use]
+    pub fn successor(&self, term: Term) -> InstanceId {
+        let base = ["-deposed-", "-t"].iter().fold(self.name.as_str(), |name, mark| {
+            name.rsplit_once(mark).filter(|(_, n)| n.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
+        });
+        self.called(base, &format!("-t{term}"))
+    }
+
+    /// For one whose name is taken.
+    #[must_use]
+    pub fn other(&self) -> InstanceId {
+        self.called(&self.name, "-b")
+    }
+
+    fn called(&self, base: &str, suffix: &str) -> InstanceId {
+        InstanceId { region: self.region.clone(), name: ending(base, suffix, IDENTIFIER_MAX) }
+    }
+}
+
+impl fmt::Display for InstanceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} in {}", self.name, self.region)
+    }
+}
+
+/// One instance, as agreed: it must be known when its region does not answer any more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Instance {
+    /// Which.
+    pub id: InstanceId,
+    /// `DbiResourceId`: another instance may come by the same name, never by this.
+    pub resource: String,
+    /// Its endpoint, `host:port`; empty while it has none.
+    pub address: String,
+    /// What it is to the cluster.
+    pub standing: Standing,
+    /// RDS may have been told to promote it.
+    pub was_tried: bool,
+    /// What one that replaces it is made like.
+    pub shape: Shape,
+}
+
+/// What an instance is to the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Standing {
+    /// The primary, or a replica of it.
+    #[default]
+    Serving,
+    /// A replica that is still to be made.
+    Wanted,
+    /// The primary before this term: to be fenced, and never routed to again.
+    Deposed(Term),
+    /// A replica of a deposed primary. RDS can't give it another source.
+    Orphan,
+}
+
+/// How an instance is made; what is `None` or empty is left to RDS.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[allow(missing_docs)] // each is the parameter of that name of CreateDBInstanceReadReplica
+pub struct Shape {
+    pub class: Option<String>,
+    pub zone: Option<String>,
+    pub multi_az: bool,
+    pub subnet_group: Option<String>,
+    pub security_groups: Vec<String>,
+    pub kms_key: Option<String>,
+    pub publicly_accessible: bool,
+    pub iam_authentication: bool,
+    /// `BackupRetentionPeriod`, which a replica is given when it is promoted.
+    pub backup_days: i32,
+}
+
+impl Fleet {
+    /// One of a primary alone; its replicas are found by the observers, of which `observer` is the first.
+    #[must_use]
+    pub fn of(policy: Policy, primary: Instance, observer: &NodeId) -> Option<Fleet> {
+        let name = label(&primary.id, |name| name == observer)?;
+        let instances = [(name.clone(), primary)].into();
+        Some(Fleet {
+            policy,
+            instances,
+            opened: Term(1),
+            primary: name,
+            candidate: None,
+            tries: 0,
+            any_loss: false,
+        })
+    }
+
+    /// The primary and its replicas.
+    pub fn serving(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
+        self.instances.iter().filter(|(_, i)| i.standing == Standing::Serving)
+    }
+
+    /// Those that follow the primary.
+    pub fn replicas(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
+        self.serving().filter(|(name, _)| **name != self.primary)
+    }
+
+    /// Whether there is no way back to the primary.
+    #[must_use]
+    pub fn is_deposed(&self) -> bool {
+        !self.serving().any(|(name, _)| *name == self.primary)
+    }
+
+    /// Takes `instance` in, unless it is known or there is no room.
+    pub fn add(&mut self, instance: Instance, state: &ClusterState) {
+        let taken = |name: &NodeId| self.instances.contains_key(name) || state.members.contains_key(name);
+        let fits =
+            self.instances.len() < INSTANCES_MAX && self.instances.values().all(|i| i.id != instance.id);
+        if let Some(name) = label(&instance.id, taken).filter(|_| fits) {
+            self.instances.insert(name, instance);
+        }
+    }
+}
+
+/// Its identifier, unless that is too long for a node or `taken`, as it may be in another region: then with a number.
+fn label(id: &InstanceId, taken: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
+    let numbered = (2..2 * INSTANCES_MAX).map(|n| ending(&id.name, &format!("-{n}"), NODE_NAME_LENGTH_MAX));
+    let names = core::iter::once(id.name.to_string()).chain(numbered);
+    names.filter_map(|name| NodeId::new(&name).ok()).find(|name| !taken(name))
+}
+
+/// RDS takes no two hyphens in a row.
+fn ending(base: &str, suffix: &str, length_max: usize) -> String {
+    let kept: String = base.chars().take(length_max.saturating_sub(suffix.len())).collect();
+    format!("{}{suffix}", kept.trim_end_matches('-'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_do_not_grow_from_failover_to_failover_and_stay_identifiers() {
+        let shop = InstanceId::parse("arn:aws:rds:eu-west-1:1:db:Shop-t2", "elsewhere");
+        assert_eq!(shop.deposed(Term(5)).deposed(Term(5)).to_string(), "shop-t2-deposed-5 in eu-west-1");
+        assert_eq!(shop.deposed(Term(5)).successor(Term(5)).name, "shop-t5");
+        let long = InstanceId::parse(&format!("{}-bcd", "a".repeat(59)), "r");
+        assert_eq!(long.successor(Term(2)).name, format!("{}-t2", "a".repeat(59)));
+        assert_eq!(label(&long, |_| false).unwrap().as_str(), format!("{}-2", "a".repeat(38)));
+    }
+}

@@ -1,0 +1,140 @@
+//! What observers may ask of the store and of RDS, and the words for it in the history.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Instance, InstanceId, Policy, Shape};
+use crate::node::NodeId;
+
+/// A change of a `Fleet`. It holds for one revision of the state, so of several observers one succeeds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Proxies let go of the primary, and hold their clients.
+    Revoke {
+        /// The observers that it does not answer: a majority.
+        missed_by: BTreeSet<NodeId>,
+        /// For how long, at least.
+        silent_ms: u64,
+    },
+    /// The same, for an operator who wants a replica promoted.
+    Ask {
+        /// Which; `None`: the best.
+        to: Option<NodeId>,
+        /// Also beyond the loss bound.
+        any_loss: bool,
+    },
+    /// This replica is to be promoted.
+    Elect {
+        /// Which.
+        candidate: NodeId,
+        /// It lacks commits of so long a time at most; `None`: not known.
+        loss_ms: Option<u64>,
+    },
+    /// Whoever gets this accepted asks RDS for the promotion, once.
+    Try,
+    /// RDS is seen to promote: the old primary is given up.
+    Depose,
+    /// An operator takes `Depose` back, after the promotion came to nothing.
+    Reinstate,
+    /// The promotion comes to nothing, and why.
+    Abandon(String),
+    /// This one takes writes: the candidate, or while revoking the primary.
+    Open(NodeId),
+    /// The instances, as RDS has them now.
+    Survey(BTreeMap<NodeId, Instance>),
+    /// Another policy.
+    Set(Policy),
+    /// RDS has accepted this; only for the history.
+    Ordered(Order),
+}
+
+/// A call that changes something at RDS.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// Whom it concerns.
+    pub id: InstanceId,
+    /// What is to be done.
+    pub deed: Deed,
+}
+
+/// What RDS can be asked to do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deed {
+    /// Make it a read replica of this source: an identifier, or in another region an ARN.
+    Create(String, Shape),
+    /// Make it a primary, with backups of so many days: without any it can have no replicas.
+    Promote(i32),
+    /// Delete it, without a last snapshot: a read replica can have none.
+    Delete,
+    /// Give it a standby in another zone, or take that away.
+    MultiAz(bool),
+    /// Reboot it with failover.
+    FailOver,
+    /// Of a DB cluster: this reader, or any, becomes its writer.
+    FailOverCluster(Option<String>),
+    /// This is its only security group from now on.
+    Isolate(String),
+    /// Its endpoint goes with its name, and its sessions with the reboot.
+    Rename(String),
+    /// Stop it. RDS starts it again after seven days.
+    Stop,
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = &self.id;
+        match &self.deed {
+            Deed::Create(source, _) => write!(f, "create {id} as a read replica of {source}"),
+            Deed::Promote(_) => write!(f, "promote {id}"),
+            Deed::Delete => write!(f, "delete {id}"),
+            Deed::MultiAz(true) => write!(f, "turn Multi-AZ on for {id}"),
+            Deed::MultiAz(false) => write!(f, "turn Multi-AZ off for {id}"),
+            Deed::FailOver => write!(f, "reboot {id} with failover"),
+            Deed::FailOverCluster(to) => {
+                write!(f, "fail {id} over to {}", to.as_deref().unwrap_or("a reader"))
+            }
+            Deed::Isolate(group) => write!(f, "put {id} behind security group {group}"),
+            Deed::Rename(name) => write!(f, "rename {id} to {name}"),
+            Deed::Stop => write!(f, "stop {id}"),
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Revoke { missed_by, silent_ms } => {
+                let who: Vec<&str> = missed_by.iter().map(NodeId::as_str).collect();
+                write!(f, "the primary did not answer {} for {silent_ms} ms", who.join(", "))
+            }
+            Step::Ask { any_loss: true, .. } => {
+                f.write_str("an operator asked for a failover, whatever it loses")
+            }
+            Step::Ask { .. } => f.write_str("an operator asked for a failover"),
+            Step::Elect { candidate, loss_ms } => {
+                write!(f, "{candidate} is to be promoted, and ")?;
+                match loss_ms {
+                    Some(0) => f.write_str("has all that went through a proxy"),
+                    Some(ms) => write!(f, "lacks commits of the last {} s at most", ms.div_ceil(1000)),
+                    None => f.write_str("what it lacks is not known"),
+                }
+            }
+            Step::Try => f.write_str("RDS is asked for the promotion"),
+            Step::Depose => f.write_str("RDS has begun the promotion, and the old primary is given up"),
+            Step::Reinstate => {
+                f.write_str("the old primary may lead again, once it has its name and security groups back")
+            }
+            Step::Abandon(why) => write!(f, "the promotion was abandoned: {why}"),
+            Step::Open(primary) => write!(f, "{primary} takes writes"),
+            Step::Survey(_) => f.write_str("the instances have changed"),
+            Step::Set(policy) => {
+                write!(f, "the policy was set, with a loss bound of {} s", policy.loss_bound_ms / 1000)
+            }
+            Step::Ordered(order) => write!(f, "RDS was told to {order}"),
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! When the primary of a cluster over RDS is gone, and who follows it (docs/rds.md).
+//!
+//! A promotion at RDS takes minutes and can't be taken back, so everything that speaks for the primary
+//! forbids one. Holding clients can be taken back, and comes first.
+//!
+//! Every observer asks this of what it hears; the store takes the step of the first.
+
+pub mod upkeep;
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use cluster::rds::seen::{NOT_FOUND, Panel, REACH_MS};
+use cluster::rds::step::Step;
+use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS};
+use cluster::state::Phase;
+use cluster::{Lsn, NodeId};
+
+/// Silence is counted from the last answer, so the primary may have lived for so long in it.
+const PROBE_MS: u64 = 500;
+/// An API that has not answered for so long went down with the primary.
+const API_PATIENCE_MS: u64 = 10_000;
+/// Between two tries to have the same replica promoted.
+pub const TRY_AGAIN_MS: u64 = 30_000;
+/// How long clients are held for a failover that an operator has asked for, before a primary that lives goes on.
+const CATCH_UP_LIMIT_MS: u64 = 30_000;
+
+/// For how long this observer has known something, in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ages {
+    /// That no term is open.
+    pub closed: u64,
+    /// The present term and phase.
+    pub phase: u64,
+    /// The present count of tries.
+    pub tried: u64,
+}
+
+/// The next step of observer `me`, if there is one.
+///
+/// # Errors
+/// What it waits for, in words that follow "waits".
+pub fn decide(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Option<Step>, String> {
+    match panel.state.ctl.phase {
+        Phase::Open => revoke(panel),
+        Phase::Revoking => elect(panel, ages).map(Some),
+        Phase::Elected => promote(panel, me, ages).map(Some),
+    }
+}
+
+/// What a failover would come to that an operator asks for now.
+///
+/// # Errors
+/// Why no replica would do.
+pub fn forecast(panel: &Panel<'_>, to: Option<&NodeId>, any_loss: bool, ages: Ages) -> Result<Step, String> {
+    let bound = (!any_loss).then_some(panel.fleet.policy.loss_bound_ms);
+    let (candidate, loss_ms) = best(panel, |name| to.is_none_or(|to| to == name), bound, ages)?;
+    let catches_up = !any_loss && panel.writes(&panel.fleet.primary);
+    Ok(Step::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
+}
+
+fn revoke(panel: &Panel<'_>) -> Result<Option<Step>, String> {
+    let Some((missed_by, silent_ms)) = missed(panel) else { return Ok(None) };
+    must_be_gone(panel)?;
+    Ok(Some(Step::Revoke { missed_by, silent_ms }))
+}
+
+/// The majority that misses the primary in this term, and for how long the first of them does.
+fn missed(panel: &Panel<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
+    let silent = panel.sightings(&panel.fleet.primary).filter(|(who, sighting, _)| {
+        sighting.silent_ms >= panel.fleet.policy.gone_after_ms
+            && panel.heard[who].0.term == panel.state.ctl.term
+    });
+    let (who, times): (BTreeSet<NodeId>, Vec<u64>) =
+        silent.map(|(who, s, _)| (who.clone(), s.silent_ms)).unzip();
+    times.into_iter().min().filter(|_| panel.is_majority(who.len())).map(|ms| (who, ms))
+}
+
+fn must_be_gone(panel: &Panel<'_>) -> Result<(), String> {
+    let (primary, policy) = (&panel.fleet.primary, &panel.fleet.policy);
+    if panel.state.ctl.paused {
+        return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
+    }
+    if panel.seats() < OBSERVERS_MIN {
+        return Err(format!("for 'tanist failover': fewer than {OBSERVERS_MIN} observers decide nothing"));
+    }
+    if panel.fleet.is_deposed() {
+        return Ok(());
+    }
+    // WAL that was under way arrives, and is seen, a moment after the primary's end.
+    let fed = panel.fleet.replicas().find(|(name, _)| panel.has_moved(name, policy.gone_after_ms * 2 / 3));
+    let sign = if panel.writes(primary) {
+        "some observer still writes there".into()
+    } else if let Some((replica, _)) = fed {
+        format!("{replica} still gets WAL from it")
+    } else if panel.said(primary).is_some_and(|(said, age)| said.has_clients && age < REACH_MS) {
+        "CloudWatch still counts clients there".into()
+    } else {
+        return Ok(());
+    };
+    Err(format!("for the way to {primary} to be mended, or for 'tanist failover': {sign}"))
+}
+
+fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
+    let (fleet, ctl) = (panel.fleet, &panel.state.ctl);
+    let lives = !fleet.is_deposed() && panel.writes(&fleet.primary);
+    // A write from before the term may be the last that it ever took.
+    let is_back = lives && panel.answer(&fleet.primary).is_some_and(|(_, age)| age < ages.phase);
+    if is_back && (!ctl.asked || ages.phase > CATCH_UP_LIMIT_MS) {
+        return Ok(Step::Open(fleet.primary.clone()));
+    }
+    if !ctl.asked {
+        must_be_gone(panel)?;
+        if !fleet.is_deposed() {
+            missed(panel).ok_or_else(|| {
+                format!("for {} to take writes, or for most observers to miss it", fleet.primary)
+            })?;
+            leave_to_rds(panel, ages)?;
+        }
+        if let Some((name, _)) = fleet.replicas().find(|(name, _)| panel.writes(name)) {
+            let old = &fleet.primary;
+            return Err(format!(
+                "for 'tanist failover --to {name} --accept-loss {old}': it has been promoted already"
+            ));
+        }
+    }
+    let bound = (!fleet.any_loss).then_some(if lives { 0 } else { fleet.policy.loss_bound_ms });
+    let rests = |name: &NodeId| fleet.candidate.as_ref() == Some(name) && ages.phase < TRY_AGAIN_MS;
+    let may = |name: &NodeId| ctl.preferred.as_ref().is_none_or(|to| to == name) && !rests(name);
+    let way_back = if fleet.is_deposed() {
+        format!("; 'tanist failover --to {}' goes back to the old primary", fleet.primary)
+    } else {
+        String::new()
+    };
+    let chosen = best(panel, may, bound, ages)
+        .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"));
+    chosen.map(|(candidate, loss_ms)| Step::Elect { candidate, loss_ms })
+}
+
+/// What a `DBInstanceStatus` means for an instance that does not answer.
+#[derive(PartialEq)]
+enum Condition {
+    /// RDS knows of nothing that would keep it from answering.
+    Up,
+    /// RDS has given up.
+    Broken,
+    /// Somebody wants it so, for however long.
+    Meant,
+    /// RDS is at work there; also what we have never heard of.
+    Busy,
+}
+
+fn condition(status: &str) -> Condition {
+    match status {
+        "available" | "backing-up" | "storage-optimization" | "storage-initialization" => Condition::Up,
+        _ if status.starts_with("configuring-") => Condition::Up,
+        "failed" | "storage-full" | "insufficient-capacity" => Condition::Broken,
+        _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => Condition::Broken,
+        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => Condition::Meant,
+        _ => Condition::Busy,
+    }
+}
+
+/// What Amazon was asked less long ago than this, it was asked after the primary had gone.
+fn gone_ms(panel: &Panel<'_>, ages: Ages) -> u64 {
+    ages.closed.saturating_add(panel.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
+}
+
+/// RDS's own failover loses nothing, and its event comes late: a Multi-AZ primary is waited for without one.
+fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
+    let (name, policy) = (&panel.fleet.primary, &panel.fleet.policy);
+    let said = panel.said(name);
+    let agreed = panel.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
+    let (status, multi_az) = said.map_or(("available", agreed), |(s, _)| (&s.status, s.multi_az));
+    let recovers =
+        panel.sightings(name).any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
+    let (limit, what) = match condition(status) {
+        Condition::Meant => {
+            return Err(format!(
+                "for {name} to be back by that name, or for 'tanist failover': RDS calls it '{status}'"
+            ));
+        }
+        Condition::Broken => return Ok(()),
+        _ if said.is_some_and(|(s, _)| s.failing_over) => {
+            (policy.work_limit_ms(), format!("to end its Multi-AZ failover of {name}"))
+        }
+        Condition::Busy => {
+            (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'"))
+        }
+        Condition::Up if recovers || said.is_some_and(|(s, _)| s.restarting) => {
+            (policy.patience_ms, format!("to bring {name} back, which is starting"))
+        }
+        Condition::Up if multi_az => {
+            (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"))
+        }
+        Condition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => return Ok(()),
+        Condition::Up => (API_PATIENCE_MS, format!("to say how {name} is")),
+    };
+    if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
+}
+
+/// Of those that `may`, the replica with the most WAL, and what it would lose; among equals one of the primary's region.
+fn best(
+    panel: &Panel<'_>,
+    may: impl Fn(&NodeId) -> bool,
+    bound_ms: Option<u64>,
+    ages: Ages,
+) -> Result<(NodeId, Option<u64>), String> {
+    let home = panel.fleet.instances.get(&panel.fleet.primary).map(|i| &i.id.region);
+    let (mut fit, mut unfit) = (Vec::new(), Vec::new());
+    for (name, replica) in panel.fleet.replicas().filter(|(name, _)| may(name)) {
+        match judge(panel, name, bound_ms, ages) {
+            Ok((lsn, loss_ms)) => {
+                // While the primary lives, who has most is who was asked last.
+                let lsn =
+                    if panel.writes(&panel.fleet.primary) && bound_ms.is_some() { Lsn::ZERO } else { lsn };
+                fit.push((lsn, Some(&replica.id.region) == home, core::cmp::Reverse(loss_ms), name));
+            }
+            Err(why) => unfit.push(format!("{name} {why}")),
+        }
+    }
+    let none = || if unfit.is_empty() { "there is no such replica now".into() } else { unfit.join("; ") };
+    fit.into_iter().max().map(|(_, _, loss_ms, name)| (name.clone(), loss_ms.0)).ok_or_else(none)
+}
+
+/// Say it has all up to 9 s ago, and proxies let go 5 s ago, or 3 s ago if they were cut off: 6 s may be lost.
+fn judge(
+    panel: &Panel<'_>,
+    name: &NodeId,
+    bound_ms: Option<u64>,
+    ages: Ages,
+) -> Result<(Lsn, Option<u64>), String> {
+    // The API of its region may have gone with the primary.
+    let is_open = panel.state.ctl.phase == Phase::Open;
+    let answer =
+        panel.promotable(name, if is_open { REACH_MS } else { gone_ms(panel, ages).min(REACH_MS) })?;
+    let loss_ms =
+        panel.complete_ms(name).map(|ms| ms.saturating_add(PROXY_LEASE_MS).saturating_sub(ages.closed));
+    let lift = || format!("('tanist failover --accept-loss {}' takes it)", panel.fleet.primary);
+    match (loss_ms, bound_ms) {
+        (None, Some(_)) => Err(format!("can't tell what it lacks {}", lift())),
+        (Some(1..), Some(0)) => Err("is catching up".into()),
+        (Some(ms), Some(bound)) if ms > bound => Err(format!(
+            "may lack {} s, beyond the loss bound of {} s {}",
+            ms.div_ceil(1000),
+            bound / 1000,
+            lift()
+        )),
+        (_, _) => Ok((answer.lsn, loss_ms)),
+    }
+}
+
+fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
+    let fleet = panel.fleet;
+    let name = fleet.candidate.as_ref().ok_or("for a candidate")?;
+    if panel.writes(name) {
+        return Ok(Step::Open(name.clone()));
+    }
+    let status = panel.said(name).map_or("not described", |(said, _)| &said.status);
+    let limit = fleet.policy.work_limit_ms();
+    if ages.phase > limit || matches!(condition(status), Condition::Broken | Condition::Meant) {
+        return Ok(Step::Abandon(format!(
+            "{name} is '{status}' and takes no writes after {} s",
+            ages.phase / 1000
+        )));
+    }
+    // Not before: RDS may accept the call and do nothing, or do it and lose the answer.
+    if fleet.tries > 0
+        && !fleet.is_deposed()
+        && condition(status) == Condition::Busy
+        && panel.said(name).is_some()
+    {
+        return Ok(Step::Depose);
+    }
+    let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && status == "available";
+    let is_unwanted = !panel.state.ctl.asked || fleet.tries > 0;
+    if is_due && is_unwanted && !fleet.is_deposed() && panel.writes(&fleet.primary) {
+        return Ok(Step::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));
+    }
+    let has_other = fleet.replicas().any(|(other, _)| panel.promotable(other, REACH_MS).is_ok());
+    if is_due && has_other && !fleet.is_deposed() && panel.said(name).is_none_or(|(_, age)| age >= REACH_MS) {
+        return Ok(Step::Abandon(format!("RDS does not answer for {name}")));
+    }
+    if is_due && upkeep::reaches(panel, me, name) {
+        return Ok(Step::Try);
+    }
+    Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))
+}

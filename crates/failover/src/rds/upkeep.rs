@@ -1,0 +1,116 @@
+//! Keeps a fleet as RDS has it, fences a deposed primary, and has replicas made.
+//!
+//! Judged by descriptions alone, never by what an order answered: RDS may take one and do nothing.
+//! Never deletes: what a failover leaves behind may hold the commits that it lost.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use cluster::NodeId;
+use cluster::rds::seen::{Description, NOT_FOUND, Panel, REACH_MS};
+use cluster::rds::step::{Deed, Order, Step};
+use cluster::rds::{Instance, Standing};
+use cluster::state::Phase;
+
+/// What RDS has told one observer of late.
+pub type Described = BTreeMap<NodeId, Description>;
+
+/// Whether `observer` gets answers from the region of instance `name`.
+#[must_use]
+pub fn reaches(panel: &Panel<'_>, observer: &NodeId, name: &NodeId) -> bool {
+    panel
+        .sightings(name)
+        .any(|(who, s, _)| who == observer && s.said.as_ref().is_some_and(|(_, ms)| *ms < REACH_MS))
+}
+
+/// Whether `me` looks after instance `name`: the first observer that can.
+#[must_use]
+pub fn is_ours(panel: &Panel<'_>, me: &NodeId, name: &NodeId) -> bool {
+    panel.heard.keys().find(|who| reaches(panel, who, name)).is_some_and(|who| *who == me)
+}
+
+/// The instances as they are, if that is not as agreed.
+#[must_use]
+pub fn survey(panel: &Panel<'_>, described: &Described) -> Option<Step> {
+    let primary =
+        described.get(&panel.fleet.primary).filter(|p| p.status != NOT_FOUND && !panel.fleet.is_deposed())?;
+    // One that was just reinstated is still described by the name that the fence gave it.
+    panel.fleet.instances.get(&panel.fleet.primary).filter(|agreed| agreed.id == primary.instance.id)?;
+    let mut fleet = panel.fleet.clone();
+    if panel.state.ctl.phase != Phase::Open {
+        // It may be silent because it has another port now. All else waits.
+        fleet.instances.get_mut(&fleet.primary)?.address =
+            Some(primary.instance.address.clone()).filter(|a| !a.is_empty())?;
+        return (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances));
+    }
+    fleet.instances.retain(|name, agreed| {
+        let Some(now) = described.get(name) else { return true };
+        let is_there = now.status != NOT_FOUND;
+        let belongs =
+            is_there && (*name == panel.fleet.primary || now.source.as_ref() == Some(&primary.instance.id));
+        match agreed.standing {
+            Standing::Serving | Standing::Wanted if belongs => *agreed = now.instance.clone(),
+            // While the primary's description still lists it, it would be taken in again.
+            Standing::Serving => {
+                return *name == panel.fleet.primary || primary.replicas.contains(&agreed.id);
+            }
+            // A stranger has that name.
+            Standing::Wanted if now.status == "available" && now.instance.id == agreed.id => {
+                agreed.id = agreed.id.other()
+            }
+            Standing::Wanted => {}
+            // A promotion that was abandoned has come about after all; or it is somebody else's.
+            Standing::Orphan if is_there && now.source.is_none() => {
+                agreed.standing = Standing::Deposed(panel.state.ctl.term);
+                return agreed.was_tried;
+            }
+            // Fenced for good. Whoever starts it again wants something of it, and is left alone.
+            Standing::Deposed(term) if now.status == "stopped" && agreed.id == agreed.id.deposed(term) => {
+                return false;
+            }
+            Standing::Deposed(_) | Standing::Orphan if is_there && is_same(agreed, now) => {
+                agreed.id = now.instance.id.clone();
+            }
+            Standing::Deposed(_) | Standing::Orphan => return false,
+        }
+        true
+    });
+    for id in &primary.replicas {
+        fleet.add(Instance { id: id.clone(), ..Instance::default() }, panel.state);
+    }
+    (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances))
+}
+
+fn is_same(agreed: &Instance, now: &Description) -> bool {
+    agreed.resource.is_empty() || agreed.resource == now.instance.resource
+}
+
+/// What RDS is still to do about instance `name`, the most urgent first: if it refuses one, the next may do.
+#[must_use]
+pub fn orders(panel: &Panel<'_>, described: &Described, name: &NodeId) -> Vec<Order> {
+    let Some((agreed, now)) = panel.fleet.instances.get(name).zip(described.get(name)) else {
+        return Vec::new();
+    };
+    let id = &now.instance.id;
+    let deeds = match agreed.standing {
+        // Without a candidate, an operator may want it back.
+        Standing::Deposed(_) if panel.state.ctl.phase == Phase::Revoking => [None, None, None],
+        Standing::Deposed(term) if now.status == "available" && is_same(agreed, now) => {
+            let group = panel.fleet.policy.fence_groups.get(&id.region);
+            let is_open = |group: &&_| !now.instance.shape.security_groups.iter().eq([*group]);
+            [
+                group.filter(is_open).cloned().map(Deed::Isolate),
+                Some(id.deposed(term).name).filter(|name| *name != id.name).map(Deed::Rename),
+                // RDS stops no instance that has read replicas.
+                now.replicas.is_empty().then_some(Deed::Stop),
+            ]
+        }
+        Standing::Wanted if now.status == NOT_FOUND && panel.state.ctl.phase == Phase::Open => {
+            let source =
+                described.get(&panel.fleet.primary).filter(|p| p.status == "available" && p.source.is_none());
+            [source.map(|source| source.replica(id, agreed.shape.clone())), None, None]
+        }
+        Standing::Deposed(_) | Standing::Wanted | Standing::Serving | Standing::Orphan => [None, None, None],
+    };
+    deeds.into_iter().flatten().map(|deed| Order { id: id.clone(), deed }).collect()
+}

@@ -1,0 +1,244 @@
+//! Three observers of `shop`, with a replica `near` and one `far`: what they see, and what follows.
+
+use std::collections::BTreeMap;
+
+use cluster::command::{Change, Kind, Member, MemberState};
+use cluster::rds::seen::{Answer, Description, Observation, Panel, Said, Sighting};
+use cluster::rds::step::{Deed, Step};
+use cluster::rds::{Fleet, Instance, InstanceId, Policy};
+use cluster::state::Phase;
+use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
+use failover::rds::{Ages, decide, upkeep};
+
+const OBSERVERS: [&str; 3] = ["o1", "o2", "o3"];
+
+fn node(name: &str) -> NodeId {
+    name.parse().expect("it is a name")
+}
+
+struct World {
+    state: ClusterState,
+    /// By observer and instance.
+    seen: BTreeMap<NodeId, BTreeMap<NodeId, Sighting>>,
+}
+
+fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> Sighting {
+    let said = Said { status: "available".into(), ..Said::default() };
+    let answer = Answer { wrote, lsn: Lsn(lsn), lag_ms: (!wrote).then_some(lag_ms) };
+    Sighting { answer: Some((answer, 0)), said: Some((said, 0)), ..Sighting::default() }
+}
+
+impl World {
+    /// The primary has been silent for 3 s, and both replicas have all that it wrote.
+    fn bereft() -> World {
+        let instance = |name, region| Instance {
+            id: InstanceId::parse(name, region),
+            resource: name.into(),
+            ..Instance::default()
+        };
+        let member = Member {
+            incarnation: 1,
+            raft_id: 1,
+            kind: Kind::Witness,
+            state: MemberState::Voter,
+            ..Member::default()
+        };
+        let mut state = ClusterState {
+            members: OBSERVERS.map(|o| (node(o), member.clone())).into(),
+            ..ClusterState::default()
+        };
+        let policy = Policy { fence_groups: [("east".into(), "sg-1".into())].into(), ..Policy::default() };
+        let mut fleet = Fleet::of(policy, instance("shop", "east"), &node("o1")).expect("it has a name");
+        fleet.add(instance("near", "east"), &state);
+        fleet.add(instance("far", "west"), &state);
+        (state.rds, state.ctl.term, state.ctl.phase) = (Some(Box::new(fleet)), Term(1), Phase::Open);
+        let silent = Sighting { silent_ms: 3000, answer: None, ..answering(true, 9, 0) };
+        let each =
+            [("shop", silent), ("near", answering(false, 9, 3000)), ("far", answering(false, 9, 3000))];
+        let each = BTreeMap::from(each.map(|(name, sighting)| (node(name), sighting)));
+        World { state, seen: OBSERVERS.map(|o| (node(o), each.clone())).into() }
+    }
+
+    fn see(&mut self, by: &[&str], name: &str, change: impl Fn(&mut Sighting)) {
+        by.iter().for_each(|o| change(self.seen.entry(node(o)).or_default().entry(node(name)).or_default()));
+    }
+
+    fn say(&mut self, name: &str, change: impl Fn(&mut Said)) {
+        self.see(&OBSERVERS, name, |s| change(&mut s.said.get_or_insert_default().0));
+    }
+
+    fn ask<T>(&self, question: impl FnOnce(&Panel<'_>) -> T) -> T {
+        let report = |(who, sightings): (&NodeId, &BTreeMap<_, _>)| {
+            let seen = Observation { term: self.state.ctl.term, sightings: sightings.clone(), waiting: None };
+            (
+                who.clone(),
+                (Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(who.clone(), 1)) }, 0),
+            )
+        };
+        question(&Panel::of(&self.state, &self.seen.iter().map(report).collect()).expect("it is over RDS"))
+    }
+
+    fn take(&mut self, revision: u64, step: Step) -> Result<(), Refused> {
+        let change = Change::Rds { revision, step: Box::new(step) };
+        self.state = self.state.apply(&Command { at_ms: 0, by: node("o1"), change })?;
+        Ok(())
+    }
+
+    /// All steps that follow when clients have been held for `closed` ms, and what is waited for then.
+    fn story(&mut self, closed: u64) -> String {
+        let mut told = String::new();
+        for _ in 0..10 {
+            let phase = if self.state.ctl.phase == Phase::Elected { 0 } else { closed };
+            match self.ask(|panel| decide(panel, &node("o1"), Ages { closed, phase, tried: 0 })) {
+                Ok(Some(step)) => {
+                    told += &format!("{step}; ");
+                    self.take(self.state.revision, step).expect("what is decided is accepted");
+                }
+                Ok(None) => return told + "rests",
+                Err(why) => return told + &why,
+            }
+        }
+        panic!("it never ends: {told}");
+    }
+
+    #[track_caller]
+    fn check(&mut self, closed: u64, words: &str) {
+        let story = self.story(closed);
+        assert!(story.contains(words), "{story}");
+    }
+}
+
+#[test]
+fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_there() {
+    // Each observer misses it, writes there, is refused by it, or is not heard.
+    for case in 0..4_u32.pow(3) {
+        let (mut world, views) = (World::bereft(), [case % 4, case / 4 % 4, case / 16]);
+        for (o, view) in OBSERVERS.into_iter().zip(views) {
+            match view {
+                0 => {}
+                1 => world.see(&[o], "shop", |s| *s = answering(true, 9, 0)),
+                2 => world.see(&[o], "shop", |s| s.silent_ms = 0),
+                _ => drop(world.seen.remove(&node(o))),
+            }
+        }
+        let is_gone = views.iter().filter(|view| **view == 0).count() >= 2 && !views.contains(&1);
+        assert_eq!(world.story(0).contains("is to be promoted"), is_gone, "{views:?}");
+        assert_eq!(world.state.ctl.phase == Phase::Open, !is_gone, "{views:?}");
+    }
+}
+
+#[test]
+fn what_speaks_for_the_primary_is_waited_for() {
+    type Case = (fn(&mut World), &'static str, Option<u64>);
+    let cases: [Case; 11] = [
+        (|w| w.say("shop", |s| s.restarting = true), "is starting", Some(300_000)),
+        (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "is starting", Some(300_000)),
+        (|w| w.state.ctl.paused = true, "paused", None),
+        (|w| w.see(&["o3"], "far", |s| s.moved_ms = Some(100)), "far still gets WAL", None),
+        (|w| w.say("shop", |s| s.has_clients = true), "CloudWatch", None),
+        (|w| w.say("shop", |s| s.status = "upgrading".into()), "'upgrading'", None),
+        (|w| w.see(&OBSERVERS, "far", |s| *s = answering(true, 9, 0)), "promoted already", None),
+        (|w| w.say("shop", |s| s.status = "new-in-2030".into()), "'new-in-2030'", Some(1_200_000)),
+        (|w| w.say("shop", |s| s.multi_az = true), "Multi-AZ standby", Some(300_000)),
+        (
+            |w| w.say("shop", |s| (s.multi_az, s.failing_over) = (true, true)),
+            "to end its Multi-AZ",
+            Some(1_200_000),
+        ),
+        (|w| w.see(&OBSERVERS, "shop", |s| s.said = None), "to say how shop is", Some(10_000)),
+    ];
+    for (change, words, limit) in cases {
+        let mut world = World::bereft();
+        change(&mut world);
+        world.check(limit.unwrap_or(u64::MAX) - 1, words);
+        assert_ne!(world.state.ctl.phase, Phase::Elected, "{words}");
+        limit.into_iter().for_each(|limit| world.check(limit, "near is to be promoted"));
+    }
+}
+
+#[test]
+fn the_replica_with_most_wal_is_taken_and_none_beyond_the_bound() {
+    World::bereft().check(0, "near is to be promoted, and lacks commits of the last 5 s at most");
+    let mut world = World::bereft();
+    world.see(&OBSERVERS, "near", |s| *s = answering(false, 8, 3000));
+    world.check(0, "far is to be promoted");
+    let mut world = World::bereft();
+    world.see(&OBSERVERS, "near", |s| *s = answering(false, 1, 29_000));
+    world.say("far", |s| s.status = "backing-up".into());
+    world.check(0, "far is 'backing-up'; near may lack 31 s, beyond the loss bound");
+    let elect = Step::Elect { candidate: node("near"), loss_ms: Some(31_000) };
+    assert!(world.take(world.state.revision, elect).is_err(), "the store refuses it too");
+}
+
+#[test]
+fn only_a_write_of_the_new_term_opens_it_again() {
+    let mut world = World::bereft();
+    world.say("shop", |s| s.multi_az = true);
+    world.check(0, "did not answer");
+    world.see(&["o2"], "shop", |s| s.answer = Some((Answer { wrote: true, ..Answer::default() }, 2900)));
+    assert!(!world.story(50).contains("shop takes writes"));
+    world.check(3000, "shop takes writes");
+}
+
+#[test]
+fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
+    let mut world = World::bereft();
+    assert_eq!(world.story(0).matches("RDS is asked").count(), 1);
+    assert!(world.take(world.state.revision - 1, Step::Try).is_err(), "another, who decided the same");
+    world.say("near", |s| s.status = "modifying".into());
+    world.check(0, "the old primary is given up");
+    world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
+    world.say("near", |s| s.status = "failed".into());
+    world.check(100, "far is to be promoted");
+    world.see(&["o3"], "far", |s| *s = answering(true, 9, 0));
+    world.see(&["o1", "o2"], "far", |s| s.answer = None);
+    world.check(100, "far takes writes");
+    let fence = |resource: &str| {
+        let instance = Instance {
+            id: InstanceId::parse("shop", "east"),
+            resource: resource.into(),
+            ..Instance::default()
+        };
+        let described =
+            [(node("shop"), Description { instance, status: "available".into(), ..Description::default() })];
+        world
+            .ask(|panel| upkeep::orders(panel, &described.into(), &node("shop")))
+            .into_iter()
+            .map(|order| order.deed)
+    };
+    assert!(fence("shop").eq([
+        Deed::Isolate("sg-1".into()),
+        Deed::Rename("shop-deposed-2".into()),
+        Deed::Stop
+    ]));
+    assert_eq!(fence("another by its name").count(), 0);
+}
+
+#[test]
+fn an_observer_alone_vouches_for_no_primary() {
+    let mut world = World::bereft();
+    for (gone, vouches) in [("o3", true), ("o2", false)] {
+        world.seen.remove(&node(gone));
+        assert_eq!(world.ask(|panel| panel.vouches()), vouches);
+    }
+}
+
+#[test]
+fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
+    let mut world = World::bereft();
+    world.see(&OBSERVERS, "near", |s| s.said.get_or_insert_default().1 = 13_000);
+    world.check(10_000, "far is to be promoted");
+}
+
+#[test]
+fn an_operator_gets_the_primary_back_when_no_promotion_succeeds() {
+    let mut world = World::bereft();
+    world.check(0, "RDS is asked");
+    world.say("near", |s| s.status = "modifying".into());
+    world.check(0, "the old primary is given up");
+    ["near", "far"].into_iter().for_each(|name| world.say(name, |s| s.status = "failed".into()));
+    world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
+    world.check(100, "for a replica that can be promoted");
+    assert_eq!(world.take(world.state.revision, Step::Reinstate), Ok(()));
+    world.check(100, "shop takes writes");
+}

@@ -1,0 +1,93 @@
+//! Why Amazon did not do or say something: its own message, and what to do.
+
+/// Of a call to RDS or CloudWatch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// Built without the feature.
+    #[error(
+        "TAN0900: this build has no AWS support. Use a release ('make release'), or build with '--features aws'"
+    )]
+    NotBuilt,
+    /// The SDK's chain found none.
+    #[error("TAN0901: no AWS region is set. Give --region, or set AWS_REGION or a profile's region")]
+    NoRegion,
+    /// Likewise.
+    #[error(
+        "TAN0902: no AWS credentials were found: {0}. Give this host a role, or set AWS_PROFILE or AWS_ACCESS_KEY_ID"
+    )]
+    NoCredentials(String),
+    /// It was not done.
+    #[error("TAN0903: AWS refused {call} in {region}: {} ({code}). {}", .message.trim_end_matches('.'), advice(.call, .code))]
+    Refused {
+        /// As IAM names it, such as `rds:PromoteReadReplica`.
+        call: &'static str,
+        /// Where.
+        region: String,
+        /// Amazon's.
+        code: String,
+        /// Amazon's.
+        message: String,
+    },
+    /// If it was a change, it may have been done.
+    #[error(
+        "TAN0904: AWS gave no usable answer to {call} in {region}: {why}. Look with 'tanist rds status' before you try again"
+    )]
+    Unanswered {
+        /// As IAM names it.
+        call: &'static str,
+        /// Where.
+        region: String,
+        /// What was seen.
+        why: String,
+    },
+}
+
+impl Error {
+    /// Whether the instance or DB cluster does not exist.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Error::Refused { code, .. } if is_not_found(code))
+    }
+
+    /// Whether it was refused for what the instance is busy with.
+    #[must_use]
+    pub fn is_of_state(&self) -> bool {
+        matches!(self, Error::Refused { code, .. } if code.contains("State"))
+    }
+
+    /// Whether it was refused only because too much is asked.
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        matches!(self, Error::Refused { code, .. } if is_throttled(code))
+    }
+}
+
+fn is_not_found(code: &str) -> bool {
+    code.starts_with("DBInstanceNotFound") || code.starts_with("DBClusterNotFound")
+}
+
+fn is_throttled(code: &str) -> bool {
+    code.starts_with("Throttling") || code == "RequestLimitExceeded"
+}
+
+fn advice(call: &str, code: &str) -> String {
+    let has = |words: &[&str]| words.iter().any(|word| code.contains(word));
+    let advice = match code {
+        _ if has(&["AccessDenied", "NotAuthorized"]) => {
+            return format!("Allow {call} in the policy of this role or user");
+        }
+        _ if is_not_found(code) => {
+            "'tanist rds list' shows this region; for another give --region, or the ARN"
+        }
+        _ if is_throttled(code) => "The account asks too often: try again in a minute",
+        _ if has(&["Token", "Signature", "Expired"]) => {
+            "Renew the credentials, and look at this host's clock"
+        }
+        _ if has(&["Quota"]) => "Delete what is not needed, or ask for more under Service Quotas",
+        _ if has(&["Insufficient"]) => "Choose another class or zone",
+        _ if has(&["AlreadyExists"]) => "Choose another name",
+        _ if has(&["State"]) => "'tanist rds status' shows its state; most changes need 'available'",
+        _ => "Nothing was changed by it; mend what the message names",
+    };
+    advice.to_string()
+}

@@ -1,0 +1,18 @@
+//! Servers that Amazon runs: the APIs of RDS and CloudWatch, and SQL at an instance's endpoint.
+//!
+//! Only `Aws` knows the SDK. Without the feature `aws` there is a type of that name which can't be made,
+//! so no other crate has two ways to be compiled.
+//!
+//! Decides nothing, and never keeps or logs a credential.
+#![forbid(unsafe_code)]
+
+mod error;
+pub mod probe;
+#[cfg_attr(not(feature = "aws"), path = "without_sdk.rs")]
+mod sdk;
+pub mod tls;
+mod words;
+
+pub use error::Error;
+pub use sdk::Aws;
+pub use words::{Datum, DbCluster, Event, Point, Stage};

@@ -1,0 +1,81 @@
+//! Reads RDS's metrics from CloudWatch, and publishes ours there.
+
+use std::time::{Duration, SystemTime};
+
+use aws_config::Region;
+use aws_sdk_cloudwatch::types::{Dimension, Metric, MetricDataQuery, MetricDatum, MetricStat};
+use aws_sdk_cloudwatch::{Client, config};
+use cluster::rds::InstanceId;
+
+use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
+use crate::{Datum, Error, Point};
+
+const GET: &str = "cloudwatch:GetMetricData";
+
+impl Aws {
+    /// `metric` of `AWS/RDS` over the `last` time, at its worst in each `period` (whole minutes); oldest first.
+    ///
+    /// # Errors
+    /// Amazon's. An instance that does not exist has no points.
+    pub async fn series(
+        &self,
+        id: &InstanceId,
+        metric: &str,
+        last: Duration,
+        period: Duration,
+    ) -> Result<Vec<Point>, Error> {
+        let worst = if metric.starts_with("Free") { "Minimum" } else { "Maximum" };
+        let metric = Metric::builder()
+            .namespace("AWS/RDS")
+            .metric_name(metric)
+            .dimensions(dimension("DBInstanceIdentifier", &id.name));
+        let stat = MetricStat::builder()
+            .metric(metric.build())
+            .stat(worst)
+            .set_period(period.as_secs().try_into().ok());
+        let (query, now) = (MetricDataQuery::builder().id("m").metric_stat(stat.build()), SystemTime::now());
+        let asked = self.cloudwatch(&id.region).await?.get_metric_data().metric_data_queries(query.build());
+        let mut pages = asked.start_time((now - last).into()).end_time(now.into()).into_paginator().send();
+        let mut all = Vec::<Point>::new();
+        for _ in 0..PAGES_MAX {
+            let Some(page) = pages.try_next().await.map_err(failed(GET, &id.region))? else {
+                all.sort_by_key(|point| point.at_ms);
+                return Ok(all);
+            };
+            let pairs = page.metric_data_results().iter().flat_map(|r| r.timestamps().iter().zip(r.values()));
+            all.extend(pairs.map(|(at, value)| Point { at_ms: unix_ms(at), value: *value }));
+        }
+        Err(endless(GET, &id.region))
+    }
+
+    /// In one call, to the default region; 1000 at most.
+    ///
+    /// # Errors
+    /// Amazon's, or `NoRegion`.
+    pub async fn publish(&self, namespace: &str, data: &[Datum]) -> Result<(), Error> {
+        let datum = |d: &Datum| {
+            let dimensions = d.dimensions.iter().map(|(name, value)| dimension(name, value)).collect();
+            MetricDatum::builder()
+                .metric_name(d.name)
+                .set_dimensions(Some(dimensions))
+                .unit(d.unit.into())
+                .value(d.value)
+                .build()
+        };
+        let region = self.region()?;
+        let call = self.cloudwatch(region).await?.put_metric_data().namespace(namespace);
+        let sent = Box::pin(call.set_metric_data(Some(data.iter().map(datum).collect())).send()).await;
+        sent.map(drop).map_err(failed("cloudwatch:PutMetricData", region))
+    }
+
+    async fn cloudwatch(&self, region: &str) -> Result<Client, Error> {
+        self.credentials().await?;
+        Ok(Client::from_conf(
+            config::Builder::from(&*self.config).region(Region::new(region.to_string())).build(),
+        ))
+    }
+}
+
+fn dimension(name: &str, value: &str) -> Dimension {
+    Dimension::builder().name(name).value(value).build()
+}

@@ -1,0 +1,161 @@
+//! Asks RDS how things are. Every field of an answer may be missing.
+
+use std::time::Duration;
+
+use aws_sdk_rds::types::{DbInstance, PendingModifiedValues, SourceType};
+use cluster::rds::seen::Description;
+use cluster::rds::{Instance, InstanceId, Shape, Standing};
+
+use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
+use crate::{DbCluster, Error, Event};
+
+const INSTANCES: &str = "rds:DescribeDBInstances";
+const CLUSTERS: &str = "rds:DescribeDBClusters";
+const EVENTS: &str = "rds:DescribeEvents";
+
+impl Aws {
+    /// All of `region`, of every engine.
+    ///
+    /// # Errors
+    /// Amazon's.
+    pub async fn instances(&self, region: &str) -> Result<Vec<Description>, Error> {
+        let mut pages = self.rds(region).await?.describe_db_instances().into_paginator().send();
+        let mut all = Vec::new();
+        for _ in 0..PAGES_MAX {
+            let Some(page) = pages.try_next().await.map_err(failed(INSTANCES, region))? else {
+                return Ok(all);
+            };
+            all.extend(page.db_instances().iter().map(|one| description(one, region)));
+        }
+        Err(endless(INSTANCES, region))
+    }
+
+    /// One of them.
+    ///
+    /// # Errors
+    /// Amazon's; see `Error::is_not_found`.
+    pub async fn instance(&self, id: &InstanceId) -> Result<Description, Error> {
+        let asked = self.rds(&id.region).await?.describe_db_instances().db_instance_identifier(&id.name);
+        let page = Box::pin(asked.send()).await.map_err(failed(INSTANCES, &id.region))?;
+        let mut all = page.db_instances().iter().map(|one| description(one, &id.region));
+        // An empty identifier lists them all.
+        all.find(|one| one.instance.id == *id).ok_or_else(|| unlisted(INSTANCES, "DBInstanceNotFound", id))
+    }
+
+    /// A DB cluster.
+    ///
+    /// # Errors
+    /// As `instance`.
+    pub async fn cluster(&self, id: &InstanceId) -> Result<DbCluster, Error> {
+        let asked = self.rds(&id.region).await?.describe_db_clusters().db_cluster_identifier(&id.name);
+        let page = Box::pin(asked.send()).await.map_err(failed(CLUSTERS, &id.region))?;
+        let found = page.db_clusters().iter().find(|c| c.db_cluster_identifier() == Some(&id.name));
+        let found = found.ok_or_else(|| unlisted(CLUSTERS, "DBClusterNotFoundFault", id))?;
+        let members = |writes: bool| {
+            let such = found
+                .db_cluster_members()
+                .iter()
+                .filter(move |m| m.is_cluster_writer.unwrap_or(false) == writes);
+            such.filter_map(|m| m.db_instance_identifier.clone())
+        };
+        let status = found.status().unwrap_or("unknown").to_string();
+        Ok(DbCluster {
+            arn: found.db_cluster_arn().unwrap_or_default().into(),
+            status,
+            writer: members(true).next(),
+            readers: members(false).collect(),
+        })
+    }
+
+    /// Those of the `last` time (14 days at most), of one instance or of everything in `region`; oldest first.
+    ///
+    /// # Errors
+    /// Amazon's.
+    pub async fn events(
+        &self,
+        region: &str,
+        instance: Option<&str>,
+        last: Duration,
+    ) -> Result<Vec<Event>, Error> {
+        let minutes = i32::try_from(last.as_secs().div_ceil(60)).unwrap_or(i32::MAX);
+        let asked = self.rds(region).await?.describe_events().duration(minutes);
+        let asked = asked
+            .set_source_identifier(instance.map(Into::into))
+            .set_source_type(instance.map(|_| SourceType::DbInstance));
+        let (mut pages, mut all) = (asked.into_paginator().send(), Vec::<Event>::new());
+        for _ in 0..PAGES_MAX {
+            let Some(page) = pages.try_next().await.map_err(failed(EVENTS, region))? else {
+                all.sort_by_key(|event| event.at_ms);
+                return Ok(all);
+            };
+            all.extend(page.events().iter().map(|event| Event {
+                at_ms: event.date().map_or(0, unix_ms),
+                source: event.source_identifier().unwrap_or_default().into(),
+                message: event.message().unwrap_or_default().into(),
+                categories: event.event_categories().into(),
+            }));
+        }
+        Err(endless(EVENTS, region))
+    }
+}
+
+fn unlisted(call: &'static str, code: &str, id: &InstanceId) -> Error {
+    let message = format!("its answer does not list '{}'", id.name);
+    Error::Refused { call, region: id.region.clone(), code: code.into(), message }
+}
+
+fn description(one: &DbInstance, region: &str) -> Description {
+    let text = |field: Option<&str>| field.unwrap_or_default().to_string();
+    let endpoint = one.endpoint().and_then(|e| Some(format!("{}:{}", e.address()?, e.port()?)));
+    let nothing = PendingModifiedValues::builder().build();
+    let mut pending = one.pending_modified_values().unwrap_or(&nothing).clone();
+    let trouble = one.status_infos().iter().find(|info| info.normal() == Some(false));
+    Description {
+        instance: Instance {
+            id: InstanceId::parse(&text(one.db_instance_identifier()), region),
+            resource: text(one.dbi_resource_id()),
+            address: endpoint.unwrap_or_default(),
+            standing: Standing::Serving,
+            was_tried: false,
+            shape: shape(one),
+        },
+        arn: text(one.db_instance_arn()),
+        status: one.db_instance_status().unwrap_or("unknown").into(),
+        engine: text(one.engine()),
+        version: text(one.engine_version()),
+        standby_zone: named(one.secondary_availability_zone()),
+        pending_multi_az: pending.multi_az.take(),
+        pending_other: pending != nothing,
+        source: named(one.read_replica_source_db_instance_identifier())
+            .map(|id| InstanceId::parse(&id, region)),
+        replicas: one
+            .read_replica_db_instance_identifiers()
+            .iter()
+            .map(|id| InstanceId::parse(id, region))
+            .collect(),
+        replication_trouble: trouble.and_then(|info| named(info.message()).or(named(info.status()))),
+        cluster: named(one.db_cluster_identifier()),
+    }
+}
+
+fn shape(one: &DbInstance) -> Shape {
+    let groups = one.vpc_security_groups().iter().filter(|group| group.status() != Some("removing"));
+    let mut security_groups: Vec<String> =
+        groups.filter_map(|group| named(group.vpc_security_group_id())).collect();
+    security_groups.sort();
+    Shape {
+        class: named(one.db_instance_class()),
+        zone: named(one.availability_zone()),
+        multi_az: one.multi_az().unwrap_or(false),
+        subnet_group: named(one.db_subnet_group().and_then(|group| group.db_subnet_group_name())),
+        security_groups,
+        kms_key: named(one.kms_key_id()),
+        publicly_accessible: one.publicly_accessible().unwrap_or(false),
+        iam_authentication: one.iam_database_authentication_enabled().unwrap_or(false),
+        backup_days: one.backup_retention_period().unwrap_or(0),
+    }
+}
+
+fn named(field: Option<&str>) -> Option<String> {
+    field.filter(|text| !text.is_empty()).map(Into::into)
+}

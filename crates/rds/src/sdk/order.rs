@@ -1,0 +1,87 @@
+//! Has RDS change something.
+//!
+//! These calls have no token that makes them idempotent, so the SDK must not repeat them: a second reboot
+//! is a second outage, and a second promotion is refused as if the first had been. Only what was throttled,
+//! and so not looked at, is sent again.
+
+use aws_config::retry::RetryConfig;
+use aws_sdk_rds::Client;
+use cluster::rds::step::{Deed, Order};
+use cluster::rds::{InstanceId, Shape};
+
+use super::{ATTEMPTS_MAX, Aws, FIRST_PAUSE, failed};
+use crate::Error;
+
+impl Aws {
+    /// Returns when RDS has accepted it, which is long before it is done. `is_wanted` is asked before each repetition.
+    ///
+    /// # Errors
+    /// `Unanswered`: it may have been accepted. Any other: it was not.
+    pub async fn order(&self, order: &Order, is_wanted: impl Fn() -> bool) -> Result<(), Error> {
+        let config =
+            self.rds(&order.id.region).await?.config().to_builder().retry_config(RetryConfig::disabled());
+        let (client, mut attempts) = (Client::from_conf(config.build()), 1);
+        loop {
+            let throttled = match Box::pin(send(&client, order)).await {
+                Err(why) if why.is_throttled() && attempts < ATTEMPTS_MAX => why,
+                ended => return ended,
+            };
+            tokio::time::sleep(FIRST_PAUSE * (1 << (attempts - 1))).await;
+            if !is_wanted() {
+                return Err(throttled);
+            }
+            attempts += 1;
+        }
+    }
+}
+
+async fn send(rds: &Client, order: &Order) -> Result<(), Error> {
+    let InstanceId { region, name } = &order.id;
+    let modify = rds.modify_db_instance().db_instance_identifier(name).apply_immediately(true);
+    let modify = match &order.deed {
+        Deed::MultiAz(on) => modify.multi_az(*on),
+        Deed::Isolate(group) => modify.vpc_security_group_ids(group),
+        Deed::Rename(to) => modify.new_db_instance_identifier(to),
+        Deed::Create(source, shape) => return create(rds, &order.id, source, shape.clone()).await,
+        Deed::Promote(days) => {
+            let call = rds.promote_read_replica().db_instance_identifier(name).backup_retention_period(*days);
+            return call.send().await.map(drop).map_err(failed("rds:PromoteReadReplica", region));
+        }
+        Deed::Delete => {
+            let call = rds.delete_db_instance().db_instance_identifier(name).skip_final_snapshot(true);
+            return call.send().await.map(drop).map_err(failed("rds:DeleteDBInstance", region));
+        }
+        Deed::FailOver => {
+            let call = rds.reboot_db_instance().db_instance_identifier(name).force_failover(true);
+            return call.send().await.map(drop).map_err(failed("rds:RebootDBInstance", region));
+        }
+        Deed::FailOverCluster(to) => {
+            let call = rds
+                .failover_db_cluster()
+                .db_cluster_identifier(name)
+                .set_target_db_instance_identifier(to.clone());
+            return call.send().await.map(drop).map_err(failed("rds:FailoverDBCluster", region));
+        }
+        Deed::Stop => {
+            let call = rds.stop_db_instance().db_instance_identifier(name);
+            return call.send().await.map(drop).map_err(failed("rds:StopDBInstance", region));
+        }
+    };
+    modify.send().await.map(drop).map_err(failed("rds:ModifyDBInstance", region))
+}
+
+async fn create(rds: &Client, id: &InstanceId, source: &str, shape: Shape) -> Result<(), Error> {
+    let call = rds
+        .create_db_instance_read_replica()
+        .db_instance_identifier(&id.name)
+        .source_db_instance_identifier(source)
+        .set_db_instance_class(shape.class)
+        .set_availability_zone(shape.zone)
+        .multi_az(shape.multi_az)
+        .set_db_subnet_group_name(shape.subnet_group)
+        .set_vpc_security_group_ids(Some(shape.security_groups).filter(|groups| !groups.is_empty()))
+        .set_kms_key_id(shape.kms_key)
+        .publicly_accessible(shape.publicly_accessible)
+        .enable_iam_database_authentication(shape.iam_authentication);
+    call.send().await.map(drop).map_err(failed("rds:CreateDBInstanceReadReplica", &id.region))
+}

@@ -1,0 +1,56 @@
+//! An instance's endpoint, and whom we believe there: RDS's own roots, which no system's store has.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use rustls::{ClientConfig, RootCertStore};
+
+/// TLS that checks a server's name, and its certificate against the roots in `bundle` (PEM).
+///
+/// # Errors
+/// What is wrong with the file, in words.
+pub fn trusting(bundle: &Path) -> Result<ClientConfig, String> {
+    let unusable = |why: &dyn ToString| {
+        format!("RDS's root certificates in '{}' can't be used: {}", bundle.display(), why.to_string())
+    };
+    let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(bundle).and_then(Iterator::collect);
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(all.map_err(|e| unusable(&e))?);
+    if roots.is_empty() {
+        return Err(unusable(&"there is none"));
+    }
+    let builder =
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|e| unusable(&e))?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+/// Of `host:port`.
+#[must_use]
+pub fn host_and_port(address: &str) -> (&str, u16) {
+    address
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
+        .unwrap_or((address, 5432))
+}
+
+/// The region of an endpoint, by its name as RDS gives it; of one with another name by its `zone`.
+#[must_use]
+pub fn region_of<'a>(address: &'a str, zone: &'a str) -> Option<&'a str> {
+    let by_name = address.split_once(".rds.amazonaws.com").and_then(|(before, _)| before.rsplit('.').next());
+    by_name.or(Some(zone.trim_end_matches(char::is_alphabetic))).filter(|region| !region.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_signed_for_the_region_of_its_endpoint() {
+        assert_eq!(region_of("shop.c1.eu-west-1.rds.amazonaws.com:5432", "us-east-1a"), Some("eu-west-1"));
+        assert_eq!(region_of("10.0.0.1:5432", "us-east-1a"), Some("us-east-1"));
+        assert_eq!(region_of("10.0.0.1:5432", ""), None);
+    }
+}

@@ -1,0 +1,62 @@
+//! `Aws` in a build without the SDK: `load` refuses, so none exists on which the rest could be called.
+#![allow(missing_docs)] // they are in sdk.rs
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use cluster::rds::InstanceId;
+use cluster::rds::seen::Description;
+use cluster::rds::step::Order;
+
+use crate::{Datum, DbCluster, Error, Event, Point};
+
+#[derive(Clone)]
+pub struct Aws(Box<Infallible>);
+
+impl Aws {
+    pub async fn load(_: Option<&str>) -> Result<Aws, Error> {
+        Err(Error::NotBuilt)
+    }
+
+    pub fn region(&self) -> Result<&str, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn token(&self, _: &str, _: &str, _: &str) -> Result<String, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn instances(&self, _: &str) -> Result<Vec<Description>, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn instance(&self, _: &InstanceId) -> Result<Description, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn cluster(&self, _: &InstanceId) -> Result<DbCluster, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn events(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Vec<Event>, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn order(&self, _: &Order, _: impl Fn() -> bool) -> Result<(), Error> {
+        match *self.0 {}
+    }
+
+    pub async fn series(
+        &self,
+        _: &InstanceId,
+        _: &str,
+        _: Duration,
+        _: Duration,
+    ) -> Result<Vec<Point>, Error> {
+        match *self.0 {}
+    }
+
+    pub async fn publish(&self, _: &str, _: &[Datum]) -> Result<(), Error> {
+        match *self.0 {}
+    }
+}

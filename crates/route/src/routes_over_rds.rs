@@ -1,0 +1,38 @@
+//! Where clients may go when the servers are Amazon's: an observer's picture, in the words that proxies know.
+
+use alloc::string::String;
+
+use cluster::rds::seen::Panel;
+use cluster::state::Phase;
+
+use crate::routes::{Role, RouteMember, Routes};
+
+/// Adds the instances to `routes`, which has the observers.
+pub(crate) fn complete(routes: &mut Routes, panel: &Panel<'_>) {
+    let (fleet, is_open) = (panel.fleet, routes.phase == Phase::Open);
+    routes.leader = (is_open && panel.vouches()).then(|| fleet.primary.clone());
+    let end = panel.answer(&fleet.primary).map(|(answer, _)| answer.lsn);
+    // A candidate is about to be rebooted.
+    let is_out = |name| {
+        !is_open
+            && (name == &fleet.primary
+                || routes.phase == Phase::Elected && Some(name) == fleet.candidate.as_ref())
+    };
+    for (name, instance) in fleet.serving().filter(|(name, _)| !is_out(*name)) {
+        let answer = panel.answer(name).map(|(answer, _)| answer);
+        let follows = answer.filter(|answer| !answer.wrote);
+        routes.members.push(RouteMember {
+            name: name.clone(),
+            postgres: instance.address.clone(),
+            agent: String::new(),
+            zone: instance.shape.zone.clone().unwrap_or_default(),
+            role: if *name == fleet.primary { Role::Leader } else { Role::Standby },
+            // Its lag is the age of its last commit, and so grows by itself when no WAL comes.
+            streaming: follows.is_some(),
+            replay_lag_ms: follows.and_then(|answer| answer.lag_ms),
+            lag_bytes: end.zip(follows).map(|(end, answer)| end.bytes_past(answer.lsn)),
+            maintenance: false,
+            unreachable: answer.is_none(),
+        });
+    }
+}
