@@ -34,6 +34,9 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package drill --test e2e -- --test-threads 1 failover:: upkeep:: slots::
 	@cargo build --locked --quiet --package cli
 	@tools/handbook --soak
+	@cargo clippy --locked --quiet --package rds --features aws -- -D warnings
+	@cargo build --locked --quiet --package cli --package fake-aws --features cli/aws
+	@tools/rds --soak
 
 bench: ## every figure of docs/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
 	@tools/install bench

@@ -22,13 +22,15 @@ const SWITCHOVER_TRIES: u32 = 4;
 /// Two cores carry one cluster at a time.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-/// The program under test: beside this test's own, built if it is not there.
+/// The program under test: beside this test's own, built unless `TANIST_E2E_BUILT` says that it is, with other features.
 pub fn binary() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile = test.parent().and_then(Path::parent).unwrap().to_path_buf();
-    let built =
-        Command::new(env!("CARGO")).args(["build", "--quiet", "--locked", "--package", "cli"]).status();
-    assert!(built.is_ok_and(|s| s.success()), "the binary could not be built");
+    if std::env::var_os("TANIST_E2E_BUILT").is_none() {
+        let built =
+            Command::new(env!("CARGO")).args(["build", "--quiet", "--locked", "--package", "cli"]).status();
+        assert!(built.is_ok_and(|s| s.success()), "the binary could not be built");
+    }
     profile.join("tanist")
 }
 

@@ -1,0 +1,205 @@
+"""What observers do, and leave alone, while a client writes through the proxy."""
+
+import re
+import time
+
+from observed import Observed, streaming
+from stage import FAR, HOME, free_port, wait_until
+
+
+def seconds(moment):
+    return moment["secs_since_epoch"] + moment["nanos_since_epoch"] / 1e9
+
+
+def must_keep_its_word(shop, primary):
+    told = re.findall(r"lacks commits of the last (\d+) s at most", shop.stage.tanist("history"))[-1]
+    assert (shop.lost_seconds(primary) or 0) <= int(told)
+
+
+def a_lost_primary_is_followed_by_the_best_replica_fenced_and_replaced(stage):
+    shop = Observed(stage, f"--fence-group {HOME}=sg-fence --loss-bound 2m", far=True)
+    fake = shop.fake
+    wait_until("a replica for readers", lambda: shop.sql("SELECT pg_is_in_recovery()", port=shop.read_port)[0][0])
+    assert shop.sql("SELECT current_user", user="master", password="master-password") == [("master",)]
+    fake.fault("cut-replication", "near")
+    shop.writes_flow()
+    lost_at = time.time()
+    fake.fault("lose-host", "shop")
+    shop.led_by("far")
+    term, writable_at = shop.status()["term"], seconds(fake.instances()["far"]["writable_at"])
+    away = min(at for at in [*shop.acknowledged.values()] if at > writable_at) - lost_at
+    of_rds = writable_at - seconds(fake.calls("Promote")[0]["at"])
+    print(f"       writes were away for {away:.2f} s: {of_rds:.2f} of RDS, {away - of_rds:.2f} ours")
+    fake.fault("restore-host", "shop")
+    deposed = f"shop-deposed-{term}"
+    wait_until("the fence", lambda: fake.instances().get(deposed, {}).get("fenced"))
+    shop.until("new replicas", lambda s: streaming(s) == [f"near-t{term}", f"shop-t{term}"])
+    stage.tanist("status", f"tanist rds replica delete near --region {HOME}")
+    stage.tanist("rds replica delete near --yes")
+    wait_until("its stop", lambda: fake.instances()[deposed]["status"] == "stopped")
+    shop.until("all to be well", lambda s: not s["problems"])
+    assert shop.promoted() == ["far"] and not fake.sql(f"shop-t{term}", "SELECT 1 WHERE NOT pg_is_in_recovery()")
+    must_keep_its_word(shop, "far")
+
+
+def a_multi_az_failover_is_left_to_rds_and_a_rehearsal_loses_nothing(stage):
+    shop = Observed(stage, MultiAZ=True)
+    before = shop.fake.calls()
+    shop.fake.timings(failover_notice_ms=4000, failover_ms=8000)
+    shop.fake.fault("multi-az-failover", "shop")
+    shop.until("a new term", lambda s: s["term"] > 1)
+    shop.led_by("shop")
+    shop.until("the replica", lambda s: streaming(s) == ["near"] and not s["problems"])
+    stage.refuses("switchover", "TAN0920")
+    stage.tanist("failover --dry-run", "near is to be promoted")
+    stage.refuses("failover", "TAN0009")
+    assert shop.fake.calls() == before
+    stage.tanist("failover --yes", "near leads and takes writes")
+    shop.writes_flow()
+    assert shop.promoted() == ["near"] and shop.lost_seconds("near") is None
+
+
+def nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound(stage):
+    shop = Observed(stage, "--gone-after 5s --loss-bound 9s")
+    fake = shop.fake
+    for name in ["o1", "o2"]:
+        fake.fault("silence", ["shop", f"observer {name}"])
+    shop.waits("some observer still writes there")
+    fake.fault("silence", ["shop", "observer o3"])
+    shop.waits("near still gets WAL from it")
+    shop.writes_flow()
+    fake.fault("unsilence", "shop")
+    shop.led_by("shop")
+    fake.fault("cut-replication", "near")
+    shop.complains("no read replica is within the loss bound")
+    shop.writes_flow(100)
+    fake.fault("crash", "shop")
+    shop.waits("beyond the loss bound of 9 s")
+    stage.refuses("failover --yes", "TAN0922")
+    assert not shop.promoted()
+    stage.tanist("failover --accept-loss shop --yes", "near leads")
+    shop.writes_flow()
+    must_keep_its_word(shop, "near")
+
+
+def a_region_goes_with_its_api_and_an_observer(stage):
+    shop = Observed(stage, far=True)
+    shop.fake.fault("lose-answer", "PromoteReadReplica")
+    shop.stop("o1")
+    for fault, what in [("region-silent", HOME), ("lose-host", "shop")]:
+        shop.fake.fault(fault, what)
+    shop.led_by("far")
+    shop.complains("shop was deposed and may still have its endpoint")
+    for fault, what in [("restore-host", "shop"), ("region-up", HOME)]:
+        shop.fake.fault(fault, what)
+    shop.start("o1")
+    shop.complains("and is shop-deposed-")
+    assert shop.promoted() == ["far"] and stage.described("far", FAR)["BackupRetentionPeriod"] == 7
+    must_keep_its_word(shop, "far")
+
+
+def a_refused_promotion_leaves_the_way_back_open(stage):
+    shop = Observed(stage)
+    shop.fake.fault("deny", "PromoteReadReplica")
+    shop.fake.fault("crash", "shop")
+    shop.until("the refusal", lambda s: "Allow rds:PromoteReadReplica" in s["why"])
+    shop.fake.fault("restart", "shop")
+    shop.led_by("shop")
+    assert not shop.fake.calls("Modify") and shop.lost_seconds("shop") is None
+
+
+def a_promotion_outlives_all_observers(stage):
+    shop = Observed(stage)
+    shop.fake.timings(modify_ms=8000)
+    shop.fake.fault("lose-host", "shop")
+    wait_until("the order", shop.promoted)
+    for deed in [shop.stop, shop.start]:
+        for name in shop.apis:
+            deed(name)
+    shop.led_by("near")
+    assert shop.promoted() == ["near"]
+    must_keep_its_word(shop, "near")
+
+
+def a_reboot_that_shows_late_and_a_slow_api_mislead_nobody(stage):
+    shop = Observed(stage)
+    stage.create("shop-t3")
+    shop.fake.settle()
+    shop.fake.timings(reboot_ms=7000)
+    shop.fake.fault("stale-ms", 6000)
+    stage.aws().reboot_db_instance(DBInstanceIdentifier="shop")
+    shop.until("a new term", lambda s: s["term"] > 1)
+    shop.led_by("shop")
+    assert not shop.promoted()
+    shop.until("the replica", lambda s: streaming(s) == ["near"] and not s["problems"])
+    shop.fake.timings(reboot_ms=300, answer_ms=4200)
+    shop.fake.fault("lose-host", "shop")
+    shop.led_by("near")
+    shop.fake.timings(answer_ms=0)
+    shop.until("a replica by another name than the stranger's", streaming)
+    must_keep_its_word(shop, "near")
+
+
+def a_deposed_primary_is_taken_back_when_the_promotion_fails(stage):
+    shop = Observed(stage)
+    fake = shop.fake
+    fake.timings(modify_ms=5000)
+    stage.tanist("failover --yes --no-wait")
+    wait_until("the order", shop.promoted)
+    fake.fault("lose-host", "near")
+    wait_until("the fence", lambda: fake.instances().get("shop-deposed-2", {}).get("status") == "available")
+    fake.fault("status", ["near", "failed"])
+    shop.waits("'tanist failover --to shop' goes back")
+    back = {"DBInstanceIdentifier": "shop-deposed-2", "NewDBInstanceIdentifier": "shop"}
+    stage.aws().modify_db_instance(**back, ApplyImmediately=True)
+    stage.tanist("failover --to shop --yes", "shop leads")
+    shop.writes_flow()
+    assert shop.lost_seconds("shop") is None
+
+
+def observers_may_agree_in_an_etcd(stage):
+    url, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    stage.start("etcd", "etcd", "--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peers)
+    wait_until("etcd", lambda: "ready to serve" in (stage.dir / "etcd.log").read_text())
+    shop = Observed(stage, f"--store etcd={url}")
+    shop.fake.fault("lose-host", "shop")
+    shop.led_by("near")
+    assert shop.promoted() == ["near"]
+    must_keep_its_word(shop, "near")
+
+
+def troubles_of_observers_cost_no_write(stage):
+    shop = Observed(stage)
+    shop.secret("password", "wrong")
+    stage.tanist("rds policy --user master --password-file password")
+    shop.complains("password authentication failed")
+    shop.writes_flow(300)
+    shop.secret("password", "master-password\n")
+    shop.until("all to be well", lambda s: not s["problems"])
+    stage.tanist("certs rotate --yes")
+    shop.stop("o3")
+    shop.complains("o3 is unreachable")
+    shop.writes_flow(200)
+    assert shop.status()["term"] == 1
+    # Now the one that is left can't know that the others have not promoted.
+    shop.stop("o2")
+    wait_until("clients to be held", lambda: time.time() - max([*shop.acknowledged.values()]) > 3)
+    shop.start("o2")
+    shop.led_by("shop")
+    assert not shop.promoted() and shop.lost_seconds("shop") is None
+
+
+STORIES = [
+    a_lost_primary_is_followed_by_the_best_replica_fenced_and_replaced,
+    a_multi_az_failover_is_left_to_rds_and_a_rehearsal_loses_nothing,
+    nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound,
+]
+LONG_STORIES = [
+    a_region_goes_with_its_api_and_an_observer,
+    a_refused_promotion_leaves_the_way_back_open,
+    a_promotion_outlives_all_observers,
+    a_reboot_that_shows_late_and_a_slow_api_mislead_nobody,
+    a_deposed_primary_is_taken_back_when_the_promotion_fails,
+    observers_may_agree_in_an_etcd,
+    troubles_of_observers_cost_no_write,
+]

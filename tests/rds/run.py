@@ -1,0 +1,46 @@
+"""Runs the stories of this folder, each in an account and a folder of its own: see tools/rds."""
+
+import argparse
+import signal
+import sys
+import time
+import traceback
+from pathlib import Path
+
+import failovers
+import moto_verbs
+import verbs
+from stage import CHECKOUT, Stage
+
+
+def passes(story, binary):
+    began = time.monotonic()
+    try:
+        with Stage(binary) as stage:
+            story(stage)
+    except Exception:
+        traceback.print_exc()
+        print(f"FAILED {story.__name__}", flush=True)
+        return False
+    print(f"ok     {story.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
+    return True
+
+
+def main():
+    options = argparse.ArgumentParser(description=__doc__)
+    options.add_argument("names", nargs="*")
+    options.add_argument("--binary", type=Path, default=CHECKOUT / "target/debug/tanist")
+    options.add_argument("--soak", action="store_true", help="the long stories instead of the others")
+    args = options.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    usual = verbs.STORIES + moto_verbs.STORIES + failovers.STORIES
+    stories = failovers.LONG_STORIES if args.soak else usual
+    if args.names:
+        stories = [story for name in args.names for story in usual + failovers.LONG_STORIES if name in story.__name__]
+    passed = sum(passes(story, args.binary.resolve()) for story in stories)
+    is_good = 0 < passed == len(stories)
+    print(f"test result: {'ok' if is_good else 'FAILED'}. {passed} passed; {len(stories) - passed} failed; 0 ignored")
+    sys.exit(not is_good)
+
+
+main()
