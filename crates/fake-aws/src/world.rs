@@ -59,7 +59,6 @@ pub struct Cloud {
     world: Mutex<World>,
     changed: tokio::sync::Notify,
     pub address: SocketAddr,
-    pub runtime: tokio::runtime::Handle,
     pub root: tls::Root,
     pub programs: Programs,
     pub directory: tempfile::TempDir,
@@ -173,14 +172,14 @@ pub fn arn(region: &str, kind: &str, id: &str) -> String {
 }
 
 impl Cloud {
-    pub fn new(options: Options, address: SocketAddr, runtime: tokio::runtime::Handle) -> Result<Self> {
+    pub fn new(options: Options, address: SocketAddr) -> Result<Self> {
         let programs = Programs::find(&options.pg_bin)?;
         let directory = tempfile::Builder::new().prefix("fake-aws-").tempdir()?;
         std::fs::set_permissions(directory.path(), PermissionsExt::from_mode(0o755))?;
         let root = tls::Root::new().map_err(Error::internal)?;
         std::fs::write(directory.path().join(ROOT_FILE), root.pem())?;
         let world = Mutex::new(World { options, ..World::default() });
-        Ok(Self { world, changed: Default::default(), address, runtime, root, programs, directory })
+        Ok(Self { world, changed: Default::default(), address, root, programs, directory })
     }
 
     pub fn read(&self) -> MutexGuard<'_, World> {
