@@ -189,6 +189,8 @@ pub struct Instance {
     pub standing: Standing,
     /// RDS may have been told to promote it.
     pub was_tried: bool,
+    /// And RDS has taken that on.
+    pub was_accepted: bool,
     /// What one that replaces it is made like.
     pub shape: Shape,
 }

@@ -127,7 +127,10 @@ fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
         }
     }
     let bound = (!fleet.any_loss).then_some(if lives { 0 } else { fleet.policy.loss_bound_ms });
-    let rests = |name: &NodeId| fleet.candidate.as_ref() == Some(name) && ages.phase < TRY_AGAIN_MS;
+    let rests = |name: &NodeId| {
+        let has_failed = |last| last == name || fleet.instances.get(name).is_some_and(|i| i.was_tried);
+        fleet.candidate.as_ref().is_some_and(has_failed) && ages.phase < TRY_AGAIN_MS
+    };
     let may = |name: &NodeId| ctl.preferred.as_ref().is_none_or(|to| to == name) && !rests(name);
     let way_back = if fleet.is_deposed() {
         format!("; 'tanist failover --to {}' goes back to the old primary", fleet.primary)
@@ -136,7 +139,15 @@ fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
     };
     let chosen = best(panel, may, bound, ages)
         .map_err(|why| format!("for a replica that can be promoted: {why}{way_back}"));
-    chosen.map(|(candidate, loss_ms)| Step::Elect { candidate, loss_ms })
+    let (candidate, loss_ms) = chosen?;
+    let lsn = |name: &NodeId| panel.answer(name).map(|(answer, _)| answer.lsn);
+    let is_awaited = |name: &NodeId| panel.said(name).is_none_or(|(_, age)| age >= gone_ms(panel, ages));
+    match fleet.replicas().find(|(name, _)| may(name) && lsn(name) > lsn(&candidate) && is_awaited(name)) {
+        Some((name, _)) if ages.closed < API_PATIENCE_MS => {
+            Err(format!("for RDS to say how {name} is, which has most"))
+        }
+        Some(_) | None => Ok(Step::Elect { candidate, loss_ms }),
+    }
 }
 
 /// What a `DBInstanceStatus` means for an instance that does not answer.
@@ -266,8 +277,10 @@ fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
             ages.phase / 1000
         )));
     }
-    // Not before: RDS may accept the call and do nothing, or do it and lose the answer.
-    if fleet.tries > 0
+    // RDS may accept the call and do nothing, do it and lose the answer, or be busy with something else and refuse.
+    let is_unrefused = fleet.instances.get(name).is_some_and(|i| i.was_accepted)
+        || fleet.tries > 0 && ages.tried >= TRY_AGAIN_MS;
+    if is_unrefused
         && !fleet.is_deposed()
         && condition(status) == Condition::Busy
         && panel.said(name).is_some()

@@ -55,6 +55,12 @@ impl Error {
         matches!(self, Error::Refused { code, .. } if code.contains("State"))
     }
 
+    /// Whether it would be refused again a minute later.
+    #[must_use]
+    pub fn is_lasting(&self) -> bool {
+        matches!(self, Error::Refused { .. }) && !self.is_of_state() && !self.is_throttled()
+    }
+
     /// Whether it was refused only because too much is asked.
     #[must_use]
     pub fn is_throttled(&self) -> bool {

@@ -1,5 +1,7 @@
 //! The verbs of a cluster over RDS, and the refusal of those that are for servers of our own.
 
+use std::sync::Arc;
+
 use api::verbs::FailoverBody;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
@@ -10,11 +12,13 @@ use cluster::command::Change;
 use cluster::rds::seen::Panel;
 use cluster::rds::step::Step;
 use cluster::state::Phase;
-use cluster::{Refused, Term};
+use cluster::{ClusterState, Refused, Term};
 
 use super::verbs::{Answer, authorise, body, done, submit};
 use super::{Desk, problem};
 
+/// Of one verb, while other steps come between.
+const TRIES_MAX: u32 = 4;
 /// What may be changed over RDS, by the beginning of its path.
 const VERBS: [&str; 8] = [
     "/v1/failover",
@@ -45,8 +49,7 @@ pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
     }
     if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
         if !asked.dry_run {
-            submit(desk, Change::Rds { revision: panel.state.revision, step: Box::new(Step::Reinstate) })
-                .await?;
+            take(desk, panel.state, Step::Reinstate).await?;
         }
         return Ok(done(panel.state, Step::Reinstate.to_string(), asked.dry_run));
     }
@@ -87,17 +90,29 @@ pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
         );
         return Ok(done(panel.state, said, true));
     }
-    let step = Box::new(Step::Ask { to: asked.to, any_loss });
-    let state = submit(desk, Change::Rds { revision: panel.state.revision, step }).await?;
+    let state = take(desk, panel.state, Step::Ask { to: asked.to, any_loss }).await?;
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
 pub(super) async fn set_policy(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
-    let step = Box::new(Step::Set(body(&bytes)?));
+    let step = Step::Set(body(&bytes)?);
     let said = step.to_string();
-    let state = submit(&desk, Change::Rds { revision: desk.store.state().revision, step }).await?;
+    let state = take(&desk, &desk.store.state(), step).await?;
     Ok(done(&state, said, false))
+}
+
+/// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.
+async fn take(desk: &Desk, seen: &ClusterState, step: Step) -> Result<Arc<ClusterState>, Response> {
+    let (mut revision, mut tries) = (seen.revision, 1);
+    loop {
+        let taken = submit(desk, Change::Rds { revision, step: Box::new(step.clone()) }).await;
+        let now = desk.store.state();
+        if taken.is_ok() || now.revision == revision || now.ctl != seen.ctl || tries == TRIES_MAX {
+            return taken;
+        }
+        (revision, tries) = (now.revision, tries + 1);
+    }
 }
 
 fn refused(why: &Refused) -> Response {

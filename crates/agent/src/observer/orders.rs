@@ -67,10 +67,10 @@ impl Observer {
             let answer =
                 |order: &Order| given.iter().find(|(o, ..)| o == order).map(|(_, answer, _)| answer.clone());
             let refusal = due.iter().find_map(|order| answer(order)?.err());
-            // RDS does one thing at a time: what it has accepted is waited for, what it refuses is passed over.
+            // RDS does one thing at a time: what it has accepted is waited for, what it refuses for good is passed over.
             let next = due
                 .iter()
-                .find(|order| answer(order).is_none_or(|a| a.is_ok()))
+                .find(|order| answer(order).is_none_or(|a| !a.is_err_and(|why| why.is_lasting())))
                 .filter(|order| answer(order).is_none());
             let Some(order) = next else {
                 self.trouble(&name, "order", refusal.map(|why| why.to_string()));

@@ -56,7 +56,12 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
             );
             return Ok(Done { said, term: now.term, dry_run: false });
         }
-        if now.term == before.term && now.switchover.is_none() && now.writable && began.elapsed() > LOOK * 4 {
+        if verb == Verb::Switchover
+            && now.term == before.term
+            && now.switchover.is_none()
+            && now.writable
+            && began.elapsed() > LOOK * 4
+        {
             let told = history::since(client, 0).await.unwrap_or_default();
             let why = told.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use crate::command::{Change, Command};
 use crate::node::NodeId;
-use crate::rds::step::Step;
+use crate::rds::step::{Deed, Order, Step};
 use crate::rds::{Fleet, INSTANCES_MAX, Instance, OBSERVERS_MIN, Shape, Standing};
 use crate::reason::Reason;
 use crate::refused::Refused;
@@ -75,7 +75,7 @@ pub(super) fn step(s: &mut ClusterState, c: &Command, revision: u64, step: &Step
             policy.check().map_err(Refused::BadSettings)?;
             fleet.policy = policy.clone();
         }
-        (Step::Ordered(_), _) => {}
+        (Step::Ordered(order), _) => note_accepted(&mut fleet, order),
         (_, phase) => return Err(Refused::WrongPhase { term: s.ctl.term, phase }),
     }
     if s.ctl.phase == Phase::Open {
@@ -109,6 +109,12 @@ fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u
         return Ok(());
     };
     Err(Refused::CandidateUnfit { node: name.clone(), why: why.into() })
+}
+
+fn note_accepted(fleet: &mut Fleet, order: &Order) {
+    for instance in fleet.instances.values_mut().filter(|instance| instance.id == order.id) {
+        instance.was_accepted |= matches!(order.deed, Deed::Promote(_));
+    }
 }
 
 fn count_try(fleet: &mut Fleet) {

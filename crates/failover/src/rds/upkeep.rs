@@ -62,7 +62,7 @@ pub fn survey(panel: &Panel<'_>, described: &Described) -> Option<Step> {
             // A promotion that was abandoned has come about after all; or it is somebody else's.
             Standing::Orphan if is_there && now.source.is_none() => {
                 agreed.standing = Standing::Deposed(panel.state.ctl.term);
-                return agreed.was_tried;
+                return agreed.was_accepted;
             }
             // Fenced for good. Whoever starts it again wants something of it, and is left alone.
             Standing::Deposed(term) if now.status == "stopped" && agreed.id == agreed.id.deposed(term) => {

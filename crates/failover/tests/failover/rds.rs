@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cluster::command::{Change, Kind, Member, MemberState};
 use cluster::rds::seen::{Answer, Description, Observation, Panel, Said, Sighting};
-use cluster::rds::step::{Deed, Step};
+use cluster::rds::step::{Deed, Order, Step};
 use cluster::rds::{Fleet, Instance, InstanceId, Policy};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
@@ -101,6 +101,14 @@ impl World {
         panic!("it never ends: {told}");
     }
 
+    fn begin_promotion(&mut self) {
+        self.say("near", |s| s.status = "modifying".into());
+        assert!(!self.story(0).contains("given up"), "it may be busy with something else");
+        let order = Order { id: InstanceId::parse("near", "east"), deed: Deed::Promote(1) };
+        assert_eq!(self.take(self.state.revision, Step::Ordered(order)), Ok(()));
+        self.check(0, "the old primary is given up");
+    }
+
     #[track_caller]
     fn check(&mut self, closed: u64, words: &str) {
         let story = self.story(closed);
@@ -185,8 +193,7 @@ fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
     let mut world = World::bereft();
     assert_eq!(world.story(0).matches("RDS is asked").count(), 1);
     assert!(world.take(world.state.revision - 1, Step::Try).is_err(), "another, who decided the same");
-    world.say("near", |s| s.status = "modifying".into());
-    world.check(0, "the old primary is given up");
+    world.begin_promotion();
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
     world.say("near", |s| s.status = "failed".into());
     world.check(100, "far is to be promoted");
@@ -227,6 +234,8 @@ fn an_observer_alone_vouches_for_no_primary() {
 fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
     let mut world = World::bereft();
     world.see(&OBSERVERS, "near", |s| s.said.get_or_insert_default().1 = 13_000);
+    world.see(&OBSERVERS, "far", |s| *s = answering(false, 8, 3000));
+    world.check(0, "how near is, which has most");
     world.check(10_000, "far is to be promoted");
 }
 
@@ -234,11 +243,21 @@ fn a_replica_whose_api_went_with_the_primary_is_passed_over() {
 fn an_operator_gets_the_primary_back_when_no_promotion_succeeds() {
     let mut world = World::bereft();
     world.check(0, "RDS is asked");
-    world.say("near", |s| s.status = "modifying".into());
-    world.check(0, "the old primary is given up");
+    world.begin_promotion();
     ["near", "far"].into_iter().for_each(|name| world.say(name, |s| s.status = "failed".into()));
     world.see(&OBSERVERS, "shop", |s| *s = answering(true, 9, 0));
     world.check(100, "for a replica that can be promoted");
     assert_eq!(world.take(world.state.revision, Step::Reinstate), Ok(()));
     world.check(100, "shop takes writes");
+}
+
+#[test]
+fn replicas_that_rds_refuses_are_not_tried_in_turns_without_a_pause() {
+    let mut world = World::bereft();
+    for next in ["near is to be", "far is to be"] {
+        world.check(0, next);
+        assert_eq!(world.take(world.state.revision, Step::Abandon("denied".into())), Ok(()));
+    }
+    world.check(29_999, "for a replica that can be promoted");
+    world.check(30_000, "near is to be");
 }

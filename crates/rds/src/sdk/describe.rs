@@ -117,6 +117,7 @@ fn description(one: &DbInstance, region: &str) -> Description {
             address: endpoint.unwrap_or_default(),
             standing: Standing::Serving,
             was_tried: false,
+            was_accepted: false,
             shape: shape(one),
         },
         arn: text(one.db_instance_arn()),
