@@ -48,7 +48,7 @@ pub enum Change {
         /// The timeline of a database that is there already; without one it is made.
         adopts: Option<Timeline>,
         /// The servers, if they are Amazon's: the claimer is an observer then.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         rds: Option<Box<Fleet>>,
     },
     /// A step of a cluster over RDS.

@@ -96,7 +96,6 @@ pub struct ClusterState {
     /// What every member understands.
     pub level: u32,
     /// The servers, where Amazon runs them; there are no rules and no elections then.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rds: Option<Box<Fleet>>,
     /// The last events, oldest first.
     pub history: VecDeque<Event>,
