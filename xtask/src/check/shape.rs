@@ -132,10 +132,10 @@ mod tests {
         let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", lines(50));
         expect(check, &[(CONTROLLER, &(lines(300) + &tests))], "");
         expect(check, &[(CONTROLLER, &(lines(301) + &tests))], "301 lines without tests, a budget of 300");
-        let many: Vec<String> = (0..12).map(|i| format!("crates/cluster/src/{i}.rs")).collect();
+        let many: Vec<String> = (0..20).map(|i| format!("crates/cluster/src/{i}.rs")).collect();
         let text = lines(CLUSTER_LINES_MAX / many.len() + 1);
         let files: Vec<(&str, &str)> = many.iter().map(|p| (p.as_str(), text.as_str())).collect();
-        expect(check, &files, "crates/cluster/src/:1: 5004 lines");
+        expect(check, &files, "crates/cluster/src/:1: 6620 lines");
     }
 
     #[test]
