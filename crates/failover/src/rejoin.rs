@@ -161,7 +161,9 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 /// It runs, nothing is wrong with its history, and yet it gets no WAL.
 fn stranded(view: &View<'_>, server: &ServerReport) -> bool {
     let leads = view.leader_leading().is_some_and(|l| l.writable);
-    let waits = view.me.not_streaming_since.is_some_and(|t| view.now.since(t) >= FOLLOW_LIMIT);
+    // The time in which we heard of no leader that is up says nothing of our copy.
+    let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= FOLLOW_LIMIT);
+    let waits = long(view.me.not_streaming_since) && long(view.watch.leader_up_since);
     server.state == ServerState::Standby && leads && waits && !upstream::is_replaying(view)
 }
 

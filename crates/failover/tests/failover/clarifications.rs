@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState, Trigger};
-use cluster::report::{Missing, Report, ServerReport, ServerState};
+use cluster::report::{Leading, Missing, Report, ServerReport, ServerState};
 use cluster::state::{Control, Election, Event, Phase};
 use cluster::{
     Action, ActiveRule, ClusterState, Durability, Lineage, MemberId, NodeId, Position, Reason, Rule, Term,
@@ -15,6 +15,7 @@ use cluster::{
 use failover::decide::decide;
 use failover::facts::Facts;
 use failover::forecast::{self, Asked, Unwise};
+use failover::rejoin::rejoin;
 use failover::suspicion::{self, Watch};
 use failover::view::Heard;
 use failover::{Controller, Event as Happened, Outcome, Setback, View, fencing};
@@ -102,6 +103,24 @@ impl Scene {
         };
         self.peers.insert(node(name), Heard { at: at(at_ms), report });
     }
+}
+
+#[test]
+fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
+    let mut scene = Scene::of("n3", 600_000);
+    scene.hear("n1", 600_000, &[("n3", 0)], None);
+    let leader = &mut scene.peers.get_mut(&node("n1")).expect("it was heard").report;
+    let lineage = Lineage { timeline: Timeline(2), ..Lineage::default() };
+    leader.server = Some(ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() });
+    leader.leading =
+        Some(Leading { term: Term(1), writable: true, checkpointed: true, ..Leading::default() });
+    scene.me.not_streaming_since = Some(at(0));
+    let mut follows = |leader_up_ms| {
+        scene.watch.leader_up_since = Some(at(leader_up_ms));
+        matches!(rejoin(&scene.view()).action, Some(Action::Follow { .. }))
+    };
+    assert!(follows(599_900), "its walreceiver has not even tried yet");
+    assert!(!follows(500_000), "it had time enough");
 }
 
 #[test]
