@@ -56,6 +56,10 @@ export function watch({ heard, lost }) {
     else if (line.live && !line.home && performance.now() - line.asked > HOME_MS) lookHome();
   }, 250);
 
+  // A page that is kept for the back button would keep its connection, and a browser has six to a host.
+  addEventListener("pagehide", () => line.source?.close());
+  addEventListener("pageshow", (event) => event.persisted && connect(null));
+
   connect(null);
   return { others: (addresses) => (line.others = addresses) };
 }
