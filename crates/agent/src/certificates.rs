@@ -15,6 +15,7 @@ use std::time::Duration;
 use api::HostConfig;
 use api::certificates::{Believed, HostCertificate};
 use cluster::NodeId;
+use cluster::address::host_of;
 use peers::{Authorities, Identity, Peers, certs, identity};
 use postgres::perform::Hands;
 use tokio::sync::Mutex;
@@ -24,7 +25,6 @@ use crate::calls::{Call, ask};
 use crate::clock;
 use crate::shared::Shared;
 use crate::start::{server_dir, server_tls};
-use crate::welcome::host_of;
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -112,7 +112,8 @@ impl Certificates {
         let by = by.map_or_else(|| self.authority(), |by| Ok(by.clone()))?;
         let (key, request) = certs::request(&self.config.name).map_err(text)?;
         let own = self.config.addresses();
-        let mut hosts: Vec<String> = [own.peers, own.postgres].iter().map(|a| host_of(a)).collect();
+        let mut hosts: Vec<String> =
+            [own.peers, own.postgres].iter().map(|a| host_of(a).to_string()).collect();
         hosts.retain(|h| !h.is_empty());
         hosts.dedup();
         let certificate = match self.sign(&self.config.name, &by, &hosts, &request) {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use api::HostConfig;
 use api::host_config::check_address;
 use bytes::Bytes;
+use cluster::address::host_of;
 use cluster::command::{Addresses, Change, Command, Kind, Tags};
 use cluster::{ClusterState, NodeId};
 use peers::{Authorities, Guest, identity};
@@ -179,7 +180,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind:
     let signer = signer(config, &authorities)
         .map_err(|e| e.to_string())?
         .ok_or_else(|| format!("TAN0641: {}", no_key(&config.name)))?;
-    let host = host_of(&asked.addresses.peers);
+    let host = host_of(&asked.addresses.peers).to_string();
     let certificate = signer.answer(&asked.name, &[host], &asked.request).map_err(|e| e.to_string())?;
     let dir = server_dir(config).map_err(|e| e.to_string())?;
     let secrets =
@@ -216,11 +217,4 @@ pub(crate) fn no_key(me: &NodeId) -> String {
 pub(crate) fn agents(state: &ClusterState, but: &NodeId) -> Vec<String> {
     let others = state.members.iter().filter(|(n, m)| *n != but && m.has_seat());
     others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect()
-}
-
-/// The host in `host:port`, without the brackets of an IPv6 address.
-#[must_use]
-pub fn host_of(address: &str) -> String {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']').to_string()
 }

@@ -12,6 +12,7 @@
 extern crate alloc;
 
 pub mod action;
+pub mod address;
 mod apply;
 pub mod command;
 mod difference;

@@ -27,13 +27,10 @@ pub fn trusting(bundle: &Path) -> Result<ClientConfig, String> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Of `host:port`.
+/// Of an endpoint; PostgreSQL's own port where it names none.
 #[must_use]
 pub fn host_and_port(address: &str) -> (&str, u16) {
-    address
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
-        .unwrap_or((address, 5432))
+    cluster::address::host_and_port(address).unwrap_or((address, 5432))
 }
 
 /// The region of an endpoint, by its name as RDS gives it; of one with another name by its `zone`.

@@ -185,7 +185,5 @@ impl Hands {
 /// `BadAnswer` when it is neither.
 pub fn split_address(address: &str) -> Result<(String, u16)> {
     let bad = || Error::BadAnswer(format!("'{address}' is no host:port"));
-    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_string();
-    Ok((host, port.parse().map_err(|_| bad())?))
+    cluster::address::host_and_port(address).map(|(host, port)| (host.to_string(), port)).ok_or_else(bad)
 }

@@ -208,8 +208,7 @@ impl Endpoint {
         if scheme != "https" {
             return converse(stream).await;
         }
-        let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-        let name = name.trim_start_matches('[').trim_end_matches(']').to_string();
+        let name = cluster::address::host_of(host).to_string();
         let name = ServerName::try_from(name).map_err(Failure::other)?;
         let config = config.clone();
         let connector = TlsConnector::from(Arc::new(aside(move || tls(&config)).await?));

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use cluster::address::host_and_port;
 use cluster::command::{Kind, Member};
 use cluster::report::{Report, ServerState};
 use cluster::{ClusterState, NodeId, Reason};
@@ -134,11 +135,6 @@ fn standbys(here: &Here) -> Vec<Value> {
         })
     };
     streaming.map(one).collect()
-}
-
-fn host_and_port(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
 }
 
 /// Everybody with a database.
