@@ -103,6 +103,7 @@ impl Executor {
                 Ok(_) => tracing::info!(?action, "done"),
                 Err(why) => tracing::warn!(?action, %why, "failed"),
             }
+            tools.hands.note_deed(outcome.as_ref().err());
             let setback = |e: HandsError| Setback { why: e.to_string(), of_the_data: e.is_of_the_data() };
             tools.tell_end(action, outcome.map_err(setback)).await;
         }));

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
-use std::sync::PoisonError;
+use std::sync::{MutexGuard, PoisonError};
 
 use cluster::report::{ServerReport, ServerState};
 
@@ -15,6 +15,13 @@ use crate::perform::Hands;
 const TAIL: u64 = 8192;
 /// What the last start of a server begins with in its log; 11 says only the second.
 const BEGINS: [&str; 2] = ["starting PostgreSQL", "listening on Unix socket"];
+
+/// What went wrong last, in words.
+#[derive(Debug, Default)]
+pub(super) struct Failure {
+    of_the_server: Option<String>,
+    of_a_file: Option<String>,
+}
 
 impl Hands {
     /// Why a start failed.
@@ -35,8 +42,19 @@ impl Hands {
         })
     }
 
+    /// Takes note of how a deed ended. A full disk fails it before the server is started, whose log has no room
+    /// for a word either: probes tell of that until the next deed has ended.
+    pub fn note_deed(&self, failed: Option<&Error>) {
+        let of_a_file = failed.filter(|why| matches!(why, Error::File { .. }));
+        self.failure().of_a_file = of_a_file.map(Error::to_string);
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Failure> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn set_failure(&self, why: String) {
-        *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        self.failure().of_the_server = Some(why);
     }
 
     /// A server that has gone down by itself may have said why.
@@ -53,14 +71,16 @@ impl Hands {
         let works = match server.state {
             ServerState::Primary => server.trouble.is_none(),
             ServerState::Standby => server.streaming.is_some(),
-            ServerState::Empty => true,
+            ServerState::Empty => self.failure().of_a_file.is_none(),
             ServerState::Down | ServerState::Starting | ServerState::Promoting => false,
         };
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.failure();
         if works {
-            failure.clear();
-        } else if !failure.is_empty() && !server.unfit {
-            server.trouble = Some(failure.clone());
+            *failure = Failure::default();
+        } else if !server.unfit
+            && let Some(why) = failure.of_a_file.as_ref().or(failure.of_the_server.as_ref())
+        {
+            server.trouble = Some(why.clone());
         }
     }
 }

@@ -74,8 +74,8 @@ pub struct Hands {
     access: Mutex<Option<Access>>,
     /// End of the WAL of a server that is down; read once.
     still: Mutex<Option<WalEnd>>,
-    /// Why the server failed last; empty once it works again.
-    failure: Mutex<String>,
+    /// Why the server or a deed failed last; nothing once the server works again.
+    failure: Mutex<failure::Failure>,
     /// The server may not have been told yet that settings of ours were put right on disk.
     /// Holds at first: an agent before this one may have died between the two.
     reload_owed: AtomicBool,
