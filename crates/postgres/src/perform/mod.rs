@@ -24,6 +24,7 @@ pub mod vitals;
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::{Lineage, Lsn, MemberId};
@@ -82,6 +83,8 @@ pub struct Hands {
     /// Conversations that are kept: the probe's, and that about slots. Not one for both, as
     /// a server that is slow to make a slot would seem to hang.
     probing: tokio::sync::Mutex<Option<Sql>>,
+    /// Pid of the postmaster that answered the last probe, or 0.
+    answered: AtomicI32,
     keeping: tokio::sync::Mutex<Option<Sql>>,
     /// Held while the log of a server that is down is being cut, also by a deed that
     /// nobody waits for any more: until then nothing starts or replaces the directory.
@@ -129,6 +132,7 @@ impl Hands {
             still: Mutex::default(),
             failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),
+            answered: AtomicI32::new(0),
             probing: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),
             cutting: Arc::default(),

@@ -1,6 +1,7 @@
 //! What our server is like right now.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
@@ -72,8 +73,8 @@ impl Hands {
     }
 
     async fn look(&self) -> Probe {
-        let postmaster = match self.site.guard.status().await {
-            Ok(status) => status.postmaster,
+        let postmaster = match self.postmaster().await {
+            Ok(postmaster) => postmaster,
             Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
         };
         let Some(pid) = postmaster else { return self.probe_still().await };
@@ -82,6 +83,7 @@ impl Hands {
         if asked.is_err() {
             *kept = None;
         }
+        self.answered.store(if asked.is_ok() { pid } else { 0 }, Ordering::Relaxed);
         drop(kept);
         let pid_number = pid.unsigned_abs();
         match asked {
@@ -97,6 +99,16 @@ impl Hands {
             }
             Err(why) => Probe { hung: true, ..self.unanswered(pid_number, &why) },
         }
+    }
+
+    /// The guard is not asked while the one that answered last sleeps, as one that is well does nearly always:
+    /// the question wakes three threads.
+    async fn postmaster(&self) -> Result<Option<i32>> {
+        let last = self.answered.swap(0, Ordering::Relaxed);
+        if last != 0 && tree::state_of(last) == Some('S') {
+            return Ok(Some(last));
+        }
+        Ok(self.site.guard.status().await?.postmaster)
     }
 
     /// It lives and does not answer: what it was is all we know.
