@@ -6,7 +6,9 @@
 //! A leader's appends may leave before its own write is on disk (`now`);
 //! everything that promises something waits for it (`Rest::messages`).
 
-use raft::eraftpb::{ConfChange, ConfChangeType, EntryType, MessageType};
+use std::collections::BTreeMap;
+
+use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType, MessageType};
 use raft::{Config, RawNode, Ready, StateRole};
 use slog::{Discard, Logger, o};
 
@@ -33,6 +35,8 @@ pub struct Machine {
     raw: RawNode<Log>,
     ready: Option<Ready>,
     forgot: bool,
+    /// `Message::held`. Everybody passes it on, so it outlives leaders, and restarts of one member at a time.
+    held: BTreeMap<u64, u64>,
 }
 
 /// What must be done before `finish`.
@@ -96,7 +100,7 @@ impl Machine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(Machine { raw, ready: None, forgot: false })
+        Ok(Machine { raw, ready: None, forgot: false, held: BTreeMap::new() })
     }
 
     /// Time has passed.
@@ -119,7 +123,8 @@ impl Machine {
 
     /// A message came in. What can't be understood is dropped, as on any network.
     pub fn step(&mut self, message: &Message) {
-        let Some(message) = message.to_raft() else { return };
+        self.note_held(message);
+        let Some(message) = message.to_raft().filter(|_| !self.forgot) else { return };
         // A leader tells nobody of more commits than that one has acknowledged to it.
         let beats = message.get_msg_type() == MessageType::MsgHeartbeat;
         if beats && message.term >= self.term() && message.commit > self.raw.raft.raft_log.last_index() {
@@ -127,6 +132,24 @@ impl Machine {
             return;
         }
         let _ = self.raw.step(message);
+    }
+
+    /// No committed entry ever leaves a log, so ours can't end before one that we had.
+    fn note_held(&mut self, message: &Message) {
+        let raft = &self.raw.raft;
+        let is_member = |id: u64| raft.prs().get(id).is_some();
+        for (id, index) in message.held.iter().filter(|(id, _)| is_member(*id) && is_member(message.from)) {
+            self.forgot |= *id == raft.id && *index > raft.raft_log.last_index();
+            self.held.entry(*id).and_modify(|known| *known = *index.max(known)).or_insert(*index);
+        }
+    }
+
+    fn outgoing(&mut self, messages: &[eraftpb::Message]) -> Vec<Message> {
+        let raft = &self.raw.raft;
+        self.held.insert(raft.id, raft.raft_log.committed.min(raft.raft_log.persisted));
+        self.held.retain(|id, _| raft.prs().get(*id).is_some());
+        let held = || self.held.iter().map(|(id, index)| (*id, *index)).collect();
+        messages.iter().map(|m| Message::from_raft(m, held())).collect()
     }
 
     /// Whether the log lacks entries that this member has acknowledged, as when its disk holds an
@@ -191,7 +214,7 @@ impl Machine {
         let snapshot = (!ready.snapshot().is_empty()).then(|| Snapshot::from_raft(ready.snapshot()));
         let reads = ready.take_read_states().into_iter().map(|r| (r.request_ctx, r.index)).collect();
         let mut work = Work {
-            now: ready.take_messages().iter().map(Message::from_raft).collect(),
+            now: self.outgoing(&ready.take_messages()),
             snapshot,
             entries: ready.entries().iter().map(Entry::from_raft).collect(),
             hard: ready.hs().map(HardState::from_raft),
@@ -215,10 +238,10 @@ impl Machine {
     /// The work is on disk.
     pub fn finish(&mut self) -> Rest {
         let Some(mut ready) = self.ready.take() else { return Rest::default() };
-        let mut messages: Vec<Message> =
-            ready.take_persisted_messages().iter().map(Message::from_raft).collect();
+        let mut messages = ready.take_persisted_messages();
         let mut light = self.raw.advance(ready);
-        messages.extend(light.take_messages().iter().map(Message::from_raft));
+        messages.extend(light.take_messages());
+        let messages = self.outgoing(&messages);
         let commit = light.commit_index();
         if let Some(commit) = commit {
             self.raw.mut_store().hard.commit = commit;
@@ -229,7 +252,7 @@ impl Machine {
         Rest { messages, committed, commit }
     }
 
-    fn apply_voters(&mut self, entries: Vec<raft::eraftpb::Entry>) -> Vec<Committed> {
+    fn apply_voters(&mut self, entries: Vec<eraftpb::Entry>) -> Vec<Committed> {
         let mut all = Vec::with_capacity(entries.len());
         for e in entries {
             let changes = e.get_entry_type() == EntryType::EntryConfChange;

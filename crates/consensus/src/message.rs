@@ -72,6 +72,10 @@ pub struct Message {
     reject_hint: u64,
     context: Vec<u8>,
     priority: i64,
+    /// For each member, up to which entry it is known to have had the committed log on its disk. It is not of
+    /// the library's envelope: whoever writes a message writes this behind it, where older builds don't look.
+    #[serde(skip)]
+    pub held: Vec<(u64, u64)>,
 }
 
 impl Message {
@@ -154,7 +158,7 @@ impl Snapshot {
 }
 
 impl Message {
-    pub(crate) fn from_raft(m: &eraftpb::Message) -> Message {
+    pub(crate) fn from_raft(m: &eraftpb::Message, held: Vec<(u64, u64)>) -> Message {
         let snapshot = m.has_snapshot().then(|| Snapshot::from_raft(m.get_snapshot()));
         Message {
             kind: m.get_msg_type() as i32,
@@ -172,6 +176,7 @@ impl Message {
             reject_hint: m.reject_hint,
             context: m.context.to_vec(),
             priority: m.priority,
+            held,
         }
     }
 

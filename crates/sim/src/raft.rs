@@ -249,7 +249,10 @@ impl World {
 
     fn raft_hear_all(&mut self, at: At) {
         while let Some(message) = self.seat(at).inbox.pop_front() {
-            self.raft_with(at, |m| m.step(&message));
+            self.raft_with(at, |m| {
+                m.step(&message);
+                assert!(!m.has_forgotten(), "no disk is restored here, and a member takes its own for one");
+            });
         }
     }
 

@@ -318,7 +318,7 @@ impl Member {
             let state = self.state.borrow().clone();
             let known = state.members.iter().find(|(_, r)| r.raft_id == m.to).map(|(n, _)| n.clone());
             let Some(to) = known.or_else(|| self.addresses.get(&m.to).cloned()) else { continue };
-            let Ok(bytes) = postcard::to_extend(m, vec![FORM]) else { continue };
+            let Some(bytes) = write_message(m) else { continue };
             (self.say)(Outgoing { to, body: bytes.into(), idle: m.is_idle() });
             if m.kind == raft_snapshot() {
                 self.machine.report_snapshot_sent(m.to);
@@ -404,12 +404,33 @@ impl Member {
     }
 }
 
+fn write_message(message: &Message) -> Option<Vec<u8>> {
+    postcard::to_extend(&(message, &message.held), vec![FORM]).ok()
+}
+
 fn read_message(body: &[u8]) -> Option<Message> {
     let (form, rest) = body.split_first()?;
-    postcard::from_bytes(rest).ok().filter(|_| *form == FORM)
+    let (mut message, behind) = postcard::take_from_bytes::<Message>(rest).ok().filter(|_| *form == FORM)?;
+    message.held = postcard::from_bytes(behind).unwrap_or_default();
+    Some(message)
 }
 
 /// The library's number of a snapshot message (MsgSnapshot in eraftpb).
 fn raft_snapshot() -> i32 {
     7
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn builds_that_tell_what_members_held_and_those_that_do_not_read_each_other() {
+        let (old, mut new) = (Message::default(), Message::default());
+        new.held = vec![(3, 700)];
+        let written = write_message(&new).unwrap();
+        assert_eq!(read_message(&written), Some(new));
+        assert_eq!(postcard::from_bytes::<Message>(&written[1..]).unwrap(), old);
+        assert_eq!(read_message(&postcard::to_extend(&old, vec![FORM]).unwrap()), Some(old));
+    }
 }
