@@ -305,6 +305,13 @@ impl Machine {
         self.raw.raft.term
     }
 
+    /// As leader: whether everybody has every entry, so that an answer to a heartbeat has none sent again.
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        let last = self.raw.raft.raft_log.last_index();
+        self.raw.raft.prs().iter().all(|(_, p)| p.matched == last)
+    }
+
     /// As leader: whether `id` has (nearly) everything and answers.
     #[must_use]
     pub fn is_caught_up(&self, id: u64) -> bool {

@@ -85,6 +85,12 @@ impl Message {
         let beats = [eraftpb::MessageType::MsgHeartbeat, eraftpb::MessageType::MsgHeartbeatResponse];
         self.context.is_empty() && beats.iter().any(|kind| *kind as i32 == self.kind)
     }
+
+    /// Whether it is idle and needs no answer either.
+    #[must_use]
+    pub fn is_idle_answer(&self) -> bool {
+        self.is_idle() && self.kind == eraftpb::MessageType::MsgHeartbeatResponse as i32
+    }
 }
 
 impl Entry {

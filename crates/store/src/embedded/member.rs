@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -20,6 +21,8 @@ use crate::{Ask, Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, SubmitError};
 const DISK_AGAIN: Duration = Duration::from_secs(1);
 /// So many ticks are made up for at once, at most: as many as there are to a heartbeat.
 const TICKS_AT_ONCE: u32 = 2;
+/// Answers to heartbeats that may wait for a tick; more are dropped, as a network may drop them.
+const IDLE_MAX: usize = 256;
 /// Voters are compared with members this often.
 const SEATS_EVERY: Duration = Duration::from_millis(200);
 
@@ -30,19 +33,29 @@ const REPLAY_LIMIT: Duration = Duration::from_secs(1);
 const FORM: u8 = 1;
 
 enum Input {
-    Message(NodeId, Bytes),
+    Message(NodeId, Box<Message>),
     Ask(Ask),
 }
 
 /// Where messages from other nodes' stores go in.
 #[derive(Clone)]
-pub struct Wire(Sender<Input>);
+pub struct Wire {
+    inputs: Sender<Input>,
+    /// Answers to heartbeats wake nobody while `replicated`: then they count only at the next tick.
+    idle: SyncSender<Input>,
+    replicated: Arc<AtomicBool>,
+}
 
 impl Wire {
     /// A message from the store of `from`.
     pub fn deliver(&self, from: NodeId, body: Bytes) {
+        let Some(message) = read_message(&body) else {
+            return tracing::warn!(%from, "TAN0208: a message of its store can't be read by this build");
+        };
+        let may_wait = message.is_idle_answer() && self.replicated.load(Ordering::Relaxed);
+        let input = Input::Message(from, Box::new(message));
         // A closed channel means that the store ended; so does the agent then.
-        let _ = self.0.send(Input::Message(from, body));
+        if may_wait { drop(self.idle.try_send(input)) } else { drop(self.inputs.send(input)) }
     }
 }
 
@@ -89,12 +102,14 @@ struct Member {
     applied: u64,
     fold_now: bool,
     seats_at: Instant,
+    replicated: Arc<AtomicBool>,
 }
 
 /// Starts the thread, which ends when every handle is gone. Returns once the log is applied: the state of the
 /// last snapshot may be many terms old, and nobody is to act on it.
 pub(super) fn spawn(parts: Parts) -> Wire {
     let (tx, rx) = channel();
+    let (idle, answers) = sync_channel(IDLE_MAX);
     let Parts { identity, scribe, machine, disk, mut asks, state, health, say } = parts;
     let forward = tx.clone();
     tokio::spawn(async move {
@@ -120,19 +135,22 @@ pub(super) fn spawn(parts: Parts) -> Wire {
         applied: 0,
         fold_now: false,
         seats_at: Instant::now(),
+        replicated: Arc::default(),
     };
+    let replicated = member.replicated.clone();
     let (replayed, replaying) = channel();
-    let spawned = std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx, &replayed));
+    let spawned =
+        std::thread::Builder::new().name("store".into()).spawn(move || member.run(&rx, &answers, &replayed));
     spawned.expect("a process that can't start a thread can't run an agent");
     let _ = replaying.recv_timeout(REPLAY_LIMIT);
-    Wire(tx)
+    Wire { inputs: tx, idle, replicated }
 }
 
 impl Member {
-    fn run(mut self, inputs: &Receiver<Input>, replayed: &Sender<()>) {
+    fn run(mut self, inputs: &Receiver<Input>, idle: &Receiver<Input>, replayed: &Sender<()>) {
         let ended = self.work().and_then(|()| {
             let _ = replayed.send(());
-            self.serve(inputs)
+            self.serve(inputs, idle)
         });
         if let Err(why) = ended {
             // Others would take what we say from here on for the word of somebody who agrees.
@@ -141,7 +159,7 @@ impl Member {
         }
     }
 
-    fn serve(&mut self, inputs: &Receiver<Input>) -> Result<(), Unfit> {
+    fn serve(&mut self, inputs: &Receiver<Input>, idle: &Receiver<Input>) -> Result<(), Unfit> {
         let (mut ticked, mut heard) = (Instant::now(), Instant::now());
         if self.machine.voters().voters == [self.identity.raft_id] {
             self.machine.campaign();
@@ -149,15 +167,12 @@ impl Member {
         loop {
             let calm = self.is_calm() && heard.elapsed() < TICK * TICKS_AT_ONCE;
             let rest = if calm { TICK * TICKS_AT_ONCE } else { TICK };
-            match inputs.recv_timeout(rest.saturating_sub(ticked.elapsed())) {
-                Ok(input) => {
-                    heard = Instant::now();
-                    self.take(input);
-                }
-                Err(RecvTimeoutError::Timeout) => {}
+            let first = match inputs.recv_timeout(rest.saturating_sub(ticked.elapsed())) {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            }
-            while let Ok(input) = inputs.try_recv() {
+                first => first.ok(),
+            };
+            for input in idle.try_iter().chain(first).chain(inputs.try_iter()) {
+                heard = Instant::now();
                 self.take(input);
             }
             if ticked.elapsed() >= TICK {
@@ -175,6 +190,7 @@ impl Member {
                 self.seats();
             }
             self.work()?;
+            self.replicated.store(self.machine.is_replicated(), Ordering::Relaxed);
             if self.state.is_closed() {
                 return Ok(());
             }
@@ -188,11 +204,7 @@ impl Member {
 
     fn take(&mut self, input: Input) {
         match input {
-            Input::Message(from, body) => {
-                let Some(message) = read_message(&body) else {
-                    tracing::warn!(%from, "TAN0208: a message of its store can't be read by this build");
-                    return;
-                };
+            Input::Message(from, message) => {
                 self.addresses.insert(message.from, from);
                 if message.to == self.identity.raft_id {
                     self.machine.step(&message);
