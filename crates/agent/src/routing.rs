@@ -40,6 +40,8 @@ pub struct Routing {
 #[derive(Debug, Default)]
 struct Word {
     told: Option<Routes>,
+    /// `told`, as it is sent.
+    body: Bytes,
     /// The term that is being handed over.
     holding: Option<Term>,
     resigned: Term,
@@ -76,7 +78,10 @@ impl Routing {
         let own = Own { resigned: word.resigned, handing_over: word.holding == Some(state.ctl.term) };
         let now = routes(&state, &picture.reports, &self.source.me(), own);
         let urgent = word.told.as_ref().is_none_or(|told| !told.routes_as(&now));
-        self.subscribers.publish(Bytes::from(now.to_bytes()), urgent);
+        if word.told.as_ref() != Some(&now) {
+            word.body = Bytes::from(now.to_bytes());
+        }
+        self.subscribers.publish(word.body.clone(), urgent);
         word.told = Some(now);
     }
 

@@ -5,6 +5,7 @@
 //! and rules name incarnations (protocol C-10), never bare nodes.
 
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use core::fmt;
 use core::str::FromStr;
 
@@ -16,9 +17,9 @@ pub const NODE_NAME_LENGTH_MAX: usize = 40;
 
 /// A node's name: lower-case letters, digits and inner dashes, starting with a
 /// letter. No underscore, so `MemberId` and slot names stay unambiguous.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct NodeId(String);
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(try_from = "String")]
+pub struct NodeId(Arc<str>); // shared: every turn of an agent copies dozens
 
 impl NodeId {
     /// Checks `name` and wraps it.
@@ -29,7 +30,7 @@ impl NodeId {
         let first_ok = name.starts_with(|c: char| c.is_ascii_lowercase());
         let rest_ok = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         if first_ok && rest_ok && !name.ends_with('-') && name.len() <= NODE_NAME_LENGTH_MAX {
-            Ok(NodeId(name.to_string()))
+            Ok(NodeId(name.into()))
         } else {
             Err(BadName(name.to_string()))
         }
@@ -61,9 +62,9 @@ impl TryFrom<String> for NodeId {
     }
 }
 
-impl From<NodeId> for String {
-    fn from(n: NodeId) -> String {
-        n.0
+impl Serialize for NodeId {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&self.0)
     }
 }
 

@@ -68,12 +68,11 @@ impl Merged {
     /// Whether `other` would route anybody otherwise: ages and lags move all the time.
     #[must_use]
     pub fn routes_as(&self, other: &Merged) -> bool {
-        let steady = |m: &Merged| {
-            let still = |m: &RouteMember| RouteMember { replay_lag_ms: None, lag_bytes: None, ..m.clone() };
-            let members = m.members.iter().map(still).collect();
-            Merged { members, heard: BTreeMap::new(), ..m.clone() }
-        };
-        steady(self) == steady(other)
+        let Merged { cluster, term, phase, leader, handing_over, paused, members, openings, heard: _ } = self;
+        (cluster, leader, openings) == (&other.cluster, &other.leader, &other.openings)
+            && (*term, *phase, *handing_over, *paused)
+                == (other.term, other.phase, other.handing_over, other.paused)
+            && members.iter().map(RouteMember::steady).eq(other.members.iter().map(RouteMember::steady))
     }
 }
 

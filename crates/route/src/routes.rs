@@ -306,7 +306,7 @@ impl Routes {
 
 impl RouteMember {
     /// All but its lags.
-    fn steady(&self) -> impl PartialEq {
+    pub(crate) fn steady(&self) -> impl PartialEq {
         let RouteMember {
             name,
             postgres,
