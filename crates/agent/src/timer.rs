@@ -13,14 +13,21 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::Instant;
 
+/// It is set so much late, so that it need not be set again for a time that differs by less.
+const RESOLUTION: Duration = Duration::from_micros(400);
+
 /// Where the kernel gives none, Tokio's serves.
-pub(crate) struct Timer(Option<Receiver>);
+pub(crate) struct Timer {
+    fd: Option<Receiver>,
+    /// What it is set for, until its ring is taken.
+    set: Option<Instant>,
+}
 
 impl Timer {
     pub fn new() -> Timer {
         let fd = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
         // It is read as a pipe is.
-        Timer(fd.ok().and_then(|fd| Receiver::from_owned_fd_unchecked(fd).ok()))
+        Timer { fd: fd.ok().and_then(|fd| Receiver::from_owned_fd_unchecked(fd).ok()), set: None }
     }
 
     /// May be cancelled.
@@ -32,17 +39,20 @@ impl Timer {
 
     /// Setting it takes back a ring that a cancelled wait has left behind.
     async fn by_kernel(&mut self, due: Instant) -> io::Result<()> {
-        let fd = self.0.as_mut().ok_or(io::ErrorKind::Unsupported)?;
-        // Zero would stop it.
-        let left = due.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        let it_value = Timespec::try_from(left).map_err(io::Error::other)?;
-        timerfd_settime(
-            &*fd,
-            TimerfdTimerFlags::empty(),
-            &Itimerspec { it_interval: Timespec::default(), it_value },
-        )?;
+        let fd = self.fd.as_mut().ok_or(io::ErrorKind::Unsupported)?;
+        // Each turn between two heartbeats asks for nearly the same time.
+        if !self.set.is_some_and(|set| (due..=due + RESOLUTION * 2).contains(&set)) {
+            let now = Instant::now();
+            let left = due.saturating_duration_since(now) + RESOLUTION;
+            let it_value = Timespec::try_from(left).map_err(io::Error::other)?;
+            let once = Itimerspec { it_interval: Timespec::default(), it_value };
+            timerfd_settime(&*fd, TimerfdTimerFlags::empty(), &once)?;
+            self.set = Some(now + left);
+        }
         // Room for more than its eight bytes tells Tokio that nothing is left.
-        fd.read(&mut [0; 16]).await.map(drop)
+        let rung = fd.read(&mut [0; 16]).await;
+        self.set = None;
+        rung.map(drop)
     }
 }
 
