@@ -63,7 +63,7 @@ impl Certificates {
                 }
             }
             self.take().await;
-            tokio::time::sleep(LOOK).await;
+            self.shared.chores.rest(LOOK).await;
         }
     }
 

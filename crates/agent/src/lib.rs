@@ -9,6 +9,7 @@ mod archive;
 pub mod build;
 pub mod calls;
 mod certificates;
+mod chores;
 pub mod clock;
 pub mod disk_watch;
 pub mod executor;

@@ -309,6 +309,7 @@ impl Agent {
     fn speak(&mut self, wires: &Wires) {
         let now = clock::now();
         self.spoke = now;
+        self.shared.chores.on_heartbeat(now, self.beat());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.shared.observed().map(|(observation, _)| Box::new(observation));
             self.said = Some(report.clone());

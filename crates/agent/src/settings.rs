@@ -37,7 +37,10 @@ pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: Node
         let now = (hands.config(), picture.state.reloads, pid);
         if !picture.state.exists() || done.as_ref() == Some(&now) && !hands.owes_access() {
             if agreed.borrow().revision == picture.state.revision {
-                let _ = timeout(LOOK_AT_REST, agreed.changed()).await;
+                tokio::select! {
+                    () = shared.chores.rest(LOOK_AT_REST) => {}
+                    _ = agreed.changed() => {}
+                }
             }
             continue;
         }

@@ -15,7 +15,9 @@ use failover::Controller;
 use failover::rds::Ages;
 use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
+use tokio::sync::watch;
 
+use crate::chores::Chores;
 use crate::clock;
 
 /// An agent whose loop has not turned for longer stands still.
@@ -50,9 +52,10 @@ pub struct Picture {
 /// The newest picture.
 #[derive(Debug, Default)]
 pub struct Shared {
-    picture: RwLock<Arc<Picture>>,
+    picture: watch::Sender<Arc<Picture>>,
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
+    pub(crate) chores: Chores,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(Observation, Ages, Instant)>>,
 }
@@ -61,7 +64,13 @@ impl Shared {
     /// The newest picture.
     #[must_use]
     pub fn picture(&self) -> Arc<Picture> {
-        self.picture.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.picture.borrow().clone()
+    }
+
+    /// Tells of each new picture: on every change, and with every heartbeat.
+    #[must_use]
+    pub fn pictures(&self) -> watch::Receiver<Arc<Picture>> {
+        self.picture.subscribe()
     }
 
     /// The newest picture as it is worth now: where the loop stands still, everything that was
@@ -184,7 +193,7 @@ impl Shared {
             reports,
             etcd,
         };
-        *self.picture.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(picture);
+        self.picture.send_replace(Arc::new(picture));
     }
 }
 
@@ -200,7 +209,7 @@ mod tests {
         let age = |turned_ms| {
             let reports = BTreeMap::from([(node.clone(), (report.clone(), 0))]);
             let picture = Picture { turned_ms, reports, ..Picture::default() };
-            let shared = Shared { picture: RwLock::new(Arc::new(picture)), ..Shared::default() };
+            let shared = Shared { picture: watch::Sender::new(Arc::new(picture)), ..Shared::default() };
             shared.aged().reports[&node].1
         };
         let now_ms = clock::boot_ms(clock::now());

@@ -20,7 +20,7 @@ const ASK: Duration = Duration::from_secs(2);
 pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
     let mut said = None;
     while !callee.hands.site().programs.differences.failover_slots {
-        tokio::time::sleep(ASK).await;
+        shared.chores.rest(ASK).await;
         let trouble = follow(&callee.hands, &callee.certificates.peers, &shared.picture(), &me).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
             tracing::warn!(%why, "the copies of logical slots stay as they are for now");

@@ -13,12 +13,12 @@ use cluster::command::{Kind, MemberState};
 use cluster::state::Phase;
 use failover::Event;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::shared::{Picture, Shared};
 use crate::source::Source;
 use crate::wal_witness::WalHands;
-use crate::watchers::{KEEP, PROBE};
+use crate::watchers::{KEEP, until_next_probe};
 
 /// Looks now and then, or when asked.
 pub async fn probe(
@@ -52,7 +52,7 @@ pub async fn probe(
                 hands.may_drop(keep).await;
             }
         }
-        let _ = timeout(if calm { PROBE.0 } else { PROBE.1 }, again.notified()).await;
+        until_next_probe(&shared, !calm, &again).await;
     }
 }
 

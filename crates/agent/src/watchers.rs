@@ -16,15 +16,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::chores::ROUND;
 use crate::clock;
 use crate::shared::Shared;
 use crate::source::Source;
 
 /// Between two probes while nothing moves, and while something does.
-pub const PROBE: (Duration, Duration) = (Duration::from_millis(750), Duration::from_millis(100));
-/// Housekeeping is done this often.
+pub const PROBE: (Duration, Duration) = (ROUND, Duration::from_millis(100));
+/// Housekeeping is done about this often.
 pub const KEEP: Duration = Duration::from_secs(2);
 /// The guard hears of an agent that is starting at least this often.
 pub const SIGN_OF_LIFE: Duration = Duration::from_millis(300);
@@ -71,8 +72,16 @@ pub async fn probe(
         if events.send(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new))).is_err() {
             return;
         }
-        let pause = if moving { PROBE.1 } else { PROBE.0 };
-        let _ = timeout(pause, again.notified()).await;
+        until_next_probe(&shared, moving, &again).await;
+    }
+}
+
+/// Waits as `PROBE` says, or until one is asked for.
+pub(crate) async fn until_next_probe(shared: &Shared, moving: bool, again: &Notify) {
+    tokio::select! {
+        () = sleep(PROBE.1), if moving => {}
+        () = shared.chores.rest(PROBE.0), if !moving => {}
+        () = again.notified() => {}
     }
 }
 
@@ -86,7 +95,7 @@ pub async fn look_at_leader(source: Source, asked: Arc<Notify>, events: Events) 
         if answers(&address).await {
             let _ = events.send(Event::LeaderAlive(Duration::ZERO));
         }
-        tokio::time::sleep(LOOK).await;
+        sleep(LOOK).await;
     }
 }
 
@@ -108,11 +117,12 @@ async fn answers(address: &str) -> bool {
 pub async fn arm(hands: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>) {
     let (mut turns, mut armed) = (false, None::<Instant>);
     loop {
-        match timeout(SIGN_OF_LIFE, deadline.changed()).await {
-            Ok(Ok(())) => turns = true,
-            Ok(Err(_)) => return,
-            Err(_) if turns => continue,
-            Err(_) => {}
+        tokio::select! {
+            changed = deadline.changed() => match changed {
+                Ok(()) => turns = true,
+                Err(_) => return,
+            },
+            () = sleep(SIGN_OF_LIFE), if !turns => {}
         }
         if armed.is_some_and(|at| at.elapsed() < ARM) {
             continue;
@@ -166,7 +176,7 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
         if let Ok(state) = store.read().await {
             let _ = events.send(Event::StoreRead(started, state.ctl.term));
         }
-        tokio::time::sleep(READ).await;
+        sleep(READ).await;
     }
 }
 
@@ -176,7 +186,11 @@ pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) 
         // Whoever is being cloned waits for its slot.
         let clones = |m: &cluster::command::Member| m.state == MemberState::Clone;
         let waits = shared.picture().state.members.values().any(clones);
-        tokio::time::sleep(if waits { PROBE.1 } else { KEEP }).await;
+        if waits {
+            sleep(PROBE.1).await
+        } else {
+            shared.chores.rest(KEEP).await
+        }
         let picture = shared.picture();
         let running = picture.reports.get(&source.me()).and_then(|(r, _)| r.server.as_ref());
         if !running.is_some_and(|s| {

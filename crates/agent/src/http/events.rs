@@ -32,7 +32,7 @@ use http_body::Frame;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::marks::{Marked, entries};
 use super::settings::for_all;
@@ -43,10 +43,10 @@ use crate::clock;
 pub const WATCHERS_MAX: usize = 32;
 /// Events that may wait for one watcher; one that leaves more unread is dropped.
 pub const QUEUE_MAX: usize = 64;
-/// Between two looks for something new.
-pub const LOOK: Duration = Duration::from_millis(100);
-/// Every so many looks the members are asked for their vitals, and mere figures are told.
-const LOOKS_A_SECOND: u32 = 10;
+/// Longest between two looks for something new; mostly a new picture comes first.
+pub const LOOK: Duration = Duration::from_millis(220);
+/// So often the members are asked for their vitals, and mere figures are told: with the first look that follows.
+const FIGURES: Duration = Duration::from_secs(1);
 /// Longest that a member may take to tell its vitals: more than it gives a server that hangs, and less than a
 /// second, so that one round ends before the next.
 pub const VITALS_LIMIT: Duration = Duration::from_millis(950);
@@ -109,18 +109,18 @@ impl HttpBody for Queue {
 
 /// Runs while somebody watches.
 async fn tell(desk: Desk) {
-    let mut looks = interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for look in 0u32.. {
-        looks.tick().await;
-        let second = look % LOOKS_A_SECOND == 0;
+    let (mut pictures, mut due) = (desk.shared.pictures(), Instant::now());
+    loop {
+        let second = Instant::now() >= due;
         if !desk.crowd.tell_news(&desk, second) {
             return;
         }
         if second {
+            due = (due + FIGURES).max(Instant::now() + VITALS_LIMIT);
             let desk = desk.clone();
             tokio::spawn(async move { desk.crowd.tell_vitals(&desk, &gather(&desk).await) });
         }
+        let _ = timeout(LOOK, pictures.changed()).await;
     }
 }
 
@@ -129,12 +129,15 @@ async fn gather(desk: &Desk) -> BTreeMap<String, Vitals> {
     let state = desk.shared.picture().state.clone();
     let mut asked = JoinSet::new();
     for (node, member) in state.members.iter().filter(|(_, m)| m.state != MemberState::Removed) {
-        // Our own may be reached by others only by an address that is not ours.
-        let own = *node == desk.config.name;
-        let here = api::host_config::each(&desk.config.listen.api).next().unwrap_or_default();
-        let address = if own { here } else { &member.addresses.api };
-        let client = Client { urls: vec![format!("http://{address}")], token: None };
         let name = node.to_string();
+        if *node == desk.config.name {
+            let meter = desk.meter.clone();
+            asked.spawn(async move {
+                Some((name, Vitals::clone(&*timeout(VITALS_LIMIT, meter.vitals()).await.ok()?)))
+            });
+            continue;
+        }
+        let client = Client { urls: vec![format!("http://{}", member.addresses.api)], token: None };
         asked.spawn(async move {
             let vitals = timeout(VITALS_LIMIT, client.get::<Vitals>("/v1/vitals")).await;
             vitals.ok()?.ok().map(|v| (name, v))
@@ -223,8 +226,9 @@ impl Told {
         let picture = desk.shared.picture();
         let mut all = Vec::new();
         let status = desk.shared.status(&picture);
-        let telling = self.status.as_ref().is_none_or(|old| without_figures(old) != without_figures(&status));
-        if telling || figures && self.status.as_ref() != Some(&status) {
+        let is_news =
+            |old: &Status| *old != status && (figures || without_figures(old) != without_figures(&status));
+        if self.status.as_ref().is_none_or(is_news) {
             all.push(event("status", &status));
             self.status = Some(status);
         }

@@ -12,9 +12,8 @@ use tokio::time::Instant;
 use super::known::{Standing, Wanted};
 use super::{Ask, Custody};
 use crate::calls::{Call, ask};
+use crate::chores::ROUND;
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_millis(500);
 /// After a look at the start that told nothing.
 const AGAIN: Duration = Duration::from_secs(5);
 
@@ -23,7 +22,7 @@ impl Custody {
     pub async fn keep(self: Arc<Self>) {
         let (mut sure, mut next) = (None, Instant::now());
         loop {
-            tokio::time::sleep(LOOK).await;
+            self.shared.chores.rest(ROUND).await;
             // What one leader takes another may refuse.
             let now = (self.shared.picture().state.ctl.leader.clone(), self.vault.known());
             if now.1.other.is_none() && (sure.as_ref() == Some(&now) || Instant::now() < next) {

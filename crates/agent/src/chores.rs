@@ -1,0 +1,75 @@
+//! When the tasks beside the loop look after things that are at rest: together, and just after a heartbeat.
+//!
+//! What an idle agent costs is mostly the cold caches of each wake-up. With a timer each, these tasks woke
+//! their threads sixteen times a second.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cluster::Time;
+use tokio::sync::Notify;
+
+/// Longest between two rounds, unless heartbeats are late, or further apart than this.
+pub(crate) const ROUND: Duration = Duration::from_millis(750);
+/// The heartbeats of one round may be so much late in all, and the round does not come one earlier.
+const DRIFT: Duration = Duration::from_millis(40);
+
+/// Only the agent's loop begins rounds: nothing may wait here that must go on while it stands still.
+#[derive(Debug, Default)]
+pub(crate) struct Chores {
+    round: Notify,
+    began: Mutex<Option<Time>>,
+}
+
+impl Chores {
+    /// Waits for the round that begins `about` so long after the last one; for the next at least.
+    pub async fn rest(&self, about: Duration) {
+        let from = self.began().unwrap_or_default();
+        loop {
+            self.round.notified().await;
+            if self.began().is_some_and(|began| began.since(from) + ROUND / 2 >= about) {
+                return;
+            }
+        }
+    }
+
+    /// Begins a round, if the heartbeat that follows in `beat` would be too late for it. The first begins
+    /// none: the agent has heard nobody yet.
+    pub fn on_heartbeat(&self, now: Time, beat: Duration) {
+        let mut began = self.began();
+        if now.since(*began.get_or_insert(now)) + beat > ROUND + DRIFT {
+            *began = Some(now);
+            drop(began);
+            self.round.notify_waiters();
+        }
+    }
+
+    fn began(&self) -> MutexGuard<'_, Option<Time>> {
+        self.began.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    /// How many heartbeats a rest takes, each a millisecond late.
+    fn beats(about_ms: u64, beat_ms: u64) -> Option<u64> {
+        let (chores, ms) = (Chores::default(), Duration::from_millis);
+        let mut rest = pin!(chores.rest(ms(about_ms)));
+        (0..100).find(|n| {
+            chores.on_heartbeat(Time::default() + ms(60_000 + n * (beat_ms + 1)), ms(beat_ms));
+            rest.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        })
+    }
+
+    #[test]
+    fn a_rest_is_whole_rounds_whatever_the_heartbeat() {
+        assert_eq!([0, 750, 2000].map(|about| beats(about, 150)), [Some(5), Some(5), Some(15)]);
+        assert_eq!([300, 500].map(|beat| beats(750, beat)), [Some(2), Some(1)]);
+        assert_eq!(beats(5000, 400), Some(12));
+    }
+}
