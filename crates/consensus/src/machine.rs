@@ -22,11 +22,14 @@ pub struct Tuning {
     pub heartbeat: usize,
     /// Ticks without one after which another is voted for; up to twice that.
     pub election: usize,
+    /// Ticks between two empty entries of the leader's. A disk that was put back is known by its short log, and
+    /// without these the log of a cluster in which nothing happens is as long today as last night.
+    pub no_op: usize,
 }
 
 impl Default for Tuning {
     fn default() -> Tuning {
-        Tuning { heartbeat: 2, election: 7 }
+        Tuning { heartbeat: 2, election: 7, no_op: 800 }
     }
 }
 
@@ -34,6 +37,8 @@ impl Default for Tuning {
 pub struct Machine {
     raw: RawNode<Log>,
     ready: Option<Ready>,
+    tuning: Tuning,
+    ticks: usize,
     forgot: bool,
     /// `Message::held`. Everybody passes it on, so it outlives leaders, and restarts of one member at a time.
     held: BTreeMap<u64, u64>,
@@ -72,7 +77,7 @@ pub struct Rest {
 pub struct Committed {
     /// Its place.
     pub index: u64,
-    /// A command; empty for a leader's first entry.
+    /// A command; empty for a leader's first entry, and for those of `Tuning::no_op`.
     pub data: Vec<u8>,
     /// Who votes from here on, when it changed that.
     pub voters: Option<Voters>,
@@ -100,12 +105,17 @@ impl Machine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(Machine { raw, ready: None, forgot: false, held: BTreeMap::new() })
+        Ok(Machine { raw, ready: None, tuning, ticks: 0, forgot: false, held: BTreeMap::new() })
     }
 
     /// Time has passed.
     pub fn tick(&mut self) {
         self.raw.tick();
+        self.ticks = self.ticks.wrapping_add(1);
+        if self.ticks.is_multiple_of(self.tuning.no_op) && self.leads() {
+            // Dropped only in a hand-over, after which the new leader adds one.
+            let _ = self.propose(Vec::new());
+        }
     }
 
     /// Asks to lead now rather than at the next timeout.

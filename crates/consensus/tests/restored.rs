@@ -29,9 +29,9 @@ impl Group {
         self.disks.insert(id, disk);
     }
 
-    /// Long enough for an election.
+    /// Long enough for an election, and for an empty entry to be proposed.
     fn run(&mut self) {
-        for _ in 0..200 {
+        for _ in 0..Tuning::default().no_op {
             let mut said = Vec::new();
             for (machine, disk) in self.up.values_mut().zip(self.disks.values_mut()) {
                 machine.tick();
@@ -65,4 +65,15 @@ fn an_older_disk_is_noticed_after_new_leaders_and_restarts_and_the_own_is_not() 
         let forgotten: Vec<bool> = group.up.values().map(Machine::has_forgotten).collect();
         assert_eq!(forgotten, [false, false, restored], "{leader} led");
     }
+}
+
+#[test]
+fn an_older_disk_is_noticed_though_nothing_was_agreed_since() {
+    let mut group = Group::led_by(1);
+    group.run();
+    let last_night = group.disks[&3].clone();
+    group.run();
+    group.start(3, last_night);
+    group.run();
+    assert!(group.up[&3].has_forgotten());
 }
