@@ -73,9 +73,17 @@ impl Hands {
     }
 
     async fn look(&self) -> Probe {
-        let postmaster = match self.postmaster().await {
-            Ok(postmaster) => postmaster,
-            Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
+        // A question to the guard wakes three threads. None is needed while the postmaster that answered last
+        // sleeps, as one that is well does nearly always.
+        let last = self.answered.swap(0, Ordering::Relaxed);
+        let sleeps = last != 0 && tree::state_of(last) == Some('S');
+        let postmaster = if sleeps {
+            Some(last)
+        } else {
+            match self.site.guard.status().await {
+                Ok(status) => status.postmaster,
+                Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
+            }
         };
         let Some(pid) = postmaster else { return self.probe_still().await };
         let mut kept = self.probing.lock().await;
@@ -89,7 +97,7 @@ impl Hands {
         match asked {
             Ok(mut probe) => {
                 probe.server.postmaster_pid = pid_number;
-                probe.hung = tree::state_of(pid) == Some('T');
+                probe.hung = !sleeps && tree::state_of(pid) == Some('T');
                 probe
             }
             // It starts: no trouble, unless it failed before.
@@ -99,16 +107,6 @@ impl Hands {
             }
             Err(why) => Probe { hung: true, ..self.unanswered(pid_number, &why) },
         }
-    }
-
-    /// The guard is not asked while the one that answered last sleeps, as one that is well does nearly always:
-    /// the question wakes three threads.
-    async fn postmaster(&self) -> Result<Option<i32>> {
-        let last = self.answered.swap(0, Ordering::Relaxed);
-        if last != 0 && tree::state_of(last) == Some('S') {
-            return Ok(Some(last));
-        }
-        Ok(self.site.guard.status().await?.postmaster)
     }
 
     /// It lives and does not answer: what it was is all we know.
