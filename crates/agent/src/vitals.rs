@@ -33,8 +33,8 @@ pub const SERVER_LIMIT: Duration = Duration::from_millis(800);
 /// Longest that the disk may take.
 pub const DISK_LIMIT: Duration = Duration::from_millis(300);
 /// The conversation with the server ends so long after the last question: a little longer than
-/// Prometheus waits between two, as beginning one takes ten times as long as asking in it.
-pub const KEPT: Duration = Duration::from_secs(20);
+/// Prometheus waits between two by default, as beginning one takes ten times as long as asking in it.
+pub const KEPT: Duration = Duration::from_secs(70);
 /// The size of the databases is looked up at most this often, as it means a look at every file;
 /// and where that takes long, after so many times as long.
 pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
