@@ -7,13 +7,13 @@ mod servers;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use cluster::command::{Addresses, Change};
 use cluster::state::LEVEL;
 use cluster::{ClusterState, Command, NodeId};
-use servers::{Etcd, Tls, ask, is_there};
+use servers::{Etcd, Tls, ask, is_there, with_slow_logins};
 use store::conformance::{PATIENCE, agrees, by, claim, serialises, settle, until};
 use store::etcd::{Config, Start, open};
 use store::record::Unfit;
@@ -80,10 +80,18 @@ async fn all_go_on(stores: &[Store]) {
         let state = made(store, &by(name, Change::Resume)).await;
         assert!(!state.ctl.paused);
         for other in stores {
-            // As the agents' reports say, many times a second.
-            other.hear(state.revision);
-            until(other, "the last change", |s| s.revision >= state.revision).await;
+            wait_until_heard(other, state.revision).await;
         }
+    }
+}
+
+/// Tells of it again and again, as the agents' reports do: a store that is busy looking misses one word.
+async fn wait_until_heard(store: &Store, revision: u64) {
+    let began = Instant::now();
+    while store.state().revision < revision {
+        assert!(began.elapsed() < PATIENCE, "waited in vain for the last change");
+        store.hear(revision);
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -219,7 +227,7 @@ async fn wait_until_key(etcd: &Etcd, key: &str, what: &str, holds: impl Fn(&[u8]
     let began = Instant::now();
     while !holds(&decoded(&ask(&etcd.urls()[0], "/v3/kv/range", &asked, ""))) {
         assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -306,7 +314,7 @@ async fn a_name_that_is_taken_is_not_taken_over() {
     let refused = intruder.submit(claim(&["n1"])).await.unwrap_err().to_string();
     assert!(refused.starts_with("TAN0216"), "{refused}");
     assert!(!intruder.state().exists(), "nothing of another cluster is acted on");
-    let limit = std::time::Duration::from_secs(5);
+    let limit = Duration::from_secs(5);
     let found = store::etcd::look(&theirs.config, "conformance", limit).await.unwrap();
     assert_eq!(found.as_deref(), Some("/tanist/conformance/state"));
     // Under another prefix there is room.
@@ -336,15 +344,9 @@ fn with_users(url: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logins_run_out_and_passwords_change() {
-    if !is_there("logins_run_out_and_passwords_change") {
-        return;
-    }
-    let mut etcd = Etcd::start(1, None);
-    let url = etcd.urls()[0].clone();
-    with_users(&url);
-    let mut members = Members::new(&etcd.urls());
+/// A wrong password is named as the trouble, and the right one in its file ends it.
+async fn refused_and_let_in(url: &str) -> (Members, Vec<Store>) {
+    let mut members = Members::new(&[url.to_string()]);
     let file = members.root.path().join("password");
     std::fs::write(&file, "wrong\n").unwrap();
     members.config.user = Some(("tanist".into(), file.clone()));
@@ -357,6 +359,28 @@ async fn logins_run_out_and_passwords_change() {
     drop(store);
     let stores = members.three().await;
     all_go_on(&stores).await;
+    (members, stores)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_may_take_longer_than_a_question() {
+    if !is_there("a_login_may_take_longer_than_a_question") {
+        return;
+    }
+    let etcd = Etcd::start(1, None);
+    with_users(&etcd.urls()[0]);
+    refused_and_let_in(&with_slow_logins(&etcd.urls()[0])).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn logins_run_out_and_passwords_change() {
+    if !is_there("logins_run_out_and_passwords_change") {
+        return;
+    }
+    let mut etcd = Etcd::start(1, None);
+    let url = etcd.urls()[0].clone();
+    with_users(&url);
+    let (members, stores) = refused_and_let_in(&url).await;
     // etcd keeps logins in memory: after its restart none of them is good any more.
     etcd.kill(0);
     etcd.run(0);
@@ -365,7 +389,7 @@ async fn logins_run_out_and_passwords_change() {
     let login = ask(&url, "/v3/auth/authenticate", r#"{"name":"root","password":"root"}"#, "");
     let token = login.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
     ask(&url, "/v3/auth/user/changepw", r#"{"name":"tanist","password":"another"}"#, token);
-    std::fs::write(&file, "another").unwrap();
+    std::fs::write(members.root.path().join("password"), "another").unwrap();
     all_go_on(&stores).await;
 }
 

@@ -5,7 +5,7 @@
 //!
 //! Never logs a password or a token.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::link::Config;
@@ -34,6 +36,8 @@ const IDLE_MAX: usize = 2;
 const SILENCE: Duration = Duration::from_secs(5);
 /// Between two signs of life that the kernel asks for on an idle connection.
 const KEEPALIVE: Duration = Duration::from_secs(2);
+/// Longest that a login may take: etcd hashes the password, slowly on purpose (`--bcrypt-cost`).
+const LOGIN_LIMIT: Duration = Duration::from_secs(5);
 
 /// Why an endpoint did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +45,9 @@ pub enum Failure {
     /// It did not let us in, or does not any more.
     #[error("{0}")]
     Login(String),
+    /// It said nothing for as long as it was waited for.
+    #[error("no answer in time")]
+    Late,
     /// Anything else.
     #[error("{0}")]
     Other(String),
@@ -58,8 +65,16 @@ type Ask = SendRequest<Full<Bytes>>;
 pub struct Endpoint {
     url: String,
     idle: Mutex<Vec<Ask>>,
-    /// What a login gave; one login at a time.
-    token: tokio::sync::Mutex<Option<String>>,
+    /// One at a time.
+    login: tokio::sync::Mutex<Login>,
+}
+
+#[derive(Default)]
+struct Login {
+    /// What the last one gave.
+    token: Option<String>,
+    /// It outlives the question that began it, or one that takes longer than a question may would never end.
+    under_way: Option<JoinHandle<Result<Option<String>, Failure>>>,
 }
 
 /// Bytes as etcd's JSON has them.
@@ -86,7 +101,7 @@ impl Endpoint {
     /// Nothing is connected yet.
     #[must_use]
     pub fn new(url: &str) -> Endpoint {
-        Endpoint { url: url.to_string(), idle: Mutex::default(), token: tokio::sync::Mutex::default() }
+        Endpoint { url: url.to_string(), idle: Mutex::default(), login: tokio::sync::Mutex::default() }
     }
 
     /// Its address.
@@ -98,7 +113,7 @@ impl Endpoint {
     /// Asks, and reads the whole answer.
     ///
     /// # Errors
-    /// What it said, or why it said nothing. Whoever gives up waiting leaves nothing behind.
+    /// What it said, or why it said nothing. Whoever gives up waiting leaves nothing behind but a login.
     pub async fn ask(&self, config: &Config, path: &str, body: &Value) -> Result<Value, Failure> {
         let (ask, answer) = self.send(config, path, body).await?;
         let answer = whole(answer).await?;
@@ -137,23 +152,36 @@ impl Endpoint {
 
     /// The token that a login gives, other than `stale`. None where nobody has to log in.
     async fn login(&self, config: &Config, stale: Option<Option<String>>) -> Result<Option<String>, Failure> {
-        let Some((name, file)) = &config.user else { return Ok(None) };
-        let mut known = self.token.lock().await;
-        if known.is_some() && stale.is_none_or(|old| old != *known) {
-            return Ok(known.clone());
+        let Some(user) = &config.user else { return Ok(None) };
+        let mut login = self.login.lock().await;
+        if login.token.is_some() && stale.is_none_or(|old| old != login.token) {
+            return Ok(login.token.clone());
         }
-        let file = file.clone();
+        let under_way = login.under_way.get_or_insert_with(|| {
+            let asked = Endpoint::new(&self.url).authenticate(config.clone(), user.clone());
+            tokio::spawn(async { timeout(LOGIN_LIMIT, asked).await.unwrap_or(Err(Failure::Late)) })
+        });
+        let ended = under_way.await;
+        login.under_way = None;
+        login.token = ended.map_err(Failure::other)??;
+        Ok(login.token.clone())
+    }
+
+    async fn authenticate(
+        self,
+        config: Config,
+        (name, file): (String, PathBuf),
+    ) -> Result<Option<String>, Failure> {
         let password = aside(move || read(&file)).await?;
         let password = String::from_utf8_lossy(&password);
         let body = json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) });
-        let asked = self.exchange(config, "/v3/auth/authenticate", &body, None).await;
+        let asked = self.exchange(&config, "/v3/auth/authenticate", &body, None).await;
         let answer = match asked {
             Ok((_, answer)) => whole(answer).await?,
             Err(Failure::Other(why)) if why.contains("authentication is not enabled") => return Ok(None),
             Err(why) => return Err(why),
         };
-        *known = answer["token"].as_str().map(ToString::to_string);
-        Ok(known.clone())
+        Ok(answer["token"].as_str().map(ToString::to_string))
     }
 
     async fn exchange(

@@ -74,7 +74,7 @@ pub enum News {
     Over(String),
 }
 
-/// No endpoint did what it was asked in time; why the last one did not.
+/// No endpoint did what it was asked in time; the last reason that one gave.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("TAN0217: no endpoint of etcd does what it is asked ({endpoint}: {why})")]
 pub struct Lost {
@@ -234,15 +234,7 @@ impl Link {
     }
 
     async fn ask(&self, path: &str, body: &Value, until: Instant) -> Result<(usize, Value), Lost> {
-        let mut failed = 0;
-        loop {
-            let turn = *self.turn.borrow();
-            let asked = self.endpoint(turn).ask(&self.config, path, body);
-            match self.within(turn, until, asked).await {
-                Ok(answer) => return Ok((turn, answer)),
-                Err(why) => self.go_on(why, &mut failed, until).await?,
-            }
-        }
+        self.in_turn(until, |turn| self.endpoint(turn).ask(&self.config, path, body)).await
     }
 
     /// Every change of the key from now on, and whose turn it was; what was before has to be read once it has
@@ -252,14 +244,7 @@ impl Link {
     /// `Lost`.
     pub async fn watch(&self, until: Instant) -> Result<(usize, Watch), Lost> {
         let body = json!({ "create_request": { "key": encode(self.key.as_bytes()) } });
-        let mut failed = 0;
-        loop {
-            let turn = *self.turn.borrow();
-            match self.within(turn, until, self.begin_watch(turn, &body)).await {
-                Ok(watch) => return Ok((turn, watch)),
-                Err(why) => self.go_on(why, &mut failed, until).await?,
-            }
-        }
+        self.in_turn(until, |turn| self.begin_watch(turn, &body)).await
     }
 
     async fn begin_watch(&self, turn: usize, body: &Value) -> Result<Watch, Failure> {
@@ -271,37 +256,39 @@ impl Link {
         }
     }
 
-    /// One try. When it fails, the next endpoint is asked from now on.
-    async fn within<T>(
-        &self,
-        turn: usize,
-        until: Instant,
-        asked: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Lost> {
-        let why = match timeout_at(until.min(Instant::now() + TRY), asked).await {
-            Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(why)) => why.to_string(),
-            Err(_) => "no answer in time".to_string(),
-        };
-        // Unless another call has moved on already.
+    /// Tries one endpoint after the other until the time is over; rests a little when all were asked in vain.
+    async fn in_turn<T, F>(&self, until: Instant, ask: impl Fn(usize) -> F) -> Result<(usize, T), Lost>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let (mut failed, mut reason) = (0_usize, None);
+        loop {
+            let turn = *self.turn.borrow();
+            let tried = timeout_at(until.min(Instant::now() + TRY), ask(turn)).await;
+            let lost = match (tried.unwrap_or(Err(Failure::Late)), reason) {
+                (Ok(answer), _) => return Ok((turn, answer)),
+                // The last try is mostly cut short, which must not hide that a password is wrong.
+                (Err(Failure::Late), Some(earlier)) => earlier,
+                (Err(why), _) => self.lost(turn, why.to_string()),
+            };
+            self.move_on(turn);
+            if Instant::now() + PAUSE >= until {
+                return Err(lost);
+            }
+            (failed, reason) = (failed + 1, Some(lost));
+            if failed.is_multiple_of(self.endpoints.len()) {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+
+    /// The endpoint after that of `turn` is asked from now on, unless another call has moved on already.
+    fn move_on(&self, turn: usize) {
         self.turn.send_if_modified(|now| {
             let ours = *now == turn;
             *now += usize::from(ours);
             ours
         });
-        Err(self.lost(turn, why))
-    }
-
-    /// Gives up when the time is over; rests a little when everybody was asked in vain.
-    async fn go_on(&self, why: Lost, failed: &mut usize, until: Instant) -> Result<(), Lost> {
-        if Instant::now() + PAUSE >= until {
-            return Err(why);
-        }
-        *failed += 1;
-        if failed.is_multiple_of(self.endpoints.len()) {
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(())
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -137,6 +137,39 @@ impl Drop for Etcd {
     fn drop(&mut self) {
         (0..self.members.len()).for_each(|i| self.kill(i));
     }
+}
+
+/// Another address of the etcd at `url`, where each login outlasts a try: what a high `--bcrypt-cost`
+/// does, whatever the processor.
+pub fn with_slow_logins(url: &str) -> String {
+    let door = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (ours, host) = (door.local_addr().unwrap(), url.strip_prefix("http://").unwrap().to_string());
+    let relay = move |from: &TcpStream, to: &TcpStream| {
+        let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+        std::thread::spawn(move || {
+            let mut bytes = [0; 4096];
+            while let Ok(length @ 1..) = from.read(&mut bytes) {
+                if bytes[..length].starts_with(b"POST /v3/auth/authenticate") {
+                    wait_until_a_try_is_over();
+                }
+                let _ = to.write_all(&bytes[..length]);
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    std::thread::spawn(move || {
+        for client in door.incoming().flatten() {
+            let Ok(server) = TcpStream::connect(&host) else { continue };
+            relay(&client, &server);
+            relay(&server, &client);
+        }
+    });
+    format!("http://{ours}")
+}
+
+/// Longer than `link::TRY`. The time is the fault that is made here; nothing is expected of it.
+fn wait_until_a_try_is_over() {
+    std::thread::sleep(Duration::from_millis(700));
 }
 
 /// Asks an etcd as its administrator would, over its HTTP gateway.
