@@ -346,7 +346,8 @@ fn with_users(url: &str) {
 
 /// A wrong password is named as the trouble, and the right one in its file ends it.
 async fn refused_and_let_in(url: &str) -> (Members, Vec<Store>) {
-    let mut members = Members::new(&[url.to_string()]);
+    // Beside an endpoint that is down.
+    let mut members = Members::new(&[url.to_string(), "http://127.0.0.1:1".to_string()]);
     let file = members.root.path().join("password");
     std::fs::write(&file, "wrong\n").unwrap();
     members.config.user = Some(("tanist".into(), file.clone()));

@@ -54,6 +54,17 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Of several the heaviest is told: neither an endpoint that is down nor the last try, which is mostly cut
+    /// short, may hide that a password is wrong.
+    #[must_use]
+    pub fn weight(&self) -> u8 {
+        match self {
+            Failure::Late => 0,
+            Failure::Other(_) => 1,
+            Failure::Login(_) => 2,
+        }
+    }
+
     fn other(why: impl ToString) -> Failure {
         Failure::Other(why.to_string())
     }

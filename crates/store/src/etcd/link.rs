@@ -74,7 +74,7 @@ pub enum News {
     Over(String),
 }
 
-/// No endpoint did what it was asked in time; the last reason that one gave.
+/// No endpoint did what it was asked in time; the reason that tells most.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("TAN0217: no endpoint of etcd does what it is asked ({endpoint}: {why})")]
 pub struct Lost {
@@ -261,21 +261,21 @@ impl Link {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let (mut failed, mut reason) = (0_usize, None);
+        let (mut failed, mut reason) = (0_usize, None::<(usize, Failure)>);
         loop {
             let turn = *self.turn.borrow();
             let tried = timeout_at(until.min(Instant::now() + TRY), ask(turn)).await;
-            let lost = match (tried.unwrap_or(Err(Failure::Late)), reason) {
-                (Ok(answer), _) => return Ok((turn, answer)),
-                // The last try is mostly cut short, which must not hide that a password is wrong.
-                (Err(Failure::Late), Some(earlier)) => earlier,
-                (Err(why), _) => self.lost(turn, why.to_string()),
+            let why = match tried.unwrap_or(Err(Failure::Late)) {
+                Ok(answer) => return Ok((turn, answer)),
+                Err(why) => why,
             };
+            let (of, why) =
+                reason.filter(|(_, earlier)| earlier.weight() > why.weight()).unwrap_or((turn, why));
             self.move_on(turn);
             if Instant::now() + PAUSE >= until {
-                return Err(lost);
+                return Err(self.lost(of, why.to_string()));
             }
-            (failed, reason) = (failed + 1, Some(lost));
+            (failed, reason) = (failed + 1, Some((of, why)));
             if failed.is_multiple_of(self.endpoints.len()) {
                 tokio::time::sleep(PAUSE).await;
             }
