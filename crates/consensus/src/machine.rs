@@ -123,6 +123,12 @@ impl Machine {
         let _ = self.raw.campaign();
     }
 
+    /// Whether it follows a leader that has spoken within the last tick.
+    #[must_use]
+    pub fn has_just_heard_leader(&self) -> bool {
+        self.leader() != 0 && !self.leads() && self.raw.raft.election_elapsed <= 1
+    }
+
     /// How long this member waits for a leader before it votes for another, in ticks, from
     /// `Tuning::election` to twice that, not included. The library draws it anew whenever it
     /// changes sides; where chance comes from a seed it is set again after each call.

@@ -19,8 +19,11 @@ use crate::{Ask, Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, SubmitError};
 
 /// Between two tries of a disk that would not write.
 const DISK_AGAIN: Duration = Duration::from_secs(1);
-/// So many ticks are made up for at once, at most: as many as there are to a heartbeat.
+/// So many ticks are made up for after what others said, at most: as many as there are to a heartbeat.
 const TICKS_AT_ONCE: u32 = 2;
+/// A calm follower sleeps so many ticks from its last: the next heartbeat wakes it first, and none of them could
+/// begin an election, which takes seven (`Tuning::election`).
+const TICKS_FOLLOWING: u32 = 4;
 /// Answers to heartbeats that may wait for a tick; more are dropped, as a network may drop them.
 const IDLE_MAX: usize = 256;
 /// Voters are compared with members this often.
@@ -166,35 +169,51 @@ impl Member {
         }
         loop {
             let calm = self.is_calm() && heard.elapsed() < TICK * TICKS_AT_ONCE;
-            let rest = if calm { TICK * TICKS_AT_ONCE } else { TICK };
-            let first = match inputs.recv_timeout(rest.saturating_sub(ticked.elapsed())) {
+            let follows = calm && self.machine.has_just_heard_leader();
+            let rest = if follows {
+                TICKS_FOLLOWING
+            } else if calm {
+                TICKS_AT_ONCE
+            } else {
+                1
+            };
+            let first = match inputs.recv_timeout((TICK * rest).saturating_sub(ticked.elapsed())) {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 first => first.ok(),
             };
+            if follows {
+                // They passed before the heartbeat came, and must not count against it.
+                self.tick(&mut ticked, TICKS_FOLLOWING);
+            }
             for input in idle.try_iter().chain(first).chain(inputs.try_iter()) {
                 heard = Instant::now();
                 self.take(input);
             }
-            if ticked.elapsed() >= TICK {
-                // No more than are made up for: after a long sleep the others are given time to speak.
-                for _ in 0..TICKS_AT_ONCE {
-                    if ticked.elapsed() >= TICK {
-                        ticked += TICK;
-                        self.machine.tick();
-                    }
-                }
-                if ticked.elapsed() >= TICK {
-                    ticked = Instant::now();
-                }
-                self.repeat();
-                self.seats();
-            }
+            self.tick(&mut ticked, TICKS_AT_ONCE);
             self.work()?;
             self.replicated.store(self.machine.is_replicated(), Ordering::Relaxed);
             if self.state.is_closed() {
                 return Ok(());
             }
         }
+    }
+
+    /// The ticks since `ticked`, and no more than `most`: after a long sleep the others are given time to speak.
+    fn tick(&mut self, ticked: &mut Instant, most: u32) {
+        if ticked.elapsed() < TICK {
+            return;
+        }
+        for _ in 0..most {
+            if ticked.elapsed() >= TICK {
+                *ticked += TICK;
+                self.machine.tick();
+            }
+        }
+        if ticked.elapsed() >= TICK {
+            *ticked = Instant::now();
+        }
+        self.repeat();
+        self.seats();
     }
 
     /// Whoever hears the others and waits for nothing need not wake up for each tick.
