@@ -186,6 +186,21 @@ async fn the_agent_kills_at_the_deadline_where_the_guard_stands_still() {
     asking.abort();
 }
 
+/// As when a cluster goes over to a lease that is shorter.
+#[tokio::test]
+async fn the_agent_keeps_a_deadline_that_was_brought_forward() {
+    let (dir, client, mut desk) = connect().await;
+    let mut server = std::process::Command::new("sleep").arg("60").current_dir(dir.path()).spawn().unwrap();
+    client.intend(sys::boottime_ms() + 3_600_000);
+    let (keeping, asking, pgdata) = (client.clone(), client.clone(), dir.path().to_owned());
+    std::thread::spawn(move || second_hand::keep(&keeping, &pgdata));
+    tokio::spawn(async move { asking.status().await });
+    desk.greet().await;
+    desk.hear().await;
+    client.intend(sys::boottime_ms() + 100);
+    assert!(!server.wait().unwrap().success(), "it ran to its end");
+}
+
 /// Several looks after the deadline.
 async fn wait_until_long_past(client: &Client) {
     while client.deadline_ms().is_none_or(|at| sys::boottime_ms() < at + 700) {

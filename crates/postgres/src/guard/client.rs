@@ -17,6 +17,7 @@ use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status};
+use super::sys::Alarm;
 use crate::error::{Error, Result};
 
 /// Longest that the guard may take to answer; killing a tree takes longest.
@@ -29,6 +30,8 @@ pub const WAITING_MAX: usize = 256;
 pub struct Client {
     line: mpsc::Sender<Vec<u8>>,
     asked: Arc<Mutex<Asked>>,
+    /// Set for the deadline.
+    pub(super) alarm: Arc<Alarm>,
     /// Whether the guard knows numbers, once it has been asked.
     numbers: Arc<OnceCell<bool>>,
 }
@@ -58,6 +61,7 @@ impl Client {
     pub async fn connect(socket: &Path) -> Result<(Client, mpsc::UnboundedReceiver<Event>)> {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
+        let alarm = Arc::new(Alarm::new().map_err(|e| failed("be watched", &e.to_string()))?);
         let (read, write) = stream.into_split();
         let asked = Arc::new(Mutex::new(Asked::default()));
         let (line, lines) = mpsc::channel(WAITING_MAX);
@@ -72,7 +76,7 @@ impl Client {
             asked.over = true;
             asked.waiting.clear();
         });
-        Ok((Client { line, asked, numbers: Arc::default() }, news))
+        Ok((Client { line, asked, alarm, numbers: Arc::default() }, news))
     }
 
     async fn ask(&self, deed: &'static str, ask: &Ask) -> Result<Answer> {
@@ -154,7 +158,10 @@ impl Client {
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
     /// it answers.
     pub fn intend(&self, deadline_ms: u64) {
-        lock(&self.asked).deadline_ms = Some(deadline_ms);
+        let mut asked = lock(&self.asked);
+        asked.deadline_ms = Some(deadline_ms);
+        // Under the lock, so that of two at once the same one counts here and there.
+        self.alarm.set(deadline_ms);
     }
 
     /// When the server has to be gone, in ms by the boot clock: the last deadline that

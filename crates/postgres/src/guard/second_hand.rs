@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::client::Client;
 use super::{sys, tree};
 
-/// The deadline is looked at again after so long, as it may have been moved.
+/// Between two looks while the deadline is past: the guard may come to a stand later.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// Kills the server in `pgdata` whenever the deadline passes while `guard` owes an
@@ -18,13 +18,13 @@ const LOOK: Duration = Duration::from_millis(250);
 /// process lives.
 pub fn keep(guard: &Client, pgdata: &Path) {
     loop {
+        guard.alarm.wait();
         if is_due(guard, pgdata) {
             tracing::error!("the guard stands still and its deadline has passed: the agent kills the server");
             let gone = tree::kill_all(pgdata);
             tracing::info!(gone, "the server was killed");
         }
-        let left = left(guard).filter(|left| *left > Duration::ZERO);
-        std::thread::sleep(left.map_or(LOOK, |left| left.min(LOOK)));
+        std::thread::sleep(LOOK);
     }
 }
 
@@ -32,10 +32,7 @@ pub fn keep(guard: &Client, pgdata: &Path) {
 /// is nothing to end: a guard that has just killed the server, say, may owe the answer yet.
 #[must_use]
 pub fn is_due(guard: &Client, pgdata: &Path) -> bool {
-    left(guard) == Some(Duration::ZERO) && guard.is_waited_for() && tree::is_alive(pgdata)
-}
-
-/// How long the server may run yet; `None` before the first deadline.
-fn left(guard: &Client) -> Option<Duration> {
-    guard.deadline_ms().map(|at| Duration::from_millis(at.saturating_sub(sys::boottime_ms())))
+    guard.deadline_ms().is_some_and(|at| at <= sys::boottime_ms())
+        && guard.is_waited_for()
+        && tree::is_alive(pgdata)
 }

@@ -12,7 +12,11 @@ use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::time::{
+    ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, clock_gettime,
+    timerfd_create, timerfd_settime,
+};
 
 use super::protocol::Start;
 
@@ -22,6 +26,32 @@ pub fn boottime_ms() -> u64 {
     let t = clock_gettime(ClockId::Boottime);
     let secs = u64::try_from(t.tv_sec).unwrap_or_default();
     secs * 1000 + u64::try_from(t.tv_nsec).unwrap_or_default() / 1_000_000
+}
+
+/// Rings from a moment of the boot clock on, until it is set anew. Whoever waits for it is not woken when the
+/// moment is moved, and is not late after the host was suspended (timerfd_create(2)).
+pub(super) struct Alarm(rustix::fd::OwnedFd);
+
+impl Alarm {
+    /// One that is not set.
+    pub fn new() -> std::io::Result<Alarm> {
+        Ok(Alarm(timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?))
+    }
+
+    /// `at_ms` is as `boottime_ms`.
+    pub fn set(&self, at_ms: u64) {
+        // Zero would switch it off.
+        let at_ms = i64::try_from(at_ms.max(1)).unwrap_or(i64::MAX);
+        let it_value = Timespec { tv_sec: at_ms / 1000, tv_nsec: at_ms % 1000 * 1_000_000 };
+        let once = Itimerspec { it_interval: Timespec::default(), it_value };
+        // It refuses only what is no timer or no time.
+        let _ = timerfd_settime(&self.0, TimerfdTimerFlags::ABSTIME, &once);
+    }
+
+    /// Blocks its thread until it rings.
+    pub fn wait(&self) {
+        while poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None) == Err(rustix::io::Errno::INTR) {}
+    }
 }
 
 /// Nice level of guard and agent, above PostgreSQL's, where that is allowed.
