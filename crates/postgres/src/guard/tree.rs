@@ -5,6 +5,7 @@
 
 use std::ffi::OsString;
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -91,7 +92,12 @@ fn parent_of(pid: i32) -> Option<i32> {
 
 /// A field of /proc/PID/stat after the name, which may hold anything.
 fn field(pid: i32, n: usize) -> Option<String> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    /// Room for the name and 52 numbers of 20 digits.
+    const STAT_BYTES: usize = 1280;
+    // Each probe asks, and `read_to_string` takes seven calls for a file that tells no size.
+    let mut stat = [0; STAT_BYTES];
+    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut stat).ok()?;
+    let stat = String::from_utf8_lossy(&stat[..length]);
     stat.rsplit_once(')')?.1.split_whitespace().nth(n).map(ToString::to_string)
 }
 
