@@ -2,7 +2,7 @@
 //! `synchronous_standby_names` would acknowledge what nobody else has.
 //!
 //! A thread that sleeps in the kernel until PostgreSQL renames a file in the
-//! data directory, which is how it writes `postgresql.auto.conf`.
+//! data directory, which is how it writes `postgresql.auto.conf`, or somebody writes that file.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -15,8 +15,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::runtime::Handle;
 
-/// The directory itself may be replaced (a new copy), so it is looked at anew this often.
-const LOOK: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+/// Between two looks for what no watch tells of, such as a directory that is mounted over the old one.
+const LOOK: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 /// Between two looks where the kernel has no watch to give.
 const LOOK_BLIND: Duration = Duration::from_millis(200);
 
@@ -27,7 +27,7 @@ pub fn watch(hands: Arc<Hands>, runtime: Handle) {
         loop {
             // The watch comes before the look, so nothing falls between the two.
             let pgdata = hands.site().dir.pgdata();
-            let watched = Watched::begin(&pgdata);
+            let watched = Watched::begin(&pgdata, &file);
             let written = written_at(&file);
             if written != seen {
                 match runtime.block_on(hands.take_back_overrides()) {
@@ -39,7 +39,7 @@ pub fn watch(hands: Arc<Hands>, runtime: Handle) {
             }
             match watched {
                 Some(watched) if seen == written => {
-                    // A new watch each second would cost more than all else that this thread does.
+                    // A new watch for each look would cost more than all else that this thread does.
                     while watched.stays_quiet() && written_at(&file) == seen {}
                 }
                 Some(_) | None => std::thread::sleep(LOOK_BLIND),
@@ -50,25 +50,43 @@ pub fn watch(hands: Arc<Hands>, runtime: Handle) {
     spawned.expect("a process that can't start a thread can't run an agent");
 }
 
-/// Each writing is a new file; two may fall into one tick of the file system's clock.
-fn written_at(path: &Path) -> Option<(u64, SystemTime)> {
+/// Two writings may fall into one tick of the file system's clock: inode or length tell them apart.
+fn written_at(path: &Path) -> Option<(u64, u64, SystemTime)> {
     let found = std::fs::metadata(path).ok()?;
-    Some((found.ino(), found.modified().ok()?))
+    Some((found.ino(), found.len(), found.modified().ok()?))
 }
 
-/// A watch on the renames in one directory.
+/// A watch on the renames and new files in one directory, and on one file, which an editor may write in place.
 struct Watched(rustix::fd::OwnedFd);
 
 impl Watched {
-    fn begin(dir: &Path) -> Option<Watched> {
+    fn begin(dir: &Path, file: &Path) -> Option<Watched> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let renames = WatchFlags::MOVED_TO | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
-        inotify::add_watch(&fd, dir, renames).ok()?;
+        inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE).ok()?;
+        // Where there is none yet, the directory tells when it comes.
+        let _ = inotify::add_watch(&fd, file, WatchFlags::CLOSE_WRITE);
         Some(Watched(fd))
     }
 
-    /// Waits until a file there is renamed, or for `LOOK`; whether none was.
+    /// Waits until it tells of something, or for `LOOK`; whether it did not.
     fn stays_quiet(&self) -> bool {
         poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&LOOK)) == Ok(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_noticed_when_it_is_made_and_when_it_is_written_in_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("postgresql.auto.conf");
+        for text in ["", "fsync = off"] {
+            let (watched, before) = (Watched::begin(dir.path(), &file).unwrap(), written_at(&file));
+            std::fs::write(&file, text).unwrap();
+            assert!(!watched.stays_quiet() && written_at(&file) != before, "{text:?}");
+        }
     }
 }
