@@ -10,6 +10,7 @@
 //! that is certainly newer.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::HostConfig;
@@ -22,6 +23,7 @@ use store::Store;
 use crate::build;
 use crate::other_store::Kept;
 use crate::seat::{self, JoinAnswer, JoinRequest};
+use crate::shared::Shared;
 
 /// Between two looks at the own seat.
 pub const LOOK: Duration = Duration::from_secs(3);
@@ -36,11 +38,11 @@ pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
 
 /// Looks after the own seat; once it is gone, sets the store aside and ends the
 /// agent, which the guard starts anew.
-pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store) {
+pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: Arc<Shared>) {
     let in_etcd = config.etcd().is_some();
     let mut before = false;
     loop {
-        tokio::time::sleep(LOOK).await;
+        shared.chores.rest(LOOK).await;
         let health = store.health();
         let known = is_gone(&store.watch().borrow(), &config.name, health.id);
         let lonely = health.leader == 0;

@@ -29,8 +29,11 @@ const JUDGE_LIMIT: Duration = Duration::from_millis(4200);
 pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: NodeId) {
     let (mut done, mut said) = (None, String::new());
     let mut agreed = store.watch();
+    let mut rested = false;
     loop {
-        tokio::time::sleep(LOOK).await;
+        if !std::mem::take(&mut rested) {
+            tokio::time::sleep(LOOK).await;
+        }
         let picture = shared.picture();
         let server = picture.reports.get(&me).and_then(|(r, _)| r.server.as_ref());
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
@@ -38,7 +41,7 @@ pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: Node
         if !picture.state.exists() || done.as_ref() == Some(&now) && !hands.owes_access() {
             if agreed.borrow().revision == picture.state.revision {
                 tokio::select! {
-                    () = shared.chores.rest(LOOK_AT_REST) => {}
+                    () = shared.chores.rest(LOOK_AT_REST) => rested = true,
                     _ = agreed.changed() => {}
                 }
             }

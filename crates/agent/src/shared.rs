@@ -26,8 +26,6 @@ pub const STILL_MS: u64 = 3_000;
 pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An observation that is older is not told any more: its ages would be wrong by as much.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
-/// Between two looks at a picture that is waited for.
-const LOOK: Duration = Duration::from_millis(5);
 
 /// A picture of the agent's knowledge, replaced whole on every turn.
 #[derive(Clone, Debug, Default)]
@@ -89,13 +87,15 @@ impl Shared {
 
     /// The first picture of which `holds`, or the one that there is after `limit`.
     pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Picture) -> bool) -> Arc<Picture> {
-        let began = Instant::now();
+        let (until, mut pictures) = (tokio::time::Instant::now() + limit, self.pictures());
         loop {
             let picture = self.aged();
-            if holds(&picture) || began.elapsed() >= limit {
+            if holds(&picture) {
                 return picture;
             }
-            tokio::time::sleep(LOOK).await;
+            if tokio::time::timeout_at(until, pictures.changed()).await.is_err() {
+                return self.aged();
+            }
         }
     }
 

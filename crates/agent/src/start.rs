@@ -251,7 +251,7 @@ fn mind_members(
 ) {
     deeds.spawn(observer::observe(config.name.clone(), store.clone(), shared.clone()));
     // It reads whom to ask from a disk that may hang.
-    deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone()));
+    deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone(), shared.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
     if let Some(collector) = config.traces.clone() {
         tokio::spawn(traces::send(collector, config.name.clone(), store.clone()));
