@@ -116,6 +116,7 @@ pub(crate) async fn serve(
     let address = config.listen.api.clone();
     let unheard = |why: String| HttpError::Listen { address: address.clone(), why };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
+    runtime.spawn(desk.meter.clone().keep_ready());
     let answering = answer(address.clone(), router(desk), bound);
     let thread = std::thread::Builder::new().name("api".into()).spawn(move || runtime.block_on(answering));
     thread.map_err(|e| unheard(e.to_string()))?;

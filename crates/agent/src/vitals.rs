@@ -1,9 +1,9 @@
 //! What this member measures of itself, when somebody asks: `/v1/vitals`, and half of `/metrics`.
 //!
-//! Nothing is measured at rest. Whoever asks while a measurement is under way, or just after,
-//! gets the same one. Each source has a limit of its own: a server or a disk that hangs is
-//! left out, and holds up neither the answer nor, as the conversation is its own, a probe or
-//! a deed.
+//! At rest only a conversation with the server is kept open. Whoever asks while a measurement
+//! is under way, or just after, gets the same one. Each source has a limit of its own: a server
+//! or a disk that hangs is left out, and holds up neither the answer nor, as the conversation is
+//! its own, a probe or a deed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use postgres::perform::vitals::Gauge;
 use rustix::time::{ClockId, clock_gettime};
 use store::{Health, Store};
 use tokio::sync::Mutex;
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock;
@@ -32,9 +32,12 @@ pub const FRESH: Duration = Duration::from_millis(250);
 pub const SERVER_LIMIT: Duration = Duration::from_millis(800);
 /// Longest that the disk may take.
 pub const DISK_LIMIT: Duration = Duration::from_millis(300);
-/// The conversation with the server ends so long after the last question: a little longer than
-/// Prometheus waits between two by default, as beginning one takes ten times as long as asking in it.
-pub const KEPT: Duration = Duration::from_secs(70);
+/// Between two looks whether the conversation with the server is open: beginning one takes ten times as long
+/// as asking in it.
+const READY_EVERY: Duration = Duration::from_secs(10);
+/// It is kept only while clients leave so many connections: our own three, and the three that PostgreSQL reserves
+/// for superusers, which a deed and an operator need.
+const ROOM: u32 = 6;
 /// The size of the databases is looked up at most this often, as it means a look at every file;
 /// and where that takes long, after so many times as long.
 pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
@@ -47,7 +50,7 @@ pub struct Meter {
     store: Store,
     started_ms: u64,
     last: Mutex<Option<Measured>>,
-    talk: Arc<Mutex<Talk>>,
+    gauge: Mutex<Option<Gauge>>,
     /// A look at the disk is under way, which may take for ever.
     looking: Arc<AtomicBool>,
     size: Arc<Size>,
@@ -57,13 +60,6 @@ struct Measured {
     began: Instant,
     done: Instant,
     vitals: Arc<Vitals>,
-}
-
-/// The conversation with the server, and what will end it.
-#[derive(Default)]
-struct Talk {
-    gauge: Option<Gauge>,
-    end: Option<AbortHandle>,
 }
 
 /// The size of all databases as last seen.
@@ -85,9 +81,22 @@ impl Meter {
             store,
             started_ms: started_ms(),
             last: Mutex::default(),
-            talk: Arc::default(),
+            gauge: Mutex::default(),
             looking: Arc::default(),
             size: Arc::default(),
+        }
+    }
+
+    /// Logs in to each new server before anybody asks, until the agent ends.
+    pub async fn keep_ready(self: Arc<Self>) {
+        if self.config.kind != Kind::Data {
+            return;
+        }
+        loop {
+            sleep(READY_EVERY).await;
+            if self.gauge.lock().await.as_ref().is_none_or(Gauge::is_closed) {
+                let _ = timeout(SERVER_LIMIT, self.ask()).await;
+            }
         }
     }
 
@@ -130,9 +139,9 @@ impl Meter {
     }
 
     async fn ask(&self) -> Option<Server> {
-        let mut talk = self.talk.lock().await;
+        let mut kept = self.gauge.lock().await;
         // Taken out: one that fails or is given up is closed, and not asked again.
-        let said = match talk.gauge.take() {
+        let said = match kept.take() {
             Some(gauge) => gauge.read().await.ok().map(|said| (gauge, said)),
             None => None,
         };
@@ -145,17 +154,11 @@ impl Meter {
                 (gauge, said)
             }
         };
-        talk.gauge = Some(gauge);
-        let later = self.talk.clone();
-        let end = tokio::spawn(async move {
-            sleep(KEPT).await;
-            later.lock().await.gauge = None;
-        });
-        if let Some(old) = talk.end.replace(end.abort_handle()) {
-            old.abort();
-        }
         let read = serde_json::from_str(&said);
-        read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()
+        let server: Server =
+            read.inspect_err(|why| tracing::warn!(%why, "the server's figures can't be read")).ok()?;
+        *kept = (server.sessions + ROOM <= server.sessions_max).then_some(gauge);
+        Some(server)
     }
 
     /// As last seen; a new look is begun when it is due, and nobody waits for it.

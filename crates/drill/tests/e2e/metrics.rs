@@ -12,7 +12,7 @@ use drill::layout::PlannedNode;
 use postgres::guard::tree;
 use serde_json::Value;
 
-use crate::story::{Story, binary, told, wait_until};
+use crate::story::{Story, binary, sql_beside, told, wait_until};
 
 /// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -119,6 +119,7 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
         let mut story = Story::begin("metrics", 3).await;
         story.whole().await;
         let first = story.leader().await;
+        wait_until(|| is_asked_in(&story, &first, 1), "a login before the first scrape").await;
         wait_until_all_stream(&story, &first).await;
         check_pages(&story, &first);
         story.hand_over().await;
@@ -131,6 +132,7 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
         assert!(has(&page, &change), "{change} is not in {page}");
         hangs(&story, &first).await;
         story.load.take().unwrap().finish().await;
+        fills_up(&story, &second).await;
         exported(&story);
     });
 }
@@ -147,6 +149,26 @@ async fn hangs(story: &Story, node: &PlannedNode) {
     assert!(!has(&page, "tanist_sessions{") && has(&page, "tanist_agent_resident_bytes{"), "{page}");
     drop(frozen);
     wait_until(|| up(node), "the server").await;
+}
+
+/// Whether so many connections to that server are kept for its figures.
+fn is_asked_in(story: &Story, node: &PlannedNode, connections: u32) -> bool {
+    let count = "SELECT count(*) FROM pg_stat_activity WHERE query = 'EXECUTE tanist_vitals'";
+    sql_beside(story, node, count) == Ok(connections.to_string())
+}
+
+/// The last connections of a server are for deeds and operators.
+async fn fills_up(story: &Story, node: &PlannedNode) {
+    wait_until(|| up(node), "the server").await;
+    let mut login = tokio_postgres::Config::new();
+    login.host_path(story.stage.plan.node_dir(node).join("run")).port(node.postgres).user("postgres");
+    let mut clients = Vec::new();
+    let most = sql_beside(story, node, "SHOW max_connections").unwrap().parse().unwrap();
+    for _ in 0_u32..most {
+        clients.extend(login.connect(tokio_postgres::NoTls).await);
+    }
+    // There is no room for our question until the agent makes it.
+    wait_until(|| up(node) && is_asked_in(story, node, 0), "a connection that is given back").await;
 }
 
 fn up(node: &PlannedNode) -> bool {

@@ -1,7 +1,6 @@
 //! Figures that people want of our server: sessions, commits, streams, slots, checkpoints.
 //!
-//! Asked in a conversation of its own, which is opened when somebody looks and closed
-//! soon after: neither the probe nor a deed ever waits for it, and at rest it costs nothing.
+//! Asked in a conversation of its own: neither the probe nor a deed ever waits for it.
 //!
 //! One question, one answer: the server itself writes the JSON that people read
 //! (`api::vitals::Server`), so no figure is named a third time between the two.
@@ -92,6 +91,12 @@ impl Hands {
 }
 
 impl Gauge {
+    /// Whether the server has ended it.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
     /// The server's figures now, as the JSON of `api::vitals::Server`.
     ///
     /// # Errors
