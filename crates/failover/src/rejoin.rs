@@ -90,17 +90,8 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
 /// segment in which that would go on, beyond the place where the new timeline
 /// begins, for ever; a start reads again from what is whole. Tried once a term.
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
-    let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= STUCK_LIMIT);
-    let promoted = long(view.watch.leader_up_since);
-    let waits = long(view.me.not_streaming_since);
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
-    !on(Mutant::TornForever)
-        && !upstream::is_replaying(view)
-        && server.state == ServerState::Standby
-        && promoted
-        && told
-        && waits
-        && view.me.restarted < view.term()
+    !on(Mutant::TornForever) && told && starves(view, server, STUCK_LIMIT) && view.me.restarted < view.term()
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -161,10 +152,15 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 /// It runs, nothing is wrong with its history, and yet it gets no WAL.
 fn stranded(view: &View<'_>, server: &ServerReport) -> bool {
     let leads = view.leader_leading().is_some_and(|l| l.writable);
-    // The time in which we heard of no leader that is up says nothing of our copy.
-    let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= FOLLOW_LIMIT);
+    leads && starves(view, server, FOLLOW_LIMIT)
+}
+
+/// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader
+/// that is up says nothing of it.
+fn starves(view: &View<'_>, server: &ServerReport, limit: Duration) -> bool {
+    let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= limit);
     let waits = long(view.me.not_streaming_since) && long(view.watch.leader_up_since);
-    server.state == ServerState::Standby && leads && waits && !upstream::is_replaying(view)
+    server.state == ServerState::Standby && waits && !upstream::is_replaying(view)
 }
 
 /// It could not be made to follow again and again, with a leader there.
