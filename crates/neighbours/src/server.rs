@@ -15,9 +15,7 @@ impl Address {
     /// What is written `host:port` or `[::1]:port`; `None` for anything else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Address> {
-        let (host, port) = text.rsplit_once(':')?;
-        let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-        let port = port.parse().ok()?;
+        let (host, port) = cluster::address::host_and_port(text)?;
         (!host.is_empty()).then(|| Address { host: host.to_string(), port })
     }
 }
