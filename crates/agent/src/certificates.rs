@@ -48,7 +48,7 @@ pub type Print = String;
 impl Certificates {
     /// Looks until the agent ends.
     pub async fn keep(self: Arc<Self>) {
-        let (mut next, mut told) = (Instant::now(), String::new());
+        let (mut next, mut told, mut taken) = (Instant::now(), String::new(), None);
         loop {
             if Instant::now() >= next && self.is_due() {
                 match self.renew(None).await {
@@ -62,7 +62,12 @@ impl Certificates {
                     }
                 }
             }
-            self.take().await;
+            // To load a key is to reckon with it, which is not done for one that is in force.
+            let tls = &self.config.tls;
+            let files = Some([&tls.ca, &tls.cert, &tls.key].map(|path| std::fs::read(path).ok()));
+            if files != taken && self.take().await {
+                taken = files;
+            }
             self.shared.chores.rest(LOOK).await;
         }
     }
@@ -81,16 +86,19 @@ impl Certificates {
         own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)
     }
 
-    /// What differs in the files is in force afterwards, everywhere on this host.
-    async fn take(&self) {
+    /// What differs in the files is in force afterwards, everywhere on this host; whether they could be read.
+    async fn take(&self) -> bool {
         match self.identity.refresh() {
-            Ok(false) => return,
+            Ok(false) => return true,
             Ok(true) => tracing::info!("new certificates are in force"),
             // A file that is being written is whole a moment later.
-            Err(why) => return tracing::debug!(%why, "certificates stay as they were"),
+            Err(why) => {
+                tracing::debug!(%why, "certificates stay as they were");
+                return false;
+            }
         }
         if self.hands.config().tls.is_none() {
-            return;
+            return true;
         }
         let given = async {
             let dir = server_dir(&self.config)?;
@@ -100,6 +108,7 @@ impl Certificates {
         if let Err(why) = given.await {
             tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");
         }
+        true
     }
 
     /// A new certificate for this host, by the authority `by` or that of the old one.
