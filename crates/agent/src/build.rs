@@ -11,6 +11,8 @@ use serde::Serialize;
 
 /// The name of a program that plays the next version.
 pub const NEXT: &str = "tanist-next";
+/// Room for the report of a leader of three, which is written with each heartbeat.
+const REPORT_BYTES: usize = 2048;
 
 static IS_NEXT: LazyLock<bool> = LazyLock::new(|| {
     let own = cfg!(debug_assertions).then(std::env::current_exe);
@@ -33,14 +35,16 @@ pub fn version() -> String {
 /// A message to other agents.
 #[must_use]
 pub fn write(message: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(REPORT_BYTES);
     let written = if *IS_NEXT {
         let with_more = serde_json::to_value(message).map(|mut all| {
             all["since_the_next_level"] = serde_json::json!({ "of": [level()] });
             all
         });
-        with_more.and_then(|all| serde_json::to_vec(&all))
+        with_more.and_then(|all| serde_json::to_writer(&mut bytes, &all))
     } else {
-        serde_json::to_vec(message)
+        serde_json::to_writer(&mut bytes, message)
     };
-    written.expect("words with names for keys can be written into memory")
+    written.expect("words with names for keys can be written into memory");
+    bytes
 }

@@ -30,6 +30,7 @@ pub(crate) async fn to_peers(
 ) {
     let door = Doorkeeper::new(&config, store.clone(), callee.hands.site().guard.clone());
     let mut reports = Reports { door, events, unread: BTreeMap::new() };
+    let config = Arc::new(config);
     while let Some(message) = incoming.recv().await {
         let (from, body) = (message.from, message.body);
         let (shared, config) = (shared.clone(), config.clone());

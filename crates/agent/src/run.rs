@@ -24,6 +24,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
+use crate::build;
 use crate::clock;
 use crate::executor::{Executor, Tools};
 use crate::keeper::Keeper;
@@ -58,8 +59,6 @@ pub struct Wires {
     pub events_tx: mpsc::UnboundedSender<Event>,
     /// What is agreed.
     pub state: watch::Receiver<Arc<ClusterState>>,
-    /// Reports to everybody.
-    pub outbox: mpsc::Sender<Report>,
     /// Asks for a look at the leader's PostgreSQL.
     pub look: Arc<Notify>,
     /// Asks for a probe of our own, which tells whether WAL still comes in.
@@ -227,7 +226,7 @@ impl Agent {
         }
         if effects.speak {
             self.pictured = Time::default();
-            self.speak(wires);
+            self.speak();
         }
     }
 
@@ -255,7 +254,7 @@ impl Agent {
             self.step(Event::Stalled(stalled), wires);
         }
         if self.pace(now).must_speak() {
-            self.speak(wires);
+            self.speak();
         }
         if !self.leads() && now.since(self.assured) > LOOK_AFTER {
             wires.look.notify_one();
@@ -306,15 +305,14 @@ impl Agent {
         self.leads() && (asynchronous || !self.shared.picture().grants)
     }
 
-    fn speak(&mut self, wires: &Wires) {
+    fn speak(&mut self) {
         let now = clock::now();
         self.spoke = now;
         self.shared.chores.on_heartbeat(now, self.beat());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.shared.observed().map(|(observation, _)| Box::new(observation));
-            self.said = Some(report.clone());
-            // A full queue means that the last report is not out yet; the next will be newer.
-            let _ = wires.outbox.try_send(report);
+            self.tools.peers.broadcast(peers::Kind::Report, &build::write(&report).into());
+            self.said = Some(report);
         }
     }
 }

@@ -177,23 +177,25 @@ impl Shared {
         let now = clock::now();
         let view = controller.view(now, 0);
         let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
-        let mut reports: BTreeMap<NodeId, (Report, u64)> =
-            view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n)))).collect();
-        if let Some(own) = own {
-            reports.insert(own.member.node.clone(), (own, 0));
-        }
-        let deadline_ms = controller.guard_deadline(now).map_or(self.picture().deadline_ms, clock::boot_ms);
+        let heard = view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n))));
+        let own = own.map(|own| (own.member.node.clone(), (own, 0)));
         let leader_only = state.rules.iter().all(|r| r.rule.is_leader_only());
-        let picture = Picture {
-            grants: leader_only || failover::fencing::has_grants(&view),
-            waiting: controller.waiting().map(ToString::to_string),
-            deadline_ms,
-            turned_ms: clock::boot_ms(now),
-            state,
-            reports,
-            etcd,
-        };
-        self.picture.send_replace(Arc::new(picture));
+        // In place, unless somebody still looks at the last: this is done with each heartbeat.
+        self.picture.send_modify(|picture| {
+            let picture = Arc::make_mut(picture);
+            let mut reports = std::mem::take(&mut picture.reports);
+            reports.retain(|n, _| view.peers.contains_key(n) || own.as_ref().is_some_and(|(me, _)| me == n));
+            reports.extend(heard.chain(own));
+            *picture = Picture {
+                grants: leader_only || failover::fencing::has_grants(&view),
+                waiting: controller.waiting().map(ToString::to_string),
+                deadline_ms: controller.guard_deadline(now).map_or(picture.deadline_ms, clock::boot_ms),
+                turned_ms: clock::boot_ms(now),
+                state,
+                reports,
+                etcd,
+            };
+        });
     }
 }
 

@@ -6,13 +6,11 @@ use std::sync::Arc;
 
 use api::HostConfig;
 use api::address_book::{self, AddressBook};
-use bytes::Bytes;
 use cluster::command::{Kind, Member, MemberState};
-use cluster::report::Report;
 use cluster::{ClusterState, NodeId, Time};
 use failover::facts::Facts;
 use failover::{Controller, Event};
-use peers::{Bearer, Identity, Kind as Word, Peers, Subscribers};
+use peers::{Bearer, Identity, Peers, Subscribers};
 use postgres::config::{Floor, ServerConfig, Tls, Transport};
 use postgres::guard::client::Client as Guard;
 use postgres::guard::second_hand;
@@ -49,9 +47,6 @@ use crate::source::Source;
 use crate::traces;
 use crate::wal_witness::WalHands;
 use crate::{listen, observer, standby, wal_house, watchers, welcome};
-
-/// Reports that may wait to be sent; an older one is dropped for a newer.
-const OUTBOX: usize = 4;
 
 /// Why an agent can't start.
 #[derive(Debug, thiserror::Error)]
@@ -161,8 +156,6 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
         tokio::spawn(welcome::serve(guests, config.clone(), store.clone(), shared.clone()));
     }
     mind_members(&config, &peers, (&store, &shared), &hands, &deeds);
-    let (outbox, outbox_rx) = mpsc::channel(OUTBOX);
-    tokio::spawn(speak(outbox_rx, peers.clone()));
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
     tokio::spawn(watchers::hear_guard(news, again.clone()));
     tokio::spawn(watchers::read_store(store.clone(), read.clone(), events_tx.clone()));
@@ -198,7 +191,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     // What is agreed at the start is news as well: nothing may follow it, as where a store was
     // founded anew or its log is folded.
     state.mark_changed();
-    agent.run(Wires { events, events_tx, state, outbox, look, again, read, asks, guard: guard_tx }).await;
+    agent.run(Wires { events, events_tx, state, look, again, read, asks, guard: guard_tx }).await;
     match own.health().unfit {
         Some(why) => Err(no_part(&of_store, &guard, &own, why).await),
         None => Ok(()),
@@ -427,12 +420,6 @@ async fn out_of_service(guard: &Guard, why: DiskError) -> StartError {
         tracing::error!(%why, "the server of this node, which must not serve, can't be stopped");
     }
     StartError::Store(why.to_string())
-}
-
-async fn speak(mut outbox: mpsc::Receiver<Report>, peers: Peers) {
-    while let Some(report) = outbox.recv().await {
-        peers.broadcast(Word::Report, &Bytes::from(build::write(&report)));
-    }
 }
 
 /// Everybody with a seat; whoever was taken out and still votes in the store, for it may be
