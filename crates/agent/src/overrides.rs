@@ -1,8 +1,8 @@
-//! Takes back what a superuser sets of ours by ALTER SYSTEM: an empty
+//! Takes back what a superuser sets of ours by ALTER SYSTEM or in `postgresql.conf`: an empty
 //! `synchronous_standby_names` would acknowledge what nobody else has.
 //!
 //! A thread that sleeps in the kernel until PostgreSQL renames a file in the
-//! data directory, which is how it writes `postgresql.auto.conf`, or somebody writes that file.
+//! data directory, which is how it writes `postgresql.auto.conf`, or somebody writes either file.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -23,24 +23,28 @@ const LOOK_BLIND: Duration = Duration::from_millis(200);
 /// Starts the thread; it ends with the agent.
 pub fn watch(hands: Arc<Hands>, runtime: Handle) {
     let watching = move || {
-        let (file, mut seen) = (hands.site().dir.conf("postgresql.auto.conf"), None);
+        let files = ["postgresql.auto.conf", "postgresql.conf"].map(|name| hands.site().dir.conf(name));
+        let look = || files.each_ref().map(|file| written_at(file));
+        let mut seen = [None; 2];
         loop {
             // The watch comes before the look, so nothing falls between the two.
             let pgdata = hands.site().dir.pgdata();
-            let watched = Watched::begin(&pgdata, &file);
-            let written = written_at(&file);
+            let watched = Watched::begin(&pgdata, &files);
+            let written = look();
             if written != seen {
                 match runtime.block_on(hands.take_back_overrides()) {
                     // Our own writing is looked at once more, and found to be ours.
                     Ok(_) => seen = written,
-                    Err(Error::NotReady(why)) => tracing::debug!(%why, "what ALTER SYSTEM set waits"),
-                    Err(why) => tracing::warn!(%why, "what ALTER SYSTEM set could not be taken back yet"),
+                    Err(Error::NotReady(why)) => tracing::debug!(%why, "what overrides our settings waits"),
+                    Err(why) => {
+                        tracing::warn!(%why, "what overrides our settings could not be taken back yet")
+                    }
                 }
             }
             match watched {
                 Some(watched) if seen == written => {
                     // A new watch for each look would cost more than all else that this thread does.
-                    while watched.stays_quiet() && written_at(&file) == seen {}
+                    while watched.stays_quiet() && look() == seen {}
                 }
                 Some(_) | None => std::thread::sleep(LOOK_BLIND),
             }
@@ -56,16 +60,18 @@ fn written_at(path: &Path) -> Option<(u64, u64, SystemTime)> {
     Some((found.ino(), found.len(), found.modified().ok()?))
 }
 
-/// A watch on the renames and new files in one directory, and on one file, which an editor may write in place.
+/// A watch on the renames and new files in one directory, and on files that an editor may write in place.
 struct Watched(rustix::fd::OwnedFd);
 
 impl Watched {
-    fn begin(dir: &Path, file: &Path) -> Option<Watched> {
+    fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<Watched> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let renames = WatchFlags::MOVED_TO | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
         inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE).ok()?;
         // Where there is none yet, the directory tells when it comes.
-        let _ = inotify::add_watch(&fd, file, WatchFlags::CLOSE_WRITE);
+        for file in files {
+            let _ = inotify::add_watch(&fd, file.as_ref(), WatchFlags::CLOSE_WRITE);
+        }
         Some(Watched(fd))
     }
 
@@ -84,7 +90,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("postgresql.auto.conf");
         for text in ["", "fsync = off"] {
-            let (watched, before) = (Watched::begin(dir.path(), &file).unwrap(), written_at(&file));
+            let (watched, before) = (Watched::begin(dir.path(), &[&file]).unwrap(), written_at(&file));
             std::fs::write(&file, text).unwrap();
             assert!(!watched.stays_quiet() && written_at(&file) != before, "{text:?}");
         }

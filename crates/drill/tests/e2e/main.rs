@@ -22,6 +22,7 @@ mod members;
 mod metrics;
 mod neighbours;
 mod network;
+mod overrides;
 mod proxy;
 mod reads;
 mod refusals;

@@ -20,8 +20,27 @@ pub fn include_ours_last(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     durable::replace_if_other(&path, with_include_last(&text).as_bytes(), owner)
 }
 
+/// The text of `postgresql.conf`, if it lacks our include or says something of ours behind it. One that is
+/// empty is taken to be in the making.
+///
+/// # Errors
+/// `File`.
+pub fn overruling(dir: &NodeDir) -> Result<Option<String>> {
+    let text = durable::text_if_there(&dir.conf("postgresql.conf"))?;
+    Ok((overrules(&text) && dir.conf(MAIN_CONF).exists()).then_some(text))
+}
+
+fn overrules(text: &str) -> bool {
+    let last = text.lines().rfind(|line| parameters::is_owned(name_in(line)));
+    !text.is_empty() && last.is_none_or(|line| line.trim() != our_line())
+}
+
+fn our_line() -> String {
+    format!("include '{MAIN_CONF}'")
+}
+
 fn with_include_last(text: &str) -> String {
-    let include = format!("include '{MAIN_CONF}'");
+    let include = our_line();
     let mut kept: String =
         text.lines().filter(|line| line.trim() != include).map(|line| format!("{line}\n")).collect();
     kept.push_str(&include);
@@ -70,6 +89,14 @@ mod tests {
         let appended = format!("{once}fsync = off\n");
         assert_eq!(with_include_last(&appended), "port = 1\nfsync = off\ninclude 'tanist.conf'\n");
         assert_eq!(with_include_last("port = 1"), "port = 1\ninclude 'tanist.conf'\n");
+    }
+
+    #[test]
+    fn we_are_overruled_by_what_is_ours_or_may_hold_it() {
+        let ours = with_include_last("synchronous_standby_names = ''\n");
+        let behind = ["", "work_mem = 64", "# port = 1", "Synchronous_Standby_Names=''", "include_dir 'd'"];
+        assert_eq!(behind.map(|line| overrules(&format!("{ours}{line}"))), [false, false, false, true, true]);
+        assert_eq!(["work_mem = 64", ""].map(overrules), [true, false]);
     }
 
     #[test]

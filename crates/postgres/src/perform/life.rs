@@ -37,6 +37,9 @@ pub const LOOK: Duration = Duration::from_millis(4);
 
 const SIGINT: i32 = 2;
 
+/// A file that stays the same for so long is whole: half of one must not be put in its place.
+const WRITTEN_AFTER: Duration = Duration::from_millis(100);
+
 impl Hands {
     /// Whether there is a data directory at all.
     #[must_use]
@@ -271,7 +274,7 @@ impl Hands {
         }))
     }
 
-    /// Takes back what ALTER SYSTEM has set of ours since the last look, and has a
+    /// Takes back what ALTER SYSTEM or `postgresql.conf` has set of ours, and has a
     /// running server read its settings again. Returns whether there was anything to
     /// do, also when only the reload was missing.
     ///
@@ -281,7 +284,27 @@ impl Hands {
         if include::strip_overrides(&self.site.dir, self.site.run_as)? {
             self.reload_owed.store(true, Ordering::Release);
         }
-        self.reload_if_owed().await
+        let stripped = self.reload_if_owed().await?;
+        self.keep_last_word().await?;
+        Ok(self.reload_if_owed().await? || stripped)
+    }
+
+    /// A server that is down gets it with its start, and its directory may be half made.
+    async fn keep_last_word(&self) -> Result<()> {
+        let Some(text) = include::overruling(&self.site.dir)? else { return Ok(()) };
+        tokio::time::sleep(WRITTEN_AFTER).await;
+        let busy = || Error::NotReady("its settings are being written".to_string());
+        let _held = self.configuring.try_lock().map_err(|_| busy())?;
+        if self.site.guard.status().await?.postmaster.is_none() {
+            return Ok(());
+        }
+        if include::overruling(&self.site.dir)? != Some(text) {
+            return Err(busy());
+        }
+        tracing::warn!("postgresql.conf overrode settings of ours; our include is its last line again");
+        include::include_ours_last(&self.site.dir, self.site.run_as)?;
+        self.reload_owed.store(true, Ordering::Release);
+        Ok(())
     }
 
     /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
