@@ -25,10 +25,7 @@ use crate::transport::{USER_TIMEOUT, unreachable_at};
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
 /// A subscriber is told the newest picture at least this often, changed or not.
-pub const KEEP_ALIVE: Duration = Duration::from_millis(333);
-/// What is not urgent goes along with a heartbeat so long after the last word, as the agent is awake anyhow: a
-/// picture that differs with each, the same again with every second.
-const ALONG: (Duration, Duration) = (Duration::from_millis(125), Duration::from_millis(250));
+pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// A picture that nobody has confirmed for so long is not told again.
 pub const PICTURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Questions for leases that may wait for this agent to look at them; more are lost, and asked again.
@@ -114,12 +111,13 @@ impl Subscribers {
         (Subscribers(Arc::new(Inner { newest, present, next, asks, answers })), asked)
     }
 
-    /// The newest picture: told at once if it is urgent, else as `ALONG` says, or with the next keep-alive.
+    /// The newest picture: told at once if it is urgent, else with the next keep-alive. One that is half due
+    /// goes now, as the agent is awake anyhow.
     pub fn publish(&self, body: Bytes, urgent: bool) {
         self.0.newest.send_if_modified(|newest| {
             let at = Instant::now();
-            let waits = |old: &&Picture| at - old.told < if old.body == body { ALONG.1 } else { ALONG.0 };
-            let lately = newest.as_ref().filter(|old| !urgent && waits(old)).map(|old| old.told);
+            let lately =
+                newest.as_ref().map(|old| old.told).filter(|told| !urgent && at - *told < KEEP_ALIVE / 2);
             *newest = Some(Picture { body, at, told: lately.unwrap_or(at) });
             lately.is_none()
         });

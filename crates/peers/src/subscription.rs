@@ -14,7 +14,7 @@ use crate::frame::{self, Frame, Kind};
 use crate::identity::Identity;
 use crate::transport::{CONNECT_LIMIT, TlsStream, USER_TIMEOUT, connect, unreachable_at};
 
-/// An agent that told nothing for so long is lost: three keep-alives.
+/// An agent that told nothing for so long is lost: four keep-alives.
 pub const SILENCE: Duration = Duration::from_secs(1);
 
 /// What an agent says to a subscriber.

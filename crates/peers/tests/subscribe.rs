@@ -223,5 +223,5 @@ async fn subscribers_are_bounded() {
     subscribers.publish(Bytes::from("picture"), true);
     let told = hearing.next().await;
     assert!(matches!(told, Err(PeersError::Unreachable { .. })), "{told:?}");
-    assert!(KEEP_ALIVE * 3 <= peers::subscription::SILENCE);
+    assert!(KEEP_ALIVE * 4 <= peers::subscription::SILENCE);
 }

@@ -1,7 +1,7 @@
 //! Whether a server can still be reached, when its agent is not heard any more.
 //!
 //! A link that is cut says nothing: TCP finds out after seconds. The agents push every
-//! 333 ms at least; one that has been silent for `SILENCE` makes us knock at its server.
+//! 250 ms; one that has been silent for `SILENCE` makes us knock at its server.
 //!
 //! ```text
 //!   agent speaks ────────────────────────────────▶ reached
@@ -25,7 +25,7 @@ use crate::login;
 use crate::reactor::Reactor;
 use route::merge::Merged;
 
-/// An agent that was heard less long ago is not asked after: a push that TCP sends again (200 ms) is in time.
+/// An agent that was heard less long ago is not asked after: it has missed one push at most.
 pub const SILENCE: Duration = Duration::from_millis(550);
 /// A server that does not answer for so long can't be reached. Nothing on the way takes so long but a cut link.
 pub const KNOCK_LIMIT: Duration = Duration::from_millis(400);

@@ -20,7 +20,7 @@ use cluster::state::Phase;
 
 use crate::routes::{Opening, RouteMember, Routes};
 
-/// A word that is older says nothing about now: its agent has missed three keep-alives.
+/// A word that is older says nothing about now: its agent has missed four keep-alives.
 pub const WORD_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The newest word of one agent.

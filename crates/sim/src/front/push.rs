@@ -14,7 +14,7 @@ use crate::world::{What, World};
 use super::Due;
 
 /// Between two words of an agent to which nothing has changed.
-const KEEP_ALIVE: Us = ms(333);
+const KEEP_ALIVE: Us = ms(250);
 /// Longest that a hand-over waits for proxies (`routing::DRAIN_LIMIT`).
 const DRAIN_LIMIT: Us = ms(1000);
 
