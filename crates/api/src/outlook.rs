@@ -36,6 +36,14 @@ pub struct Outlook {
     pub words: String,
 }
 
+impl Outlook {
+    /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420).
+    pub(crate) fn unknown() -> Outlook {
+        let words = "What a failure would cost can't be told: the leader's server does not run as agreed.";
+        Outlook { words: words.to_string(), ..Outlook::default() }
+    }
+}
+
 /// What counts for it.
 struct Margin {
     /// Who may acknowledge, how many must, and who does.

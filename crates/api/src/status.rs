@@ -196,6 +196,8 @@ fn of_members(
     problems.extend(baseless.then(one_copy));
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
+    let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());
+    let foresee = |leads| if troubled { Outlook::unknown() } else { outlook(state, leads, heard) };
     let status = Status {
         cluster: state.cluster.clone(),
         term: state.ctl.term.0,
@@ -217,7 +219,7 @@ fn of_members(
         waiting,
         members,
         problems,
-        outlook: leads.filter(|_| writable).map(|l| outlook(state, l, heard)).unwrap_or_default(),
+        outlook: leads.filter(|_| writable).map(foresee).unwrap_or_default(),
         restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
         plans: planned(state),
         etcd: etcd.cloned(),
@@ -348,7 +350,7 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::report::{Leading, StandbyProgress};
+    use cluster::report::{Leading, ServerReport, StandbyProgress};
     use cluster::{ActiveRule, Rule, Term};
     use std::collections::BTreeSet;
 
@@ -363,6 +365,11 @@ mod tests {
     }
 
     fn said_with(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
+        let (state, reports) = led(replies);
+        status(&state, &reports, None, etcd)
+    }
+
+    fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)>) {
         let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
         let mut state = ClusterState::default();
         (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
@@ -381,7 +388,7 @@ mod tests {
         let standbys = replies.iter().map(row).collect();
         let leading = Leading { writable: true, standbys, ..Leading::default() };
         let report = Report { leading: Some(leading), ..Report::first(id("n1")) };
-        status(&state, &BTreeMap::from([(id("n1").node, (report, 0))]), None, etcd)
+        (state, BTreeMap::from([(id("n1").node, (report, 0))]))
     }
 
     #[test]
@@ -416,6 +423,17 @@ mod tests {
         assert!(heard.starts_with("no writes are taken: n1 leads"), "{heard}");
         let silent = first(BTreeMap::new());
         assert!(silent.starts_with("whether writes are taken is not known"), "{silent}");
+    }
+
+    #[test]
+    fn nothing_is_promised_of_a_leader_that_runs_by_another_rule() {
+        let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
+        state.members.insert(id("n1").node, Member { incarnation: 1, ..Member::default() });
+        assert_ne!(status(&state, &reports, None, None).outlook, Outlook::unknown());
+        let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
+        reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
+        let said = status(&state, &reports, None, None);
+        assert!(said.problems[0].what.contains("TAN0420") && said.outlook == Outlook::unknown(), "{said:?}");
     }
 
     #[test]

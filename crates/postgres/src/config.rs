@@ -3,8 +3,8 @@
 //! ```text
 //! postgresql.conf          the distribution's and the operator's text, and as its LAST line:
 //!   tanist.conf            defaults, cluster-wide parameters, then what Tanist insists on
-//!     tanist.sync.conf     synchronous_standby_names, and whom logical slots wait for
 //!     tanist.upstream.conf primary_conninfo and its kin (on PostgreSQL 11: recovery.conf)
+//!     tanist.sync.conf     synchronous_standby_names, and whom logical slots wait for
 //! postgresql.auto.conf     ALTER SYSTEM; read after all that, so our names are taken out of it
 //! ```
 //!
@@ -137,10 +137,12 @@ impl ServerConfig {
                 text.push_str(&setting_line(&name, &value));
             }
         }
-        text.push_str(&format!("\ninclude '{SYNC_CONF}'\n"));
+        text.push('\n');
         if differences.standby_signal {
             text.push_str(&format!("include '{UPSTREAM_CONF}'\n"));
         }
+        // Last, so that whatever overrides the rule stands in a file that a leader may write anew.
+        text.push_str(&format!("include '{SYNC_CONF}'\n"));
         text
     }
 
@@ -267,7 +269,7 @@ pub(crate) mod tests {
             let text = config.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true });
             let user = text.find(r"application_name = 'it''s \\ here'").unwrap();
             assert!(user < text.find("restart_after_crash = 'off'").unwrap());
-            assert!(text.find("include 'tanist.sync.conf'").is_some());
+            assert!(text.ends_with("include 'tanist.sync.conf'\n"));
             assert_eq!(text.contains("include 'tanist.upstream.conf'"), row.major >= 12);
             assert_eq!(text.contains("wal_keep_size"), row.major >= 13, "{}", row.major);
             assert_eq!(text.contains("wal_keep_segments"), row.major < 13, "{}", row.major);

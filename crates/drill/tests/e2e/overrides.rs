@@ -20,6 +20,8 @@ fn the_commit_rule_outlasts_edits_of_the_servers_files() {
             ("postgresql.auto.conf", appended),
             ("postgresql.conf", appended),
             ("postgresql.conf", from_a_template),
+            ("tanist.conf", appended),
+            ("tanist.sync.conf", appended),
         ] {
             let file = story.stage.plan.node_dir(&leader).join("pgdata").join(name);
             std::fs::write(&file, edit(std::fs::read_to_string(&file).unwrap())).unwrap();

@@ -32,7 +32,7 @@ impl Hands {
         drop(held);
         self.access_owed.store(false, Ordering::Release);
         if changed || again {
-            self.reload_owed.store(true, Ordering::Release);
+            self.owe_reload();
         }
         self.reload_if_owed().await.map(|_| ())
     }
@@ -41,6 +41,11 @@ impl Hands {
     #[must_use]
     pub fn owes_access(&self) -> bool {
         self.access_owed.load(Ordering::Acquire)
+    }
+
+    /// A file was put right that a running server has not read.
+    pub(super) fn owe_reload(&self) {
+        self.reload_owed.store(true, Ordering::Release);
     }
 
     /// Has a running server read its files, if it may not have read the newest. Returns

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
@@ -86,6 +85,7 @@ impl Hands {
         upstream::make_standby(dir, self.site.programs.differences, owner)?;
         // One that a killed server never saw would open the next without a term.
         durable::remove(&dir.conf(TRIGGER_FILE))?;
+        *self.in_force() = None;
         write_nobody(dir, owner)?;
         // What its WAL was written with binds a standby, whatever is agreed.
         let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
@@ -282,7 +282,7 @@ impl Hands {
     /// `File`, `Guard`, `NotReady` while the server starts: the next look does what is left.
     pub async fn take_back_overrides(&self) -> Result<bool> {
         if include::strip_overrides(&self.site.dir, self.site.run_as)? {
-            self.reload_owed.store(true, Ordering::Release);
+            self.owe_reload();
         }
         let stripped = self.reload_if_owed().await?;
         self.keep_last_word().await?;
@@ -303,7 +303,7 @@ impl Hands {
         }
         tracing::warn!("postgresql.conf overrode settings of ours; our include is its last line again");
         include::include_ours_last(&self.site.dir, self.site.run_as)?;
-        self.reload_owed.store(true, Ordering::Release);
+        self.owe_reload();
         Ok(())
     }
 

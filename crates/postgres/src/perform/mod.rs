@@ -5,6 +5,7 @@
 
 mod configure;
 mod failure;
+mod in_force;
 mod judge;
 mod life;
 mod limits;
@@ -80,6 +81,8 @@ pub struct Hands {
     /// The server may not have been told yet that settings of ours were put right on disk.
     /// Holds at first: an agent before this one may have died between the two.
     reload_owed: AtomicBool,
+    /// The commit rule that the server must run with.
+    in_force: Mutex<Option<in_force::InForce>>,
     /// Conversations that are kept: the probe's, and that about slots. Not one for both, as
     /// a server that is slow to make a slot would seem to hang.
     probing: tokio::sync::Mutex<Option<Sql>>,
@@ -132,6 +135,7 @@ impl Hands {
             still: Mutex::default(),
             failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),
+            in_force: Mutex::default(),
             answered: AtomicI32::new(0),
             probing: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),

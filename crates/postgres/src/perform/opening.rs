@@ -60,6 +60,7 @@ impl Hands {
         self.put_in_force(&order.rule).await?;
         if let Err(why) = validate(xid.parse().unwrap_or(0)).await {
             history::remove_placeholders(&pg_wal)?;
+            *self.in_force() = None;
             write_nobody(&self.site.dir, self.site.run_as)?;
             return Err(why);
         }
@@ -130,6 +131,7 @@ impl Hands {
     pub(super) async fn put_in_force(&self, rule: &Rule) -> Result<()> {
         let names = rule.to_setting();
         self.have_slots_of(rule).await?;
+        *self.in_force() = None;
         write_rule(&self.site.dir, rule, self.site.programs.differences, self.site.run_as)?;
         // Also when the file says so already: whoever wrote it may have died before it signalled.
         self.site.guard.signal(SIGHUP).await?;
@@ -145,7 +147,9 @@ impl Hands {
             tokio::time::sleep(LOOK).await;
         }
         // Forked after every child was signalled: the first may have been before (C-7).
-        self.sql().await.map(|_| ())
+        self.sql().await?;
+        self.note_in_force(rule);
+        Ok(())
     }
 
     async fn wait_promoted(&self, sql: &Sql) -> Result<()> {

@@ -37,6 +37,7 @@ pub struct Probe {
 const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
     (SELECT system_identifier FROM pg_control_system()) AS sysid, \
     current_setting('server_version_num') AS version, \
+    current_setting('synchronous_standby_names') AS rule, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END AS flushed, \
     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_lsn()) END AS file, \
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() END AS received, \
@@ -133,6 +134,7 @@ impl Hands {
             *kept = Some(sql);
         }
         let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
+        let ruled = self.in_force().clone();
         // Both in one question: each costs two processes a wake-up.
         let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
         let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
@@ -150,6 +152,10 @@ impl Hands {
             self.primary(row, standbys)
         };
         let mut probe = asked?;
+        if probe.leading.is_some() {
+            let overridden = self.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
+            probe.server.trouble = overridden.map(|why| why.to_string());
+        }
         probe.server.pending_restart = self.pending_restart(sql).await?;
         probe.server.pending_restart.extend(self.uncopied_slots());
         let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
