@@ -179,6 +179,8 @@ impl Tools {
             Action::Clone { leader, .. } => self.rebuild(leader, Rebuild::Clone).await?,
             Action::Track { term, address, deed } => self.track(*term, address, *deed).await?,
             Action::Checkpoint { .. } => {
+                // Here, not with the promotion: clients wait for that, and a new agent does this again.
+                self.hands.start_as_standby_next()?;
                 // Whoever clones from us waits for the checkpoint, and needs role and slot.
                 self.hands.ensure_roles().await?;
                 self.hands.keep_slots(&self.source.slots()).await?;

@@ -1,6 +1,10 @@
-//! Nobody switches quorum commit off by the way.
+//! Nobody switches quorum commit off, or opens a server, by the way.
 
-use crate::story::{Story, sql_beside, told, wait_until};
+use drill::fault;
+use postgres::RunAs;
+use postgres::command::{command, run};
+
+use crate::story::{Story, sql_beside, told, wait_until, wait_until_async};
 
 #[test]
 fn the_commit_rule_outlasts_edits_of_the_servers_files() {
@@ -29,6 +33,30 @@ fn the_commit_rule_outlasts_edits_of_the_servers_files() {
             wait_until(ruled, "the rule, in force again").await;
         }
         story.writes_flow().await;
+        story.end().await;
+    });
+}
+
+#[test]
+fn a_lost_leader_that_is_started_by_hand_takes_no_writes() {
+    told(async {
+        let story = Story::begin("by-hand", 3).await;
+        story.whole().await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        fault::kill_node(&story.stage, &leader);
+        story.next_term(term).await;
+        let dir = story.stage.plan.node_dir(&leader);
+        let pg_ctl = async |verb: &str| {
+            let args = [verb, "--wait", "--pgdata=pgdata", "--log=pgdata/by-hand.log"].map(String::from);
+            let program = story.stage.plan.pg_bin.join("pg_ctl");
+            run("pg_ctl", command(&program, &args, RunAs::for_server().unwrap(), &dir)).await
+        };
+        // Refused until the killed postmaster has been reaped.
+        wait_until_async(async || pg_ctl("start").await.is_ok(), "a start by hand").await;
+        let recovers = sql_beside(&story, &leader, "SELECT pg_is_in_recovery()");
+        pg_ctl("stop").await.unwrap();
+        assert_eq!(recovers.as_deref(), Ok("t"));
+        story.stage.start(&leader).unwrap();
         story.end().await;
     });
 }

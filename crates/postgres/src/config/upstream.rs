@@ -162,10 +162,34 @@ pub fn make_standby(dir: &NodeDir, differences: &Differences, owner: RunAs) -> R
     if differences.standby_signal {
         durable::replace_if_other(&dir.conf(standby_file(differences)), b"", owner)?;
     }
-    if !dir.conf(file_name(differences)).exists() {
+    if !dir.conf(file_name(differences)).exists() || is_promoted(dir, differences) {
         write(dir, None, differences, owner)?;
     }
     Ok(())
+}
+
+/// What that file begins with on a server that has left recovery. PostgreSQL reads it only at a start.
+const PROMOTED: &str = "# This server was promoted. Whoever starts it next starts a standby.\n";
+
+/// Puts back the file that a promotion has taken away (protocol 1.4): after a loss of power, `pg_ctl start`
+/// must not open a server that leads no more.
+///
+/// # Errors
+/// `File`.
+pub fn make_standby_again(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
+    let file = dir.conf(standby_file(differences));
+    if file.exists() {
+        return Ok(());
+    }
+    let settings = if differences.standby_signal { String::new() } else { text_for(dir, None, differences) };
+    durable::replace(&file, format!("{PROMOTED}{settings}").as_bytes(), owner)
+}
+
+/// Whether the server has left recovery since the last `make_standby`.
+#[must_use]
+pub fn is_promoted(dir: &NodeDir, differences: &Differences) -> bool {
+    let text = durable::read_if_there(&dir.conf(standby_file(differences)));
+    text.is_ok_and(|text| text.is_none_or(|text| text.starts_with(PROMOTED.as_bytes())))
 }
 
 /// The term of the leader that the settings on disk name; `None`: cut.
@@ -259,6 +283,23 @@ mod tests {
             assert_eq!(term_on_disk(&dir, row).unwrap(), Some(Term(12)), "{}", row.major);
             write(&dir, None, row, owner).unwrap();
             assert_eq!(term_on_disk(&dir, row).unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn a_promoted_server_is_told_from_a_standby_though_both_start_as_one() {
+        for row in &TABLE {
+            let (at, owner) = (tempfile::tempdir().unwrap(), RunAs::current());
+            let dir = NodeDir::new(at.path()).unwrap();
+            std::fs::create_dir(dir.pgdata()).unwrap();
+            let file = dir.conf(standby_file(row));
+            assert!(is_promoted(&dir, row));
+            make_standby_again(&dir, row, owner).unwrap();
+            assert!(is_promoted(&dir, row));
+            assert_eq!(std::fs::read_to_string(file).unwrap().contains("standby_mode"), row.major == 11);
+            make_standby(&dir, row, owner).unwrap();
+            make_standby_again(&dir, row, owner).unwrap();
+            assert!(!is_promoted(&dir, row) && is_on_disk(&dir, None, row).unwrap(), "{}", row.major);
         }
     }
 

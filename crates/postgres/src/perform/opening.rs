@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Rule, Timeline};
 
-use crate::config::{write_nobody, write_rule};
+use crate::config::{upstream, write_nobody, write_rule};
 use crate::error::{Error, Result};
 use crate::history::{self, Growth};
 use crate::perform::Hands;
@@ -73,6 +73,14 @@ impl Hands {
             Err(_) => self.kill_tree().await?,
         }
         verified
+    }
+
+    /// Has the next start of a promoted server be one of a standby, whoever makes it.
+    ///
+    /// # Errors
+    /// `File`.
+    pub fn start_as_standby_next(&self) -> Result<()> {
+        upstream::make_standby_again(&self.site.dir, self.site.programs.differences, self.site.run_as)
     }
 
     /// Beside what follows: only a standby that is behind needs it, and it asks again.

@@ -113,8 +113,8 @@ impl Hands {
     /// It lives and does not answer: what it was is all we know.
     fn unanswered(&self, pid: u32, why: &Error) -> Probe {
         let lineage = self.newest_lineage(Timeline(0)).unwrap_or_default();
-        let standby = self.site.dir.conf(upstream::standby_file(self.site.programs.differences)).exists();
-        let state = if standby { ServerState::Standby } else { ServerState::Primary };
+        let promoted = upstream::is_promoted(&self.site.dir, self.site.programs.differences);
+        let state = if promoted { ServerState::Primary } else { ServerState::Standby };
         let mut probe = trouble(state, pid, why.to_string());
         probe.server.lineage = lineage;
         probe

@@ -49,7 +49,7 @@ const FOR_AN_AGENT: [&str; 7] = [
     "wal_retrieve_retry_interval",
     "wal_sender_timeout",
 ];
-/// Files that say which role a server has.
+/// Files that say which role a server has. A leader has the first too, with other bytes than once it is fenced.
 const ROLE: [&str; 3] = ["standby.signal", SYNC_CONF, UPSTREAM_CONF];
 const ACCESS: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
 
