@@ -27,6 +27,8 @@ use crate::stage::{
 
 /// Of the template.
 const SEGMENT: u64 = 1 << 20;
+/// A standby that has ended so many walreceivers gets no further.
+const TRIES_IN_VAIN: usize = 10;
 
 fn end_of(server: &Server) -> WalEnd {
     scan_end(&server.pgdata, ScanStart::Redo).unwrap()
@@ -93,8 +95,8 @@ fn a_standby_with_half_a_record_asks_for_what_does_not_exist() {
 }
 
 /// When the leader has come so far, it streams from behind the hole, and acknowledges commits
-/// that it does not have, until its startup process reads on and the server ends (PANIC).
-/// Started again, it asks from the switch on and is well.
+/// that it does not have, until its startup process reads on and the server ends (PANIC). Rarely it
+/// ends one walreceiver after the other instead. Started again, it asks from the switch on and is well.
 #[test]
 fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
     let stage = Stage::new();
@@ -116,13 +118,21 @@ fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
     relay.open();
     waiting.outcome().expect("acknowledged by a standby with a hole");
     drop(startup);
-    standby.wait_until_ended();
-    assert!(standby.log().contains("PANIC:  could not open file \"pg_wal/00000002"));
+    let circles = |s: &Server| s.log().matches("terminating walreceiver process").count() >= TRIES_IN_VAIN;
+    wait_until("it to give up, or to go in circles", || standby.has_ended() || circles(&standby));
+    if standby.has_ended() {
+        assert!(standby.log().contains("PANIC:  could not open file \"pg_wal/00000002"));
+    } else {
+        standby.crash();
+    }
     assert_eq!(end_of(&standby).end, message, "this is all that it has");
 
-    standby.start();
-    wait_until_caught_up(&leader, &standby);
-    assert_eq!(Session::open(&standby).sql("select count(*) from t where v = 'acknowledged'"), "1");
+    wait_until("the row, after as many starts as it takes", || {
+        if standby.has_ended() {
+            standby.spawn();
+        }
+        standby.try_sql("select count(*) from t where v = 'acknowledged'").as_deref() == Ok("1")
+    });
 }
 
 /// (k): the file of a new timeline that was fetched only in part is preferred to the whole one

@@ -208,8 +208,13 @@ impl Server {
 
     /// For its postmaster to end, and reaps it.
     pub fn wait_until_ended(&mut self) {
-        let mut child = self.running.take().unwrap();
-        wait_until("the server to end", || child.try_wait().unwrap().is_some());
+        wait_until("the server to end", || self.has_ended());
+    }
+
+    /// Reaps one that has. One that has not is stopped, and shows its log, when a test fails.
+    pub fn has_ended(&mut self) -> bool {
+        self.running.take_if(|child| child.try_wait().unwrap().is_some());
+        self.running.is_none()
     }
 
     pub fn promote(&self) {
