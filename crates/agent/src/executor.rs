@@ -213,6 +213,10 @@ impl Tools {
         }
         // Beside the proof, which may come any moment and is not kept waiting by a slow disk.
         let mending = async {
+            // The term may not open for long, and this host may lose its power meanwhile.
+            if let Err(why) = self.hands.start_as_standby_next() {
+                tracing::warn!(%why, "a start by hand would open this server");
+            }
             if let Err(why) = self.hands.ensure_roles().await {
                 tracing::warn!(%why, "our roles could not be put right");
             }

@@ -1,10 +1,16 @@
 //! Nobody switches quorum commit off, or opens a server, by the way.
 
 use drill::fault;
+use drill::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};
 
 use crate::story::{Story, sql_beside, told, wait_until, wait_until_async};
+
+fn edit_file(story: &Story, node: &PlannedNode, name: &str, edit: fn(String) -> String) {
+    let file = story.stage.plan.node_dir(node).join("pgdata").join(name);
+    std::fs::write(&file, edit(std::fs::read_to_string(&file).unwrap())).unwrap();
+}
 
 #[test]
 fn the_commit_rule_outlasts_edits_of_the_servers_files() {
@@ -27,11 +33,15 @@ fn the_commit_rule_outlasts_edits_of_the_servers_files() {
             ("tanist.conf", appended),
             ("tanist.sync.conf", appended),
         ] {
-            let file = story.stage.plan.node_dir(&leader).join("pgdata").join(name);
-            std::fs::write(&file, edit(std::fs::read_to_string(&file).unwrap())).unwrap();
+            edit_file(&story, &leader, name, edit);
             sql("SELECT pg_reload_conf()");
             wait_until(ruled, "the rule, in force again").await;
         }
+        // Nobody reloads these but the next leader, for its promotion.
+        for node in story.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
+            edit_file(&story, node, "tanist.conf", appended);
+        }
+        story.hand_over().await;
         story.writes_flow().await;
         story.end().await;
     });

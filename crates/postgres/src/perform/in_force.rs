@@ -9,8 +9,9 @@ use std::sync::{MutexGuard, PoisonError};
 
 use cluster::Rule;
 
-use crate::config::write_rule;
+use crate::config::{write_nobody, write_rule};
 use crate::error::{Error, Result};
+use crate::layout::NodeDir;
 use crate::perform::Hands;
 
 /// The rule that `tanist.sync.conf` was last given, once the server was seen to run with it.
@@ -22,9 +23,18 @@ pub(super) struct InForce {
 }
 
 impl Hands {
-    /// Set to `None` before that file is written, so that no older rule is ever written over a newer.
     pub(super) fn in_force(&self) -> MutexGuard<'_, Option<InForce>> {
         self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
+    /// writes an older rule over this one.
+    pub(super) fn write_names(&self, dir: &NodeDir, rule: Option<&Rule>) -> Result<bool> {
+        *self.in_force() = None;
+        match rule {
+            Some(rule) => write_rule(dir, rule, self.site.programs.differences, self.site.run_as),
+            None => write_nobody(dir, self.site.run_as),
+        }
     }
 
     pub(super) fn note_in_force(&self, rule: &Rule) {
@@ -44,20 +54,17 @@ impl Hands {
         if !before.overridden {
             tracing::error!("{trouble}: our files are written anew");
         }
-        if let Err(why) = self.write_anew(!before.overridden).await {
+        if let Err(why) = self.write_anew().await {
             tracing::debug!(%why, "the commit rule is not put back yet");
         }
         Some(trouble)
     }
 
-    /// Where no file of ours differs, one reload is tried: the edit may have been undone without one.
-    async fn write_anew(&self, reload: bool) -> Result<()> {
-        let site = &self.site;
-        let write = |now: &InForce| write_rule(&site.dir, &now.rule, site.programs.differences, site.run_as);
-        let differed = self.in_force().as_ref().map_or(Ok(false), write)?;
-        if differed || reload {
-            self.owe_reload();
+    /// Reloads also where no file differs: the edit may have been undone without a reload.
+    async fn write_anew(&self) -> Result<()> {
+        if let Some(now) = &*self.in_force() {
+            write_rule(&self.site.dir, &now.rule, self.site.programs.differences, self.site.run_as)?;
         }
-        self.keep_configured(false).await
+        self.keep_configured(true).await
     }
 }

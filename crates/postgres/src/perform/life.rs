@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::command::{ENVIRONMENT, command, run};
 use crate::config::include;
 use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{ServerConfig, upstream, write_nobody};
+use crate::config::{ServerConfig, upstream};
 use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
@@ -85,8 +85,7 @@ impl Hands {
         upstream::make_standby(dir, self.site.programs.differences, owner)?;
         // One that a killed server never saw would open the next without a term.
         durable::remove(&dir.conf(TRIGGER_FILE))?;
-        *self.in_force() = None;
-        write_nobody(dir, owner)?;
+        self.write_names(dir, None)?;
         // What its WAL was written with binds a standby, whatever is agreed.
         let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
         let config = ServerConfig { floor, ..self.config() };

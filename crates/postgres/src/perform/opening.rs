@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Rule, Timeline};
 
-use crate::config::{upstream, write_nobody, write_rule};
+use crate::config::upstream;
 use crate::error::{Error, Result};
 use crate::history::{self, Growth};
 use crate::perform::Hands;
@@ -18,6 +18,8 @@ pub const REPLAY_LIMIT: Duration = Duration::from_secs(300);
 pub const PROMOTE_LIMIT: Duration = Duration::from_secs(30);
 /// Longest that a reload may take to be seen by new connections.
 pub const RELOAD_LIMIT: Duration = Duration::from_secs(5);
+/// One that is not seen after so long may be overridden; mostly it takes milliseconds.
+const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
 
 const SIGHUP: i32 = 1;
 
@@ -60,8 +62,7 @@ impl Hands {
         self.put_in_force(&order.rule).await?;
         if let Err(why) = validate(xid.parse().unwrap_or(0)).await {
             history::remove_placeholders(&pg_wal)?;
-            *self.in_force() = None;
-            write_nobody(&self.site.dir, self.site.run_as)?;
+            self.write_names(&self.site.dir, None)?;
             return Err(why);
         }
         self.ask_for_promotion(way, &sql).await?;
@@ -139,11 +140,10 @@ impl Hands {
     pub(super) async fn put_in_force(&self, rule: &Rule) -> Result<()> {
         let names = rule.to_setting();
         self.have_slots_of(rule).await?;
-        *self.in_force() = None;
-        write_rule(&self.site.dir, rule, self.site.programs.differences, self.site.run_as)?;
+        self.write_names(&self.site.dir, Some(rule))?;
         // Also when the file says so already: whoever wrote it may have died before it signalled.
         self.site.guard.signal(SIGHUP).await?;
-        let began = Instant::now();
+        let (began, mut written_anew) = (Instant::now(), false);
         loop {
             let found = self.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;
             if found == names {
@@ -151,6 +151,10 @@ impl Hands {
             }
             if began.elapsed() > RELOAD_LIMIT {
                 return Err(Error::Overridden { name: "synchronous_standby_names", found });
+            }
+            // Our reload may have brought an edit of `tanist.conf` to life that lay there unread.
+            if began.elapsed() > OVERRIDDEN_AFTER && !written_anew {
+                written_anew = self.keep_configured(false).await.is_ok();
             }
             tokio::time::sleep(LOOK).await;
         }

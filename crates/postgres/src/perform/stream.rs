@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Term};
 
-use crate::config::{Upstream, upstream, write_nobody};
+use crate::config::{Upstream, upstream};
 use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
@@ -41,7 +41,7 @@ impl Hands {
         drop(self.feeding.lock());
         self.set_upstream(None).await?;
         // A promotion that was broken off left its rule there, which may wait for nobody (I10).
-        write_nobody(&self.site.dir, self.site.run_as)?;
+        self.write_names(&self.site.dir, None)?;
         if self.site.guard.status().await?.postmaster.is_none() {
             return Ok(());
         }

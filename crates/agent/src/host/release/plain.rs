@@ -257,7 +257,9 @@ impl Plain {
         for (name, text) in files {
             durable::replace(&self.conf.join(name), text.as_bytes(), self.owner)?;
         }
-        let mut stale = vec![MAIN_CONF, SYNC_CONF, UPSTREAM_CONF];
+        // In this order: a directory without `tanist.conf` is fit to be started (TAN0844).
+        let mut stale = Vec::from_iter((!self.said.standby).then_some("standby.signal"));
+        stale.extend([MAIN_CONF, SYNC_CONF, UPSTREAM_CONF]);
         if self.instance.is_some() {
             // Debian's psql reads the port there, for any user.
             for name in ["postgresql.conf", "start.conf"] {
@@ -267,7 +269,6 @@ impl Plain {
             }
             stale.extend(["postgresql.conf", "pg_hba.conf", "pg_ident.conf"]);
         }
-        stale.extend((!self.said.standby).then_some("standby.signal"));
         for file in
             stale.iter().map(|name| self.pgdata.join(name)).chain(self.server.unit.as_deref().map(drop_in))
         {
