@@ -5,8 +5,10 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -15,6 +17,9 @@ use tempfile::TempDir;
 
 /// Longest that one may take to listen.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Below those of a playground, and of outgoing connections: one of these could take the port of an etcd that is down.
+const PORTS: Range<u32> = 12_000..20_000;
 
 /// Certificates for clients and for etcd itself, PEM files.
 pub struct Tls<'a> {
@@ -45,13 +50,11 @@ pub fn is_there(test: &str) -> bool {
 }
 
 impl Etcd {
-    /// A cluster of `count`, which elects its leader fast.
+    /// A cluster of `count`, which elects its leader fast. Returns when all listen.
     pub fn start(count: usize, tls: Option<&Tls>) -> Etcd {
         let root = tempfile::tempdir_in("/var/tmp").unwrap();
-        // Held until all are chosen, so that they differ.
-        let doors: Vec<TcpListener> =
-            (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let port = |i: usize| doors[i].local_addr().unwrap().port();
+        let ports: Vec<u16> = (0..2 * count).map(|_| free_port()).collect();
+        let port = |i: usize| ports[i];
         let scheme = if tls.is_some() { "https" } else { "http" };
         let peer = |i: usize| format!("http://127.0.0.1:{}", port(2 * i));
         let url = |i: usize| format!("{scheme}://127.0.0.1:{}", port(2 * i + 1));
@@ -80,9 +83,9 @@ impl Etcd {
             Member { url: url(i), arguments, running: None }
         };
         let members = (0..count).map(member).collect();
-        drop(doors);
         let mut etcd = Etcd { members, root };
         (0..count).for_each(|i| etcd.run(i));
+        (0..count).for_each(|i| drop(wait_until_connected(&format!("127.0.0.1:{}", port(2 * i + 1)))));
         etcd
     }
 
@@ -137,6 +140,14 @@ impl Drop for Etcd {
     fn drop(&mut self) {
         (0..self.members.len()).for_each(|i| self.kill(i));
     }
+}
+
+/// One that nobody listens on, and that no other test of this process was given.
+fn free_port() -> u16 {
+    static GIVEN: AtomicU32 = AtomicU32::new(0);
+    let next = |_| std::process::id() * 97 + GIVEN.fetch_add(1, Ordering::Relaxed);
+    let mut ports = PORTS.map(next).map(|n| (PORTS.start + n % (PORTS.end - PORTS.start)) as u16);
+    ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a free port")
 }
 
 /// Another address of the etcd at `url`, where each login outlasts a try: what a high `--bcrypt-cost`
