@@ -66,6 +66,8 @@ def multi_az_instances_and_clusters_fail_over(stage):
     wait_until("the cluster", lambda: rds.describe_db_clusters()["DBClusters"][0]["Status"] == "available")
     reader = names(tanist("rds status trio --json"))[-1]
     assert fake.sql(reader, "SELECT pg_is_in_recovery()") == [(True,)]
+    streams = "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'"
+    wait_until("the reader to stream", lambda: fake.sql(reader, streams) == [(1,)])
     tanist(f"rds failover trio --to {reader} --yes", f"{reader} is the writer")
     assert fake.sql(reader, "SELECT pg_is_in_recovery()") == [(False,)]
 

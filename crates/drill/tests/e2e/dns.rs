@@ -1,7 +1,7 @@
 //! Clients that ask the DNS who leads, with `dig` as the distribution has it.
 
 use std::fs::{self, Permissions};
-use std::net::{TcpListener, UdpSocket};
+use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +14,7 @@ use crate::story::{Story, told, wait_until};
 /// A port that is free for both.
 fn free_port() -> u16 {
     loop {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = drill::layout::free_port().unwrap();
         if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }

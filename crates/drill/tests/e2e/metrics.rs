@@ -12,7 +12,7 @@ use drill::layout::PlannedNode;
 use postgres::guard::tree;
 use serde_json::Value;
 
-use crate::story::{Story, binary, sql_beside, told, wait_until};
+use crate::story::{Story, binary, sql_beside, told, wait_until, wait_until_async};
 
 /// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -78,9 +78,14 @@ fn the_dashboard_asks_what_prometheus_understands() {
 }
 
 /// Roles, streams and slots are the leader's and the standbys' own, on every page.
-fn check_pages(story: &Story, leader: &PlannedNode) {
+async fn check_pages(story: &Story, leader: &PlannedNode) {
     for node in &story.stage.plan.nodes {
-        let page = scrape(node, "text/plain");
+        let mut page = String::new();
+        let whole = || {
+            page = scrape(node, "text/plain");
+            tells_of_its_server(&page)
+        };
+        wait_until(whole, "a scrape that the server was in time for").await;
         let leads = node.name == leader.name;
         for (series, there) in [
             ("role=\"leader\"} 1", leads),
@@ -121,12 +126,12 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
         let first = story.leader().await;
         wait_until(|| is_asked_in(&story, &first, 1), "a login before the first scrape").await;
         wait_until_all_stream(&story, &first).await;
-        check_pages(&story, &first);
+        check_pages(&story, &first).await;
         story.hand_over().await;
         story.whole().await;
         let second = story.leader().await;
         wait_until_all_stream(&story, &second).await;
-        check_pages(&story, &second);
+        check_pages(&story, &second).await;
         let page = scrape(&first, "*/*");
         let change = format!("reason=\"planned\",from=\"{}\",to=\"{}\"", first.name, second.name);
         assert!(has(&page, &change), "{change} is not in {page}");
@@ -141,8 +146,9 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
 async fn hangs(story: &Story, node: &PlannedNode) {
     let pgdata = story.stage.plan.node_dir(node).join("pgdata");
     let client = api::Client { urls: vec![format!("http://{}:{}", node.address, node.api)], token: None };
-    let before: Vitals = client.get("/v1/vitals").await.unwrap();
-    assert!(before.server.is_some_and(|s| s.in_recovery && s.commits > 0), "it is a standby and answers");
+    let server = async || client.get::<Vitals>("/v1/vitals").await.unwrap().server;
+    let answers = async || server().await.is_some_and(|s| s.in_recovery && s.commits > 0);
+    wait_until_async(answers, "a standby that answers").await;
     let frozen = freeze(&tree::pids(&pgdata));
     wait_until(|| !up(node), "a server that is missed").await;
     let page = scrape(node, "*/*");
@@ -172,7 +178,10 @@ async fn fills_up(story: &Story, node: &PlannedNode) {
 }
 
 fn up(node: &PlannedNode) -> bool {
-    let page = scrape(node, "*/*");
+    tells_of_its_server(&scrape(node, "*/*"))
+}
+
+fn tells_of_its_server(page: &str) -> bool {
     page.lines().any(|l| l.starts_with("tanist_postgres_up{") && l.ends_with(" 1"))
 }
 

@@ -6,7 +6,7 @@ use drill::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{Story, told};
+use crate::story::{Story, sql_beside, told, wait_until};
 
 async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -23,6 +23,9 @@ async fn user(story: &Story, name: &str) -> (String, String) {
     ))
     .await
     .unwrap();
+    let known = format!("SELECT count(*) FROM pg_db_role_setting WHERE setrole = to_regrole('{name}')");
+    let has = |node| sql_beside(story, node, &known).as_deref() == Ok("1");
+    wait_until(|| story.stage.plan.data_nodes().all(has), "the user on every replica").await;
     let of = |url: &str| {
         let (_, host) = url.split_once('@').unwrap();
         format!("postgresql://{name}:secret@{host}")
@@ -45,7 +48,7 @@ async fn read_on(url: String, stop: watch::Receiver<bool>) -> (u32, u32) {
 
 async fn logins_at(story: &Story, node: &PlannedNode, user: &str) -> i64 {
     let text = format!("SELECT count(*) FROM pg_stat_activity WHERE usename = '{user}'");
-    crate::story::sql_beside(story, node, &text).unwrap().parse().unwrap()
+    sql_beside(story, node, &text).unwrap().parse().unwrap()
 }
 
 #[test]
@@ -95,7 +98,7 @@ fn nothing_reaches_a_demoted_leader_that_lives_on() {
         assert_eq!(pids.len(), 2);
         let frozen = freeze(&pids);
         story.next_term(term).await;
-        let direct = crate::story::sql_beside(&story, &leader, "SELECT pg_is_in_recovery()");
+        let direct = sql_beside(&story, &leader, "SELECT pg_is_in_recovery()");
         assert_eq!(direct.unwrap(), "f", "it believes that it leads");
         asker.batch_execute("SELECT 1").await.unwrap();
         let (_, from) = logged(&story, &leader, "was it here?", 0);

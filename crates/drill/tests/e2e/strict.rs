@@ -2,7 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use drill::fault::process::{Target, find, freeze};
@@ -18,7 +18,7 @@ async fn client(url: &str) -> Client {
 
 /// The story's proxy, begun anew with strict reads: where its figures are.
 fn begin_strictly(story: &Story) -> u16 {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = drill::layout::free_port().unwrap();
     let mut file = OpenOptions::new().append(true).open(story.stage.plan.dir.join("proxy.toml")).unwrap();
     write!(file, "read_consistency = \"strict\"\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n").unwrap();
     story.stage.stop_proxy();
