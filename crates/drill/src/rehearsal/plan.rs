@@ -16,6 +16,8 @@ use super::error::DrillError;
 pub const CLIENTS_MAX: u32 = 1000;
 /// Longest that one fault may last: a guard ends any that lasts longer.
 pub const FAULT_S_MAX: f64 = 60.0;
+/// Shortest that a killed node is away, in seconds.
+const DOWN_S_MIN: f64 = 2.0;
 /// Longest that anything else in a plan may take, in seconds.
 pub const TIME_S_MAX: f64 = 86_400.0;
 /// Most steps.
@@ -177,10 +179,12 @@ impl Step {
         self.name.clone().unwrap_or_else(|| self.fault.to_string())
     }
 
-    /// How long the fault lasts.
+    /// How long the fault lasts; a killed node stays away for two seconds at least.
     #[must_use]
     pub fn lasts(&self) -> Duration {
-        Duration::from_secs_f64(self.for_s)
+        // Its start is ordered before it is killed, and must not come first.
+        let least = if self.fault == Fault::KillNode { DOWN_S_MIN } else { 0.0 };
+        Duration::from_secs_f64(self.for_s.max(least))
     }
 
     /// Whether it would do what it says.

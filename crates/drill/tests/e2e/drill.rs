@@ -17,7 +17,8 @@ use crate::story::{PATIENCE, binary, options, told, turn, wait_until};
 
 const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\n\
     [[step]]\nfault = 'switchover'\ncalm_s = 0.5\n\
-    [[step]]\nname = 'postmaster'\nfault = 'kill-postmaster'\ncalm_s = 0.5\n";
+    [[step]]\nname = 'postmaster'\nfault = 'kill-postmaster'\ncalm_s = 0.5\n\
+    [[step]]\nfault = 'kill-node'\non = 'standby'\ncalm_s = 0\n";
 /// Longer than a test would wait: only the drill's silence ends it in time.
 const FROZEN: &str =
     "name = 'frozen'\n[[step]]\nfault = 'freeze-postmaster'\non = 'standby'\nfor_s = 60\ncalm_s = 0\n";
