@@ -177,7 +177,7 @@ fn router(desk: Desk) -> Router {
         .route("/ui/{file}", get(ui::file))
         .route("/v1/vitals", get(figures::vitals))
         .route("/metrics", get(figures::metrics))
-        .route("/v1/drill", get(drill::notice).put(drill::pin))
+        .route("/v1/drill", get(drill::notice).put(drill::pin).post(drill::claim))
         .route("/v1/drill/fault", post(drill::fault))
         .route("/v1/drill/faults", get(drill::abilities));
     patroni::health_checks(router)

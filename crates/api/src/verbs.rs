@@ -153,7 +153,7 @@ impl Fault {
 }
 
 /// `PUT /v1/drill`: a running drill tells the agents what it does, once a second. `GET` gives it to whoever shows it;
-/// `null` when none runs.
+/// `null` when none runs. The first is sent by `POST`, which is refused while another drill runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Notice {

@@ -30,8 +30,39 @@ impl Board {
     /// The running drill, if there is one.
     pub(crate) fn read(&self) -> Option<Notice> {
         let pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pinned.as_ref().filter(|(_, at)| at.elapsed() < NOTICE_AGE_MAX).map(|(notice, _)| notice.clone())
+        fresh(&pinned).cloned()
     }
+
+    /// Pins `notice` unless another drill runs; else gives that one's plan.
+    fn claim(&self, notice: Notice) -> Result<(), String> {
+        let mut pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(other) = fresh(&pinned).filter(|other| other.verdict.is_none()) {
+            return Err(other.plan.clone());
+        }
+        *pinned = Some((notice, Instant::now()));
+        Ok(())
+    }
+}
+
+fn fresh(pinned: &Option<(Notice, Instant)>) -> Option<&Notice> {
+    pinned.as_ref().filter(|(_, at)| at.elapsed() < NOTICE_AGE_MAX).map(|(notice, _)| notice)
+}
+
+fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
+    serde_json::from_slice(bytes).map_err(|e| {
+        let what = format!("the request can't be read: {e}");
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
+    })
+}
+
+/// The first notice of a drill: of two that begin at once, one is refused.
+pub(super) async fn claim(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+    authorise(&desk, &headers)?;
+    desk.board.claim(notice_in(&bytes)?).map_err(|plan| {
+        let what = format!("another drill runs on this cluster ('{plan}')");
+        problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
+    })?;
+    Ok(Json(Done::default()).into_response())
 }
 
 pub(super) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
@@ -40,10 +71,7 @@ pub(super) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
 
 pub(super) async fn pin(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
-    let notice: Notice = serde_json::from_slice(&bytes).map_err(|e| {
-        let what = format!("the request can't be read: {e}");
-        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
-    })?;
+    let notice = notice_in(&bytes)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if desk.config.allow_drills {
         let _ = desk.guard.drill(notice.verdict.is_none()).await;

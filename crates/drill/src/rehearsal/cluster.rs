@@ -93,6 +93,18 @@ impl Cluster {
         Ok(Survey { status, abilities })
     }
 
+    /// From now on speaks to every agent that may hurt its host, whichever were named: a guard
+    /// that does not hear of the drill ends its fault.
+    pub fn meet(&mut self, survey: &Survey) {
+        let able = |m: &&MemberStatus| survey.abilities.get(&m.name).is_some_and(Result::is_ok);
+        for member in survey.status.members.iter().filter(able) {
+            let urls = self.only(member).urls;
+            if !urls.iter().all(|url| self.client.urls.contains(url)) {
+                self.client.urls.extend(urls);
+            }
+        }
+    }
+
     /// Logs in wherever the drill will: where clients write and read, and at every member.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use super::outcome::{LeftOut, Outcome, Played};
 use super::plan::{Fault, Plan, Step};
 use super::strike::{clear_away, prepare, strike};
 use super::traffic::Load;
-use super::watch::{Watch, tell_all};
+use super::watch::{Watch, claim, tell_all};
 use super::way::Way;
 
 /// Longest that a cluster may take to be whole after a fault.
@@ -55,8 +55,9 @@ pub enum Progress {
 ///
 /// # Errors
 /// Why it can't be.
-pub async fn ready(cluster: Cluster, mut plan: Plan, named: bool) -> Result<Stand, DrillError> {
+pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<Stand, DrillError> {
     let survey = cluster.survey().await?;
+    cluster.meet(&survey);
     let mut left_out = Vec::new();
     let unasked = "this destroys something on a cluster that is no playground; name the plan to have it done";
     plan.steps.retain(|step| {
@@ -89,13 +90,12 @@ pub async fn leave(cluster: &Cluster, table: &str) -> bool {
 pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Result<Outcome, DrillError> {
     let Stand { cluster, survey, plan, mut left_out, table } = stand;
     let way = Way::to(&cluster, table).map_err(DrillError::NoWrites)?;
-    let postgres = way.prepare().await.map_err(DrillError::NoWrites)?;
+    let (notice, postgres) = take_stage(&cluster, &plan, &way).await?;
     let began_cpu = cpu_time();
     let load = Load::start(&way, &plan.load);
     let began_ms = unix_ms();
-    let of = u32::try_from(plan.steps.len()).unwrap_or(u32::MAX);
-    let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
-    let watch = Watch::begin(&cluster, notice, load.began);
+    let of = notice.of;
+    let watch = Watch::begin(&cluster, Notice { began_ms, ..notice }, load.began);
     if let Err(why) = flows(&load).await {
         watch.end("broken off").await;
         way.clear_away().await;
@@ -142,6 +142,20 @@ pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Resu
     outcome.terms = watch.end(outcome.verdict).await;
     outcome.terms.retain(|look| look.at_ms <= outcome.took_ms);
     Ok(outcome)
+}
+
+/// Keeps other drills out, then makes the table. Gives what the agents were told, and the server's version.
+async fn take_stage(cluster: &Cluster, plan: &Plan, way: &Way) -> Result<(Notice, String), DrillError> {
+    let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), unix_ms());
+    let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
+    claim(&cluster.client, &notice).await?;
+    match way.prepare().await {
+        Ok(postgres) => Ok((notice, postgres)),
+        Err(why) => {
+            tell_all(&cluster.client, &Notice { verdict: Some("broken off".into()), ..notice }).await;
+            Err(DrillError::NoWrites(why))
+        }
+    }
 }
 
 /// One step, from the fault until the cluster is whole.

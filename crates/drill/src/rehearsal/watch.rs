@@ -3,11 +3,12 @@
 //!
 //! What guards have done for the drill ends when they hear nothing more of it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::Client;
 use api::verbs::{Done, Notice};
+use api::{Client, ClientError};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 
@@ -74,6 +75,22 @@ impl Watch {
         tell_all(&self.client, &notice).await;
         self.looks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
+}
+
+/// Makes the cluster this drill's. Agents are asked in one order, so of two drills that begin at once the
+/// first agent refuses one. One that is silent, or too old to know the question, has no say.
+///
+/// # Errors
+/// An agent's word that another drill runs.
+pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> {
+    for url in BTreeSet::from_iter(&client.urls) {
+        let one = Client { urls: vec![url.clone()], token: client.token.clone() };
+        match one.send::<Done>("POST", "/v1/drill", notice).await {
+            Err(ClientError::Refused(no)) if no.code == "TAN0728" => return Err(ClientError::Refused(no)),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Tells every agent at once.

@@ -128,14 +128,27 @@ async fn wait_until_there_is_a_table(client: &Client) {
     }
 }
 
-/// Ctrl-C: it ends at once, and its table with it.
+/// Of two that begin at once one runs. At Ctrl-C it ends at once, and its table with it.
 async fn broken_off(ground: &Ground) {
     let url = ground.stage.document().write_url;
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
     tokio::spawn(connection);
     let plan = ground.dir.join("calm.toml");
     std::fs::write(&plan, "name = 'calm'\n[load]\nduration_s = 600").unwrap();
-    let mut running = drill(&ground.dir, &[plan.to_str().unwrap()]).stdout(Stdio::null()).spawn().unwrap();
+    let begin = || {
+        let mut command = drill(&ground.dir, &[plan.to_str().unwrap()]);
+        command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let mut both = vec![begin(), begin()];
+    let mut ended = None;
+    let one_ends = || {
+        ended = both.iter_mut().position(|one| one.try_wait().unwrap().is_some());
+        ended.is_some()
+    };
+    wait_until(one_ends, "one of two drills to be refused").await;
+    let (code, _, why) = said(&both.remove(ended.unwrap()).wait_with_output().unwrap());
+    assert!(code == Some(1) && why.contains("TAN0728"), "{code:?} {why}");
+    let mut running = both.remove(0);
     wait_until_there_is_a_table(&client).await;
     kill(Pid::from_raw(running.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     assert_eq!((running.wait().unwrap().code(), tables(&client).await), (Some(1), 0));
