@@ -101,6 +101,7 @@ pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Resu
         way.clear_away().await;
         return Err(why);
     }
+    ramp_up(&load, &plan, tell).await;
     let (mut played, mut undone): (Vec<Played>, Vec<LeftOut>) = Default::default();
     let mut healed = true;
     for (i, step) in (1..).zip(&plan.steps) {
@@ -223,6 +224,16 @@ async fn flows(load: &Load) -> Result<(), DrillError> {
         tokio::time::sleep(LOOK).await;
     }
     Ok(())
+}
+
+/// Until all clients have come: the verdict speaks of the plan's whole load.
+async fn ramp_up(load: &Load, plan: &Plan, tell: &dyn Fn(&Progress)) {
+    let whole = load.began + Duration::from_secs_f64(plan.load.ramp_s);
+    if Instant::now() < whole {
+        tell(&Progress::Begins(load.began.elapsed(), "clients come one by one".to_string()));
+        tokio::time::sleep_until(whole.into()).await;
+        tell(&Progress::Ends(format!("{} are at work", plan.load.clients)));
+    }
 }
 
 /// Until the load has lasted and asked as much as the plan wants.

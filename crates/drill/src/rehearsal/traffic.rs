@@ -18,6 +18,8 @@ use super::way::{Line, SILENT, Way};
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 /// Before a client that could not connect tries again.
 const AGAIN: Duration = Duration::from_millis(50);
+/// Longest that a client which waits for its turn takes to see that the load is over.
+const STOP_SEEN: Duration = Duration::from_millis(500);
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,7 +154,11 @@ impl Asker {
         let (mut seq, mut known, mut share) = (0, 0, 0.0);
         let mut next = self.began + self.first;
         while !self.stop.load(Ordering::Relaxed) {
-            tokio::time::sleep_until(next.into()).await;
+            // At a low rate its turn may be minutes away, and the end of the drill sooner.
+            tokio::time::sleep_until(next.min(Instant::now() + STOP_SEEN).into()).await;
+            if Instant::now() < next {
+                continue;
+            }
             // Requests that an outage held up are not made up for: that would be another load.
             next = (next + self.every).max(Instant::now());
             share += self.read_share;

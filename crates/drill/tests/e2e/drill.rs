@@ -15,7 +15,7 @@ use tokio_postgres::{Client, NoTls};
 
 use crate::story::{PATIENCE, binary, options, told, turn, wait_until};
 
-const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\n\
+const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\nramp_s = 3\n\
     [[step]]\nfault = 'switchover'\ncalm_s = 0.5\n\
     [[step]]\nname = 'postmaster'\nfault = 'kill-postmaster'\ncalm_s = 0.5\n\
     [[step]]\nfault = 'kill-node'\non = 'standby'\ncalm_s = 0\n";
@@ -95,6 +95,7 @@ fn verdict(dir: &Path) {
     assert!(code == Some(0) && o["verdict"] == "pass", "{code:?} {why} {o}");
     assert!(o["acknowledged"].as_u64() > Some(0) && o["lost"] == 0 && o["healed"] == true, "{o}");
     assert!(o["gaps_ms"]["switchover"].is_u64() && o["gaps_ms"]["postmaster"].is_u64(), "{o}");
+    assert!(o["steps"][0]["at_ms"].as_u64() >= Some(3000), "a fault before all clients had come: {o}");
     assert_eq!(o["members"].as_array().map(Vec::len), Some(3));
     assert!(std::fs::read_to_string(&page).unwrap().contains("No acknowledged write was lost"));
     assert!(std::fs::read_to_string(&xml).unwrap().contains("failures=\"0\""));
