@@ -1,5 +1,6 @@
 //! `drill`: a failure on purpose, under load, and a verdict.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -76,6 +77,9 @@ pub struct Args {
     /// Write JUnit for a pipeline.
     #[arg(long, value_name = "FILE.xml")]
     junit: Option<PathBuf>,
+    /// Write every request with its fate, a line of JSON each.
+    #[arg(long, value_name = "FILE.jsonl")]
+    operations: Option<PathBuf>,
 }
 
 fn seconds_of(text: &str) -> Result<f64, String> {
@@ -100,13 +104,7 @@ pub async fn run(
         return Ok(ExitCode::SUCCESS);
     }
     let plan = wanted(args)?;
-    for path in args.report.iter().chain(&args.junit) {
-        report::can_be_written(path)?;
-    }
-    if let Some(path) = args.report.as_ref().filter(|path| args.junit.as_ref() == Some(path)) {
-        let (path, why) = (path.display().to_string(), "--junit names the same file".to_string());
-        return Err(DrillError::Report { path, why, so: "Nothing was touched; name another file" }.into());
-    }
+    can_be_written(args)?;
     let cluster = found(args, client).await?;
     let stand = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
@@ -158,13 +156,28 @@ async fn broken_off(cluster: &Cluster, table: &str) -> ExitCode {
 }
 
 fn write_down(args: &Args, outcome: &Outcome) -> Result<(), DrillError> {
-    if let Some(path) = &args.report {
-        report::write(path, &report::page(outcome))?;
-    }
-    if let Some(path) = &args.junit {
-        report::write(path, &report::junit(outcome))?;
+    files(args).try_for_each(|(path, text)| report::write(path, &text(outcome)))
+}
+
+fn can_be_written(args: &Args) -> Result<(), DrillError> {
+    let mut named = BTreeSet::new();
+    for (path, _) in files(args) {
+        report::can_be_written(path)?;
+        if !named.insert(path) {
+            let (path, why) = (path.display().to_string(), "two flags name the same file".to_string());
+            return Err(DrillError::Report { path, why, so: "Nothing was touched; name another file" });
+        }
     }
     Ok(())
+}
+
+type Text = fn(&Outcome) -> String;
+
+/// Those that are asked for, and what goes into each.
+fn files(args: &Args) -> impl Iterator<Item = (&Path, Text)> {
+    let all: [(_, Text); 3] =
+        [(&args.report, report::page), (&args.junit, report::junit), (&args.operations, report::operations)];
+    all.into_iter().filter_map(|(path, text)| Some((path.as_deref()?, text)))
 }
 
 fn list(json: bool) -> Result<()> {

@@ -114,6 +114,7 @@ pub fn assemble(
         away: away(&raw.requests, raw.took),
         slices: slices(&raw.requests, raw.took),
         members: raw.members,
+        requests: raw.requests,
         plan,
         close_ups,
         ..Outcome::default()

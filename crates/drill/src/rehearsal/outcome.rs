@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::figures::{Latency, Slice};
 use super::judge::{Held, Stale};
 use super::plan::{Plan, Step};
+use super::traffic::Request;
 use super::watch::Look;
 
 /// The document.
@@ -64,6 +65,9 @@ pub struct Outcome {
     /// Moments of acknowledged writes around each gap: for the drawing only.
     #[serde(skip)]
     pub close_ups: Vec<CloseUp>,
+    /// What clients were told: too many for this document.
+    #[serde(skip)]
+    pub requests: Vec<Request>,
 }
 
 /// Requests that were not answered as they should be.

@@ -89,8 +89,10 @@ fn refusals(dir: &Path) {
 fn verdict(dir: &Path) {
     let (plan, page, xml) = (dir.join("short.toml"), dir.join("report.html"), dir.join("junit.xml"));
     std::fs::write(&plan, SHORT).unwrap();
-    let paths = [&plan, &page, &xml].map(|p| p.to_str().unwrap());
-    let out = drill(dir, &[paths[0], "--report", paths[1], "--junit", paths[2]]).output().unwrap();
+    let lines = dir.join("operations.jsonl");
+    let paths = [&plan, &page, &xml, &lines].map(|p| p.to_str().unwrap());
+    let arguments = [paths[0], "--report", paths[1], "--junit", paths[2], "--operations", paths[3]];
+    let out = drill(dir, &arguments).output().unwrap();
     let (code, o, why) = said(&out);
     assert!(code == Some(0) && o["verdict"] == "pass", "{code:?} {why} {o}");
     assert!(o["acknowledged"].as_u64() > Some(0) && o["lost"] == 0 && o["healed"] == true, "{o}");
@@ -99,6 +101,10 @@ fn verdict(dir: &Path) {
     assert_eq!(o["members"].as_array().map(Vec::len), Some(3));
     assert!(std::fs::read_to_string(&page).unwrap().contains("No acknowledged write was lost"));
     assert!(std::fs::read_to_string(&xml).unwrap().contains("failures=\"0\""));
+    let lines = std::fs::read_to_string(&lines).unwrap();
+    let operations = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let written = operations.filter(|op| op["kind"] == "write" && op["fate"] == "acknowledged").count();
+    assert_eq!(o["acknowledged"], written);
 }
 
 /// Through an application that tries again by itself; its rows are judged like any others.

@@ -1,9 +1,10 @@
-//! A drill's report: one HTML file that needs no script and no connection, and
-//! JUnit for pipelines. Both only show what is in the outcome.
+//! A drill's report: one HTML file that needs no script and no connection,
+//! JUnit for pipelines, and every operation for auditors. All only show what is in the outcome.
 
 mod chart;
 mod close_up;
 mod junit;
+mod operations;
 mod page;
 
 use std::fs::OpenOptions;
@@ -12,6 +13,7 @@ use std::path::Path;
 use super::error::DrillError;
 
 pub use junit::junit;
+pub use operations::operations;
 pub use page::page;
 
 /// Whether a report can be written there, which is asked before anything is touched.

@@ -1,0 +1,32 @@
+//! Every request of a drill with its fate, a line of JSON each, for whoever checks the verdict.
+
+use checker::Fate;
+use serde_json::json;
+
+use crate::rehearsal::Outcome;
+use crate::rehearsal::traffic::{Kind, Request};
+
+/// In the order of their ends. Times are microseconds since the load began; docs/drill.md has the fields.
+#[must_use]
+pub fn operations(outcome: &Outcome) -> String {
+    outcome.requests.iter().map(|request| line(request) + "\n").collect()
+}
+
+fn line(r: &Request) -> String {
+    let mut line = match r.kind {
+        Kind::Write(row) => json!({ "kind": "write", "row": row }),
+        Kind::Read { known, seen } => json!({ "kind": "read", "known": known, "seen": seen }),
+        Kind::Connect => json!({ "kind": "connect" }),
+    };
+    line["client"] = json!(r.client);
+    (line["sent_us"], line["ended_us"]) = (json!(r.sent.as_micros()), json!(r.ended.as_micros()));
+    line["fate"] = json!(match r.fate {
+        Fate::Acknowledged => "acknowledged",
+        Fate::Failed => "failed",
+        Fate::Unknown => "unknown",
+    });
+    if r.fate != Fate::Acknowledged {
+        line["error"] = json!(String::from_utf8_lossy(&r.code));
+    }
+    line.to_string()
+}
