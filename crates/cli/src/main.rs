@@ -158,7 +158,9 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
             Verb::Export(args) => verb::export::run(&client()?, args, cli.json).await,
             Verb::Steer(args) => verb::steer::run(args).await,
             Verb::Demo(args) => verb::demo::run(args, cli.json).await,
-            Verb::Drill(args) => verb::drill::run(args, client, cli.yes, cli.json).await,
+            Verb::Drill(args) => {
+                verb::drill::run(args, (client, cli.token_file.is_some()), cli.yes, cli.json).await
+            }
             Verb::Faults(args) => verb::faults::run(args, cli.json).await,
             Verb::Status => verb::look::status(&client()?, cli.json).await,
             Verb::Doctor(args) => verb::doctor::run(&client()?, args, cli.json).await,

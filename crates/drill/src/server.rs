@@ -41,6 +41,9 @@ impl Server {
     /// # Errors
     /// What is wrong with it, or with the CA's file.
     pub(crate) fn new(url: &str) -> Result<Server, String> {
+        if !url.contains("://") {
+            return Err("it is no URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
+        }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut kept = Vec::new();
         let (mut ca, mut user_timeout) = (None, None);

@@ -92,10 +92,10 @@ fn share(text: &str) -> Result<f64, String> {
     good.ok_or_else(|| "it is a number from 0 to below 1, as the verdict rests on writes".to_string())
 }
 
-/// Plays a drill. `client` is the cluster that was named, if one was.
+/// Plays a drill. `client` is the cluster that was named, if one was; `own_token`: with a token file.
 pub async fn run(
     args: &Args,
-    client: impl FnOnce() -> Result<Client>,
+    (client, own_token): (impl FnOnce() -> Result<Client>, bool),
     yes: bool,
     json: bool,
 ) -> Result<ExitCode> {
@@ -105,7 +105,7 @@ pub async fn run(
     }
     let plan = wanted(args)?;
     can_be_written(args)?;
-    let cluster = found(args, client).await?;
+    let cluster = found(args, client()?, own_token).await?;
     let stand = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
         foretell(&stand, json)?;
@@ -209,8 +209,7 @@ fn wanted(args: &Args) -> Result<Plan, DrillError> {
 }
 
 /// The playground in its folder, unless another cluster was named.
-async fn found(args: &Args, client: impl FnOnce() -> Result<Client>) -> Result<Cluster> {
-    let named = client()?;
+async fn found(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
     // Whoever names agents of the playground means it too.
     let meant = |s: &Stage| named.urls.iter().all(|u| s.client().urls.contains(u));
     let stage = match &args.dir {
@@ -233,7 +232,7 @@ async fn found(args: &Args, client: impl FnOnce() -> Result<Client>) -> Result<C
     };
     let document = stage.document();
     Ok(Cluster {
-        client: stage.client(),
+        client: if own_token { Client { token: named.token, ..stage.client() } } else { stage.client() },
         stage: Some(stage),
         write_url: args.url.clone().unwrap_or(document.write_url),
         read_url: args.read_url.clone().unwrap_or(document.read_url),

@@ -58,6 +58,11 @@ pub enum Progress {
 pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<Stand, DrillError> {
     let survey = cluster.survey().await?;
     cluster.meet(&survey);
+    let is_role = |step: &Step| matches!(step.on.as_str(), "leader" | "standby");
+    if let Some(step) = plan.steps.iter().find(|s| !is_role(s) && Survey::aim(&survey.status, s).is_none()) {
+        let why = format!("{} is on '{}', and this cluster has no such member", step.title(), step.on);
+        return Err(DrillError::Wrong { path: plan.name, why });
+    }
     let mut left_out = Vec::new();
     let unasked = "this destroys something on a cluster that is no playground; name the plan to have it done";
     plan.steps.retain(|step| {

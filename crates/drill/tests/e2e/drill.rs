@@ -73,6 +73,12 @@ fn refusals(dir: &Path) {
     let wrong = dir.join("wrong.toml");
     std::fs::write(&wrong, "name = 'a'\n[[step]]\nfault = 'explode'").unwrap();
     refused(&[wrong.to_str().unwrap()], "TAN0721");
+    std::fs::write(&wrong, format!("{SHORT}[[step]]\nfault = 'kill-node'\non = 'n9'")).unwrap();
+    refused(&[wrong.to_str().unwrap()], "no such member");
+    let token = dir.join("wrong.token");
+    std::fs::write(&token, "nobody's").unwrap();
+    refused(&["switchover", "--token-file", token.to_str().unwrap()], "TAN0615");
+    refused(&["switchover", "--url", "host=127.0.0.1 dbname=postgres"], "no URL");
     refused(&["nonsense"], "TAN0722");
     refused(&["node", "--report", "/no/such/folder/a.html"], "TAN0725");
     // What nobody could write to or read back is known before, also to a rehearsal of the rehearsal.

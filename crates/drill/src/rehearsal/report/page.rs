@@ -164,6 +164,8 @@ fn findings(o: &Outcome) -> String {
     if o.stale.reads > 0 {
         let worst = if o.stale.behind == 0 {
             String::new()
+        } else if o.stale.worst_ms == 0 {
+            ", by less than a millisecond".to_string()
         } else {
             format!(", by {} at most", span(number(o.stale.worst_ms)))
         };
