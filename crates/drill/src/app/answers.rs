@@ -26,8 +26,9 @@ type Answer = Response<Full<Bytes>>;
 pub async fn answer(records: &Records, request: Request<Incoming>) -> Answer {
     let path = request.uri().path().to_string();
     let key = path.strip_prefix("/api/").filter(|k| !k.is_empty());
+    let key = key.map(|k| percent_encoding::percent_decode_str(k).decode_utf8_lossy());
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
-    let said = match (path.as_str(), key) {
+    let said = match (path.as_str(), key.as_deref()) {
         ("/api", _) if reads => records.newest().await.map(|id| done("newest", id)),
         ("/api", _) if request.method() == Method::POST => return write(records, request).await,
         ("/health", _) if reads => {

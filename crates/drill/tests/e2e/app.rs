@@ -78,11 +78,11 @@ async fn ask(url: &str, method: &str, header: &str, body: &str) -> (u16, String)
 
 /// The same key means the same write, however often it comes.
 async fn keys_are_kept(url: &str) {
-    let key = "Idempotency-Key: order-1\r\n";
+    let key = "Idempotency-Key: order 1\r\n";
     let (first, again) = (ask(url, "POST", key, "one").await, ask(url, "POST", key, "one").await);
     assert_eq!((first.0, &first.1), (200, &again.1));
     assert_eq!(ask(url, "POST", key, "two").await.0, 422, "another write under a key that was used");
-    assert_eq!(ask(&format!("{url}/order-1"), "GET", "", "").await, first);
+    assert_eq!(ask(&format!("{url}/order%201"), "GET", "", "").await, first);
     assert_eq!(ask(&format!("{url}/order-2"), "GET", "", "").await.0, 404);
     assert_eq!(ask(url, "DELETE", "", "").await.0, 405);
     assert_eq!(ask(url, "POST", "", &"x".repeat(70_000)).await.0, 413);
