@@ -2,14 +2,14 @@
 //! guard's, which makes them. And what a running drill says of itself.
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::HostConfig;
 use api::verbs::{Ability, Done, Fault, FaultBody, Notice};
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use postgres::guard::fault::{disk, network};
@@ -24,28 +24,39 @@ pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Where a running drill says what it does.
 #[derive(Debug, Default)]
-pub(crate) struct Board(Mutex<Option<(Notice, Instant)>>);
+pub(crate) struct Board(Mutex<Option<Pinned>>);
+
+#[derive(Debug)]
+struct Pinned {
+    notice: Notice,
+    at: Instant,
+    /// What the claim came with. A drill may reach one agent by two addresses, and is no rival of its own.
+    claimant: Option<String>,
+}
 
 impl Board {
     /// The running drill, if there is one.
     pub(crate) fn read(&self) -> Option<Notice> {
-        let pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        fresh(&pinned).cloned()
+        self.lock().as_ref().map(|pinned| pinned.notice.clone())
     }
 
     /// Pins `notice` unless another drill runs; else gives that one's plan.
-    fn claim(&self, notice: Notice) -> Result<(), String> {
-        let mut pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(other) = fresh(&pinned).filter(|other| other.verdict.is_none()) {
-            return Err(other.plan.clone());
+    fn claim(&self, notice: Notice, claimant: String) -> Result<(), String> {
+        let (mut pinned, claimant) = (self.lock(), Some(claimant));
+        if let Some(other) = pinned.as_ref().filter(|p| p.notice.verdict.is_none() && p.claimant != claimant)
+        {
+            return Err(other.notice.plan.clone());
         }
-        *pinned = Some((notice, Instant::now()));
+        *pinned = Some(Pinned { notice, at: Instant::now(), claimant });
         Ok(())
     }
-}
 
-fn fresh(pinned: &Option<(Notice, Instant)>) -> Option<&Notice> {
-    pinned.as_ref().filter(|(_, at)| at.elapsed() < NOTICE_AGE_MAX).map(|(notice, _)| notice)
+    /// Without what is too old.
+    fn lock(&self) -> MutexGuard<'_, Option<Pinned>> {
+        let mut pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.take_if(|pinned| pinned.at.elapsed() >= NOTICE_AGE_MAX);
+        pinned
+    }
 }
 
 fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
@@ -56,9 +67,14 @@ fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(super) async fn claim(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
+pub(super) async fn claim(
+    State(desk): State<Desk>,
+    RawQuery(claimant): RawQuery,
+    headers: HeaderMap,
+    bytes: Bytes,
+) -> Answer {
     authorise(&desk, &headers)?;
-    desk.board.claim(notice_in(&bytes)?).map_err(|plan| {
+    desk.board.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
     })?;
@@ -76,7 +92,7 @@ pub(super) async fn pin(State(desk): State<Desk>, headers: HeaderMap, bytes: Byt
     if desk.config.allow_drills {
         let _ = desk.guard.drill(notice.verdict.is_none()).await;
     }
-    *desk.board.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((notice, Instant::now()));
+    *desk.board.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
     Ok(Json(Done::default()).into_response())
 }
 
@@ -182,6 +198,15 @@ mod tests {
             GuardFault::CutNetwork => Fault::CutNetwork,
             GuardFault::SlowDisk => Fault::SlowDisk,
         }
+    }
+
+    #[test]
+    fn a_drill_keeps_others_out_until_it_is_over() {
+        let (board, notice) = (Board::default(), Notice { plan: "node".into(), ..Notice::default() });
+        let claims = ["a", "b", "a"].map(|by| board.claim(notice.clone(), by.into()));
+        assert_eq!(claims, [Ok(()), Err("node".into()), Ok(())]);
+        board.lock().as_mut().unwrap().notice.verdict = Some("pass".into());
+        assert_eq!(board.claim(notice, "b".into()), Ok(()));
     }
 
     #[test]

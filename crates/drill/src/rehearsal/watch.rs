@@ -83,9 +83,10 @@ impl Watch {
 /// # Errors
 /// An agent's word that another drill runs.
 pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> {
+    let path = format!("/v1/drill?claimant={}-{}", std::process::id(), notice.began_ms);
     for url in BTreeSet::from_iter(&client.urls) {
         let one = Client { urls: vec![url.clone()], token: client.token.clone() };
-        match one.send::<Done>("POST", "/v1/drill", notice).await {
+        match one.send::<Done>("POST", &path, notice).await {
             Err(ClientError::Refused(no)) if no.code == "TAN0728" => return Err(ClientError::Refused(no)),
             Ok(_) | Err(_) => {}
         }
