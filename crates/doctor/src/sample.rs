@@ -8,8 +8,9 @@ use api::status::{MemberStatus, Status};
 
 use crate::{Facts, Finding, Host};
 
-const SETTINGS: [(&str, &str); 14] = [
+const SETTINGS: [(&str, &str); 15] = [
     ("archive_mode", "on"),
+    ("default_transaction_read_only", "off"),
     ("data_checksums", "on"),
     ("fsync", "on"),
     ("full_page_writes", "on"),

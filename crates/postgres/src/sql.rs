@@ -18,6 +18,10 @@ pub const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
 /// Longest that an ordinary question may take.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
+/// Whatever the server's defaults are.
+const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s \
+    -c client_min_messages=error -c default_transaction_read_only=off";
+
 /// A connection; closed when dropped.
 pub struct Sql {
     client: Client,
@@ -51,7 +55,7 @@ impl Sql {
             .user(SUPERUSER)
             .dbname(database)
             .application_name("tanist");
-        config.options("-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s -c client_min_messages=error");
+        config.options(OPTIONS);
         let connecting = timeout(CONNECT_LIMIT, config.connect(NoTls)).await;
         let hung = Error::Hung { what: "connect", limit: CONNECT_LIMIT };
         let (client, connection) = connecting.map_err(|_| hung)?.map_err(|e| refused("connect", &e))?;

@@ -23,6 +23,27 @@ pub fn whole(facts: &Facts) -> Vec<Finding> {
     facts.members().filter_map(finding).collect()
 }
 
+/// Servers that would lead and refuse every write: nobody notices that on a standby.
+pub fn read_only(facts: &Facts) -> Vec<Finding> {
+    const NAME: &str = "default_transaction_read_only";
+    let is_on = |value: String| matches!(value.as_str(), "on" | "t" | "true" | "y" | "yes" | "1");
+    let finding = |m: crate::facts::Member<'_>| {
+        let file = m.setting(NAME).map_or("", |s| &s.file);
+        let found = Finding::new(
+            "TAN0781",
+            Level::Danger,
+            format!("the server of {} has {NAME} on, from {file}", m.name),
+            format!(
+                "While {} leads, clients' writes are refused, and 'tanist status' does not see it.",
+                m.name
+            ),
+            "take the setting back",
+        );
+        if m.has_own(NAME) { found.run(m.name, m.reset(NAME)) } else { found }
+    };
+    facts.members().filter(|m| m.next(NAME).is_some_and(is_on)).map(finding).collect()
+}
+
 /// Logical decoding that works here and would not there.
 pub fn wal_level(facts: &Facts) -> Vec<Finding> {
     const NAME: &str = "wal_level";
@@ -65,6 +86,13 @@ mod tests {
             turn(f, "data_checksums", "off");
         };
         fires(whole, "TAN0779", no_hints, |f| turn(f, "data_checksums", "on"));
+    }
+
+    #[test]
+    fn a_standby_that_would_lead_read_only_is_found() {
+        let name = "default_transaction_read_only";
+        let found = fires(read_only, "TAN0781", |f| f.set("n3", name, "TRUE"), |f| f.set("n3", name, "off"));
+        assert_eq!(found[0].on.as_deref(), Some("n3"));
     }
 
     #[test]

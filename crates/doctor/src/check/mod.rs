@@ -69,7 +69,7 @@ const fn check(about: &'static str, needs: Needs, run: fn(&Facts) -> Vec<Finding
 }
 
 /// All of them.
-pub const ALL: [Check; 32] = [
+pub const ALL: [Check; 33] = [
     check("problems that 'tanist status' shows", Needs::Status, margin::known),
     check("somebody who could lead next", Needs::Status, margin::successor),
     check("enough voters for one to fail", Needs::Status, margin::voters),
@@ -79,6 +79,7 @@ pub const ALL: [Check; 32] = [
     check("libraries that servers load at their start", Needs::Hosts, files::libraries),
     check("settings that a standby must not have lower", Needs::Hosts, parameters::uneven),
     check("settings that make WAL whole", Needs::Hosts, leading::whole),
+    check("servers that are read-only by default", Needs::Hosts, leading::read_only),
     check("synchronous_commit of roles, databases and members", Needs::Leader, commits::weakened),
     check("files of extensions on each member", Needs::Hosts, extensions::missing),
     check("collation versions", Needs::Hosts, collations::changed),

@@ -1,31 +1,30 @@
-//! Clients that are connected to the leader's server itself, where no proxy would
-//! bring them to the next one.
+//! Whether a proxy would bring clients to the next leader.
 
 use crate::facts::names;
 use crate::{Facts, Finding, Level};
 
-/// Sessions from the network, and no proxy that follows the cluster.
+/// No proxy follows the cluster: there is none, or it has died.
 pub fn absent(facts: &Facts) -> Vec<Finding> {
     let proxied = facts.hosts.values().any(|h| !h.checkup.proxies.is_empty());
-    let Some(leader) = facts.leader().filter(|l| !proxied && !l.server.clients.is_empty()) else {
+    let Some(leader) = facts.leader().filter(|_| !proxied) else {
         return Vec::new();
     };
     let sessions: u32 = leader.server.clients.values().sum();
-    let sessions = if sessions == 1 { "a session".to_string() } else { format!("{sessions} sessions") };
     let from: Vec<&String> = leader.server.clients.keys().collect();
+    let direct = match sessions {
+        0 => String::new(),
+        1 => format!(", and the server of {} has a session from {}", leader.name, names(&from)),
+        n => format!(", and the server of {} has {n} sessions from {}", leader.name, names(&from)),
+    };
     let servers = facts.status.members.iter().filter(|m| !m.postgres.is_empty());
     let servers: Vec<&str> = servers.map(|m| m.postgres.as_str()).collect();
     vec![Finding::new(
         "TAN0780",
         Level::Remark,
-        format!(
-            "no proxy follows the cluster, and the server of {} has {sessions} from {}",
-            leader.name,
-            names(&from)
-        ),
+        format!("no proxy follows the cluster{direct}"),
         "A client that knows one host alone does not find the next leader.",
         format!(
-            "connect through 'tanist proxy', or name every host: postgresql://{}/DATABASE?target_session_attrs=read-write",
+            "start 'tanist proxy' and connect through it, or name every host: postgresql://{}/DATABASE?target_session_attrs=read-write",
             servers.join(",")
         ),
     )]
@@ -44,5 +43,11 @@ mod tests {
         };
         let found = fires(absent, "TAN0780", alone, |f| f.host("n2").checkup.proxies.push("proxy-1".into()));
         assert!(found[0].fix.contains("n1:5432,n2:5432,n3:5432"), "{found:?}");
+    }
+
+    #[test]
+    fn a_proxy_that_has_died_is_missed_though_nobody_is_connected() {
+        let dead = |f: &mut Facts| f.hosts.values_mut().for_each(|h| h.checkup.proxies.clear());
+        fires(absent, "TAN0780", dead, |f| f.host("n2").checkup.proxies.push("proxy-1".into()));
     }
 }

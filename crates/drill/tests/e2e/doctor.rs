@@ -112,9 +112,10 @@ fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
             &standby,
             &[preload, "ALTER SYSTEM SET synchronous_commit = off", "SELECT pg_wal_replay_pause()"],
         );
+        sql(&story, &standby, &["ALTER SYSTEM SET default_transaction_read_only = on"]);
         append(&story, &standby, "postgresql.conf", "no_such_setting = 1");
         append(&story, &standby, "pg_hba.conf", "host all bob 10.0.0.0/8 md5");
-        let there = [("TAN0756", "absent"), ("TAN0760", name), ("TAN0765", name)];
+        let there = [("TAN0756", "absent"), ("TAN0760", name), ("TAN0765", name), ("TAN0781", name)];
         found_and_mended(
             &story,
             &[&there[..], &[("TAN0755", "no_such_setting"), ("TAN0770", "bob")]].concat(),
