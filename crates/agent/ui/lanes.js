@@ -63,7 +63,8 @@ function figures(m, s, now) {
   const lag = AWAY.has(m.state) ? (m.trouble ?? "lag not known") : behind(m) === null ? "lag not known" : `${bytes(behind(m))}${late} behind`;
   if (s.rds) return [lag, m.note];
   const note = m.note ? `, ${m.note}` : "";
-  const part = m.sync ? "acknowledges commits" : m.standing === "voter" ? "commits don’t wait for it" : `standing: ${m.standing}`;
+  const named = AWAY.has(m.state) ? "in the commit rule" : "acknowledges commits";
+  const part = m.sync ? named : m.standing === "voter" ? "commits don’t wait for it" : `standing: ${m.standing}`;
   return [lag, (s.outlook.successor === m.name ? `${part}, next to lead` : part) + note];
 }
 

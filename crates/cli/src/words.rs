@@ -33,14 +33,22 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
             format!("Not writable: {}, and too few standbys acknowledge its commits.", leads(who))
         }
         (Some(who), "open") => {
-            format!("Not writable: {}, and its server takes no writes now.", leads(who))
+            format!("Not writable: {}, and its server takes no writes now{}.", leads(who), minority(s))
         }
         (Some(who), _) => {
             format!("Not writable: {who} was elected (term {term}) and opens its server, for {lasts}.")
         }
         (None, _) if term == 0 => "Not writable: there is no cluster yet.".to_string(),
-        (None, _) => format!("Not writable: choosing a leader (term {term}), for {lasts}."),
+        (None, _) => format!("Not writable: choosing a leader (term {term}), for {lasts}{}.", minority(s)),
     }
+}
+
+/// The likely reason why no writes are taken, where no majority is heard.
+fn minority(s: &Status) -> String {
+    let seated = || s.members.iter().filter(|m| m.standing != "registered");
+    let (heard, seats) = (seated().filter(|m| m.state != "unreachable").count(), seated().count());
+    let few = seats > 0 && heard <= seats / 2 && s.rds.is_none();
+    if few { format!("; only {heard} of {seats} members are heard") } else { String::new() }
 }
 
 /// The first answer of a standby cluster.
@@ -160,6 +168,11 @@ mod tests {
         assert!(said(false, "open", n2, deaf).starts_with("Not known whether writes are taken: n2"));
         assert!(said(false, "open", n2, alone).ends_with("too few standbys acknowledge its commits."));
         assert!(said(false, "open", n2, plain).ends_with("its server takes no writes now."));
+        let left = |s: &mut Status| {
+            let member = |state: &str| MemberStatus { state: state.into(), ..Default::default() };
+            s.members = ["running", "unreachable", "unreachable"].map(member).into();
+        };
+        assert!(said(false, "open", n2, left).ends_with("now; only 1 of 3 members are heard."));
         assert!(
             said(false, "elected", n2, plain)
                 .ends_with("n2 was elected (term 7) and opens its server, for 12 s.")
