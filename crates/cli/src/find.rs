@@ -1,6 +1,6 @@
 //! Finds the cluster and the token, in the order that docs promise.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api::Client;
@@ -23,9 +23,8 @@ pub fn client(api: Option<&str>, token_file: Option<&Path>) -> Result<Client> {
         (None, Some(stage)) => stage.client().urls,
         (None, None) => host.as_ref().map_or(vec![DEFAULT.to_string()], of_host),
     };
-    let from_env = std::env::var_os("TANIST_TOKEN_FILE").map(std::path::PathBuf::from);
     let own = host.map(|h| h.token_file).filter(|f| std::fs::File::open(f).is_ok());
-    let file = token_file.map(Path::to_path_buf).or(from_env).or(own);
+    let file = token_file_named(token_file).or(own);
     let token = match file {
         Some(file) => {
             let text = std::fs::read_to_string(&file);
@@ -37,6 +36,11 @@ pub fn client(api: Option<&str>, token_file: Option<&Path>) -> Result<Client> {
         None => stage.and_then(|s| s.client().token),
     };
     Ok(Client { urls, token })
+}
+
+/// By the flag, else by the environment.
+pub fn token_file_named(flag: Option<&Path>) -> Option<PathBuf> {
+    flag.map(Path::to_path_buf).or_else(|| std::env::var_os("TANIST_TOKEN_FILE").map(PathBuf::from))
 }
 
 /// Its own agent, then those of the others, should that one be down: as they are now, and as they were

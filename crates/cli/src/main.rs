@@ -159,7 +159,8 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
             Verb::Steer(args) => verb::steer::run(args).await,
             Verb::Demo(args) => verb::demo::run(args, cli.json).await,
             Verb::Drill(args) => {
-                verb::drill::run(args, (client, cli.token_file.is_some()), cli.yes, cli.json).await
+                let own_token = find::token_file_named(cli.token_file.as_deref()).is_some();
+                verb::drill::run(args, (client, own_token), cli.yes, cli.json).await
             }
             Verb::Faults(args) => verb::faults::run(args, cli.json).await,
             Verb::Status => verb::look::status(&client()?, cli.json).await,

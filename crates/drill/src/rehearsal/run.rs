@@ -14,7 +14,7 @@ use super::outcome::{LeftOut, Outcome, Played};
 use super::plan::{Fault, Plan, Step};
 use super::strike::{clear_away, prepare, strike};
 use super::traffic::Load;
-use super::watch::{Watch, claim, tell_all};
+use super::watch::{Watch, claim, keep_telling, tell_all};
 use super::way::Way;
 
 /// Longest that a cluster may take to be whole after a fault.
@@ -155,7 +155,12 @@ async fn take_stage(cluster: &Cluster, plan: &Plan, way: &Way) -> Result<(Notice
     let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), unix_ms());
     let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
     claim(&cluster.client, &notice).await?;
-    match way.prepare().await {
+    // It may wait for a standby for longer than a claim lasts.
+    let prepared = tokio::select! {
+        prepared = way.prepare() => prepared,
+        never = keep_telling(&cluster.client, &notice) => match never {},
+    };
+    match prepared {
         Ok(postgres) => Ok((notice, postgres)),
         Err(why) => {
             tell_all(&cluster.client, &Notice { verdict: Some("broken off".into()), ..notice }).await;
@@ -233,10 +238,9 @@ async fn flows(load: &Load) -> Result<(), DrillError> {
 
 /// Until all clients have come: the verdict speaks of the plan's whole load.
 async fn ramp_up(load: &Load, plan: &Plan, tell: &dyn Fn(&Progress)) {
-    let whole = load.began + Duration::from_secs_f64(plan.load.ramp_s);
-    if Instant::now() < whole {
+    if plan.load.ramp_s > 0.0 {
         tell(&Progress::Begins(load.began.elapsed(), "clients come one by one".to_string()));
-        tokio::time::sleep_until(whole.into()).await;
+        tokio::time::sleep_until(load.whole.into()).await;
         tell(&Progress::Ends(format!("{} are at work", plan.load.clients)));
     }
 }

@@ -62,6 +62,8 @@ pub struct Load {
     tasks: Vec<JoinHandle<()>>,
     /// When they began, from which everything counts.
     pub began: Instant,
+    /// When the ramp has ended, and every client has had its first turn.
+    pub whole: Instant,
 }
 
 impl Load {
@@ -70,12 +72,11 @@ impl Load {
     pub fn start(way: &Way, manner: &Traffic) -> Load {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
+        let every = if manner.rate == 0 { 0.0 } else { f64::from(manner.clients) / f64::from(manner.rate) };
         for number in 0..manner.clients {
             let book = Arc::new(Mutex::new(Vec::new()));
             books.push(book.clone());
             let late = manner.ramp_s * f64::from(number) / f64::from(manner.clients);
-            let every =
-                if manner.rate == 0 { 0.0 } else { f64::from(manner.clients) / f64::from(manner.rate) };
             let asker = Asker {
                 number,
                 way: way.clone(),
@@ -90,7 +91,8 @@ impl Load {
             };
             tasks.push(tokio::spawn(asker.run()));
         }
-        Load { stop, answered, books, tasks, began }
+        let whole = began + Duration::from_secs_f64(manner.ramp_s + every);
+        Load { stop, answered, books, tasks, began, whole }
     }
 
     /// Requests that were answered so far.

@@ -4,6 +4,7 @@
 //! What guards have done for the drill ends when they hear nothing more of it.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,8 @@ impl Watch {
 }
 
 /// Makes the cluster this drill's. Agents are asked in one order, so of two drills that begin at once the
-/// first agent refuses one. One that is silent, or too old to know the question, has no say.
+/// first agent refuses one; both may be, if they know the agents by different names. An agent that is
+/// silent, or too old to know the question, has no say.
 ///
 /// # Errors
 /// An agent's word that another drill runs.
@@ -92,6 +94,14 @@ pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> 
         }
     }
     Ok(())
+}
+
+/// Keeps a claim from lapsing, for as long as it is waited for.
+pub async fn keep_telling(client: &Client, notice: &Notice) -> Infallible {
+    loop {
+        tokio::time::sleep(EVERY).await;
+        tell_all(client, notice).await;
+    }
 }
 
 /// Tells every agent at once.

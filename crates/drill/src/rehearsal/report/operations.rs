@@ -15,7 +15,9 @@ pub fn operations(outcome: &Outcome) -> String {
 fn line(r: &Request) -> String {
     let mut line = match r.kind {
         Kind::Write(row) => json!({ "kind": "write", "row": row }),
-        Kind::Read { known, seen } => json!({ "kind": "read", "known": known, "seen": seen }),
+        Kind::Read { known, seen } => {
+            json!({ "kind": "read", "known": known, "seen": (r.fate == Fate::Acknowledged).then_some(seen) })
+        }
         Kind::Connect => json!({ "kind": "connect" }),
     };
     line["client"] = json!(r.client);
