@@ -12,7 +12,7 @@ function choosing(s) {
   if (stalled) return stalled.what;
   const seats = s.members.filter((m) => m.standing !== "registered");
   const heard = seats.filter((m) => m.state !== "unreachable").length;
-  if (heard <= seats.length / 2) return `only ${heard} of ${seats.length} members are heard, too few for ${s.leader} to lead`;
+  if (!s.etcd && heard <= seats.length / 2) return `only ${heard} of ${seats.length} members are heard, too few for ${s.leader} to lead`;
   return `${s.leader} leads, and its server takes no writes now`;
 }
 

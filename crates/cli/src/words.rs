@@ -43,11 +43,11 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
     }
 }
 
-/// The likely reason why no writes are taken, where no majority is heard.
+/// The likely reason why no writes are taken, where no majority is heard. With an etcd none is needed.
 fn minority(s: &Status) -> String {
     let seated = || s.members.iter().filter(|m| m.standing != "registered");
     let (heard, seats) = (seated().filter(|m| m.state != "unreachable").count(), seated().count());
-    let few = seats > 0 && heard <= seats / 2 && s.rds.is_none();
+    let few = seats > 0 && heard <= seats / 2 && s.rds.is_none() && s.etcd.is_none();
     if few { format!("; only {heard} of {seats} members are heard") } else { String::new() }
 }
 
