@@ -428,7 +428,8 @@ mod tests {
     #[test]
     fn nothing_is_promised_of_a_leader_that_runs_by_another_rule() {
         let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
-        state.members.insert(id("n1").node, Member { incarnation: 1, ..Member::default() });
+        let leader = Member { incarnation: 1, state: MemberState::Voter, ..Member::default() };
+        state.members.insert(id("n1").node, leader);
         assert_ne!(status(&state, &reports, None, None).outlook, Outlook::unknown());
         let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
         reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
