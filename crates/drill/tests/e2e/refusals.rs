@@ -120,8 +120,10 @@ fn what_a_superuser_sets_of_ours_is_taken_back() {
             sql_beside(&story, &leader, &format!("ALTER SYSTEM SET {set}")).unwrap();
         }
         sql_beside(&story, &leader, "SELECT pg_reload_conf()").unwrap();
-        for (show, value) in [(show, &*before), ("SHOW fsync", "on"), ("SHOW restart_after_crash", "off")] {
-            wait_until(|| sql_beside(&story, &leader, show).as_deref() == Ok(value), show).await;
+        let ours = || sql_beside(&story, &leader, show).is_ok_and(|now| now == before);
+        wait_until(ours, "the rule to be ours again").await;
+        for (name, value) in [("fsync", "on"), ("restart_after_crash", "off")] {
+            assert_eq!(sql_beside(&story, &leader, &format!("SHOW {name}")).unwrap(), value);
         }
         assert_eq!(story.term().await, term, "a term began");
         story.end().await;
