@@ -38,12 +38,14 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
         let story = Story::begin_behind_proxy_with("upgrade", |o| o.pg_bin = Some(programs.clone())).await;
         let runs = |node: &PlannedNode| sql_beside(&story, node, "SHOW server_version").unwrap();
         assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.17")));
-        point_to("15.19");
-        let waits = "PostgreSQL 15.17 runs, 15.19 is installed";
-        story.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(waits))).await;
+        point_to("15");
+        let said = Command::new(programs.join("postgres")).arg("--version").output().unwrap().stdout;
+        let newest = String::from_utf8_lossy(&said).split_whitespace().nth(2).unwrap().to_string();
+        let waits = format!("PostgreSQL 15.17 runs, {newest} is installed");
+        story.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(&waits))).await;
         let said = tanist(&story, &["restart"]);
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
-        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.19")));
+        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
         story.wait_until("nothing to be told", |s| s.members.iter().all(|m| m.note.is_empty())).await;
         story.writes_flow().await;
         all_went_well(story).await;
