@@ -1,5 +1,6 @@
 //! Reads every member back by itself and says what was lost.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use checker::law::{ack_durable, no_resurrect};
@@ -41,6 +42,17 @@ impl Findings {
     }
 }
 
+/// Whether a member holds the last acknowledged write of every client. WAL is replayed in order, so
+/// what it lacks then will never come.
+fn has_caught_up(history: &History, held: &BTreeSet<(u32, u64)>) -> bool {
+    let mut last = BTreeMap::new();
+    for write in history.with(Fate::Acknowledged) {
+        let seq = last.entry(write.client).or_insert(write.seq);
+        *seq = write.seq.max(*seq);
+    }
+    last.into_iter().all(|key| held.contains(&key))
+}
+
 /// Reads back every data node, giving each time to catch up.
 ///
 /// # Errors
@@ -61,8 +73,8 @@ pub async fn examine(stage: &Stage, history: &History) -> Result<Findings, Strin
             let late = began.elapsed() > CATCH_UP_LIMIT;
             match found {
                 Ok(held) => {
-                    let lost = ack_durable::lost(history, &held).len();
-                    if lost == 0 || late {
+                    if late || has_caught_up(history, &held) {
+                        let lost = ack_durable::lost(history, &held).len();
                         break (lost, no_resurrect::resurrected(history, &held).len());
                     }
                 }
@@ -75,4 +87,23 @@ pub async fn examine(stage: &Stage, history: &History) -> Result<Findings, Strin
         findings.resurrected.push((node.name.to_string(), back));
     }
     Ok(findings)
+}
+
+#[cfg(test)]
+mod tests {
+    use checker::Operation;
+
+    use super::*;
+
+    #[test]
+    fn a_member_is_waited_for_until_it_holds_the_last_write_of_each_client() {
+        let write =
+            |client, seq, fate| Operation { client, seq, sent: Duration::ZERO, ended: Duration::ZERO, fate };
+        let acknowledged =
+            [(1, 2), (1, 1), (2, 1)].map(|(client, seq)| write(client, seq, Fate::Acknowledged));
+        let history = History { operations: [&acknowledged[..], &[write(2, 2, Fate::Unknown)]].concat() };
+        assert!(!has_caught_up(&history, &BTreeSet::from([(1, 1), (1, 2)])));
+        assert!(!has_caught_up(&history, &BTreeSet::from([(1, 1), (2, 1)])));
+        assert!(has_caught_up(&history, &BTreeSet::from([(1, 2), (2, 1)])), "(1, 1) is lost, not late");
+    }
 }

@@ -103,7 +103,7 @@ fn a_guard_that_stands_still_takes_its_server_with_it() {
         let frozen = process::freeze(&process::find(&story.stage, &leader, Target::Guard));
         assert_eq!(frozen.count(), 1);
         wait_until(|| story.stage.pids(&leader).postmaster.is_none(), "the server to be killed").await;
-        story.wait_until("the next term", |s| s.term > term && s.writable).await;
+        story.next_term(term).await;
         drop(frozen);
         story.whole().await;
         // Its agent has ended with the server, so nobody hands over what it had not sent.
