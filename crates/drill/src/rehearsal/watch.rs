@@ -54,8 +54,7 @@ impl Watch {
         let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
         // One that stands still holds up nobody else's.
         let mut tasks: Vec<JoinHandle<()>> = Vec::new();
-        for url in &cluster.client.urls {
-            let one = Client { urls: vec![url.clone()], token: cluster.client.token.clone() };
+        for one in each_agent(&cluster.client) {
             tasks.push(tokio::spawn(herald(one, notice.clone())));
         }
         tasks.push(tokio::spawn(look(cluster.clone(), looks.clone(), began)));
@@ -86,8 +85,7 @@ impl Watch {
 /// An agent's word that another drill runs.
 pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> {
     let path = format!("/v1/drill?claimant={}-{}", std::process::id(), notice.began_ms);
-    for url in BTreeSet::from_iter(&client.urls) {
-        let one = Client { urls: vec![url.clone()], token: client.token.clone() };
+    for one in each_agent(client) {
         match one.send::<Done>("POST", &path, notice).await {
             Err(ClientError::Refused(no)) if no.code == "TAN0728" => return Err(ClientError::Refused(no)),
             Ok(_) | Err(_) => {}
@@ -107,12 +105,17 @@ pub async fn keep_telling(client: &Client, notice: &Notice) -> Infallible {
 /// Tells every agent at once.
 pub async fn tell_all(client: &Client, notice: &Notice) {
     let mut told = tokio::task::JoinSet::new();
-    for url in &client.urls {
-        let one = Client { urls: vec![url.clone()], token: client.token.clone() };
+    for one in each_agent(client) {
         let notice = notice.clone();
         told.spawn(async move { tell(&one, &notice).await });
     }
     while told.join_next().await.is_some() {}
+}
+
+/// A client for each agent alone, in the order of their addresses.
+fn each_agent(client: &Client) -> impl Iterator<Item = Client> {
+    let urls = BTreeSet::from_iter(&client.urls);
+    urls.into_iter().map(|url| Client { urls: vec![url.clone()], token: client.token.clone() })
 }
 
 async fn tell(client: &Client, notice: &Notice) {
