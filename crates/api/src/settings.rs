@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use cluster::policy::{LIMITS, senders_min};
 use cluster::state::OldSettings;
-use cluster::{Durability, Promotion, Settings, Timing};
+use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -48,6 +49,8 @@ pub struct Taken {
     pub changes: Vec<String>,
     /// What waits for a restart.
     pub restart: Vec<Restart>,
+    /// What else follows from them that nobody would expect, a sentence each.
+    pub remarks: Vec<String>,
     /// Members whose PostgreSQL could not be asked, and why.
     pub unasked: BTreeMap<String, String>,
     /// The revision of the settings in force.
@@ -70,15 +73,6 @@ pub struct Restart {
     pub leader_first: Option<bool>,
 }
 
-/// Limits that a standby must not have below its leader's.
-pub const LIMITS: [&str; 5] = [
-    "max_connections",
-    "max_worker_processes",
-    "max_wal_senders",
-    "max_prepared_transactions",
-    "max_locks_per_transaction",
-];
-
 impl Restart {
     /// The order follows from name and direction.
     #[must_use]
@@ -87,6 +81,32 @@ impl Restart {
         let leader_first = LIMITS.contains(&name).then(|| number(to) < number(from));
         Restart { name: name.into(), from: from.into(), to: to.into(), leader_first }
     }
+}
+
+/// What follows from `new` settings, in the cluster as it is, that nobody would expect.
+#[must_use]
+pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
+    let old = &state.settings;
+    let mut all = Vec::new();
+    let there = state.newest_rule().map_or(0, |r| r.rule.standbys().len());
+    if new.acks > old.acks && new.acks as usize > there && new.durability != Durability::Async {
+        all.push(format!(
+            "Commits wait for {} standbys only once so many stream; now {there} can.",
+            new.acks
+        ));
+    }
+    let logical = |s: &Settings| s.parameters.get("wal_level").is_some_and(|level| level.trim() == "logical");
+    if logical(old) && !logical(new) {
+        all.push("Each server drops its logical slots at its next start.".to_string());
+    }
+    for name in ["max_wal_senders", "max_replication_slots"] {
+        let asked = new.parameters.get(name).filter(|value| old.parameters.get(name) != Some(value));
+        let least = senders_min(state.members.len());
+        if asked.and_then(|value| value.trim().parse().ok()).is_some_and(|asked: usize| asked < least) {
+            all.push(format!("Servers run with {name} = {least} all the same: the members need so many."));
+        }
+    }
+    all
 }
 
 /// Whoever has no token is shown this where a value may hold a password.
@@ -321,6 +341,21 @@ mod tests {
         ] {
             assert!(set(&mut s, name, value).is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn what_nobody_would_expect_is_remarked_on() {
+        let mut state = ClusterState::default();
+        set(&mut state.settings, "wal_level", "logical").unwrap();
+        let said = |name, value| {
+            let mut new = state.settings.clone();
+            set(&mut new, name, value).unwrap();
+            remarks(&state, &new).join(" ")
+        };
+        assert!(said("acks", "2").contains("only once so many stream"));
+        assert!(said("wal_level", "").contains("drops its logical slots"));
+        assert!(said("max_wal_senders", "0").contains("max_wal_senders = 24 all the same"));
+        assert_eq!(said("max_wal_senders", "50") + &said("work_mem", "8MB"), "");
     }
 
     #[test]

@@ -180,7 +180,7 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
             Verb::Maintenance(args) => verb::upkeep::maintenance(&client()?, args, cli.json).await,
             Verb::Schedule(args) => verb::upkeep::schedule(&client()?, args, cli.json).await,
             Verb::Reinit(args) => verb::change::reinit(&client()?, args, cli.json).await,
-            Verb::Settings(args) => verb::settings::run(&client()?, args, cli.json).await,
+            Verb::Settings(args) => verb::settings::run(&client()?, args, cli.yes, cli.json).await,
             Verb::Certs(args) => verb::certs::run(&client()?, args, cli.json).await,
             Verb::Site(args) => verb::site::run(&client()?, args, cli.yes, cli.json).await,
             Verb::Rds(args) => Box::pin(verb::rds::run(args, client, cli.yes, cli.json)).await,

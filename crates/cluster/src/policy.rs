@@ -105,6 +105,30 @@ pub const ACKS_MAX: u32 = 8;
 /// Highest rate that `pg_basebackup` can be held to, in MB/s.
 pub const CLONE_RATE_MAX_MB: u32 = 1024;
 
+/// Parameters of PostgreSQL that a standby must not have below its leader's.
+pub const LIMITS: [&str; 5] = [
+    "max_connections",
+    "max_worker_processes",
+    "max_wal_senders",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+];
+
+/// Fewest walsenders, and slots, of a server among so many `members`: one stream and one clone (two
+/// walsenders) for each, a half-open old one each, and a few for others. Raising them takes a restart,
+/// so a small cluster gets room to grow: each idle one costs about a kilobyte.
+#[must_use]
+pub fn senders_min(members: usize) -> usize {
+    (members * 4 + 8).max(24)
+}
+
+/// Whether PostgreSQL reads a value that it has taken as true (`parse_bool` in bool.c).
+#[must_use]
+pub fn is_on(value: &str) -> bool {
+    let value = value.trim().to_ascii_lowercase();
+    value == "on" || value.starts_with(['t', 'y', '1'])
+}
+
 impl Settings {
     /// Whether these settings can be lived with.
     ///

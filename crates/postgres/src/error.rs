@@ -400,7 +400,7 @@ impl From<HistoryError> for Error {
 
 /// Words of PostgreSQL by which what surrounds the data is to blame, not the data:
 /// the disk, rights, memory or the configuration.
-const SURROUNDINGS: [&str; 9] = [
+const SURROUNDINGS: [&str; 13] = [
     "No space left on device",
     "Permission denied",
     "Input/output error",
@@ -410,6 +410,10 @@ const SURROUNDINGS: [&str; 9] = [
     "could not create shared memory segment",
     "could not load",
     "configuration file",
+    "could not access file",
+    "could not open log file",
+    "could not create any",
+    "could not set the cipher",
 ];
 
 /// How libpq says that it got no connection: 14 and newer, and before.

@@ -18,9 +18,11 @@ pub const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
 /// Longest that an ordinary question may take.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// Whatever the server's defaults are.
+/// Whatever the server's defaults are: no standby answers at `serializable`, and nobody at all
+/// where a library for sessions is missing.
 const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s \
-    -c client_min_messages=error -c default_transaction_read_only=off";
+    -c client_min_messages=error -c default_transaction_read_only=off -c statement_timeout=0 \
+    -c default_transaction_isolation=read\\ committed -c session_preload_libraries= -c local_preload_libraries=";
 
 /// A connection; closed when dropped.
 pub struct Sql {

@@ -19,8 +19,6 @@ pub struct Differences {
     pub pg_promote: bool,
     /// A file whose appearance promotes: `trigger_file` on 11, `promote_trigger_file` on 12 to 15.
     pub trigger_file: bool,
-    /// Walsenders have connection slots of their own (12); before, they are part of `max_connections`.
-    pub senders_apart: bool,
     /// The first minor release whose `pg_rewind` reads all WAL of a target that was last a standby,
     /// as ours always are. Earlier ones stop at its last checkpoint, and leave later changes in place.
     pub rewind_from_minor: u32,
@@ -47,8 +45,8 @@ pub struct Differences {
     pub initdb_quiet: bool,
     /// The version of a database's own collation is recorded (15).
     pub database_collation: bool,
-    /// `postgres --check`, `pg_ident_file_mappings` (15); before, `--boot -x0`.
-    pub tries_settings: bool,
+    /// `pg_ident_file_mappings` (15).
+    pub ident_view: bool,
     /// `initdb --locale-provider=builtin` (17): collation that no C library can change.
     pub builtin_locale: bool,
     /// `allow_alter_system` (17).
@@ -63,7 +61,6 @@ const V11: Differences = Differences {
     standby_signal: false,
     pg_promote: false,
     trigger_file: true,
-    senders_apart: false,
     rewind_from_minor: 11,
     reply_time: false,
     settings_of_12: false,
@@ -76,7 +73,7 @@ const V11: Differences = Differences {
     init_sync_method: false,
     initdb_quiet: false,
     database_collation: false,
-    tries_settings: false,
+    ident_view: false,
     builtin_locale: false,
     allow_alter_system: false,
     failover_slots: false,
@@ -85,7 +82,6 @@ const V12: Differences = Differences {
     major: 12,
     standby_signal: true,
     pg_promote: true,
-    senders_apart: true,
     rewind_from_minor: 6,
     reply_time: true,
     settings_of_12: true,
@@ -109,7 +105,7 @@ const V14: Differences = Differences {
     initdb_quiet: true,
     ..V13
 };
-const V15: Differences = Differences { major: 15, database_collation: true, tries_settings: true, ..V14 };
+const V15: Differences = Differences { major: 15, database_collation: true, ident_view: true, ..V14 };
 const V16: Differences = Differences { major: 16, trigger_file: false, ..V15 };
 const V17: Differences =
     Differences { major: 17, builtin_locale: true, allow_alter_system: true, failover_slots: true, ..V16 };

@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, Settings};
 
-use api::settings::{Body, Document, HIDDEN, Restart, Taken};
+use api::settings::{Body, Document, HIDDEN, Restart, Taken, remarks};
 
 use super::verbs::{Answer, authorise, submit};
 use super::{Desk, problem};
@@ -85,14 +85,16 @@ pub(super) async fn change(
         .apply(&command)
         .map_err(|why| problem(StatusCode::CONFLICT, why.code(), &why.to_string(), UNCHANGED))?;
     let judged = judge(&desk.callee, &before, &settings).await;
-    accepted(&judged)?;
+    let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
+    accepted(&judged, were_in_force)?;
     let after = if dry_run { before.clone() } else { submit(desk, change).await? };
     Ok(taken(&before, &after, &settings, judged, dry_run))
 }
 
-/// Refused where any member refuses, or none could be asked.
-fn accepted(judged: &Judged) -> Result<(), Response> {
-    if judged.answered == 0 {
+/// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
+/// is open also then: it may be the newer ones that keep every server from answering.
+fn accepted(judged: &Judged, were_in_force: bool) -> Result<(), Response> {
+    if judged.answered == 0 && !were_in_force {
         let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
         let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
         return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
@@ -124,6 +126,7 @@ fn taken(
         said,
         changes: before.settings.differences(settings),
         restart,
+        remarks: remarks(before, settings),
         unasked: judged.unasked.into_iter().map(|(node, why)| (node.to_string(), why)).collect(),
         since: after.settings_since,
         dry_run,

@@ -3,7 +3,7 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::settings::{LIMITS, Restart};
+use api::settings::Restart;
 use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -17,7 +17,6 @@ use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unw
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::judge;
-use crate::shared::Picture;
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
@@ -45,12 +44,11 @@ async fn ends(
 pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
     authorise(&desk, &headers)?;
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
-    let picture = desk.shared.aged();
-    let leader_first = leader_first || a_limit_falls(&desk, &picture).await;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
     }
-    let order = Order { nodes, leader_first, anyway };
+    let leader_first = leader_first || a_limit_falls(&desk).await;
+    let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
     let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
     let said = foretold(&picture.state, &turns);
     if dry_run {
@@ -63,13 +61,16 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
 /// Whether what waits for a restart is a limit that a standby must not have below its leader's,
 /// and falls: with the leader's restart last it would never come into force. Where others rise
 /// these go first, and the next restart is for those that fall.
-async fn a_limit_falls(desk: &Desk, picture: &Picture) -> bool {
-    let servers = picture.reports.values().filter_map(|(r, _)| r.server.as_ref());
-    if !servers.flat_map(|s| &s.pending_restart).any(|name| LIMITS.contains(&name.as_str())) {
-        return false;
-    }
-    let state = &picture.state;
-    let waits = judge(&desk.callee, state, &state.settings).await.restart;
+///
+/// Servers are asked: their reports may not tell yet of what was agreed a moment ago.
+async fn a_limit_falls(desk: &Desk) -> bool {
+    let picture = desk.shared.aged();
+    // One that is not heard is not restarted, and would be waited for until the client gives up.
+    let mut heard = picture.state.as_ref().clone();
+    heard
+        .members
+        .retain(|node, _| picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
+    let waits = judge(&desk.callee, &heard.into(), &picture.state.settings).await.restart;
     let order = |leader_first| {
         let mut all = waits.iter().map(|(name, (from, to))| Restart::new(name, from, to));
         all.any(|r| r.leader_first == Some(leader_first))
@@ -84,7 +85,10 @@ fn foretold(state: &ClusterState, turns: &Turns) -> String {
         said += ", one after the other";
     }
     if let Some(leader) = state.ctl.leader.as_ref().filter(|l| turns.order.contains(&l.node)) {
-        said += &format!("; before {} is restarted another takes over, if one can", leader.node);
+        said += &match turns.change {
+            Change::Restart { leader_first: true, .. } => format!("; {} stays the leader", leader.node),
+            _ => format!("; before {} is restarted another takes over, if one can", leader.node),
+        };
     }
     if !turns.down.is_empty() {
         said += &format!("; {} runs no server now", names(&turns.down));

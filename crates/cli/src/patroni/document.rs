@@ -117,7 +117,7 @@ impl Document {
         }
         let more = ["max_replication_slots", "wal_level", "track_commit_timestamp", "wal_keep_size"];
         let parameters =
-            api::settings::LIMITS.iter().chain(&more).map(|n| format!("postgresql.parameters.{n}"));
+            cluster::policy::LIMITS.iter().chain(&more).map(|n| format!("postgresql.parameters.{n}"));
         let modes =
             ["synchronous_mode", "synchronous_mode_strict", "synchronous_node_count"].map(String::from);
         for key in parameters.chain(modes) {

@@ -91,7 +91,7 @@ enum LineDeed {
     },
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
     // Who is cut off answers with what it knew.
     let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
     match &args.deed {
@@ -116,7 +116,14 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
                 say::out("Nothing was changed.");
                 return Ok(ExitCode::SUCCESS);
             };
-            let asked = put(client, text.settings.clone(), text.from, *how).await;
+            if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !yes) {
+                bail!(
+                    "TAN0129: the first line of '{file}' says that it was made from revision {}, and {} is in force. Nothing was changed; 'tanist settings diff {file}' shows what it would change, and --yes takes it",
+                    text.from,
+                    now.since
+                );
+            }
+            let asked = put(client, text.settings.clone(), now.since, *how).await;
             tell(&asked.map_err(|why| text.kept(&why))?, json)?;
             text.forget();
         }
@@ -238,6 +245,7 @@ fn tell(taken: &Taken, json: bool) -> Result<()> {
     }
     say::out(&format!("{}.", crate::words::sentence(&taken.said).trim_end_matches('.')));
     taken.changes.iter().for_each(|line| say::out(&format!("  {line}")));
+    taken.remarks.iter().for_each(|line| say::out(line));
     for (node, why) in &taken.unasked {
         say::out(&format!("{node} could not be asked ({why}). It gets them when it is back."));
     }

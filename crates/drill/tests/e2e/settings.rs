@@ -15,27 +15,43 @@ async fn every_server_has(story: &Story, name: &str, value: &str) {
 fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
     told(async {
         let story = Story::begin_behind_proxy("settings").await;
-        tanist(&story, &["settings", "set", "work_mem=8MB"]);
+        // No standby answers a transaction of that kind, and the agents' own must be others.
+        tanist(&story, &["settings", "set", "work_mem=8MB", "default_transaction_isolation=serializable"]);
         every_server_has(&story, "work_mem", "8MB").await;
         // Up and down: a standby must never have less than its leader.
         for (value, order) in [("260", "n2, n3, n1"), ("120", "")] {
             let said = tanist(&story, &["settings", "set", &format!("max_connections={value}")]);
             assert!(said.contains("'tanist restart' does it."), "{said}");
             let told = |s: &api::Status| s.members.iter().all(|m| m.note.contains("max_connections waits"));
-            story.wait_until("it to be told", told).await;
+            // A script waits for nothing, and the order is right all the same.
+            if !order.is_empty() {
+                story.wait_until("it to be told", told).await;
+            }
             let said = tanist(&story, &["restart"]);
             assert!(said.contains("restarted n1, n2, n3 in") && said.contains(order), "{said}");
             every_server_has(&story, "max_connections", value).await;
             story.whole().await;
         }
+        let verbose = ["log_error_verbosity=verbose", "shared_preload_libraries=pg_stat_statements"];
+        tanist(&story, &["settings", "set", "--dry-run", verbose[0], verbose[1], "logging_collector=on"]);
+        tanist(&story, &["settings", "set", "default_transaction_isolation="]);
         let before = tanist(&story, &["settings", "show"]);
         for (bad, why) in [
             ("wrok_mem=8MB", "unrecognized configuration parameter"),
-            ("shared_preload_libraries=nothing_of_that_name", "is not installed"),
+            ("shared_preload_libraries=nothing_of_that_name", "nothing_of_that_name"),
+            ("session_preload_libraries=auto_explian", "is not installed"),
+            ("unix_socket_group=nobody_of_that_name", "could not start"),
+            ("logging_collector=on log_directory=/etc/logs", "log_directory"),
+            ("max_connections=2", "max_connections"),
             ("shared_buffers=900TB", "TAN0409"),
             ("acks=7", "TAN0120"),
         ] {
-            let refused = try_tanist(&story, &["settings", "set", bad]).expect_err("it is wrong");
+            let words: Vec<&str> = ["settings", "set"].into_iter().chain(bad.split(' ')).collect();
+            // Each is judged by itself, whatever is asked at the same moment.
+            let refused = std::thread::scope(|scope| {
+                scope.spawn(|| tanist(&story, &["settings", "set", "--dry-run", "work_mem=9MB"]));
+                try_tanist(&story, &words).expect_err("it is wrong")
+            });
             assert!(refused.contains(why), "{bad}: {refused}");
         }
         let line = "host all nobody 127.0.0.1/32 reject";

@@ -4,6 +4,7 @@
 //! Never touches a file.
 
 use cluster::Promotion;
+use cluster::policy::senders_min;
 
 use crate::config::ServerConfig;
 use crate::config::host::Host;
@@ -50,18 +51,8 @@ impl Floor {
     }
 }
 
-/// Fewest walsenders and slots. A restart to raise them is an outage, so a
-/// small cluster gets room to grow: each idle one costs about a kilobyte.
-const SENDERS_MIN: usize = 24;
-
 /// Half-open walsenders of a vanished standby live on for this long at most.
 const STREAM_TIMEOUT: &str = "5s";
-
-/// One stream and one clone (two walsenders) for each member, a half-open old
-/// one each, and a few for others.
-fn senders(members: usize) -> usize {
-    SENDERS_MIN.max(members * 4 + 8)
-}
 
 /// What we set unless the cluster's settings say otherwise.
 #[must_use]
@@ -185,7 +176,7 @@ pub const ON_COMMAND_LINE: [(&str, &str); 5] = [
 /// The larger of what we need, what the cluster asks for and what the WAL demands.
 fn at_least(config: &ServerConfig, name: &str, floor: u32) -> String {
     let asked: usize = config.parameters.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(0);
-    senders(config.members).max(asked).max(floor as usize).to_string()
+    senders_min(config.members).max(asked).max(floor as usize).to_string()
 }
 
 /// Cluster-wide parameters that are below the floor on this standby: the floor wins until
@@ -271,6 +262,11 @@ pub fn check(name: &str, value: &str) -> Result<()> {
     }
     if name.eq_ignore_ascii_case("wal_level") && !matches!(value.trim(), "replica" | "logical") {
         return bad("a standby needs 'replica' or 'logical'");
+    }
+    let counted = ["max_wal_senders", "max_replication_slots"].iter().any(|n| name.eq_ignore_ascii_case(n));
+    if counted && value.trim().parse::<u32>().is_err() {
+        // PostgreSQL never sees it: ours comes after it.
+        return bad("it takes a whole number");
     }
     let weakens =
         !matches!(value.trim().to_ascii_lowercase().as_str(), "on" | "true" | "yes" | "1" | "remote_apply");

@@ -2,8 +2,10 @@
 //! keep it from starting, or make it ignore every later reload.
 //!
 //! Each parameter that differs is asked for by itself, for a plain sentence; then all together,
-//! with the shared memory that they take. Lines of `pg_hba.conf` are read by the running server
+//! by a trial start. Lines of `pg_hba.conf` are read by the running server
 //! from the file itself, which is ours again a moment later.
+//!
+//! No server need run for parameters: that none does may be the fault of the ones in force.
 //!
 //! Never puts anything in force.
 
@@ -11,18 +13,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use cluster::policy::LIMITS;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{self, command};
 use crate::config::hba::{self, File};
-use crate::config::quote::{literal, setting_line};
+use crate::config::quote::literal;
 use crate::config::{Floor, ServerConfig};
-use crate::durable::{self, off_loop};
+use crate::durable::off_loop;
 use crate::error::{Error, Result};
-use crate::perform::life::remove_tree;
 use crate::perform::{Hands, promotion};
 use crate::sql::{Sql, read, text};
-use crate::version::Differences;
 
 /// What a server says of settings that it may get.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +49,9 @@ pub struct Waits {
 const STARTED_WITH: &str =
     "SELECT lower(name) AS name, setting FROM pg_settings WHERE context = 'postmaster'";
 const LIBRARIES: &str = "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'";
+/// Libraries that a trial start does not load, and where they are looked for if not on `dynamic_library_path`.
+const OF_SESSIONS: [(&str, Option<&str>); 2] =
+    [("session_preload_libraries", None), ("local_preload_libraries", Some("$libdir/plugins"))];
 const HBA: &str = "SELECT line_number AS line, coalesce(type, '') AS kind, coalesce(array_to_json(database)::text, '[]') AS databases, \
     coalesce(array_to_json(user_name)::text, '[]') AS users, coalesce(auth_method, '') AS method, \
     coalesce(error, '') AS error FROM pg_hba_file_rules";
@@ -77,17 +80,30 @@ impl Hands {
                 Err(why) => return Err(why),
             }
         }
+        let all = asked.in_force(&self.site.dir, self.site.programs.differences);
         if !changed.is_empty() && judgement.refused.is_empty() {
-            judgement.refused.extend(self.try_together(&asked).await?);
+            let why = self.try_to_start(&all).await?;
+            judgement
+                .refused
+                .extend(why.map(|why| format!("TAN0409: a server could not start with them: {why}")));
         }
         if !judgement.refused.is_empty() {
             return Ok(judgement);
         }
-        let sql = self.sql().await?;
-        if changed.iter().any(|name| name == "shared_preload_libraries") {
-            judgement.refused.extend(missing_libraries(&sql, &asked).await?);
+        let libraries =
+            OF_SESSIONS.iter().any(|(n, _)| changed.iter().any(|c| c == n) && all.contains_key(*n));
+        let access = asked.hba != now.hba || asked.ident != now.ident;
+        let sql = match self.sql().await {
+            Ok(sql) => sql,
+            Err(why) if libraries || access => return Err(why),
+            // Nothing waits for the restart of one that does not run.
+            Err(_) => return Ok(judgement),
+        };
+        if libraries {
+            let folder = sql.value("tell where its libraries are", LIBRARIES).await?;
+            judgement.refused.extend(missing_libraries(&all, &folder));
         }
-        if asked.hba != now.hba || asked.ident != now.ident {
+        if access {
             judgement.refused.extend(self.judge_access(&sql, &asked).await?);
         }
         // What waits already is no news, and waits all the same.
@@ -95,13 +111,11 @@ impl Hands {
             let value = self.plain_value(&asked, &name).await?;
             plain.insert(name, value);
         }
-        for row in sql.rows("tell what it was started with", STARTED_WITH).await? {
-            let (name, from) =
-                (text(&row, "name").unwrap_or_default(), text(&row, "setting").unwrap_or_default());
-            if let Some(to) = plain.get(name).filter(|to| *to != from) {
-                judgement.restart.push(Waits { name: name.into(), from: from.into(), to: to.clone() });
-            }
+        // Limits decide the order of a restart, which may come before the server has seen that they wait.
+        for (name, value) in LIMITS.iter().filter_map(|name| all.get_key_value(*name)) {
+            plain.entry(name.clone()).or_insert_with(|| value.clone());
         }
+        judgement.restart = waiting(&sql, &plain).await?;
         Ok(judgement)
     }
 
@@ -115,38 +129,6 @@ impl Hands {
             }
             Some(_) | None => Ok(String::new()),
         }
-    }
-
-    /// Whether a server could be started with all of it, in a folder that holds nothing else.
-    async fn try_together(&self, asked: &ServerConfig) -> Result<Option<String>> {
-        let all = asked.in_force(&self.site.dir, self.site.programs.differences);
-        if let Some(why) = no_room(&all, self.site.programs.differences) {
-            return Ok(Some(why));
-        }
-        let (folder, owner) = (self.site.dir.dir().join("tried"), self.site.run_as);
-        let major = self.site.programs.version.major();
-        let text: String = all.iter().map(|(name, value)| setting_line(name, value)).collect();
-        let how: &[&str] =
-            if self.site.programs.differences.tries_settings { &["--check"] } else { &["--boot", "-x0"] };
-        let mut args: Vec<String> = how.iter().map(ToString::to_string).collect();
-        args.extend(["-D".to_string(), folder.display().to_string()]);
-        let program = self.site.programs.path("postgres");
-        let tried = off_loop(move || {
-            remove_tree(&folder)?;
-            for dir in [folder.clone(), folder.join("pg_notify")] {
-                durable::make_dir(&dir, 0o700, owner)?;
-            }
-            durable::replace(&folder.join("PG_VERSION"), format!("{major}\n").as_bytes(), owner)?;
-            durable::replace(&folder.join("postgresql.conf"), text.as_bytes(), owner)?;
-            let output = command(&program, &args, owner, Path::new("/")).output();
-            remove_tree(&folder)?;
-            output.map_err(|e| Error::ProgramFailed { program: "postgres", why: e.to_string() })
-        });
-        let output = tried.await?;
-        let refused = !output.status.success();
-        Ok(refused.then(|| {
-            format!("TAN0409: a server could not start with them: {}", command::plain_words(&output))
-        }))
     }
 
     /// Puts the lines where the server finds them, has it read them, and puts ours back.
@@ -178,7 +160,7 @@ impl Hands {
     }
 
     async fn refused_names(&self, sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
-        if self.site.programs.differences.tries_settings {
+        if self.site.programs.differences.ident_view {
             let rows = sql.rows("read pg_ident.conf", IDENT).await?;
             let why = |row| text(row, "error").filter(|e| !e.is_empty()).map(ToString::to_string);
             let refused = rows
@@ -201,6 +183,16 @@ impl Hands {
         }
         Ok(refused)
     }
+}
+
+/// Those of `wanted` that the server takes only when it starts, and does not run with.
+async fn waiting(sql: &Sql, wanted: &BTreeMap<String, String>) -> Result<Vec<Waits>> {
+    let waits = |row| {
+        let (name, from) = (text(row, "name")?, text(row, "setting").unwrap_or_default());
+        let to = wanted.get(name).filter(|to| *to != from)?;
+        Some(Waits { name: name.into(), from: from.into(), to: to.clone() })
+    };
+    Ok(sql.rows("tell what it was started with", STARTED_WITH).await?.iter().filter_map(waits).collect())
 }
 
 async fn refused_rules(sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
@@ -228,21 +220,27 @@ fn bad(file: File, line: &str, why: &str) -> String {
     Error::BadRule { file: file.name(), line: line.to_string(), why: why.to_string() }.to_string()
 }
 
-/// A library that is not there keeps a server from starting.
-async fn missing_libraries(sql: &Sql, asked: &ServerConfig) -> Result<Vec<String>> {
-    let folder = sql.value("tell where its libraries are", LIBRARIES).await?;
-    let named = asked.parameters.get("shared_preload_libraries").map_or("", String::as_str);
-    let names = named.split(',').map(|n| n.trim().trim_matches('"')).filter(|n| !n.is_empty());
-    let missing = names.filter(|name| {
-        let path =
-            if name.contains('/') { name.replace("$libdir", &folder) } else { format!("{folder}/{name}") };
-        !Path::new(&path).exists() && !Path::new(&format!("{path}.so")).exists()
-    });
-    let why =
-        |name: &str| format!("the library '{name}' is not installed, and no server would start without it");
-    let said =
-        |name| Error::BadParameter { name: "shared_preload_libraries".into(), why: why(name) }.to_string();
-    Ok(missing.map(said).collect())
+/// Libraries that every session loads, and that are not there; `libdir` is what `$libdir` stands for.
+fn missing_libraries(all: &BTreeMap<String, String>, libdir: &str) -> Vec<String> {
+    let path = all.get("dynamic_library_path").map_or("$libdir", String::as_str);
+    let mut missing = Vec::new();
+    for (setting, folders) in OF_SESSIONS {
+        let is_there = |file: &str| {
+            let file = file.replace("$libdir", libdir);
+            Path::new(&file).is_file() || Path::new(&format!("{file}.so")).is_file()
+        };
+        let is_found = |name: &str| match name.contains('/') {
+            true => is_there(name),
+            false => folders.unwrap_or(path).split(':').any(|folder| is_there(&format!("{folder}/{name}"))),
+        };
+        let named = all.get(setting).map_or("", String::as_str);
+        let names = named.split(',').map(|n| n.trim().trim_matches('"')).filter(|n| !n.is_empty());
+        for name in names.filter(|name| !is_found(name)) {
+            let why = format!("the library '{name}' is not installed, and nobody could connect without it");
+            missing.push(Error::BadParameter { name: setting.into(), why }.to_string());
+        }
+    }
+    missing
 }
 
 /// Names whose values differ.
@@ -254,31 +252,16 @@ fn changed(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Ve
     names
 }
 
-/// PostgreSQL looks at this only when it really starts.
-fn no_room(all: &BTreeMap<String, String>, differences: &Differences) -> Option<String> {
-    let number = |name: &str, built: u64| all.get(name).and_then(|v| v.trim().parse().ok()).unwrap_or(built);
-    let senders = if differences.senders_apart { 0 } else { number("max_wal_senders", 10) };
-    let kept = senders + number("superuser_reserved_connections", 3) + number("reserved_connections", 0);
-    let most = number("max_connections", 100);
-    (kept >= most).then(|| {
-        format!("TAN0409: max_connections ({most}) must be more than what is reserved for superusers and others ({kept})")
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::version::TABLE;
 
     #[test]
-    fn only_what_differs_is_asked_for_and_superusers_keep_their_room() {
+    fn only_what_differs_is_asked_for() {
         let map =
             |pairs: &[(&str, &str)]| pairs.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
         let old = map(&[("a", "1"), ("b", "1"), ("c", "1")]);
         assert_eq!(changed(&old, &map(&[("b", "2"), ("c", "1"), ("d", "1")])), ["a", "b", "d"]);
-        assert!(no_room(&map(&[("max_connections", "3")]), &TABLE[1]).is_some());
-        assert!(no_room(&map(&[("max_connections", "4")]), &TABLE[1]).is_none());
-        assert!(no_room(&map(&[("max_connections", "13")]), &TABLE[0]).is_some(), "walsenders count on 11");
         assert_eq!(line("one\ntwo\n", 2), "two");
     }
 }

@@ -21,6 +21,7 @@ mod rule;
 mod slot_copies;
 mod slots;
 mod stream;
+mod trial;
 pub mod vitals;
 
 use std::path::PathBuf;
