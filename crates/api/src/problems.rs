@@ -1,11 +1,15 @@
 //! What is wrong now, and what to do: the problems in `status`.
 
+use cluster::policy::is_on;
 use cluster::report::Leading;
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, Rule};
 
 use crate::status::MemberStatus;
 use crate::verbs::Problem;
+
+/// The code of a server that ends before it takes connections.
+const DID_NOT_START: &str = "TAN0411";
 
 /// WAL without a base is no second copy ((g), C-15).
 pub(crate) fn one_copy() -> Problem {
@@ -15,6 +19,27 @@ pub(crate) fn one_copy() -> Problem {
             .to_string(),
         advice: "bring a standby back; it acknowledges again by itself".to_string(),
     }
+}
+
+/// The rule has shrunk below what the settings ask for, so that writes go on.
+pub(crate) fn few_acks(state: &ClusterState, acks: u32) -> Option<Problem> {
+    let asked = state.settings.acks;
+    (0 < acks && acks < asked && state.settings.durability != Durability::Async).then(|| Problem {
+        code: "TAN0647".to_string(),
+        what: format!("commits wait for {acks} of the {asked} standbys that the setting acks asks for"),
+        advice: "bring a standby back; it acknowledges again by itself".to_string(),
+    })
+}
+
+/// The leader takes writes, and no client that is set up as usual sends it one.
+pub(crate) fn read_only(state: &ClusterState) -> Option<Problem> {
+    let set = state.settings.parameters.get("default_transaction_read_only");
+    set.filter(|value| is_on(value)).map(|_| Problem {
+        code: "TAN0781".to_string(),
+        what: "sessions are read-only unless they ask to write: default_transaction_read_only is on"
+            .to_string(),
+        advice: "'tanist settings set default_transaction_read_only=' takes it back".to_string(),
+    })
 }
 
 /// Nothing can be agreed: the leader goes on, and nobody could follow it.
@@ -134,6 +159,9 @@ pub(crate) fn problems(
         let why = m.trouble.clone().map_or(String::new(), |t| format!(" ({t})"));
         // A leader's copy may be the only whole one.
         let advice = match m.role.as_str() {
+            _ if why.contains(DID_NOT_START) && !state.old_settings.is_empty() => {
+                "look at its agent's log; if a setting is to blame, 'tanist settings undo' takes the last change back"
+            }
             "leader" => "look at its host and its agent's log",
             _ => "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew",
         };

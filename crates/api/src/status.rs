@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::notes;
 use crate::outlook::{Outlook, outlook};
-use crate::problems::{is_one_zone, no_etcd, one_copy, one_zone, problems, stall};
+use crate::problems::{few_acks, is_one_zone, no_etcd, one_copy, one_zone, problems, read_only, stall};
 use crate::proxies::ProxyStatus;
 use crate::standby::{self, SourceStatus};
 use crate::upkeep::{PlanStatus, planned};
@@ -194,6 +194,7 @@ fn of_members(
     problems.extend(stalled);
     problems.extend(etcd.and_then(|e| e.trouble.as_deref()).map(no_etcd));
     problems.extend(baseless.then(one_copy));
+    problems.extend(few_acks(state, acks).into_iter().chain(read_only(state)));
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
     problems.extend(near.map(|(_, l)| one_zone(state, l)));
     let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());

@@ -79,3 +79,27 @@ fn where_no_writes_are_taken_the_advice_is_what_can_be_done() {
     assert!(closed.contains("its server does not take them now"), "{closed}");
     assert!(closed.contains("tanist resume") && !there.contains("tanist resume"), "{closed}");
 }
+
+#[test]
+fn settings_that_are_not_kept_or_that_stop_clients_writes_are_problems() {
+    let (leader, standby) = (MemberId::new(node("n1"), 1), MemberId::new(node("n2"), 1));
+    let rule = cluster::Rule::new([standby].into(), 1).expect("one can give one");
+    let mode = cluster::Durability::Quorum;
+    let mut state = ClusterState {
+        ctl: Control {
+            term: Term(3),
+            phase: Phase::Open,
+            leader: Some(leader.clone()),
+            ..Control::default()
+        },
+        rules: vec![cluster::ActiveRule { term: Term(3), leader, sub: 1, rule, mode }],
+        ..ClusterState::default()
+    };
+    let has = |state: &ClusterState, code| {
+        status(state, &BTreeMap::new(), None, None).problems.iter().any(|p| p.code == code)
+    };
+    assert!(!has(&state, "TAN0647") && !has(&state, "TAN0781"));
+    state.settings.acks = 2;
+    state.settings.parameters.insert("default_transaction_read_only".into(), "True".into());
+    assert!(has(&state, "TAN0647") && has(&state, "TAN0781"));
+}
