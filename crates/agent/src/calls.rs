@@ -68,6 +68,8 @@ pub enum Call {
     Standby(crate::standby::Ask),
     /// Of the leader: a list of `postgres::perform::LogicalSlot`.
     LogicalSlots,
+    /// Of the leader: the names of its logical slots with `failover`.
+    FailoverSlots,
 }
 
 /// What a called agent uses.
@@ -167,6 +169,9 @@ impl Callee {
                 let slots = self.deeds.spawn(async move { hands.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 serde_json::to_value(slots).map_err(|e| e.to_string())
+            }
+            Call::FailoverSlots => {
+                self.hands.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
             Call::Settings(settings) => self.judge(settings).await,
             Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),

@@ -1,4 +1,5 @@
-//! Asks the leader for its logical slots, so that a standby of PostgreSQL 11 to 16 keeps copies of them.
+//! Asks the leader for its logical slots, so that a standby of PostgreSQL 11 to 16 keeps copies of them,
+//! and a newer one tells which it lacks.
 //!
 //! Asks nobody unless `wal_level` is `logical`, and never restarts a server: what waits for that is told.
 
@@ -19,7 +20,7 @@ const ASK: Duration = Duration::from_secs(2);
 /// Runs as long as the agent does.
 pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
     let mut said = None;
-    while !callee.hands.site().programs.differences.failover_slots {
+    loop {
         shared.chores.rest(ASK).await;
         let trouble = follow(&callee.hands, &callee.certificates.peers, &shared.picture(), &me).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
@@ -31,10 +32,8 @@ pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
 
 /// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
 pub(crate) async fn before_restart(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) {
-    if !hands.site().programs.differences.failover_slots {
-        // Without an answer, what was told before is copied.
-        let _ = tokio::time::timeout(ASK, follow(hands, peers, picture, me)).await;
-    }
+    // Without an answer, what was told before holds.
+    let _ = tokio::time::timeout(ASK, follow(hands, peers, picture, me)).await;
 }
 
 async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) -> Result<(), String> {
@@ -46,8 +45,15 @@ async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) ->
         state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {
         hands.forget_uncopied_slots();
+        if state.is_led_by(me) || !has_slots() {
+            hands.forget_unsynced_slots();
+        }
         return Ok(());
     };
+    if hands.site().programs.differences.failover_slots {
+        let originals: Vec<String> = ask(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
+        return hands.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
+    }
     // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
     let originals = match hands.config().delay_s {
         0 => ask(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,

@@ -15,6 +15,7 @@ pub(crate) fn in_words(member: &Member, server: Option<&ServerReport>, from: Opt
         on(member.restart.is_some(), "is to be restarted"),
         server.and_then(new_programs),
         server.and_then(new_settings),
+        server.and_then(unsynced_slots),
     ];
     all.extend(kind(&member.tags, from));
     all.into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -32,6 +33,11 @@ fn new_settings(server: &ServerReport) -> Option<String> {
     let names = &server.pending_restart;
     let verb = if names.len() == 1 { "waits" } else { "wait" };
     (!names.is_empty()).then(|| format!("{} {verb} for a restart", names.join(", ")))
+}
+
+fn unsynced_slots(server: &ServerReport) -> Option<String> {
+    let names = &server.unsynced_slots;
+    (!names.is_empty()).then(|| format!("no copy yet of logical slot {}", names.join(", ")))
 }
 
 fn kind(tags: &Tags, from: Option<&NodeId>) -> [Option<String>; 7] {

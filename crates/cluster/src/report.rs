@@ -206,11 +206,27 @@ pub struct ServerReport {
     pub installed: u32,
     /// Settings that wait for a restart (`pg_settings.pending_restart`).
     pub pending_restart: Vec<String>,
+    /// Among them are limits that fall, and none that rise: the leader's restart has to come first.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub limit_falls: bool,
+    /// The leader's failover slots (PostgreSQL 17 and newer) of which it has no copy that would
+    /// outlast a promotion.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsynced_slots: Vec<String>,
     /// Why it can't be started or reached, in one sentence.
     pub trouble: Option<String>,
     /// It is down and must not be tried or made anew before an operator has looked:
     /// the directory is another major version's, say.
     pub unfit: bool,
+}
+
+impl ServerReport {
+    /// The name of a logical slot that would be lost if this server came to lead.
+    #[must_use]
+    pub fn lacking_slot(&self) -> Option<&str> {
+        let uncopied = self.pending_restart.iter().find_map(|waits| waits.strip_prefix(UNCOPIED_SLOT));
+        uncopied.map(str::trim).or(self.unsynced_slots.first().map(String::as_str))
+    }
 }
 
 /// What only the sender's being leader lets it know.

@@ -255,13 +255,14 @@ impl Controller {
         let due = switchover::due(&view).map(|t| t.asked_ms);
         let severed = severed::is_severed(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
-        let upstream = upstream::observe(&view);
+        let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
         let w = &mut self.watch;
         w.upstream = upstream;
         w.severed = if severed { term } else { w.severed };
         w.due_since = due.map(|asked| w.due_since.filter(|d| d.0 == asked).unwrap_or((asked, now)));
         w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
         w.turn = turn;
+        w.failing_since = failing.then(|| w.failing_since.unwrap_or(now));
         w.nowhere_since = nowhere.then(|| w.nowhere_since.unwrap_or(now));
         w.leader_up_since = up.then(|| w.leader_up_since.unwrap_or(now));
         w.missing_since = missing.then(|| w.missing_since.unwrap_or(now));

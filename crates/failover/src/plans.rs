@@ -28,7 +28,8 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
         // It is this one's turn when they are through.
         Task::Restart { .. } if !view.state.restarts().is_empty() => return None,
         Task::Restart { nodes, leader_first, anyway } => {
-            let order = Order { nodes: nodes.clone(), leader_first: *leader_first, anyway: *anyway };
+            let leader_first = *leader_first || view.server().is_some_and(|s| s.limit_falls);
+            let order = Order { nodes: nodes.clone(), leader_first, anyway: *anyway };
             restart(view, &order)
         }
         Task::Reload => Ok(Change::Reload),

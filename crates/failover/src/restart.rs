@@ -6,7 +6,7 @@
 //! ```
 //! A server is known by the pid of its postmaster: one that has another has been restarted,
 //! whoever did it, and nothing is done twice. The next begins only when standbys enough
-//! acknowledge without it. Where a turn gets nowhere the rest is given up, with the reason
+//! acknowledge without it, and nobody whose restart has begun is still out. Where a turn gets nowhere the rest is given up, with the reason
 //! in the history: a server that does not come back with new settings or new programs is
 //! better alone with that.
 
@@ -28,6 +28,9 @@ use crate::waiting::Waiting;
 /// Longest that one turn may last while the server does not even start.
 pub const TURN_LIMIT: Duration = Duration::from_secs(90);
 
+/// The same where it says why it does not: a port that is taken for a moment is free again by then.
+pub const FAILED_LIMIT: Duration = Duration::from_secs(10);
+
 /// PostgreSQL 11 and 12, as `server_version_num`: their standbys restart to follow in a new term.
 const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
 
@@ -47,7 +50,7 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
         return back.then(|| Verdict::ask(Change::Restarted { member: me }));
     }
     let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
-    if !stands || view.state.next_restart() != Some(&view.me.node) {
+    if !stands || whose_turn(view) != Some(&view.me.node) {
         return None;
     }
     let enough = missing(view.state, view.leader_leading(), view.timing().shrink_ms, &me).is_none();
@@ -62,6 +65,22 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     Some(Verdict { wants_out: enough, ..Verdict::act(view, restart) })
 }
 
+/// Whose turn it is. A turn that has begun lasts: the order changes when another comes to lead, and
+/// that one would carry on to its own server whatever keeps this one's from starting.
+fn whose_turn<'a>(view: &View<'a>) -> Option<&'a NodeId> {
+    let is_out = |node: &&NodeId| {
+        let old = view.state.members.get(*node).and_then(|m| m.restart);
+        let out = |s: &ServerReport| old != Some(s.postmaster_pid) && s.streaming.is_none();
+        !view.state.is_led_by(node) && server_of(view, node).is_some_and(out)
+    };
+    view.state.restarts().into_iter().find(is_out).or(view.state.next_restart())
+}
+
+/// Another's server, as its agent tells.
+fn server_of<'a>(view: &View<'a>, node: &NodeId) -> Option<&'a ServerReport> {
+    view.fresh(&view.state.member_id(node)?, view.timing().patience_ms)?.server.as_ref()
+}
+
 /// Where a limit falls, a standby must replay the leader's change before it starts with less. A start
 /// that only served to follow the restarted leader came before that, and does not count.
 fn began_too_early(view: &View<'_>, server: &ServerReport) -> bool {
@@ -73,7 +92,7 @@ fn began_too_early(view: &View<'_>, server: &ServerReport) -> bool {
 /// The leader's part: its own turn, and whoever gets nowhere.
 #[must_use]
 pub fn lead(view: &View<'_>) -> Option<Change> {
-    let next = view.state.next_restart()?;
+    let next = whose_turn(view)?;
     let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
     if record.restart.is_some_and(|old| old != server.postmaster_pid) {
         return Some(Change::Restarted { member: me });
@@ -84,7 +103,9 @@ pub fn lead(view: &View<'_>) -> Option<Change> {
     if *next != view.me.node || view.state.ctl.target.is_some() {
         return None;
     }
-    let in_place = view.state.restart_leader_first || !has_heirs(view.state, next);
+    let in_place = view.state.restart_leader_first
+        || !has_heirs(view.state, next)
+        || switchover::would_lose_a_slot(view);
     let to = in_place.then(|| next.clone());
     (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
 }
@@ -97,6 +118,10 @@ fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
 /// Why the turn of `next` ends without its end.
 fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
     let (_, since) = view.watch.turn.as_ref().filter(|(n, _)| n == next)?;
+    let trouble = server_of(view, next).filter(|s| s.streaming.is_none()).and_then(|s| s.trouble.as_ref());
+    if let Some(why) = trouble.filter(|_| view.now.since(*since) >= FAILED_LIMIT) {
+        return Some(alloc::format!("the server of {next} does not come back ({why})"));
+    }
     if view.now.since(*since) < TURN_LIMIT {
         return None;
     }
@@ -113,12 +138,11 @@ fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
 }
 
 /// Whose turn it is, and since when nothing has been heard of its going on. A server that is
-/// starting may have much to recover.
+/// starting may have much to recover, unless it has failed before.
 pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
-    let next = view.state.next_restart()?;
-    let report = view.state.member_id(next).and_then(|id| view.fresh(&id, view.timing().patience_ms));
-    let server = report.and_then(|r| r.server.as_ref());
-    let starts = server.is_some_and(|s| s.state == ServerState::Starting);
+    let next = whose_turn(view)?;
+    let starts =
+        server_of(view, next).is_some_and(|s| s.state == ServerState::Starting && s.trouble.is_none());
     let since = view.watch.turn.as_ref().filter(|(n, _)| n == next && !starts).map(|(_, since)| *since);
     Some((next.clone(), since.unwrap_or(view.now)))
 }

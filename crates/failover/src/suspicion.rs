@@ -69,6 +69,8 @@ pub struct Watch {
     pub ends: Ends,
     /// Whose server is to be restarted now, and since when that has not gone on.
     pub turn: Option<(NodeId, Time)>,
+    /// Since when the server whose turn it is says without a break why it does not run.
+    pub failing_since: Option<Time>,
     /// Whether a rule of async is active: commits are acknowledged by lease.
     pub leased: bool,
     /// Since when.

@@ -76,9 +76,22 @@ fn aim(view: &View<'_>) -> Verdict {
     }
 }
 
+/// One with every logical slot, where there is one.
 fn best_heir(view: &View<'_>) -> Option<MemberId> {
-    let others = view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
-    field(view).choose(others.filter(|id| is_ready(view, &id.node)))
+    let others = || view.data_voters().map(|(id, _)| id).filter(|id| id.node != view.me.node);
+    let ready = || others().filter(|id| is_ready(view, &id.node));
+    field(view).choose(ready().filter(|id| !lacks_a_slot(view, id))).or_else(|| field(view).choose(ready()))
+}
+
+fn lacks_a_slot(view: &View<'_>, member: &MemberId) -> bool {
+    let report = view.fresh(member, view.timing().suspicion_ms);
+    report.and_then(|r| r.server.as_ref()?.lacking_slot()).is_some()
+}
+
+/// Whether a switchover without a name would cost a logical slot now.
+#[must_use]
+pub fn would_lose_a_slot(view: &View<'_>) -> bool {
+    best_heir(view).is_some_and(|heir| lacks_a_slot(view, &heir))
 }
 
 /// Whether a switchover without a name has somebody to go to now.

@@ -55,9 +55,10 @@ pub fn at_risk(facts: &Facts) -> Vec<Finding> {
 pub fn unused(facts: &Facts) -> Vec<Finding> {
     let each = facts.members().flat_map(|m| m.server.slots.iter().map(move |s| (m, s)));
     // A standby's logical slots may be copies of the leader's.
+    let original = |s: &Slot| facts.leader().is_none_or(|l| l.server.slots.iter().any(|o| o.name == s.name));
     let idle = |(m, s): &(Member<'_>, &Slot)| {
         let keeps = s.wal_status != "lost" && s.retained_bytes > 0;
-        !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name))
+        !s.active && keeps && !s.name.starts_with(OURS) && (!s.logical || facts.leads(m.name) || !original(s))
     };
     let finding = |(m, s): (Member<'_>, &Slot)| {
         Finding::new(

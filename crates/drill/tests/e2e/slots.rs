@@ -22,27 +22,37 @@ fn has_copy(story: &Story, node: &PlannedNode) -> bool {
     sql_beside(story, node, copy).is_ok_and(|n| n == "1")
 }
 
+/// A standby copies a slot once its reader has come past what the standby keeps.
+async fn read_until_copied(story: &Story, leader: &PlannedNode, seen: &mut BTreeSet<u32>) {
+    let ask = |sql: &str| sql_beside(story, leader, sql).unwrap();
+    let copied = || {
+        ask("SELECT pg_log_standby_snapshot()");
+        seen.extend(rows(&ask(READ)));
+        story.stage.plan.data_nodes().all(|n| n.name == leader.name || has_copy(story, n))
+    };
+    wait_until(copied, "copies of the slot").await;
+    story
+        .wait_until("nobody to tell of a missing copy", |s| s.members.iter().all(|m| m.note.is_empty()))
+        .await;
+}
+
 #[test]
 fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
     told(async {
         let story = Story::begin_with("slots", |o| o.pg_bin = Some(release("17"))).await;
         tanist(&story, &["settings", "set", "wal_level=logical"]);
         tanist(&story, &["restart"]);
-        let leader = story.leader().await;
-        let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
+        let first = story.leader().await;
+        let ask = |sql: &str| sql_beside(&story, &first, sql).unwrap();
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
-        let mut seen = rows(&ask(READ));
-        let standbys: Vec<PlannedNode> =
-            story.stage.plan.data_nodes().filter(|n| n.name != leader.name).cloned().collect();
-        // A standby copies a slot once its reader has come past what the standby keeps.
-        let copied = || {
-            ask("SELECT pg_log_standby_snapshot()");
-            seen.extend(rows(&ask(READ)));
-            standbys.iter().all(|n| has_copy(&story, n))
-        };
-        wait_until(copied, "copies of the slot").await;
+        let mut seen = BTreeSet::new();
+        read_until_copied(&story, &first, &mut seen).await;
+        // The original that stays behind on a former leader must give way to a copy.
+        story.hand_over().await;
+        let leader = story.leader().await;
+        read_until_copied(&story, &leader, &mut seen).await;
         reads_on_after_a_failover(&story, &leader, seen).await;
         story.whole().await;
         story.end().await;

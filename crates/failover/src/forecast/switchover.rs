@@ -4,7 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use cluster::command::{Change, Command, Member};
-use cluster::report::UNCOPIED_SLOT;
+use cluster::report::ServerReport;
 use cluster::state::Phase;
 use cluster::{MemberId, NodeId, Refused};
 
@@ -52,9 +52,12 @@ fn unready(scene: Scene<'_>, field: &Field<'_>, member: &MemberId) -> Option<Str
         return Some(alloc::format!("{node}'s agent is not heard"));
     }
     let server = scene.reports.get(node).and_then(|(report, _)| report.server.as_ref());
-    if let Some(slot) = server.iter().flat_map(|s| &s.pending_restart).find(|w| w.starts_with(UNCOPIED_SLOT))
-    {
-        return Some(alloc::format!("{node} would lose {slot} ('tanist restart {node}' gives it a copy)"));
+    if let Some(slot) = server.and_then(ServerReport::lacking_slot) {
+        let how = match server.is_some_and(|s| s.unsynced_slots.is_empty()) {
+            true => alloc::format!("'tanist restart {node}' gives it a copy"),
+            false => "it gets a copy once the subscriber has read on".into(),
+        };
+        return Some(alloc::format!("{node} would lose logical slot {slot} ({how})"));
     }
     let Some(lag) = field.lag_bytes(member) else {
         return Some(alloc::format!("{node} does not stream from the leader"));

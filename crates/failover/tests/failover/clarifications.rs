@@ -71,16 +71,16 @@ fn election(term: u64, leader: &str, rule: &Rule) -> Election {
 }
 
 /// What n2 or n1 knows, with everything in its place.
-struct Scene {
-    now: Time,
-    state: ClusterState,
-    me: Facts,
-    peers: BTreeMap<NodeId, Heard>,
-    watch: Watch,
+pub struct Scene {
+    pub now: Time,
+    pub state: ClusterState,
+    pub me: Facts,
+    pub peers: BTreeMap<NodeId, Heard>,
+    pub watch: Watch,
 }
 
 impl Scene {
-    fn of(name: &str, now_ms: u64) -> Scene {
+    pub fn of(name: &str, now_ms: u64) -> Scene {
         let vows = Vows { member: Some(id(name)), promise: Term(1), ..Vows::default() };
         let mut me = Facts::new(node(name), 1, Kind::Data, vows);
         me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
@@ -88,12 +88,12 @@ impl Scene {
         Scene { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), watch }
     }
 
-    fn view(&self) -> View<'_> {
+    pub fn view(&self) -> View<'_> {
         let Scene { now, state, me, peers, watch } = self;
         View { now: *now, wall_ms: 0, state, me, peers, watch, running: None }
     }
 
-    fn hear(&mut self, name: &str, at_ms: u64, hears: &[(&str, u64)], misses: Option<u64>) {
+    pub fn hear(&mut self, name: &str, at_ms: u64, hears: &[(&str, u64)], misses: Option<u64>) {
         let report = Report {
             up_ms: 60_000,
             hears: hears.iter().map(|(n, ms)| (node(n), *ms)).collect(),

@@ -5,4 +5,5 @@ mod clarifications;
 mod leases;
 mod rds;
 mod reinit;
+mod restarts;
 mod standby;

@@ -4,6 +4,7 @@
 //! was broken off leaves a state from which the next can go on.
 
 mod configure;
+mod failover_slots;
 mod failure;
 mod in_force;
 mod judge;
@@ -105,6 +106,8 @@ pub struct Hands {
     pending: Mutex<Pending>,
     /// The leader's logical slots of which the next restart makes copies.
     uncopied: Mutex<Vec<LogicalSlot>>,
+    /// The leader's failover slots of which PostgreSQL has made no copy here yet.
+    unsynced: Mutex<Vec<String>>,
     /// When standbys last replied, where the server does not tell.
     replies: Mutex<replies::Replies>,
     /// Which programs the next start takes.
@@ -147,6 +150,7 @@ impl Hands {
             access_owed: AtomicBool::new(false),
             pending: Mutex::default(),
             uncopied: Mutex::default(),
+            unsynced: Mutex::default(),
             replies: Mutex::default(),
             installed: Installed::default(),
         }

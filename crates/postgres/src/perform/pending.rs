@@ -4,14 +4,18 @@
 //! have changed: after a reload of ours, with a new connection, and now and then, for somebody
 //! else may have had the server reload.
 
+use std::cmp::Ordering;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use cluster::policy::LIMITS;
+use tokio_postgres::SimpleQueryRow;
+
 use crate::error::Result;
 use crate::perform::Hands;
-use crate::sql::{Sql, text};
+use crate::sql::{Sql, read, text};
 
-pub(super) const PENDING: &str = "SELECT name FROM pg_settings WHERE pending_restart ORDER BY name";
+pub(super) const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
 
 /// Longest that what we know is taken for new.
 const AGE_MAX: Duration = Duration::from_secs(15);
@@ -22,6 +26,7 @@ const AFTER_RELOAD: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     names: Vec<String>,
+    limit_falls: bool,
     seen: Option<Instant>,
     reloaded: Option<Instant>,
 }
@@ -37,20 +42,29 @@ impl Hands {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
     }
 
-    /// Names of settings that wait for a restart.
-    pub(super) async fn pending_restart(&self, sql: &Sql) -> Result<Vec<String>> {
+    /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
+    pub(super) async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
         {
             let known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
             let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
             if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
-                return Ok(known.names.clone());
+                return Ok((known.names.clone(), known.limit_falls));
             }
         }
         let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
+        let ways: Vec<Ordering> = rows.iter().filter_map(|row| self.way_of_limit(row)).collect();
+        let limit_falls = ways.contains(&Ordering::Less) && !ways.contains(&Ordering::Greater);
         let mut known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
-        (known.names, known.seen) = (names.clone(), Some(Instant::now()));
-        Ok(names)
+        (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
+        Ok((names, limit_falls))
+    }
+
+    /// How the value to come compares with that in force, if the setting in `row` is a limit.
+    fn way_of_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
+        let name = text(row, "name").filter(|name| LIMITS.contains(name))?;
+        let wanted = self.config().in_force(&self.site.dir, self.site.programs.differences);
+        Some(wanted.get(name)?.trim().parse::<u64>().ok()?.cmp(&read(row, "setting")?))
     }
 }

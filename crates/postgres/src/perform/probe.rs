@@ -156,7 +156,8 @@ impl Hands {
             let overridden = self.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
             probe.server.trouble = overridden.map(|why| why.to_string());
         }
-        probe.server.pending_restart = self.pending_restart(sql).await?;
+        (probe.server.pending_restart, probe.server.limit_falls) = self.pending_restart(sql).await?;
+        probe.server.unsynced_slots.clone_from(&self.unsynced());
         probe.server.pending_restart.extend(self.uncopied_slots());
         let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
         if by_recovery_conf

@@ -1,0 +1,84 @@
+//! Whose turn it is in a rolling restart, and how the leader takes its own.
+
+use cluster::Term;
+use cluster::command::Change;
+use cluster::plan::{Plan, Task};
+use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
+use failover::restart::lead;
+
+use crate::clarifications::{Scene, at, id, node};
+
+const OLD_PID: u32 = 7;
+
+/// n1 leads, n2 and n3 stream closely; the servers of `asked` are to be restarted.
+fn scene(asked: &[&str]) -> Scene {
+    let mut scene = Scene::of("n1", 60_000);
+    let runs = ServerReport { postmaster_pid: OLD_PID, ..ServerReport::default() };
+    scene.me.server = Some(ServerReport { state: ServerState::Primary, ..runs.clone() });
+    let streams = |name| StandbyProgress {
+        member: id(name),
+        streaming: true,
+        sent: Default::default(),
+        write: Default::default(),
+        flush: Default::default(),
+        replay: Default::default(),
+        reply_age_ms: 0,
+        replay_lag_ms: 0,
+    };
+    scene.me.leading = Some(Leading { standbys: vec![streams("n2"), streams("n3")], ..Leading::default() });
+    for name in ["n2", "n3"] {
+        scene.hear(name, 60_000, &[], None);
+        *server(&mut scene, name) =
+            ServerReport { state: ServerState::Standby, streaming: Some(Term(1)), ..runs.clone() };
+    }
+    for name in asked {
+        scene.state.members.get_mut(&node(name)).expect("it is a member").restart = Some(OLD_PID);
+    }
+    scene
+}
+
+fn server<'a>(scene: &'a mut Scene, name: &str) -> &'a mut ServerReport {
+    scene.peers.get_mut(&node(name)).expect("it was heard").report.server.get_or_insert_default()
+}
+
+fn hands_over_to(name: Option<&str>) -> Option<Change> {
+    Some(Change::Switchover { to: name.map(node), at_ms: None })
+}
+
+/// n2 led, went first, and did not start again; n1 was elected for it.
+#[test]
+fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
+    let mut scene = scene(&["n1", "n2", "n3"]);
+    scene.state.restart_leader_first = true;
+    assert_eq!(lead(&scene.view()), hands_over_to(Some("n1")));
+    *server(&mut scene, "n2") =
+        ServerReport { trouble: Some("no such group".into()), ..ServerReport::default() };
+    scene.watch.turn = Some((node("n2"), at(55_000)));
+    assert_eq!(lead(&scene.view()), None);
+    scene.watch.turn = Some((node("n2"), at(50_000)));
+    let why = Some("the server of n2 does not come back (no such group)".to_string());
+    assert_eq!(lead(&scene.view()), Some(Change::CancelRestart { why }));
+}
+
+#[test]
+fn a_leader_stays_where_whoever_took_over_would_lose_a_logical_slot() {
+    let mut scene = scene(&["n1"]);
+    server(&mut scene, "n2").pending_restart = vec!["logical slot cdc".into()];
+    assert_eq!(lead(&scene.view()), hands_over_to(None));
+    server(&mut scene, "n3").unsynced_slots = vec!["cdc".into()];
+    assert_eq!(lead(&scene.view()), hands_over_to(Some("n1")));
+}
+
+#[test]
+fn a_planned_restart_takes_its_order_from_what_waits_when_it_is_due() {
+    let mut scene = scene(&[]);
+    let task = Task::Restart { nodes: [].into(), leader_first: false, anyway: false };
+    scene.state.plans.push(Plan { id: 1, at_ms: 0, task });
+    for falls in [false, true] {
+        scene.me.server.get_or_insert_default().limit_falls = falls;
+        let Some(Change::CarryOut { change, .. }) = failover::plans::due(&scene.view()) else {
+            panic!("it is due")
+        };
+        assert!(matches!(*change, Change::Restart { leader_first, .. } if leader_first == falls));
+    }
+}

@@ -1,0 +1,74 @@
+//! Logical slots with `failover`, of which PostgreSQL 17 and newer keeps copies on standbys itself.
+//!
+//! It leaves two things to us. A former leader still has the originals, which are in the way of
+//! their copies: its slot sync worker gives up at the first of them (`synchronize_one_slot` in
+//! slotsync.c), and they would come back as they were when it leads again. And nobody says that a
+//! copy is missing, as it is until the subscriber has come past what the standby keeps.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use tokio_postgres::SimpleQueryRow;
+
+use crate::config::quote::literal;
+use crate::error::{Error, Result};
+use crate::perform::Hands;
+use crate::sql::text;
+
+const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
+    AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL";
+const COPIES: &str = "SELECT slot_name FROM pg_replication_slots WHERE synced AND NOT temporary \
+    AND invalidation_reason IS NULL";
+/// No slot that is made on a standby has `failover`.
+const LEFTOVERS: &str = "SELECT slot_name FROM pg_replication_slots \
+    WHERE failover AND NOT synced AND NOT active AND pg_is_in_recovery()";
+
+fn names(rows: &[SimpleQueryRow]) -> Vec<String> {
+    rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect()
+}
+
+impl Hands {
+    /// The names of the slots that our server, as a leader, wants copied.
+    ///
+    /// # Errors
+    /// `Sql` and its kin; `NotReady` on a standby.
+    pub async fn failover_slots(&self) -> Result<Vec<String>> {
+        let sql = self.sql().await?;
+        if sql.value("tell its role", "SELECT pg_is_in_recovery()").await? == "t" {
+            return Err(Error::NotReady("it does not lead".to_string()));
+        }
+        Ok(names(&sql.rows("list its logical slots", ORIGINALS).await?))
+    }
+
+    /// Only on a standby that streams from another's open term: drops those slots of when it led that
+    /// are in the way of the leader's `originals`, and notes of which it has no copy. One that the leader
+    /// lacks stays, as it may be the only one; `tanist doctor` tells of it.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn keep_failover_slots(&self, originals: &[String]) -> Result<()> {
+        let sql = self.sql().await?;
+        let leftovers = names(&sql.rows("list its logical slots", LEFTOVERS).await?);
+        for slot in leftovers.iter().filter(|name| originals.contains(name)) {
+            tracing::info!(
+                slot,
+                "a logical slot of when this server led is dropped, to make room for its copy"
+            );
+            let drop_it =
+                format!("SELECT pg_drop_replication_slot({}) WHERE pg_is_in_recovery()", literal(slot));
+            sql.rows("drop a slot", &drop_it).await?;
+        }
+        let copies = names(&sql.rows("list its logical slots", COPIES).await?);
+        *self.unsynced() = originals.iter().filter(|name| !copies.contains(name)).cloned().collect();
+        Ok(())
+    }
+
+    /// No copy is missing where the server leads, or keeps none. A restart alone brings none, so what
+    /// is known outlasts it.
+    pub fn forget_unsynced_slots(&self) {
+        self.unsynced().clear();
+    }
+
+    pub(super) fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
