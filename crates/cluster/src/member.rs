@@ -74,7 +74,7 @@ pub struct Tags {
     /// leads by itself nor acknowledges.
     pub delay_s: u32,
     /// It streams from this member's server while that is well, not from the leader's.
-    /// No commit waits for it then.
+    /// No commit waits for it, unless nobody else is left to acknowledge.
     pub upstream: Option<NodeId>,
 }
 
@@ -188,6 +188,15 @@ impl Member {
     #[must_use]
     pub fn is_wal_voter(&self) -> bool {
         self.kind.keeps_wal() && self.is_believed() && self.acknowledges()
+    }
+
+    /// Whether a commit may wait for it where otherwise it would wait for ever: all that keeps it out
+    /// of the rule is that it is on its way out, or is to stream from another standby.
+    #[must_use]
+    pub fn may_stand_in(&self) -> bool {
+        let willing = Tags { upstream: None, ..self.tags.clone() }.acknowledges() && !self.maintenance;
+        let able = self.kind.keeps_wal() && self.state == MemberState::Voter && !self.reinit;
+        willing && able && !self.is_wal_voter()
     }
 
     fn is_believed(&self) -> bool {

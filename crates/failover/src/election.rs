@@ -174,7 +174,7 @@ pub(crate) fn is_settled(view: &View<'_>, all: &[Evidence], grace: Duration) -> 
 }
 
 /// O-4: the voters that reported and can follow the new leader; where they are
-/// too few, strict adds absent ones and stays closed until they are back,
+/// too few, strict takes who may stand in, else absent ones, and stays closed until they are back,
 /// relaxed takes the leader alone.
 pub(crate) fn opening_rule(
     state: &ClusterState,
@@ -185,14 +185,18 @@ pub(crate) fn opening_rule(
     if state.settings.durability == Durability::Async {
         return Rule::leader_only();
     }
-    let usable = |m: &MemberId| state.member(m).is_some_and(Member::is_wal_voter);
-    let reported = all.iter().filter(|e| {
-        e.member != *leader
-            && usable(&e.member)
-            && is_valid(state, state.ctl.term, e)
-            && e.position.is_some_and(|p| p <= base)
-    });
-    let mut standbys: BTreeSet<MemberId> = reported.map(|e| e.member.clone()).collect();
+    let reported = |usable: fn(&Member) -> bool| -> BTreeSet<MemberId> {
+        let follows =
+            |e: &&Evidence| is_valid(state, state.ctl.term, e) && e.position.is_some_and(|p| p <= base);
+        let others =
+            all.iter().filter(|e| e.member != *leader && state.member(&e.member).is_some_and(usable));
+        others.filter(follows).map(|e| e.member.clone()).collect()
+    };
+    let mut standbys = reported(Member::is_wal_voter);
+    if standbys.is_empty() && state.settings.durability == Durability::Quorum && !state.is_alone(&leader.node)
+    {
+        standbys = reported(Member::may_stand_in);
+    }
     let across = |m: &MemberId| state.counts_for(&leader.node, &m.node);
     if standbys.iter().any(across) || state.settings.durability == Durability::Quorum {
         standbys.retain(across);

@@ -193,6 +193,9 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
             |m: &&MemberId| view.state.member(m).is_some_and(|r| r.leaving && !r.reinit) && replies(view, m);
         standbys.extend(current.standbys().iter().filter(stays).cloned());
     }
+    if standbys.is_empty() && kept {
+        standbys.extend(stand_ins(view, current).filter(across));
+    }
     // Rather than alone: another leads, with the others (protocol (c)).
     if standbys.is_empty() && (kept || severed::should_hand_over(view, view.shrink())) {
         return (current.clone(), BTreeSet::new());
@@ -200,6 +203,13 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
     let acks = view.state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
     let wanted = Rule::new(standbys, acks).unwrap_or_else(|_| current.clone());
     if can_be_satisfied(view, &wanted) { (wanted, agreed_by) } else { (current.clone(), BTreeSet::new()) }
+}
+
+/// Those who acknowledge because nobody else can: in the rule and replying, or fit to come into it.
+fn stand_ins<'a>(view: &'a View<'_>, current: &'a Rule) -> impl Iterator<Item = MemberId> + 'a {
+    let all = view.state.members.iter().filter(|(_, m)| m.may_stand_in());
+    let all = all.map(|(node, m)| MemberId::new(node.clone(), m.incarnation));
+    all.filter(|id| if current.names(id) { replies(view, id) } else { may_grow(view, id) })
 }
 
 enum Standing {

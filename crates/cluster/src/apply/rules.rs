@@ -72,7 +72,7 @@ fn check_members(s: &ClusterState, leader: &MemberId, from: &Rule, rule: &Rule) 
     if rule.is_leader_only() && from != rule && !may_be_leader_only(s, leader) {
         return Err(bad(rule, "durability 'quorum' never waits for nobody"));
     }
-    let voter = |m: &MemberId| s.member(m).is_some_and(Member::is_wal_voter);
+    let voter = |m: &MemberId| s.member(m).is_some_and(|m| m.is_wal_voter() || m.may_stand_in());
     if rule.standbys().difference(from.standbys()).all(voter) {
         Ok(())
     } else {
