@@ -1,7 +1,7 @@
 //! What is wrong now, and what to do: the problems in `status`.
 
 use cluster::policy::is_on;
-use cluster::report::Leading;
+use cluster::report::{Leading, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, Rule};
 
@@ -39,6 +39,23 @@ pub(crate) fn read_only(state: &ClusterState) -> Option<Problem> {
         what: "sessions are read-only unless they ask to write: default_transaction_read_only is on"
             .to_string(),
         advice: "'tanist settings set default_transaction_read_only=' takes it back".to_string(),
+    })
+}
+
+/// A server is on a timeline that no election of this store gave out, and its agent knows of none either.
+pub(crate) fn old_store<'a>(
+    state: &ClusterState,
+    reports: impl Iterator<Item = &'a Report>,
+) -> Option<Problem> {
+    let is_ahead = |r: &&Report| {
+        let timeline = r.server.as_ref().map_or(0, |s| s.lineage.timeline.0);
+        r.revision_seen <= state.revision && r.store == state.store && timeline >= state.tli_next
+    };
+    let ahead: Vec<&str> = reports.filter(is_ahead).map(|r| r.member.node.as_str()).collect();
+    (state.ctl.phase == Phase::Revoking && !ahead.is_empty()).then(|| Problem {
+        code: "TAN0648".to_string(),
+        what: format!("the store is an older copy than the database of {}, so nobody is elected", ahead.join(", ")),
+        advice: "put back the stores that belong to these databases; if there are none, this code's page tells how to go on".to_string(),
     })
 }
 
@@ -120,6 +137,14 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
         return advice + "; if it lasts, look at the leader's server and at the logs of the agents";
     }
     let names = away.join(", ");
+    let votes = |m: &&MemberStatus| m.standing != "registered" && !m.tags.contains_key("no_vote");
+    let heard = members.iter().filter(votes).filter(|m| m.state != "unreachable").count();
+    if heard * 2 <= members.iter().filter(votes).count() {
+        return advice
+            + &format!(
+                "; if it lasts, bring {names} back; if most are gone for good, 'tanist force-new-store --dry-run' says what going on without them could lose"
+            );
+    }
     advice
         + &format!(
             "; if it lasts, bring {names} back, as the only other copy of a commit may be there; what is gone for good is given up with 'tanist failover --accept-loss NODE', and --dry-run says what that could lose"
@@ -152,8 +177,13 @@ pub(crate) fn problems(
     // Who is worked on may be away.
     for m in members.iter().filter(|m| !m.maintenance || m.state == "quarantined").filter(amiss) {
         if m.standing == "registered" {
-            let advice = "start its agent, with a certificate of this cluster's CA in that name";
+            let advice = "run 'tanist join' on its host with the token of 'tanist member add', then start it";
             add("TAN0621", format!("{} may join and has not yet", m.name), advice);
+            continue;
+        }
+        if m.standing == "written-off" {
+            let advice = "if its host comes back it joins anew by itself; else 'tanist member remove NODE'";
+            add("TAN0612", format!("{} was declared dead", m.name), advice);
             continue;
         }
         let why = m.trouble.clone().map_or(String::new(), |t| format!(" ({t})"));

@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::notes;
 use crate::outlook::{Outlook, outlook};
-use crate::problems::{few_acks, is_one_zone, no_etcd, one_copy, one_zone, problems, read_only, stall};
+use crate::problems::{
+    few_acks, is_one_zone, no_etcd, old_store, one_copy, one_zone, problems, read_only, stall,
+};
 use crate::proxies::ProxyStatus;
 use crate::standby::{self, SourceStatus};
 use crate::upkeep::{PlanStatus, planned};
@@ -173,11 +175,7 @@ fn of_members(
     let stalled = leads.filter(|_| open).and_then(|l| stall(state, l));
     let writable = open && stalled.is_none();
     let end = leads.map(|l| l.end);
-    // While one rule replaces another a commit may have obeyed either: what
-    // holds is the weaker one.
-    // Until somebody is elected, those of the term before bind.
-    let own = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
-    let rule = own.or_else(|| state.rules.iter().map(|r| &r.rule).min_by_key(|r| r.acks())).cloned();
+    let rule = weakest_rule(state);
     let names = rule.iter().flat_map(|r| r.standbys()).map(|m| m.node.to_string()).collect();
     let acks = rule.as_ref().map_or(0, cluster::Rule::acks);
     let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
@@ -192,6 +190,10 @@ fn of_members(
     let leader_heard = leader.is_some_and(|l| fresh(&l.node).is_some());
     let mut problems = problems(state, (open, leader_heard), lonely, &members);
     problems.extend(stalled);
+    if let Some(cause) = old_store(state, reports.keys().filter_map(fresh)) {
+        // All else follows from it, and to wait or to copy a member anew would be bad advice.
+        problems = vec![cause];
+    }
     problems.extend(etcd.and_then(|e| e.trouble.as_deref()).map(no_etcd));
     problems.extend(baseless.then(one_copy));
     problems.extend(few_acks(state, acks).into_iter().chain(read_only(state)));
@@ -227,6 +229,13 @@ fn of_members(
         ..Status::default()
     };
     standby::amend(status, state, reports)
+}
+
+/// While one rule replaces another a commit may have obeyed either: what holds is the weaker one.
+/// Until somebody is elected, those of the term before bind.
+fn weakest_rule(state: &ClusterState) -> Option<cluster::Rule> {
+    let own = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
+    own.or_else(|| state.rules.iter().map(|r| &r.rule).min_by_key(|r| r.acks())).cloned()
 }
 
 /// How many members count as heard where a majority of them has to agree. An etcd that answers stands for all

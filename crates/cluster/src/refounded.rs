@@ -11,9 +11,10 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::command::{Member, MemberState};
+use crate::command::{Kind, Member, MemberState};
 use crate::lineage::TIMELINE_STRIDE;
 use crate::node::{MemberId, NodeId};
+use crate::policy::Durability;
 use crate::reason::Reason;
 use crate::refused::Refused;
 use crate::state::{ClusterState, Phase, StoreId};
@@ -63,6 +64,7 @@ impl ClusterState {
         next.contested = None;
         next.bury(dead);
         next.turn_round(dead);
+        next.free_survivors(by);
         next.seat_survivors();
         next.recruit_anew(by, at_ms);
         let (generation, dead) = (next.store.generation, dead.clone());
@@ -110,6 +112,35 @@ impl ClusterState {
         for node in dead {
             if let Some(m) = self.members.get_mut(node) {
                 m.tags.no_vote = true;
+            }
+        }
+    }
+
+    /// Tags can't be changed without a store, so those that would keep the new one from ever opening a
+    /// term are lifted with it. A delay goes last: it may keep what somebody has just destroyed.
+    fn free_survivors(&mut self, by: &NodeId) {
+        let may_lead = |m: &mut Member| {
+            (m.tags.no_failover, m.tags.no_vote, m.tags.delay_s, m.maintenance) = (false, false, 0, false);
+        };
+        let has_leader = |s: &ClusterState| s.members.values().any(|m| m.is_data_voter() && m.leads());
+        if !has_leader(self) {
+            self.members.values_mut().filter(|m| m.is_data_voter() && m.tags.delay_s == 0).for_each(may_lead);
+        }
+        if !has_leader(self) {
+            let delayed = self.members.iter_mut().filter(|(_, m)| m.is_data_voter());
+            delayed.min_by_key(|(node, _)| *node != by).into_iter().for_each(|(_, m)| may_lead(m));
+        }
+        // One that is being made anew may be waited for as well (O-4).
+        let is_able = |m: &Member| {
+            let stays = matches!(m.state, MemberState::Voter | MemberState::Clone | MemberState::Catchup);
+            m.kind == Kind::Data && stays && !m.leaving && m.tags.delay_s == 0
+        };
+        let several = self.members.values().filter(|m| is_able(m)).count() > 1;
+        let acknowledge = self.members.values().filter(|m| m.is_wal_voter()).count();
+        if self.settings.durability == Durability::Quorum && several && acknowledge < 2 {
+            for m in self.members.values_mut().filter(|m| is_able(m)) {
+                (m.tags.no_sync, m.tags.no_vote, m.tags.upstream, m.maintenance) =
+                    (false, false, None, false);
             }
         }
     }

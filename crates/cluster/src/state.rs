@@ -365,7 +365,8 @@ impl ClusterState {
     }
 
     /// Whether no other data node is here to stay: none that joined, is not on
-    /// its way out, and was not declared dead.
+    /// its way out, and was not declared dead. In the term for which an operator has declared others
+    /// dead a delayed one does not count: it may stream only once its delay has passed.
     #[must_use]
     pub fn is_alone(&self, node: &NodeId) -> bool {
         let stays = |m: &Member| match m.state {
@@ -373,7 +374,9 @@ impl ClusterState {
             MemberState::Voter
             | MemberState::Clone
             | MemberState::Catchup
-            | MemberState::Quarantined { .. } => !m.leaving,
+            | MemberState::Quarantined { .. } => {
+                !m.leaving && (m.tags.delay_s == 0 || self.ctl.written_off.is_empty())
+            }
         };
         !self.members.iter().any(|(n, m)| m.kind == Kind::Data && n != node && stays(m))
     }

@@ -4,7 +4,7 @@ mod common;
 
 use std::collections::BTreeSet;
 
-use cluster::command::{Addresses, Change, MemberState};
+use cluster::command::{Addresses, Change, MemberState, Tags};
 use cluster::refounded::Store;
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, StoreId, Term};
@@ -61,7 +61,9 @@ fn a_second_site_that_is_left_alone_becomes_the_first() {
     assert_eq!(votes(&s), ["n4", "n5"], "who comes back is a second site to them");
     assert!(s.members[&node("n5")].tags.acknowledges(), "the link that it spared is gone");
     let s = found(&five, "n3", &["n1", "n2"]).unwrap();
-    assert_eq!(votes(&s), ["n1", "n2", "n3"], "one of the first site goes on as it is");
+    assert_eq!(votes(&s), ["n1", "n2", "n3", "n4", "n5"], "one alone has nobody else to acknowledge");
+    let s = found(&five, "n3", &["n1"]).unwrap();
+    assert_eq!(votes(&s), ["n1", "n2", "n3"], "two of the first site go on as they are");
 }
 
 /// Whatever the old group, or a rival, could still give out is not given out here.
@@ -112,4 +114,35 @@ fn the_newer_store_goes_before_the_older() {
     assert_eq!(id(2, 5).judge(id(1, 6)), Store::Older);
     assert_eq!(id(2, 5).judge(id(2, 6)), Store::Rival);
     assert_eq!(id(2, 5).judge(id(0, 0)), Store::Same, "it knows none yet");
+}
+
+#[test]
+fn no_tag_keeps_the_survivors_from_opening_a_term() {
+    let tagged = |tags: [Tags; 2]| {
+        let mut s = cluster(&["n1", "n2", "n3", "n4", "n5"], Durability::Quorum);
+        for (name, tags) in ["n4", "n5"].into_iter().zip(tags) {
+            s = must(&s, "n1", Change::SetTags { node: node(name), tags });
+        }
+        found(&s, "n4", &["n1", "n2", "n3"]).unwrap()
+    };
+    let opens = |s: &ClusterState, rule| {
+        let said = ["n4", "n5"].map(|n| says(n, s.ctl.term.0, 300)).to_vec();
+        must(s, "n4", elect(s, "n4", said, rule));
+    };
+    let apart = Tags { no_failover: true, no_sync: true, no_vote: true, ..Tags::default() };
+    let s = tagged([apart.clone(), apart.clone()]);
+    assert!(s.members[&node("n5")].is_wal_voter());
+    opens(&s, rule(&["n5"], 1));
+    // Beside one that may lead a delay stays, and nobody waits for it.
+    let delayed = Tags { delay_s: 3600, ..Tags::default() };
+    let s = tagged([apart, delayed.clone()]);
+    assert_eq!(s.members[&node("n5")].tags, delayed);
+    opens(&s, rule(&[], 0));
+    let s = tagged([delayed.clone(), delayed.clone()]);
+    assert_eq!(s.members[&node("n5")].tags, delayed);
+    opens(&s, rule(&[], 0));
+    // On any other day a delayed replica is a reason not to be alone.
+    let mut s = must(&three(), "n1", Change::SetTags { node: node("n3"), tags: delayed });
+    s.members.remove(&node("n2"));
+    assert!(!s.is_alone(&node("n1")));
 }

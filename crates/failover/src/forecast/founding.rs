@@ -24,6 +24,8 @@ pub struct Founding {
     pub survivors: BTreeSet<NodeId>,
     /// Who is declared dead.
     pub dead: Vec<Gone>,
+    /// Survivors that lose tags, or their maintenance, so that somebody leads and acknowledges.
+    pub freed: Vec<NodeId>,
     /// Who would lead, from where, and what could be lost; `None` in a standby cluster.
     pub forecast: Option<Forecast>,
 }
@@ -157,6 +159,9 @@ impl fmt::Display for Founding {
             let dead = all(self.dead.iter().map(ToString::to_string).collect());
             write!(f, "; declared dead, and let in again only as new members: {dead}")?;
         }
+        if !self.freed.is_empty() {
+            write!(f, "; what kept {} from leading or acknowledging is lifted", list(&self.freed))?;
+        }
         match &self.forecast {
             Some(forecast) => write!(f, "; {forecast}"),
             None => f.write_str("; it stays a standby cluster"),
@@ -203,7 +208,9 @@ pub fn founding(
         after.standby().is_none().then(|| elected(scene, &after, &survivors, &dead)).transpose()?;
     let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
     let gone = |n: &NodeId| Gone { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
-    Ok(Founding { state: after, survivors, dead: dead.iter().map(gone).collect(), forecast })
+    let may = |s: &ClusterState, n: &NodeId| s.members.get(n).map(|m| (m.leads(), m.acknowledges()));
+    let freed = survivors.iter().filter(|n| may(state, n) != may(&after, n)).cloned().collect();
+    Ok(Founding { state: after, survivors, freed, dead: dead.iter().map(gone).collect(), forecast })
 }
 
 /// Between two stores that were founded apart an operator decides, majority or not.

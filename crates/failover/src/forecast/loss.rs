@@ -55,9 +55,7 @@ impl fmt::Display for Loss {
             let comma = if i == 0 { "" } else { "; " };
             write!(f, "{comma}{one}")?;
         }
-        f.write_str(
-            "), and a leader and a standby that are only cut off may still acknowledge to each other (C-18)",
-        )
+        f.write_str("), and a leader and a standby that are only cut off may still acknowledge to each other")
     }
 }
 
