@@ -189,3 +189,13 @@ fn a_restart_that_is_planned_is_cancelled_where_none_is_under_way() {
     assert!(s.plans.is_empty());
     assert_eq!(code(ask(&s, "n1", Change::CancelRestart { why: None })), "TAN0122");
 }
+
+#[test]
+fn tags_leave_somebody_to_lead_and_no_delay_that_postgresql_can_not_count() {
+    let tag = |s: &ClusterState, name: &str, tags| ask(s, "n1", Change::SetTags { node: node(name), tags });
+    let never = || Tags { no_failover: true, ..Tags::default() };
+    let s = tag(&tag(&three(), "n2", never()).unwrap(), "n3", never()).unwrap();
+    assert!(tag(&s, "n1", never()).unwrap_err().to_string().contains("nobody would be left"));
+    let days = |days: u32| Tags { delay_s: days * 86_400, ..Tags::default() };
+    assert!(tag(&three(), "n3", days(24)).is_ok() && tag(&three(), "n3", days(25)).is_err());
+}

@@ -21,14 +21,14 @@ use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
 
 use crate::decide::Verdict;
 use crate::rejoin::CAUGHT_UP_BYTES_MAX;
-use crate::switchover;
 use crate::view::View;
 use crate::waiting::Waiting;
+use crate::{switchover, upstream};
 
 /// Longest that one turn may last while the server does not even start.
 pub const TURN_LIMIT: Duration = Duration::from_secs(90);
 
-/// The same where it says why it does not: a port that is taken for a moment is free again by then.
+/// Longest that it may say why it does not: a port that is taken for a moment is free again by then.
 pub const FAILED_LIMIT: Duration = Duration::from_secs(10);
 
 /// PostgreSQL 11 and 12, as `server_version_num`: their standbys restart to follow in a new term.
@@ -41,12 +41,13 @@ pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
     let leader = view.other_leader().filter(|_| view.phase() == Phase::Open)?;
     let old = record.restart?;
     let streams = server.state == ServerState::Standby && server.streaming == Some(view.term());
-    if !streams {
+    let delayed = !streams && upstream::is_replaying(view);
+    if !streams && !delayed {
         return None; // It rejoins first, or does so again.
     }
     if server.postmaster_pid != old && !began_too_early(view, server) {
         let end = view.leader_leading()?.end;
-        let back = end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
+        let back = delayed || end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
         return back.then(|| Verdict::ask(Change::Restarted { member: me }));
     }
     let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
@@ -76,8 +77,11 @@ fn whose_turn<'a>(view: &View<'a>) -> Option<&'a NodeId> {
     view.state.restarts().into_iter().find(is_out).or(view.state.next_restart())
 }
 
-/// Another's server, as its agent tells.
+/// A member's server, as its agent tells.
 fn server_of<'a>(view: &View<'a>, node: &NodeId) -> Option<&'a ServerReport> {
+    if *node == view.me.node {
+        return view.me.server.as_ref();
+    }
     view.fresh(&view.state.member_id(node)?, view.timing().patience_ms)?.server.as_ref()
 }
 
@@ -118,8 +122,8 @@ fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
 /// Why the turn of `next` ends without its end.
 fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
     let (_, since) = view.watch.turn.as_ref().filter(|(n, _)| n == next)?;
-    let trouble = server_of(view, next).filter(|s| s.streaming.is_none()).and_then(|s| s.trouble.as_ref());
-    if let Some(why) = trouble.filter(|_| view.now.since(*since) >= FAILED_LIMIT) {
+    let lasts = view.watch.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
+    if let Some(why) = failing(view).filter(|_| lasts) {
         return Some(alloc::format!("the server of {next} does not come back ({why})"));
     }
     if view.now.since(*since) < TURN_LIMIT {
@@ -135,6 +139,12 @@ fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
         Some(_) => "too few others acknowledge commits meanwhile",
     };
     Some(alloc::format!("it was the turn of {next} for {} s, and {why}", TURN_LIMIT.as_secs()))
+}
+
+/// Why the server whose turn it is does not run as a standby, if it says so.
+pub(crate) fn failing<'a>(view: &View<'a>) -> Option<&'a String> {
+    let next = whose_turn(view).filter(|next| **next != view.me.node)?;
+    server_of(view, next).filter(|s| s.streaming.is_none())?.trouble.as_ref()
 }
 
 /// Whose turn it is, and since when nothing has been heard of its going on. A server that is
@@ -167,7 +177,8 @@ pub fn missing(
     member: &MemberId,
 ) -> Option<TooFew> {
     let leads = |id: &MemberId| state.ctl.leader.as_ref() == Some(id);
-    if leads(member) || !state.member(member).is_some_and(Member::is_wal_voter) {
+    let counts = |m: &Member| m.is_wal_voter() || m.may_stand_in() && state.is_in_rules(member);
+    if leads(member) || !state.member(member).is_some_and(counts) {
         return None;
     }
     let acks = state.settings.acks as usize;

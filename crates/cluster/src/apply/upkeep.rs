@@ -16,8 +16,8 @@ use crate::refounded;
 use crate::refused::Refused;
 use crate::state::{ClusterState, StoreId};
 
-/// Longest delay of a delayed replica: thirty days, in seconds.
-pub const DELAY_MAX_S: u32 = 30 * 86_400;
+/// Longest delay of a delayed replica, in seconds: `recovery_min_apply_delay` is an `int` of milliseconds.
+pub const DELAY_MAX_S: u32 = 24 * 86_400;
 /// Longest name of a zone.
 pub const ZONE_BYTES_MAX: usize = 40;
 
@@ -50,6 +50,10 @@ pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &
     }
     let zoned = has_zones(s);
     seated(s, node)?.tags = tags.clone();
+    let leads = |m: &Member| m.kind == Kind::Data && m.has_seat() && m.tags.leads();
+    if old.leads() && !tags.leads() && s.rds.is_none() && !s.members.values().any(leads) {
+        return Err(Refused::BadTags { node: node.clone(), why: "nobody would be left who may lead".into() });
+    }
     if zoned && !has_zones(s) {
         let why = "commits wait for another zone, and there would be none".into();
         return Err(Refused::BadTags { node: node.clone(), why });
@@ -71,7 +75,7 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refuse
         return bad("a zone is named with up to 40 letters, digits, dashes, dots and underscores");
     }
     if tags.delay_s > DELAY_MAX_S {
-        return bad("a replica is delayed by 30 days at most");
+        return bad("a replica is delayed by 24 days at most");
     }
     // Each upstream has one of its own or the leader: whoever comes by itself again is in a circle.
     let mut next = tags.upstream.as_ref();

@@ -1,10 +1,10 @@
 //! Whose turn it is in a rolling restart, and how the leader takes its own.
 
-use cluster::Term;
 use cluster::command::Change;
 use cluster::plan::{Plan, Task};
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
-use failover::restart::lead;
+use cluster::{Lsn, Term};
+use failover::restart::{follow_suit, lead};
 
 use crate::clarifications::{Scene, at, id, node};
 
@@ -53,9 +53,9 @@ fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
     assert_eq!(lead(&scene.view()), hands_over_to(Some("n1")));
     *server(&mut scene, "n2") =
         ServerReport { trouble: Some("no such group".into()), ..ServerReport::default() };
-    scene.watch.turn = Some((node("n2"), at(55_000)));
+    (scene.watch.turn, scene.watch.failing_since) = (Some((node("n2"), at(40_000))), Some(at(55_000)));
     assert_eq!(lead(&scene.view()), None);
-    scene.watch.turn = Some((node("n2"), at(50_000)));
+    scene.watch.failing_since = Some(at(50_000));
     let why = Some("the server of n2 does not come back (no such group)".to_string());
     assert_eq!(lead(&scene.view()), Some(Change::CancelRestart { why }));
 }
@@ -80,5 +80,20 @@ fn a_planned_restart_takes_its_order_from_what_waits_when_it_is_due() {
             panic!("it is due")
         };
         assert!(matches!(*change, Change::Restart { leader_first, .. } if leader_first == falls));
+    }
+}
+
+#[test]
+fn a_delayed_replica_is_back_before_it_streams() {
+    let mut scene = Scene::of("n3", 60_000);
+    scene.hear("n1", 60_000, &[], None);
+    let leads = Leading { term: Term(1), end: Lsn(1 << 30), ..Leading::default() };
+    scene.peers.get_mut(&node("n1")).expect("it was heard").report.leading = Some(leads);
+    let server = scene.me.server.get_or_insert_default();
+    (server.postmaster_pid, server.replay, server.end) = (OLD_PID + 1, Lsn(100), Lsn(200));
+    for (delay_s, back) in [(0, None), (3600, Some(Change::Restarted { member: id("n3") }))] {
+        let member = scene.state.members.get_mut(&node("n3")).expect("it is a member");
+        (member.restart, member.tags.delay_s) = (Some(OLD_PID), delay_s);
+        assert_eq!(follow_suit(&scene.view()).and_then(|verdict| verdict.command), back);
     }
 }
