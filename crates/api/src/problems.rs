@@ -49,7 +49,7 @@ pub(crate) fn old_store<'a>(
 ) -> Option<Problem> {
     let is_ahead = |r: &&Report| {
         let timeline = r.server.as_ref().map_or(0, |s| s.lineage.timeline.0);
-        r.revision_seen <= state.revision && r.store == state.store && timeline >= state.tli_next
+        r.revision_seen <= state.revision && r.store == state.store && timeline >= state.tli_next.max(1)
     };
     let ahead: Vec<&str> = reports.filter(is_ahead).map(|r| r.member.node.as_str()).collect();
     (state.ctl.phase == Phase::Revoking && !ahead.is_empty()).then(|| Problem {
@@ -196,6 +196,10 @@ pub(crate) fn problems(
             _ => "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew",
         };
         add("TAN0612", format!("{} is {}{why}", m.name, m.state), advice);
+    }
+    if let Some(to) = members.iter().find_map(|m| m.tags.get("moving_to")) {
+        let what = format!("the sites are half way through changing places, to {to}");
+        add("TAN0050", what, "if that was broken off, 'tanist site move' goes on");
     }
     if state.ctl.paused {
         add("TAN0613", "automatic failover is paused".into(), "'tanist resume' when the work is done");

@@ -71,6 +71,9 @@ pub struct TagsBody {
     pub delay_s: Option<u32>,
     /// Whose server it streams from; empty: the leader's.
     pub upstream: Option<String>,
+    /// Of `site move`: see `Tags::moving_to`. It ends when the member is of the second site again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moving_to: Option<Vec<NodeId>>,
 }
 
 impl TagsBody {
@@ -84,7 +87,9 @@ impl TagsBody {
             Some("") => None,
             Some(name) => Some(NodeId::new(name)?),
         };
+        let moving_to = if self.no_vote == Some(true) { Vec::new() } else { tags.moving_to.clone() };
         Ok(Tags {
+            moving_to: self.moving_to.clone().unwrap_or(moving_to),
             no_failover: self.no_failover.unwrap_or(tags.no_failover),
             priority: self.priority.unwrap_or(tags.priority),
             zone: self.zone.clone().unwrap_or_else(|| tags.zone.clone()),

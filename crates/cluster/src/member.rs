@@ -76,6 +76,10 @@ pub struct Tags {
     /// It streams from this member's server while that is well, not from the leader's.
     /// No commit waits for it, unless nobody else is left to acknowledge.
     pub upstream: Option<NodeId>,
+    /// While the sites change places: who is to be the first site in the end. One of them carries
+    /// this from the first step to the last, so that whoever finds it can go on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moving_to: Vec<NodeId>,
 }
 
 impl Tags {
@@ -108,6 +112,7 @@ impl Tags {
     #[must_use]
     pub fn named(&self) -> Vec<(&'static str, String)> {
         let on = |set: bool| set.then(|| "true".to_string());
+        let moving_to: Vec<&str> = self.moving_to.iter().map(NodeId::as_str).collect();
         let all = [
             ("no_failover", on(self.no_failover)),
             ("priority", (self.priority != 0).then(|| self.priority.to_string())),
@@ -116,6 +121,7 @@ impl Tags {
             ("no_vote", on(self.no_vote)),
             ("delay_s", (self.delay_s != 0).then(|| self.delay_s.to_string())),
             ("upstream", self.upstream.as_ref().map(ToString::to_string)),
+            ("moving_to", (!moving_to.is_empty()).then(|| moving_to.join(","))),
         ];
         all.into_iter().filter_map(|(name, value)| value.map(|v| (name, v))).collect()
     }

@@ -4,18 +4,20 @@
 //!   the second site's members get votes, and acknowledge ▶ one of them leads ▶ the others have none any more
 //! ```
 //! Each step is a change that could be made by hand, and leaves a cluster that is whole. What a site is
-//! is seen by who has no vote, and that changes on the way: so one that was broken off is gone on with by
-//! the names of its servers, `--to`, which every step is told by and may be told again.
+//! is seen by who has no vote, and that changes on the way: so the first step leaves the names of
+//! the servers in a tag, by which a move that was broken off goes on, and the last takes it away.
 
 pub mod standby;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use api::settings::Document;
 use api::status::MemberStatus;
 use api::verbs::{Done, SwitchoverBody, TagsBody};
-use api::{Client, Status};
+use api::{Client, ClientError, Status};
 use cluster::NodeId;
 
 use crate::say;
@@ -24,6 +26,10 @@ use crate::verb::settled::{Verb, settled};
 
 /// Longest that the second site's members may take to acknowledge commits.
 const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(60);
+/// The tag of a move that has begun.
+const MOVING_TO: &str = "moving_to";
+/// The code of a change that is made already.
+const NOTHING_TO_DO: &str = "TAN0122";
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
@@ -38,7 +44,7 @@ enum Deed {
     Show,
     /// The second site becomes the first, with nothing lost, and the first the second.
     Move {
-        /// Its servers, to go on with a move that was broken off.
+        /// Its servers; without it those of the second site, or of a move that was broken off.
         #[arg(long, value_name = "NAMES", value_delimiter = ',')]
         to: Vec<String>,
         /// Only say what would happen.
@@ -104,8 +110,14 @@ fn names(members: &[MemberStatus]) -> String {
     members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// The servers of `to`, or of the second site, and the others.
+/// The others, and the servers of `to`, of a move that has begun, or of the second site.
 fn chosen(status: &Status, to: &[String]) -> Result<[Vec<MemberStatus>; 2]> {
+    let begun = status.members.iter().find_map(|m| m.tags.get(MOVING_TO)).filter(|_| to.is_empty());
+    if let Some(names) = begun {
+        let (second, first) =
+            status.members.iter().cloned().partition(|m| names.split(',').any(|n| n == m.name));
+        return Ok([first, second]);
+    }
     if to.is_empty() {
         return Ok(sites(status));
     }
@@ -124,31 +136,52 @@ async fn exchange(
     json: bool,
 ) -> Result<ExitCode> {
     let [first, second] = chosen(before, to)?;
-    let able: Vec<&MemberStatus> = second
-        .iter()
-        .filter(|m| m.role == "leader" || m.role == "standby" && m.state == "streaming")
-        .collect();
-    let needed = before.sync.acks as usize + 1;
-    if able.len() < needed {
-        bail!(
-            "TAN0050: the second site has {} servers that stream, and it takes {needed} to lead from there and acknowledge. Nothing was changed; 'tanist site' shows who is there",
-            able.len()
-        );
+    let settings = client.get::<Document>("/v1/settings").await?.settings;
+    if let Some(why) = unable(&second, before.sync.acks as usize + 1, settings.across_zones) {
+        bail!("TAN0050: {why}. Nothing was changed; 'tanist status' shows who is there, and their tags");
     }
     let what = format!("{} become the first site, {} the second", names(&second), names(&first));
     if dry_run {
         return tell(&Done { said: format!("it would be done: {what}"), term: before.term, dry_run }, json);
     }
-    let all: Vec<&str> = second.iter().map(|m| m.name.as_str()).collect();
-    eprintln!("If this is broken off, go on with: tanist site move --to {}", all.join(","));
+    let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
+    let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
+    let carrier = before.members.iter().find(|m| m.tags.contains_key(MOVING_TO)).or(second.first());
+    let carrier = carrier.map_or("", |m| m.name.as_str());
+    set(client, carrier, &moving(all)).await?;
+    // One that streams from another acknowledges nothing.
+    let of_the_first =
+        TagsBody { no_vote: Some(false), upstream: Some(String::new()), ..TagsBody::default() };
     for m in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
-        set(client, &m.name, false).await?;
+        set(client, &m.name, &of_the_first).await?;
     }
     let done = lead(client, before, &second).await?;
     for m in first.iter().filter(|m| !m.tags.contains_key("no_vote")) {
         retire(client, &m.name).await?;
     }
+    set(client, carrier, &moving(Vec::new())).await?;
     tell(&Done { said: format!("{}; {what}", done.said), ..done }, json)
+}
+
+/// Why these could not be the first site, where it takes `needed` servers to lead and acknowledge.
+fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<String> {
+    let streams = |m: &&MemberStatus| m.role == "leader" || m.role == "standby" && m.state == "streaming";
+    let willing =
+        |m: &&MemberStatus| !m.maintenance && ["no_sync", "delay_s"].iter().all(|t| !m.tags.contains_key(*t));
+    let able: Vec<&MemberStatus> = site.iter().filter(streams).filter(willing).collect();
+    let zones: BTreeSet<&String> = able.iter().filter_map(|m| m.tags.get("zone")).collect();
+    if able.len() < needed {
+        let there = able.len();
+        Some(format!(
+            "the second site has {there} servers that stream and may acknowledge, and it takes {needed} to lead from there"
+        ))
+    } else if able.iter().all(|m| m.tags.contains_key("no_failover")) {
+        Some("every server of the second site is tagged no_failover".to_string())
+    } else if across_zones && zones.len() < 2 {
+        Some("commits wait for another zone (across_zones), and the second site has no two".to_string())
+    } else {
+        None
+    }
 }
 
 /// One of `second` leads, if none does yet.
@@ -166,18 +199,18 @@ async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Resu
     settled(client, before, Verb::Switchover, Some(&leader)).await
 }
 
-async fn set(client: &Client, name: &str, second: bool) -> Result<()> {
-    let upstream = (!second).then(String::new);
-    let tags = TagsBody { no_vote: Some(second), upstream, ..TagsBody::default() };
-    client.send::<Done>("POST", &format!("/v1/members/{name}/tags"), &tags).await?;
-    Ok(())
+async fn set(client: &Client, name: &str, tags: &TagsBody) -> Result<()> {
+    match client.send::<Done>("POST", &format!("/v1/members/{name}/tags"), tags).await {
+        Err(ClientError::Refused(why)) if why.code == NOTHING_TO_DO => Ok(()),
+        answer => Ok(answer.map(drop)?),
+    }
 }
 
 /// Takes the vote of one that has just led or acknowledged: the others must have taken over first.
 async fn retire(client: &Client, name: &str) -> Result<()> {
     let began = Instant::now();
     loop {
-        match set(client, name, true).await {
+        match set(client, name, &TagsBody { no_vote: Some(true), ..TagsBody::default() }).await {
             Err(_) if began.elapsed() < ACKNOWLEDGE_LIMIT => tokio::time::sleep(LOOK).await,
             done => return done,
         }
@@ -196,6 +229,40 @@ async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String
         tokio::time::sleep(LOOK).await;
     }
     bail!(
-        "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move --to NAMES' goes on, 'tanist member set NAME --no-vote' goes back"
+        "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move' goes on, 'tanist member set NAME --no-vote' goes back"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn standby(name: &str, tags: &[(&str, &str)]) -> MemberStatus {
+        let tags = tags.iter().map(|(tag, value)| (tag.to_string(), value.to_string())).collect();
+        MemberStatus {
+            name: name.into(),
+            role: "standby".into(),
+            state: "streaming".into(),
+            tags,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_move_that_could_not_end_does_not_begin() {
+        let both = |tag| [standby("n4", &[tag]), standby("n5", &[tag])];
+        assert_eq!(unable(&both(("zone", "west")), 2, false), None);
+        assert!(unable(&both(("zone", "west")), 2, true).unwrap().contains("zone"));
+        assert!(unable(&both(("no_sync", "true")), 2, false).unwrap().contains("has 0 servers"));
+        assert!(unable(&both(("no_failover", "true")), 2, false).unwrap().contains("no_failover"));
+    }
+
+    #[test]
+    fn a_move_goes_on_to_where_it_began_to() {
+        let retired = standby("n1", &[("no_vote", "true")]);
+        let members =
+            vec![retired, standby("n2", &[]), standby("n4", &[(MOVING_TO, "n4,n5")]), standby("n5", &[])];
+        let [first, second] = chosen(&Status { members, ..Status::default() }, &[]).unwrap();
+        assert_eq!((names(&first), names(&second)), ("n1, n2".to_string(), "n4, n5".to_string()));
+    }
 }

@@ -40,6 +40,7 @@ impl TagArgs {
             no_vote: self.no_vote,
             delay_s: self.delay,
             upstream: self.upstream.clone().map(|u| if u == "leader" { String::new() } else { u }),
+            moving_to: None,
         }
     }
 }

@@ -77,6 +77,9 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refuse
     if tags.delay_s > DELAY_MAX_S {
         return bad("a replica is delayed by 24 days at most");
     }
+    if tags.moving_to.len() > s.members.len() {
+        return bad("no site has so many members");
+    }
     // Each upstream has one of its own or the leader: whoever comes by itself again is in a circle.
     let mut next = tags.upstream.as_ref();
     for _ in 0..=s.members.len() {
