@@ -45,6 +45,10 @@ pub enum Call {
         /// The request, PEM.
         request: String,
     },
+    /// Let whoever asks, and nobody else, give everybody new certificates: `true`.
+    BeginRotation,
+    /// It is through with that: `true`.
+    EndRotation,
     /// Have a new certificate: `true`.
     Renew {
         /// Of this authority; without it that of the old one.
@@ -149,6 +153,11 @@ impl Callee {
                 serde_json::to_value(told).map_err(|e| e.to_string())
             }
             Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
+            Call::BeginRotation => certificates.rotator.begin(from).map(yes),
+            Call::EndRotation => {
+                certificates.rotator.end(from);
+                Ok(yes(()))
+            }
             Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
             Call::Believe { certificates: these, keys } => {
                 certificates.must_sign(from)?;

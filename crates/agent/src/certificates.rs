@@ -9,7 +9,7 @@
 //! Certificates of an authority whose key no member has are their operator's to renew.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use api::HostConfig;
@@ -31,6 +31,9 @@ const LOOK: Duration = Duration::from_secs(5);
 /// After a renewal that failed.
 const AGAIN: Duration = Duration::from_secs(600);
 
+/// Longest that others are kept from rotating by one who began to; it gives up after half of that.
+pub const ROTATION_LIMIT: Duration = Duration::from_secs(60);
+
 /// What it takes.
 pub(crate) struct Certificates {
     pub config: HostConfig,
@@ -40,6 +43,34 @@ pub(crate) struct Certificates {
     pub shared: Arc<Shared>,
     /// One change of the files at a time.
     pub turn: Mutex<()>,
+    /// Who gives everybody new certificates, and since when.
+    pub rotator: Rotator,
+}
+
+/// Two who replace the authority at once would each have the other's forgotten.
+#[derive(Default)]
+pub(crate) struct Rotator(std::sync::Mutex<Option<(NodeId, Instant)>>);
+
+impl Rotator {
+    /// Lets `who` rotate, and nobody else until it has ended or `ROTATION_LIMIT` has passed.
+    ///
+    /// # Errors
+    /// That another does, in words.
+    pub fn begin(&self, who: &NodeId) -> Result<(), String> {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((other, since)) =
+            held.as_ref().filter(|(n, since)| n != who && since.elapsed() < ROTATION_LIMIT)
+        {
+            return Err(format!("{other} began to rotate them {} s ago", since.elapsed().as_secs()));
+        }
+        *held = Some((who.clone(), Instant::now()));
+        Ok(())
+    }
+
+    /// `who` is through.
+    pub fn end(&self, who: &NodeId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(held, _)| held == who);
+    }
 }
 
 /// Whose key an authority's certificates are signed with: its print.
@@ -217,5 +248,20 @@ impl Certificates {
             believed: believed.collect(),
             replaces_secrets: false,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_rotates_at_a_time() {
+        let (rotator, [one, other]) = (Rotator::default(), ["n1", "n2"].map(|n| NodeId::new(n).unwrap()));
+        assert!(rotator.begin(&one).is_ok() && rotator.begin(&other).is_err());
+        rotator.end(&other);
+        assert!(rotator.begin(&other).is_err() && rotator.begin(&one).is_ok(), "who was broken off goes on");
+        rotator.end(&one);
+        assert!(rotator.begin(&other).is_ok());
     }
 }

@@ -94,6 +94,10 @@ pub async fn ask_for_seat(
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(ASK_AGAIN.1);
+        // It may be our certificate that nobody believes, until `join --renew` brings another.
+        if let Err(why) = peers.identity().refresh() {
+            tracing::debug!(%why, "certificates stay as they were");
+        }
     }
 }
 

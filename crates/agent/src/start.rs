@@ -221,8 +221,8 @@ fn callee(
         shared: shared.clone(),
         turn: tokio::sync::Mutex::default(),
     };
-    let turn = tokio::sync::Mutex::default();
-    let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn };
+    let (turn, rotator) = Default::default();
+    let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn, rotator };
     Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets), deeds: deeds.clone() }
 }
 

@@ -20,10 +20,13 @@ use cluster::NodeId;
 use peers::certs::Authority;
 use peers::{Authorities, Bearer};
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
 
 use super::verbs::{Answer, authorise, body, done, parse_node};
 use super::{Desk, problem};
 use crate::calls::Call;
+use crate::certificates::ROTATION_LIMIT;
 
 /// The answer of every member to the same call.
 async fn ask_all<T: DeserializeOwned>(desk: &Desk, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
@@ -59,14 +62,54 @@ pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     let asked: RotateBody = body(&bytes)?;
     // Nothing begins while somebody is away who would miss it.
     have_all(&desk, &Call::Here).await?;
+    // A task of its own, so that it ends in order also when whoever asked has gone.
+    let ended = tokio::spawn(async move { alone(&desk, &asked).await }).await;
+    ended.unwrap_or_else(|why| Err(not_now(&why.to_string())))
+}
+
+/// Rotates while every member lets nobody else. They are asked in one order, so of two the first
+/// member refuses one before that has taken anything.
+async fn alone(desk: &Desk, asked: &RotateBody) -> Answer {
+    static HERE: Mutex<()> = Mutex::const_new(());
+    let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
+    let state = desk.shared.picture().state.clone();
+    let rotated = timeout(ROTATION_LIMIT / 2, async {
+        for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
+            let agreed = desk.callee.ask_member::<bool>(&state, node, &Call::BeginRotation).await;
+            agreed.map_err(|why| not_now(&format!("{node}: {why}")))?;
+        }
+        steps(desk, asked).await
+    });
+    let rotated = rotated.await.unwrap_or_else(|_| Err(not_now("members took too long")));
+    ask_all::<bool>(desk, &Call::EndRotation).await;
+    rotated
+}
+
+fn not_now(why: &str) -> Response {
+    let what = format!("certificates can't be rotated now ({why})");
+    problem(
+        StatusCode::CONFLICT,
+        "TAN0660",
+        &what,
+        "Nobody is shut out; look at 'tanist certs show', and ask again",
+    )
+}
+
+async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
     let state = &desk.shared.picture().state;
     if !asked.authority && !asked.finish {
-        have_all(&desk, &Call::Renew { by: None }).await?;
+        have_all(desk, &Call::Renew { by: None }).await?;
         return Ok(done(state, "every member has a new certificate".to_string(), false));
     }
-    let newest = newest(&desk, asked.finish)?;
-    let (print, certificates, keys) = newest;
-    have_all(&desk, &Call::Believe { certificates, keys }).await?;
+    let told = ask_all::<HostCertificate>(desk, &Call::Certificate).await;
+    if !asked.authority && told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
+    {
+        let said =
+            "nothing was left to finish: every member believes one authority alone, the same as before";
+        return Ok(done(state, said.to_string(), false));
+    }
+    let (print, certificates, keys) = newest(desk, asked.finish && !asked.authority)?;
+    have_all(desk, &Call::Believe { certificates, keys }).await?;
     let proxies = desk.shared.proxies_alone();
     if !asked.finish && !proxies.is_empty() {
         let said = format!(
@@ -76,8 +119,8 @@ pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: 
         );
         return Ok(done(state, said, false));
     }
-    have_all(&desk, &Call::Renew { by: Some(print.clone()) }).await?;
-    have_all(&desk, &Call::ForgetOthers { but: print }).await?;
+    have_all(desk, &Call::Renew { by: Some(print.clone()) }).await?;
+    have_all(desk, &Call::ForgetOthers { but: print }).await?;
     Ok(done(
         state,
         "every member has a certificate of a new authority, and believes no other".to_string(),
