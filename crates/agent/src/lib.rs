@@ -25,6 +25,7 @@ pub mod metrics;
 mod observer;
 pub mod other_store;
 pub mod overrides;
+pub mod preflight;
 pub mod routing;
 pub mod run;
 pub mod seat;

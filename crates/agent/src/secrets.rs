@@ -149,7 +149,7 @@ fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
     durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)
 }
 
-fn read_token(config: &HostConfig) -> Result<String, HttpError> {
+pub(crate) fn read_token(config: &HostConfig) -> Result<String, HttpError> {
     let path = config.token_file.display().to_string();
     let text = std::fs::read_to_string(&config.token_file)
         .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;

@@ -115,7 +115,7 @@ fn keep_deadline(hands: Arc<Hands>, deadline: watch::Receiver<Option<Time>>) -> 
     thread.map(drop).map_err(|e| failed(e).into())
 }
 
-fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
+pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
     let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
     if *identity.bearer() == Bearer::Node(config.name.clone()) {
         return Ok(identity);

@@ -19,11 +19,18 @@ pub struct Args {
     /// The host's configuration, TOML.
     #[arg(long, value_name = "FILE", default_value = super::host::CONFIG)]
     config: PathBuf,
+    /// Only tell whether this program could run with that configuration.
+    #[arg(long)]
+    check: bool,
 }
 
 /// The guard: parent of PostgreSQL and of the agent.
 pub fn guard(args: &Args) -> Result<ExitCode> {
     let config = HostConfig::load(&args.config)?;
+    if args.check {
+        agent::preflight::check(&config)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let program = own_program()?.display().to_string();
     let file = args.config.canonicalize()?.display().to_string();
     let socket = agent::start::guard_socket(&config);
@@ -43,6 +50,7 @@ pub fn guard(args: &Args) -> Result<ExitCode> {
     let beside = config.proxy.as_ref().is_some_and(|p| p.enabled);
     let proxy = if beside { command(&["proxy", "--host", "--config"]) } else { Vec::new() };
     let agent = command(&["agent", "--config"]);
+    let trial = command(&["run", "--check", "--config"]);
     let pgdata = agent::start::pgdata(&config);
     let net = |n: &api::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
     let floating = config.virtual_ip.as_ref().map(|v| Floating {
@@ -51,7 +59,7 @@ pub fn guard(args: &Args) -> Result<ExitCode> {
     });
     let unit = unit(&config);
     let HostConfig { data_dir: dir, allow_drills, .. } = config;
-    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, allow_drills, floating, unit })?;
+    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, trial, allow_drills, floating, unit })?;
     Ok(ExitCode::SUCCESS)
 }
 

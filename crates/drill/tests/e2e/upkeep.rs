@@ -10,7 +10,7 @@ use api::upkeep::{MaintenanceBody, RestartBody};
 use api::verbs::Done;
 use drill::layout::PlannedNode;
 
-use crate::story::{Story, all_went_well, sql_beside, tanist, told};
+use crate::story::{Story, all_went_well, sql_beside, tanist, told, wait_until};
 
 fn member<'a>(status: &'a Status, node: &PlannedNode) -> &'a MemberStatus {
     status.members.iter().find(|m| m.name == node.name.as_str()).unwrap()
@@ -86,6 +86,23 @@ fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
     });
 }
 
+fn renew(story: &Story, node: &PlannedNode) {
+    let guard = nix::unistd::Pid::from_raw(story.stage.pids(node).guard.unwrap());
+    nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();
+}
+
+/// The next version would end at once over its configuration, and take the server along.
+async fn a_typo_changes_nothing(story: &Story, node: &PlannedNode) {
+    let (dir, before) = (story.stage.plan.node_dir(node), story.stage.pids(node));
+    let text = std::fs::read_to_string(dir.join("tanist.toml")).unwrap();
+    std::fs::write(dir.join("tanist.toml"), text.replace("bin_dir = \"", "bin_dir = \"/typo")).unwrap();
+    renew(story, node);
+    let refused = || std::fs::read_to_string(dir.join("tanist.log")).is_ok_and(|log| log.contains("TAN0506"));
+    wait_until(refused, "the next version to be refused").await;
+    assert_eq!(story.stage.pids(node), before);
+    std::fs::write(dir.join("tanist.toml"), text).unwrap();
+}
+
 /// Every guard becomes the next version in place: servers and proxies go on, and nobody is elected.
 #[test]
 fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
@@ -98,10 +115,10 @@ fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
         let new = program.with_extension("new");
         symlink(&next, &new).unwrap();
         std::fs::rename(&new, &program).unwrap();
+        a_typo_changes_nothing(&story, &story.leader().await).await;
         for node in story.stage.plan.data_nodes() {
             let before = story.stage.pids(node);
-            let guard = nix::unistd::Pid::from_raw(before.guard.unwrap());
-            nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();
+            renew(&story, node);
             // One that has just started may not know its members yet.
             let named = |s: &Status| s.members.iter().find(|m| m.name == node.name.as_str()).cloned();
             let runs = |s: &Status| named(s).is_some_and(|m| m.build.ends_with("-next"));

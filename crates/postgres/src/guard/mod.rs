@@ -52,7 +52,7 @@ use line::Line;
 use log::say;
 use protocol::{Answer, Ask, Event, Status};
 use proxy::Proxy;
-use renew::Held;
+use renew::{Held, Trial};
 use server::Server;
 
 pub use agent::{FIRST_WORD, SILENCE};
@@ -80,6 +80,8 @@ pub struct GuardConfig {
     pub agent: Vec<String>,
     /// Program and arguments of the proxy; empty for none.
     pub proxy: Vec<String>,
+    /// Program and arguments that tell whether the next version could run here; empty for none.
+    pub trial: Vec<String>,
     /// Whether faults may be made here on request.
     pub allow_drills: bool,
     /// Addresses that this host has while its server leads.
@@ -133,6 +135,7 @@ struct Guard {
     ending: Option<Instant>,
     /// The agent ends, and then this becomes the next version.
     renewing: bool,
+    trial: Trial,
 }
 
 /// Guards until it is told to end by a signal.
@@ -170,6 +173,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         untold: false,
         ending: None,
         renewing: false,
+        trial: Trial::new(config.trial),
     };
     if held.guard == 0 {
         // A server of a guard that was killed may have outlived it.
@@ -279,6 +283,7 @@ impl Guard {
         }
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, 0)) if self.trial.is_over(pid.as_raw()) => self.renewing = true,
                 Ok(WaitStatus::Exited(pid, code)) => self.ended(pid, format!("exited with {code}")),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => self.ended(pid, format!("killed by {signal}")),
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
@@ -297,10 +302,13 @@ impl Guard {
         } else if self.agent.is_over(pid) {
             say!("the agent ({pid}) {how}");
             self.line.hang_up();
-            let spared: Vec<i32> = self.server.pids().into_iter().chain(self.proxy.pid()).collect();
+            let spared: Vec<i32> =
+                self.server.pids().into_iter().chain(self.proxy.pid()).chain(self.trial.pid()).collect();
             agent::sweep(&spared, || self.reap());
         } else if self.proxy.is_over(pid) {
             say!("the proxy ({pid}) {how}");
+        } else if self.trial.is_over(pid) {
+            renew::refuse(&format!("'tanist run --check' {how}"));
         }
     }
 
@@ -338,7 +346,7 @@ impl Guard {
         };
         log::wait_until_written();
         let Err(why) = held.become_next(self.agent.program());
-        say!("TAN0506: the new program can't be run: {why}; this one goes on");
+        renew::refuse(&why);
     }
 
     fn take_signal(&mut self) {
@@ -346,7 +354,7 @@ impl Guard {
             let signal = i32::try_from(info.ssi_signo).ok().and_then(|n| Signal::try_from(n).ok());
             match signal {
                 None | Some(Signal::SIGCHLD) => {}
-                Some(Signal::SIGUSR2) => self.renewing = true,
+                Some(Signal::SIGUSR2) => self.renewing |= self.trial.begin(),
                 Some(_) => {
                     let again = self.ending.is_some();
                     self.end(again);

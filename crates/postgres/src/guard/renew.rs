@@ -1,18 +1,23 @@
 //! A guard that becomes its next version in place: SIGUSR2, as web servers have it.
 //!
 //! ```text
-//!   the new program is put where the old one was ▶ SIGUSR2 ▶ the agent ends ▶ execve
+//!   the new program is put where the old one was ▶ SIGUSR2 ▶ it is tried ▶ the agent ends ▶ execve
 //!     ▶ same process, so the server and the proxy are still its children ▶ it starts the new agent
 //! ```
 //! The deadline that the agent armed goes along, and so does the signal mask: nothing is
-//! missed between the two. A program that can't be run changes nothing.
+//! missed between the two. A program that can't be run, or that refuses the host's configuration,
+//! changes nothing: after `execve` its end would be the server's.
 
 use std::convert::Infallible;
 use std::ffi::CString;
 use std::os::unix::ffi::OsStringExt;
 
-use nix::unistd::execve;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, execve};
 use serde::{Deserialize, Serialize};
+
+use super::log::say;
+use super::sys;
 
 /// Where one version leaves word for the next.
 const WORD: &str = "TANIST_GUARD_HOLDS";
@@ -58,4 +63,45 @@ impl Held {
             kept.map(pair).chain([text(format!("{WORD}={word}").into_bytes())]).collect::<Result<_, _>>()?;
         execve(&program, &arguments, &environment).map_err(|e| e.to_string())
     }
+}
+
+/// The next version, run once as a child that only reads its configuration. Nobody waits for it.
+pub(super) struct Trial {
+    command: Vec<String>,
+    child: Option<i32>,
+}
+
+impl Trial {
+    pub fn new(command: Vec<String>) -> Trial {
+        Trial { command, child: None }
+    }
+
+    /// Begins one, in the place of one that hangs; whether there is nothing to be tried.
+    pub fn begin(&mut self) -> bool {
+        if let Some(pid) = self.child.take() {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+        // A shell would be given an empty file to run, and would find nothing wrong with it.
+        if self.command.first().is_some_and(|program| std::fs::metadata(program).is_ok_and(|m| m.len() == 0))
+        {
+            refuse("its file is empty");
+        } else if !self.command.is_empty() {
+            let spawned = sys::spawn_proxy(&self.command);
+            self.child = spawned.inspect_err(|why| refuse(&why.to_string())).ok();
+        }
+        self.command.is_empty()
+    }
+
+    pub fn pid(&self) -> Option<i32> {
+        self.child
+    }
+
+    /// Whether `pid` was the trial, which has ended.
+    pub fn is_over(&mut self, pid: i32) -> bool {
+        self.child.take_if(|own| *own == pid).is_some()
+    }
+}
+
+pub(super) fn refuse(why: &str) {
+    say!("TAN0506: the new program can't be run: {why}; this one goes on");
 }

@@ -127,6 +127,7 @@ fn play_guard(dir: &Path) -> ! {
         pgdata: dir.join("pgdata"),
         agent: vec![dir.join("agent").display().to_string()],
         proxy: std::env::var("TANIST_TEST_PROXY").map(|program| vec![program]).unwrap_or_default(),
+        trial: Vec::new(),
         allow_drills: std::env::var("TANIST_TEST_DRILLS").is_ok(),
         floating: std::env::var("TANIST_TEST_FLOATING").ok().map(|_| make_floating()),
         unit: None,

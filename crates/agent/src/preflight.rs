@@ -1,0 +1,50 @@
+//! What would end an agent at its start, found beside one that runs: `tanist run --check`.
+//!
+//! Never writes a file, and never takes a port that is configured.
+
+use std::net::TcpListener;
+
+use api::HostConfig;
+use api::host_config::{each, host_port};
+use cluster::address::host_of;
+use cluster::command::Kind;
+use postgres::{Programs, Secrets};
+
+use crate::host::HostError;
+use crate::secrets::read_token;
+use crate::start::{StartError, own_identity, server_dir};
+
+/// Why an agent would not start.
+#[derive(Debug, thiserror::Error)]
+pub enum Unfit {
+    /// A file, or PostgreSQL's programs.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// An address.
+    #[error(transparent)]
+    Host(#[from] HostError),
+}
+
+/// Reads what an agent with `config` reads first, and tries the addresses that it listens on.
+///
+/// # Errors
+/// The first thing that is wrong.
+pub fn check(config: &HostConfig) -> Result<(), Unfit> {
+    files(config)?;
+    for address in each(&config.listen.api).chain(each(&config.listen.peers)) {
+        let failed = |e: std::io::Error| HostError::Address { address: address.into(), why: e.to_string() };
+        TcpListener::bind(host_port(host_of(address), 0)).map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn files(config: &HostConfig) -> Result<(), StartError> {
+    own_identity(config)?;
+    read_token(config)?;
+    let secrets = server_dir(config)?.secrets();
+    Secrets::load(&secrets)?.ok_or(StartError::NoSecrets(secrets))?;
+    if let Some(server) = config.postgres.as_ref().filter(|_| config.kind == Kind::Data) {
+        Programs::find(&server.bin_dir)?;
+    }
+    Ok(())
+}
