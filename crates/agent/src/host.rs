@@ -300,7 +300,9 @@ mod tests {
     fn an_address_that_is_not_ours_is_refused_and_nothing_is_written() {
         let at = tempfile::tempdir_in("/var/tmp").unwrap();
         let name = NodeId::new("db1").unwrap();
-        for address in ["192.0.2.1", "2001:db8::1", "no.such.host.invalid", "a b"] {
+        for address in
+            ["192.0.2.1", "2001:db8::1", "no.such.host.invalid", "a b", "0.0.0.0", "localhost:5432"]
+        {
             let place = Place { address: address.into(), ..place(at.path()) };
             let why = init(&place, "shop", &name).unwrap_err().to_string();
             assert!(why.starts_with("TAN0037"), "{why}");

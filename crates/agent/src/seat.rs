@@ -146,6 +146,11 @@ pub async fn give_seat(store: &Store, cluster: &str, picture: &Picture, from: No
                 "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
             ))
         }
+        Ok(request) if request.cluster == cluster && is_replaced(&picture.state, &from, &request) => {
+            JoinAnswer::No(format!(
+                "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
+            ))
+        }
         Ok(request) if request.cluster == cluster => seat(store, &picture.state, from, request).await,
         Ok(request) => {
             JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
@@ -160,6 +165,15 @@ pub async fn give_seat(store: &Store, cluster: &str, picture: &Picture, from: No
 fn is_invited(state: &ClusterState, node: &NodeId) -> bool {
     let ticket = state.members.get(node).and_then(|m| m.ticket.as_ref());
     ticket.is_some_and(|t| clock::unix_ms() < t.until_ms)
+}
+
+/// Whether the name was given to another host than the one that asks: this one would take the seat
+/// in the first moment in which that one is not heard.
+fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bool {
+    state
+        .members
+        .get(node)
+        .is_some_and(|m| !m.redeemed_at.is_empty() && m.redeemed_at != request.addresses.peers)
 }
 
 /// Whether anybody has heard `node` lately. A node that lives needs no seat: who
@@ -311,6 +325,23 @@ mod tests {
             hears: hears.iter().map(|(n, ms)| (node(n), *ms)).collect(),
             ..Report::first(MemberId::new(node(of), 1))
         }
+    }
+
+    #[test]
+    fn a_name_is_of_the_host_that_showed_the_last_token() {
+        let node = NodeId::new("n2").unwrap();
+        let is_refused = |redeemed_at: &str| {
+            let member = Member { redeemed_at: redeemed_at.into(), ..Member::default() };
+            let state = ClusterState { members: [(node.clone(), member)].into(), ..ClusterState::default() };
+            let addresses = Addresses { peers: "old:8009".into(), ..Addresses::default() };
+            let (cluster, store) = Default::default();
+            is_replaced(
+                &state,
+                &node,
+                &JoinRequest { cluster, addresses, nonce: 1, had: 0, level: 1, store, life: 0 },
+            )
+        };
+        assert_eq!(["new:8009", "old:8009", ""].map(is_refused), [true, false, false]);
     }
 
     #[test]

@@ -21,6 +21,7 @@ use cluster::command::{Addresses, Change, Command, Kind, Tags};
 use cluster::{ClusterState, NodeId};
 use peers::{Authorities, Guest, identity};
 use postgres::Secrets;
+use postgres::config::is_loopback;
 use serde::{Deserialize, Serialize};
 use store::Store;
 use tokio::net::TcpStream;
@@ -116,7 +117,7 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
         return Err(format!("TAN0604: this is cluster '{}', not '{}'", config.cluster, asked.cluster));
     }
     let sha256 = crate::token::sha256(&asked.secret);
-    let change = Change::Redeem { node: name.clone(), sha256 };
+    let change = Change::Redeem { node: name.clone(), sha256, addresses: asked.addresses.clone() };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
     let refused = |why: cluster::Refused| format!("{}: {why}", why.code());
     picture.state.apply(&command).map_err(refused)?;
@@ -126,23 +127,14 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
         ));
     }
     let kind = picture.state.members.get(name).map(|m| m.kind).unwrap_or_default();
+    if asked.brings != 0 && asked.brings != picture.state.sysid {
+        return Err(format!(
+            "TAN0045: its database (system identifier {}) is not this cluster's ({}). The token is still good",
+            asked.brings, picture.state.sysid
+        ));
+    }
     if !asked.renews {
-        if kind == Kind::Data && asked.addresses.postgres.is_empty() {
-            return Err(format!(
-                "TAN0039: {name} is to have a database, and no PostgreSQL is installed there"
-            ));
-        }
-        if asked.brings != 0 && asked.brings != picture.state.sysid {
-            return Err(format!(
-                "TAN0045: its database (system identifier {}) is not the cluster's ({}), so it can't join with its data. The token is still good",
-                asked.brings, picture.state.sysid
-            ));
-        }
-        // A server that is there may listen on loopback only, until it is ours.
-        let postgres = Some(&asked.addresses.postgres).filter(|_| asked.brings == 0);
-        for address in [&asked.addresses.peers].into_iter().chain(postgres).filter(|a| !a.is_empty()) {
-            reach(&config.name, address).await?;
-        }
+        must_be_reached(config, &picture.state, asked, kind).await?;
     }
     let mut welcome = prepare(config, &picture.state, asked, kind)?;
     // From here on the token is used up, whether or not the answer arrives.
@@ -162,6 +154,33 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
     }
     tracing::info!(%name, address = %asked.addresses.peers, "a host was let in by its token");
     Ok(welcome)
+}
+
+/// Refuses a new host that others would not find where it says that it is.
+async fn must_be_reached(
+    config: &HostConfig,
+    state: &ClusterState,
+    asked: &Application,
+    kind: Kind,
+) -> Result<(), String> {
+    let (name, peers) = (&asked.name, &asked.addresses.peers);
+    if kind == Kind::Data && asked.addresses.postgres.is_empty() {
+        return Err(format!("TAN0039: {name} is to have a database, and no PostgreSQL is installed there"));
+    }
+    // Somebody would answer at either.
+    let taken = state.members.iter().find(|(n, m)| *n != name && m.has_seat() && m.addresses.peers == *peers);
+    let own = is_loopback(host_of(peers)) && !is_loopback(&config.address);
+    if let Some(other) = taken.map(|(n, _)| n).or(own.then_some(&config.name)) {
+        return Err(format!(
+            "TAN0640: {peers} leads to {other}; --address says how others reach the new host. The token is still good"
+        ));
+    }
+    // A server that is there may listen on loopback only, until it is ours.
+    let postgres = Some(&asked.addresses.postgres).filter(|_| asked.brings == 0);
+    for address in [peers].into_iter().chain(postgres).filter(|a| !a.is_empty()) {
+        reach(&config.name, address).await?;
+    }
+    Ok(())
 }
 
 async fn reach(me: &NodeId, address: &str) -> Result<(), String> {

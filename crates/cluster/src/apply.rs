@@ -96,7 +96,9 @@ impl ClusterState {
             Change::Unplan { id, outcome } => plans::unplan(self, c, *id, outcome.as_deref()),
             Change::CarryOut { id, change } => plans::carry_out(self, c, *id, change),
             Change::Invite { node, ticket } => invitation::invite(self, c, node, ticket),
-            Change::Redeem { node, sha256 } => invitation::redeem(self, c, node, sha256),
+            Change::Redeem { node, sha256, addresses } => {
+                invitation::redeem(self, c, node, sha256, addresses)
+            }
             Change::Raise { level } => upkeep::raise(self, c, *level),
             Change::Contest { rival } => upkeep::contest(self, c, *rival),
         }

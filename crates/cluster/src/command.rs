@@ -248,6 +248,9 @@ pub enum Change {
         node: NodeId,
         /// SHA-256 of its secret, lower-case hexadecimal.
         sha256: String,
+        /// Where the host that shows it is: there the member is from now on.
+        #[serde(default)]
+        addresses: Addresses,
     },
     /// Use what only builds of this level or newer understand.
     Raise {

@@ -78,7 +78,6 @@ pub struct Tags {
     pub upstream: Option<NodeId>,
     /// While the sites change places: who is to be the first site in the end. One of them carries
     /// this from the first step to the last, so that whoever finds it can go on.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub moving_to: Vec<NodeId>,
 }
 
@@ -156,6 +155,9 @@ pub struct Member {
     pub restart: Option<u32>,
     /// What whoever joins in this name, or wants its certificate anew, has to show.
     pub ticket: Option<Ticket>,
+    /// Where the host that showed the last token listens: no other gets a new seat in this name,
+    /// whatever certificate it still has. Empty where none was shown.
+    pub redeemed_at: String,
 }
 
 /// A one-time token, as the cluster knows it: never the token itself.

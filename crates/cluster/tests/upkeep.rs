@@ -102,13 +102,16 @@ fn a_token_is_good_once_in_its_name_and_for_a_while() {
     let ticket = |sha256: &str| Ticket { sha256: sha256.into(), until_ms: 1000 };
     let s = must(&three(), "n1", Change::Invite { node: node("n2"), ticket: ticket("a") });
     let show = |s: &ClusterState, name: &str, sha256: &str, at_ms: u64| {
-        let change = Change::Redeem { node: node(name), sha256: sha256.into() };
+        let addresses = cluster::command::Addresses { peers: "db9:8009".into(), ..Default::default() };
+        let change = Change::Redeem { node: node(name), sha256: sha256.into(), addresses };
         s.apply(&cluster::Command { at_ms, by: node("n1"), change })
     };
     assert_eq!(code(show(&s, "n2", "a", 1001)), "TAN0127", "late");
     assert_eq!(code(show(&s, "n2", "b", 5)), "TAN0127", "another");
     assert_eq!(code(show(&s, "n3", "a", 5)), "TAN0127", "in another's name");
     let used = show(&s, "n2", "a", 5).unwrap();
+    let moved = &used.members[&node("n2")];
+    assert_eq!([&moved.redeemed_at, &moved.addresses.peers], ["db9:8009"; 2]);
     assert_eq!(code(show(&used, "n2", "a", 6)), "TAN0127", "twice");
 }
 

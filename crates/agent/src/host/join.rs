@@ -7,6 +7,7 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Kind};
 use peers::{Authorities, PeersError, certs, welcome};
 use postgres::Secrets;
+use postgres::control_file::ControlFile;
 
 use super::{CONFIG, Common, HostError, Place, doors, settle};
 use crate::token::Token;
@@ -65,7 +66,20 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
         )));
     }
     let (key, request) = certs::request(&token.name)?;
-    let welcome = ask(token, application(token, request, config.addresses(), true)).await?;
+    // Two clusters may have one name, and members of the same names.
+    let brings = ControlFile::read(&crate::start::pgdata(&config)).map_or(0, |found| found.sysid);
+    if crate::seat::makes_cluster(&config) {
+        return Err(HostError::OtherHost("this host is the first of a cluster of its own".to_string()));
+    }
+    let known: Vec<String> = config.address_book().into_values().map(|a| a.peers).collect();
+    if brings == 0 && !known.is_empty() && !token.ask.iter().any(|address| known.contains(address)) {
+        return Err(HostError::OtherHost(format!(
+            "the token names none of the members that this host knows; if all of those were replaced, remove '{}'",
+            config.address_book_file().display()
+        )));
+    }
+    let asked = Application { brings, ..application(token, request, config.addresses(), true) };
+    let welcome = ask(token, asked).await?;
     Authorities::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
     certs::save_pair(&config.tls.cert, &config.tls.key, &welcome.certificate, &key)?;
     Ok(config.name)

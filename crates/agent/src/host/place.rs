@@ -79,10 +79,16 @@ impl Place {
     /// Addresses to listen on. A name may mean another address here than elsewhere (Debian
     /// gives a host's own name to 127.0.1.1), so one that has a name listens everywhere.
     fn hosts(&self) -> Result<Vec<String>, HostError> {
+        let failed = |why: String| HostError::Address { address: self.address.clone(), why };
+        if is_everywhere(&self.address) {
+            return Err(failed("nobody reaches a host under that address".to_string()));
+        }
+        if self.address.contains(':') && self.address.parse::<IpAddr>().is_err() {
+            return Err(failed("it is to be a name or an address without a port".to_string()));
+        }
         if !self.listen.is_empty() {
             return Ok(self.listen.clone());
         }
-        let failed = |why: String| HostError::Address { address: self.address.clone(), why };
         if self.address.parse::<IpAddr>().is_ok() {
             return Ok(vec![self.address.clone()]);
         }

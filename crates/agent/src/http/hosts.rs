@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use cluster::NodeId;
-use cluster::command::{Change, MemberState, Registration, Ticket};
+use cluster::command::{Change, Kind, Member, MemberState, Registration, Tags, Ticket};
 use peers::{Authorities, identity};
 
 use super::verbs::{Answer, authorise, body, parse_node, submit};
@@ -52,8 +52,19 @@ pub(super) async fn invite(
     getrandom::fill(&mut secret).map_err(|e| {
         problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &format!("no random bytes: {e}"), "Try again")
     })?;
-    let known = picture.state.members.get(&name).is_some_and(|m| m.state != MemberState::Removed);
-    if !known {
+    let known = picture.state.members.get(&name).filter(|m| m.state != MemberState::Removed);
+    let other_kind = |m: &Member| ![Kind::default(), m.kind].contains(&asked.kind);
+    if known.is_some_and(|m| other_kind(m) || ![&Tags::default(), &m.tags].contains(&&asked.tags)) {
+        let what = format!("{name} is a member already, of another kind or with other tags");
+        let advice = "Nothing was changed; leave those flags out. 'tanist member set' changes tags, and another kind takes 'tanist member remove' first";
+        return Err(problem(
+            StatusCode::CONFLICT,
+            cluster::Refused::MemberExists(name).code(),
+            &what,
+            advice,
+        ));
+    }
+    if known.is_none() {
         let registration = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };
         submit(&desk, Change::AddMember { node: name.clone(), registration }).await?;
     }

@@ -91,7 +91,16 @@ fn addresses() -> Addresses {
 
 fn tags() -> Tags {
     let (zone, upstream) = ("a".to_string(), Some(node("n3")));
-    Tags { no_failover: true, priority: 2, zone, no_sync: true, no_vote: true, delay_s: 3600, upstream }
+    Tags {
+        no_failover: true,
+        priority: 2,
+        zone,
+        no_sync: true,
+        no_vote: true,
+        delay_s: 3600,
+        upstream,
+        moving_to: vec![node("n4")],
+    }
 }
 
 fn settings() -> Settings {
@@ -197,7 +206,7 @@ fn changes() -> Vec<Change> {
         Change::Reload,
         Change::Unplan { id: 1, outcome: Some("done".into()) },
         Change::Invite { node: node("n4"), ticket: ticket() },
-        Change::Redeem { node: node("n4"), sha256: "ab".repeat(32) },
+        Change::Redeem { node: node("n4"), sha256: "ab".repeat(32), addresses: addresses() },
         Change::Raise { level: 2 },
         Change::Contest { rival: store() },
     ];
@@ -291,6 +300,7 @@ fn state() -> ClusterState {
             state,
             restart: Some(4711),
             ticket: Some(ticket()),
+            redeemed_at: "db4:8009".into(),
             ..Member::default()
         };
         (node(&format!("n{n}")), member)
@@ -366,6 +376,8 @@ fn report() -> Report {
         replay,
         streaming: Some(term),
         pending_restart: vec!["max_connections".into()],
+        limit_falls: true,
+        unsynced_slots: vec!["cdc".into()],
         trouble: Some("none".into()),
         ..ServerReport::default()
     };

@@ -30,7 +30,7 @@ pub struct InitArgs {
     #[arg(long)]
     pub name: NodeId,
     /// The cluster's name.
-    #[arg(long, default_value = "main")]
+    #[arg(long, default_value = "main", value_parser = cluster_name)]
     cluster: String,
     /// A standby cluster, which follows the one on which 'tanist site link' wrote this file.
     #[arg(long, value_name = "FILE")]
@@ -47,7 +47,7 @@ pub struct AdoptArgs {
     #[arg(long)]
     name: NodeId,
     /// The cluster's name.
-    #[arg(long, default_value = "main")]
+    #[arg(long, default_value = "main", value_parser = cluster_name)]
     cluster: String,
     /// The running server's data directory; without it the only one of the distribution's.
     #[arg(long, value_name = "DIR")]
@@ -147,17 +147,24 @@ struct PlaceArgs {
     #[arg(long)]
     no_proxy: bool,
     /// Port of the HTTP API.
-    #[arg(long, default_value_t = Ports::default().api)]
+    #[arg(long, default_value_t = Ports::default().api, value_parser = clap::value_parser!(u16).range(1..))]
     api_port: u16,
     /// Port for the other agents.
-    #[arg(long, default_value_t = Ports::default().peers)]
+    #[arg(long, default_value_t = Ports::default().peers, value_parser = clap::value_parser!(u16).range(1..))]
     peers_port: u16,
     /// Port of PostgreSQL.
-    #[arg(long, default_value_t = Ports::default().postgres)]
+    #[arg(long, default_value_t = Ports::default().postgres, value_parser = clap::value_parser!(u16).range(1..))]
     pg_port: u16,
     /// Port of the proxy for those who write; those who read have the next.
-    #[arg(long, default_value_t = Ports::default().write)]
+    #[arg(long, default_value_t = Ports::default().write, value_parser = clap::value_parser!(u16).range(1..))]
     proxy_port: u16,
+}
+
+/// It stands in certificates, in keys of an etcd and in paths of the API.
+fn cluster_name(text: &str) -> Result<String, String> {
+    let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
+    let good = plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.len() <= 63;
+    good.then(|| text.to_string()).ok_or("up to 63 letters, digits, dashes, dots and underscores".to_string())
 }
 
 impl PlaceArgs {
@@ -173,6 +180,9 @@ impl PlaceArgs {
             write: self.proxy_port,
             read: self.proxy_port.saturating_add(1),
         };
+        if let Some(dir) = &self.pg_bin {
+            postgres::Programs::find(dir)?;
+        }
         let missing = "TAN0037: --address is missing: how the other hosts reach this one, such as db1.example.com or 10.0.0.1. Nothing was changed";
         let address = self.address.as_deref().context(missing)?;
         Ok(Place {

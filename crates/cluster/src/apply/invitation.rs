@@ -1,6 +1,6 @@
 //! One-time tokens: given by name, good once, and for a while.
 
-use crate::command::{Command, MemberState, Ticket};
+use crate::command::{Addresses, Command, MemberState, Ticket};
 use crate::node::NodeId;
 use crate::reason::Reason;
 use crate::refused::Refused;
@@ -20,7 +20,13 @@ pub(super) fn invite(
 }
 
 /// Judged by the clock of the agent that was shown the token.
-pub(super) fn redeem(s: &mut ClusterState, c: &Command, node: &NodeId, sha256: &str) -> Result<(), Refused> {
+pub(super) fn redeem(
+    s: &mut ClusterState,
+    c: &Command,
+    node: &NodeId,
+    sha256: &str,
+    addresses: &Addresses,
+) -> Result<(), Refused> {
     let bad = |why: &'static str| Err(Refused::BadTicket { node: node.clone(), why: why.into() });
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
     let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };
@@ -28,7 +34,10 @@ pub(super) fn redeem(s: &mut ClusterState, c: &Command, node: &NodeId, sha256: &
         None => return bad("no token of its name is open: each is good once"),
         Some(t) if t.sha256 != sha256 => return bad("another one was given since"),
         Some(t) if c.at_ms > t.until_ms => return bad("it has expired"),
-        Some(_) => m.ticket = None,
+        Some(_) => (m.ticket, m.redeemed_at) = (None, addresses.peers.clone()),
+    }
+    if m.has_seat() && !addresses.peers.is_empty() {
+        m.addresses = addresses.clone();
     }
     s.note(c, Reason::Redeemed(node.clone()));
     Ok(())

@@ -177,7 +177,14 @@ fn members(s: &ClusterState, all: &mut Vec<Asked>) {
         (None, Change::Switchover { to: Some(nobody()), at_ms: None }),
         (None, Change::Maintain { node: nobody(), on: true }),
         (None, Change::Unplan { id: u64::MAX, outcome: None }),
-        (None, Change::Redeem { node: leader_or_nobody(s), sha256: "made up".into() }),
+        (
+            None,
+            Change::Redeem {
+                node: leader_or_nobody(s),
+                sha256: "made up".into(),
+                addresses: Default::default(),
+            },
+        ),
         (None, Change::Contest { rival: s.store }),
         (None, Change::Raise { level: s.level }),
     ]);
