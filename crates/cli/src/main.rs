@@ -126,7 +126,7 @@ fn main() -> ExitCode {
         Verb::Proxy(args) => verb::proxy::run(args),
         Verb::Import(args) => verb::import::run(args, cli.json),
         Verb::Init(args) => verb::host::init(args, None, cli.json),
-        Verb::Completions(args) => Ok(verb::paper::completions(args, Cli::command())),
+        Verb::Completions(args) => verb::paper::completions(args, &Cli::command()),
         Verb::Man(args) => verb::paper::man(args, Cli::command()),
         _ => asking(&cli),
     };
