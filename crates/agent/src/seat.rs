@@ -250,6 +250,13 @@ pub fn store_dir(config: &HostConfig) -> std::path::PathBuf {
 /// Between two looks whether an adopted database is in its place.
 const MOVED_AGAIN: Duration = Duration::from_secs(5);
 
+/// The timeline on which the log ends: a standby's control file may be some changes of leaders behind.
+fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
+    let scanned =
+        tokio::task::block_in_place(|| postgres::wal::scan_end(pgdata, postgres::wal::ScanStart::Redo));
+    scanned.ok().map(|end| end.lineage.timeline)
+}
+
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
     // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
@@ -284,7 +291,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         settings: Box::new(settings),
         members,
         store: random_number(),
-        adopts: there.ok().map(|found| found.timeline),
+        adopts: there.ok().map(|found| newest_timeline(&pgdata).unwrap_or(found.timeline)),
         rds,
     };
     let change = match link {
