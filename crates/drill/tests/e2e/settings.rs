@@ -3,6 +3,7 @@
 use drill::layout::PlannedNode;
 
 use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::upkeep::release;
 
 /// Every server says `value` for `name`.
 async fn every_server_has(story: &Story, name: &str, value: &str) {
@@ -71,5 +72,23 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
         tanist(&story, &["settings", "undo"]);
         every_server_has(&story, "work_mem", "8MB").await;
         all_went_well(story).await;
+    });
+}
+
+/// The second promotion of one server never ended: see `postgres::wal::partial`.
+#[test]
+fn soak_leaders_change_on_and_on_with_an_archive_and_summaries() {
+    told(async {
+        let story = Story::begin_with("summaries", |o| o.pg_bin = Some(release("17"))).await;
+        tanist(
+            &story,
+            &["settings", "set", "summarize_wal=on", "archive_mode=on", "archive_command=/bin/true"],
+        );
+        tanist(&story, &["restart"]);
+        for _ in 0..6 {
+            story.whole().await;
+            story.hand_over().await;
+        }
+        story.end().await;
     });
 }

@@ -118,8 +118,9 @@ impl Hands {
             self.check_version()?;
             self.remove_slots_unless_logical()?;
             self.prepare_directory()?;
-            let pgdata = self.site.dir.pgdata();
+            let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
             let cleared = durable::off_loop(move || {
+                wal::partial::restore_or_tell(&pgdata, owner);
                 wal::half_streamed::set_aside(&pgdata)?;
                 forget_strays(&pgdata)
             });

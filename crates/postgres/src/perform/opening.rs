@@ -10,7 +10,7 @@ use crate::history::{self, Growth};
 use crate::perform::Hands;
 use crate::perform::life::LOOK;
 use crate::sql::{Sql, read, text};
-use crate::wal::between;
+use crate::wal::{between, partial};
 
 /// Longest that replaying what is there may take.
 pub const REPLAY_LIMIT: Duration = Duration::from_secs(300);
@@ -87,9 +87,12 @@ impl Hands {
     /// Beside what follows: only a standby that is behind needs it, and it asks again.
     fn fill_between(&self, timeline: Timeline) {
         let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
-        tokio::task::spawn_blocking(move || match between::fill(&pgdata, timeline, owner) {
-            Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
-            Err(why) => tracing::warn!(%why, "a standby that is behind may have to be made anew"),
+        tokio::task::spawn_blocking(move || {
+            match between::fill(&pgdata, timeline, owner) {
+                Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
+                Err(why) => tracing::warn!(%why, "a standby that is behind may have to be made anew"),
+            }
+            partial::restore_or_tell(&pgdata, owner);
         });
     }
 

@@ -19,7 +19,7 @@ use crate::control_file::ControlFile;
 use crate::{RunAs, durable, history};
 
 /// What PostgreSQL removes at a start if we end in the middle (`RemoveTempXlogFiles`).
-const NEW: &str = "xlogtemp.tanist";
+pub(super) const NEW: &str = "xlogtemp.tanist";
 
 /// Gives every timeline of the past that ends on `timeline` the segment in which it
 /// began, if that is still here under another's name. Returns how many were made.
@@ -58,7 +58,7 @@ pub fn fill(pgdata: &Path, timeline: Timeline, owner: RunAs) -> Result<usize, Wa
 }
 
 /// The first `shared` bytes, and nothing after them.
-fn copy(from: &Path, to: &Path, shared: u64, whole: u64, owner: RunAs) -> Result<(), WalError> {
+pub(super) fn copy(from: &Path, to: &Path, shared: u64, whole: u64, owner: RunAs) -> Result<(), WalError> {
     let _ = fs::remove_file(to);
     let source = File::open(from).map_err(WalError::read(from))?;
     let new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to);

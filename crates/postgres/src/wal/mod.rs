@@ -11,6 +11,7 @@
 pub mod between;
 pub mod half_streamed;
 pub mod page;
+pub mod partial;
 pub mod record;
 pub mod scan;
 pub mod segment;
