@@ -101,14 +101,12 @@ async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
         have_all(desk, &Call::Renew { by: None }).await?;
         return Ok(done(state, "every member has a new certificate".to_string(), false));
     }
-    let told = ask_all::<HostCertificate>(desk, &Call::Certificate).await;
-    if !asked.authority && told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
-    {
+    if !asked.authority && all_believe_one(desk).await {
         let said =
             "nothing was left to finish: every member believes one authority alone, the same as before";
         return Ok(done(state, said.to_string(), false));
     }
-    let (print, certificates, keys) = newest(desk, asked.finish && !asked.authority)?;
+    let (print, certificates, keys) = newest(desk, !asked.authority)?;
     have_all(desk, &Call::Believe { certificates, keys }).await?;
     let proxies = desk.shared.proxies_alone();
     if !asked.finish && !proxies.is_empty() {
@@ -126,6 +124,12 @@ async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
         "every member has a certificate of a new authority, and believes no other".to_string(),
         false,
     ))
+}
+
+/// Whether no member is between two authorities.
+async fn all_believe_one(desk: &Desk) -> bool {
+    let told = ask_all::<HostCertificate>(desk, &Call::Certificate).await;
+    told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
 }
 
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
