@@ -39,11 +39,14 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
         let before = tanist(&story, &["settings", "show"]);
         for (bad, why) in [
             ("wrok_mem=8MB", "unrecognized configuration parameter"),
-            ("shared_preload_libraries=nothing_of_that_name", "nothing_of_that_name"),
+            (
+                "shared_preload_libraries=nothing_of_that_name",
+                "could not access file \"nothing_of_that_name\"",
+            ),
             ("session_preload_libraries=auto_explian", "is not installed"),
             ("unix_socket_group=nobody_of_that_name", "could not start"),
-            ("logging_collector=on log_directory=/etc/logs", "log_directory"),
-            ("max_connections=2", "max_connections"),
+            ("logging_collector=on log_directory=/etc/logs", "may not write into the log_directory"),
+            ("max_connections=2", "must be less than"),
             ("shared_buffers=900TB", "TAN0409"),
             ("acks=7", "TAN0120"),
         ] {
