@@ -6,9 +6,9 @@
 //! ```
 //! A server is known by the pid of its postmaster: one that has another has been restarted,
 //! whoever did it, and nothing is done twice. The next begins only when standbys enough
-//! acknowledge without it, and nobody whose restart has begun is still out. Where a turn gets nowhere the rest is given up, with the reason
-//! in the history: a server that does not come back with new settings or new programs is
-//! better alone with that.
+//! acknowledge without it, and nobody whose restart has begun is still out. Where a turn gets
+//! nowhere the rest is given up, with the reason in the history: a server that does not come back
+//! with new settings or new programs is better alone with that.
 
 use alloc::string::String;
 use core::ops::Range;

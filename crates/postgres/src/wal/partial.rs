@@ -13,7 +13,7 @@ use super::between::{NEW, copy};
 use crate::{RunAs, durable};
 
 /// Copies each `*.partial` of `pg_wal` to the name that it had, as it is without an archive: after a
-/// promotion, and before a start. On every server that has a summarizer, which is switched on without one.
+/// promotion, and before a start. Also while the summarizer is off: a reload switches it on.
 pub fn restore_or_tell(pgdata: &Path, owner: RunAs) {
     if let Err(why) = restore(pgdata, owner) {
         tracing::warn!(%why, "the WAL summarizer may miss a segment");
