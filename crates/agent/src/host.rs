@@ -240,6 +240,12 @@ fn doors(config: &HostConfig, taken: Option<u16>) -> Result<Vec<TcpListener>, Ho
     place::listened_on(config).into_iter().filter(free).map(|address| open(&address)).collect()
 }
 
+/// The same for a member, whose agent or server may listen already. Where nobody can, the
+/// member that tries it says so.
+fn free_doors(config: &HostConfig) -> Vec<TcpListener> {
+    place::listened_on(config).iter().filter_map(|address| open(address).ok()).collect()
+}
+
 fn open(address: &str) -> Result<TcpListener, HostError> {
     let failed = |e: std::io::Error| HostError::Address { address: address.to_string(), why: e.to_string() };
     TcpListener::bind(address).map_err(failed)

@@ -133,7 +133,7 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
             asked.brings, picture.state.sysid
         ));
     }
-    if !asked.renews {
+    if !asked.renews || moves(&picture.state, asked) {
         must_be_reached(config, &picture.state, asked, kind).await?;
     }
     let mut welcome = prepare(config, &picture.state, asked, kind)?;
@@ -156,7 +156,13 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
     Ok(welcome)
 }
 
-/// Refuses a new host that others would not find where it says that it is.
+/// Whether the token would send the others elsewhere for this member.
+fn moves(state: &ClusterState, asked: &Application) -> bool {
+    let (new, old) = (&asked.addresses, state.members.get(&asked.name).map(|m| &m.addresses));
+    old.is_none_or(|old| (&old.peers, &old.postgres) != (&new.peers, &new.postgres))
+}
+
+/// Refuses a host that others would not find where it says that it is.
 async fn must_be_reached(
     config: &HostConfig,
     state: &ClusterState,
@@ -171,12 +177,13 @@ async fn must_be_reached(
     let taken = state.members.iter().find(|(n, m)| *n != name && m.has_seat() && m.addresses.peers == *peers);
     let own = is_loopback(host_of(peers)) && !is_loopback(&config.address);
     if let Some(other) = taken.map(|(n, _)| n).or(own.then_some(&config.name)) {
+        let option = if asked.renews { "'address' in its tanist.toml" } else { "--address" };
         return Err(format!(
-            "TAN0640: {peers} leads to {other}; --address says how others reach the new host. The token is still good"
+            "TAN0640: {peers} leads to {other}; {option} says how others reach {name}. The token is still good"
         ));
     }
     // A server that is there may listen on loopback only, until it is ours.
-    let postgres = Some(&asked.addresses.postgres).filter(|_| asked.brings == 0);
+    let postgres = Some(&asked.addresses.postgres).filter(|_| asked.brings == 0 || asked.renews);
     for address in [peers].into_iter().chain(postgres).filter(|a| !a.is_empty()) {
         reach(&config.name, address).await?;
     }

@@ -9,7 +9,7 @@ use peers::{Authorities, PeersError, certs, welcome};
 use postgres::Secrets;
 use postgres::control_file::ControlFile;
 
-use super::{CONFIG, Common, HostError, Place, doors, settle};
+use super::{CONFIG, Common, HostError, Place, doors, free_doors, settle};
 use crate::token::Token;
 use crate::welcome::{Answer, Application, Welcome};
 
@@ -79,7 +79,9 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
         )));
     }
     let asked = Application { brings, ..application(token, request, config.addresses(), true) };
+    let open = free_doors(&config);
     let welcome = ask(token, asked).await?;
+    drop(open);
     Authorities::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
     certs::save_pair(&config.tls.cert, &config.tls.key, &welcome.certificate, &key)?;
     Ok(config.name)
