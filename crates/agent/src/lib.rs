@@ -20,6 +20,7 @@ pub mod host;
 pub mod http;
 pub mod keeper;
 mod kept_in;
+mod level;
 mod listen;
 pub mod metrics;
 mod observer;

@@ -13,6 +13,7 @@ use postgres::{Programs, Secrets};
 use crate::host::HostError;
 use crate::secrets::read_token;
 use crate::start::{StartError, own_identity, server_dir};
+use crate::{build, level};
 
 /// Why an agent would not start.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,16 @@ pub enum Unfit {
     /// An address.
     #[error(transparent)]
     Host(#[from] HostError),
+    /// This build.
+    #[error(
+        "TAN0207: the cluster is on level {agreed}, and this program knows {own}: it would stop its server. Install the version that the other members run"
+    )]
+    Outdated {
+        /// What is agreed.
+        agreed: u32,
+        /// What this build knows.
+        own: u32,
+    },
 }
 
 /// Reads what an agent with `config` reads first, and tries the addresses that it listens on.
@@ -31,6 +42,10 @@ pub enum Unfit {
 /// The first thing that is wrong.
 pub fn check(config: &HostConfig) -> Result<(), Unfit> {
     files(config)?;
+    let (agreed, own) = (level::noted(config), build::level());
+    if agreed > own {
+        return Err(Unfit::Outdated { agreed, own });
+    }
     for address in each(&config.listen.api).chain(each(&config.listen.peers)) {
         let failed = |e: std::io::Error| HostError::Address { address: address.into(), why: e.to_string() };
         TcpListener::bind(host_port(host_of(address), 0)).map_err(failed)?;

@@ -446,7 +446,7 @@ async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook)
 /// Connections and configuration follow what is agreed.
 async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: HostConfig) {
     let (mut state, mut health) = (store.watch(), store.watch_health());
-    let mut book = config.address_book();
+    let (mut book, mut level) = (config.address_book(), crate::level::noted(&config));
     loop {
         let now = state.borrow_and_update().clone();
         let voters = health.borrow_and_update().voters.clone();
@@ -465,6 +465,7 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             server.delay_s = if leads { 0 } else { tagged };
             hands.set_config(server);
             remember(&config, &mut book, address_book::of(&now, &config.name)).await;
+            crate::level::note(&config, &mut level, now.level).await;
         }
         let changed = tokio::select! {
             changed = state.changed() => changed,

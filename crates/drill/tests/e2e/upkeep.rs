@@ -10,7 +10,7 @@ use api::upkeep::{MaintenanceBody, RestartBody};
 use api::verbs::Done;
 use drill::layout::PlannedNode;
 
-use crate::story::{Story, all_went_well, sql_beside, tanist, told, wait_until};
+use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 
 fn member<'a>(status: &'a Status, node: &PlannedNode) -> &'a MemberStatus {
     status.members.iter().find(|m| m.name == node.name.as_str()).unwrap()
@@ -91,16 +91,42 @@ fn renew(story: &Story, node: &PlannedNode) {
     nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();
 }
 
+/// Replaces the program whole, as a package does it.
+fn install(story: &Story, other: &Path) {
+    let new = story.stage.plan.binary.with_extension("new");
+    symlink(other, &new).unwrap();
+    std::fs::rename(&new, &story.stage.plan.binary).unwrap();
+}
+
+/// Once the level is raised the older version would stop the server.
+async fn the_way_back_is_refused(story: &Story, node: &PlannedNode, next: &Path) {
+    let older = next.with_file_name("tanist-older");
+    std::fs::hard_link(next, &older).unwrap();
+    install(story, &older);
+    let config = story.stage.plan.node_dir(node).join("tanist.toml").display().to_string();
+    let check = || try_tanist(story, &["run", "--check", "--config", &config]);
+    wait_until(|| check().is_err_and(|why| why.contains("TAN0207")), "the check to refuse it").await;
+    is_refused(story, node).await;
+    install(story, next);
+}
+
 /// The next version would end at once over its configuration, and take the server along.
 async fn a_typo_changes_nothing(story: &Story, node: &PlannedNode) {
-    let (dir, before) = (story.stage.plan.node_dir(node), story.stage.pids(node));
-    let text = std::fs::read_to_string(dir.join("tanist.toml")).unwrap();
-    std::fs::write(dir.join("tanist.toml"), text.replace("bin_dir = \"", "bin_dir = \"/typo")).unwrap();
+    let config = story.stage.plan.node_dir(node).join("tanist.toml");
+    let text = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, text.replace("bin_dir = \"", "bin_dir = \"/typo")).unwrap();
+    is_refused(story, node).await;
+    std::fs::write(&config, text).unwrap();
+}
+
+/// A reload leaves every process as it is, and says so.
+async fn is_refused(story: &Story, node: &PlannedNode) {
+    let (log, before) = (story.stage.plan.node_dir(node).join("tanist.log"), story.stage.pids(node));
+    let refusals = || std::fs::read_to_string(&log).unwrap().matches("TAN0506").count();
+    let known = refusals();
     renew(story, node);
-    let refused = || std::fs::read_to_string(dir.join("tanist.log")).is_ok_and(|log| log.contains("TAN0506"));
-    wait_until(refused, "the next version to be refused").await;
+    wait_until(|| refusals() > known, "the other version to be refused").await;
     assert_eq!(story.stage.pids(node), before);
-    std::fs::write(dir.join("tanist.toml"), text).unwrap();
 }
 
 /// Every guard becomes the next version in place: servers and proxies go on, and nobody is elected.
@@ -111,10 +137,7 @@ fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
         let (term, program) = (story.term().await, story.stage.plan.binary.clone());
         let next = program.with_file_name("tanist-next");
         std::fs::copy(&program, &next).unwrap();
-        // Replaced whole, as a package does it.
-        let new = program.with_extension("new");
-        symlink(&next, &new).unwrap();
-        std::fs::rename(&new, &program).unwrap();
+        install(&story, &next);
         a_typo_changes_nothing(&story, &story.leader().await).await;
         for node in story.stage.plan.data_nodes() {
             let before = story.stage.pids(node);
@@ -133,6 +156,7 @@ fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
         while !tanist(&story, &["history"]).contains(&raised) {
             story.writes_flow().await;
         }
+        the_way_back_is_refused(&story, &story.leader().await, &next).await;
         all_went_well(story).await;
     });
 }

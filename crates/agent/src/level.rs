@@ -1,0 +1,31 @@
+//! The agreed level, noted in a file: so that a program which is tried beside a running agent knows
+//! whether it may take part (docs/versions.md). The store itself is locked then, or in an etcd.
+
+use std::path::PathBuf;
+
+use api::HostConfig;
+use cluster::state::FIRST_LEVEL;
+use postgres::{RunAs, durable};
+
+fn file(config: &HostConfig) -> PathBuf {
+    config.data_dir.join("level")
+}
+
+/// As last noted; the first one where nothing is.
+pub(crate) fn noted(config: &HostConfig) -> u32 {
+    let text = std::fs::read_to_string(file(config)).unwrap_or_default();
+    text.trim().parse().unwrap_or(FIRST_LEVEL)
+}
+
+/// Notes `agreed` unless it is `known` already. What fails is tried again at the next start.
+pub(crate) async fn note(config: &HostConfig, known: &mut u32, agreed: u32) {
+    let agreed = agreed.max(FIRST_LEVEL);
+    if std::mem::replace(known, agreed) == agreed {
+        return;
+    }
+    let (file, text) = (file(config), format!("{agreed}\n"));
+    let written = durable::off_loop(move || durable::replace(&file, text.as_bytes(), RunAs::current()));
+    if let Err(why) = written.await {
+        tracing::warn!(%why, "the level can't be noted: a reload would not refuse an older Tanist");
+    }
+}
