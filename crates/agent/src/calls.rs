@@ -153,9 +153,12 @@ impl Callee {
                 serde_json::to_value(told).map_err(|e| e.to_string())
             }
             Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
-            Call::BeginRotation => certificates.rotator.begin(from).map(yes),
+            Call::BeginRotation => {
+                let taken = certificates.rotation.take(from).map(yes);
+                taken.map_err(|(other, seconds)| format!("{other} began to rotate them {seconds} s ago"))
+            }
             Call::EndRotation => {
-                certificates.rotator.end(from);
+                certificates.rotation.end(from);
                 Ok(yes(()))
             }
             Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),

@@ -9,7 +9,7 @@
 //! Certificates of an authority whose key no member has are their operator's to renew.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::HostConfig;
@@ -25,6 +25,7 @@ use crate::calls::{Call, ask};
 use crate::clock;
 use crate::shared::Shared;
 use crate::start::{server_dir, server_tls};
+use crate::turn::Turn;
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -43,34 +44,9 @@ pub(crate) struct Certificates {
     pub shared: Arc<Shared>,
     /// One change of the files at a time.
     pub turn: Mutex<()>,
-    /// Who gives everybody new certificates, and since when.
-    pub rotator: Rotator,
-}
-
-/// Two who replace the authority at once would each have the other's forgotten.
-#[derive(Default)]
-pub(crate) struct Rotator(std::sync::Mutex<Option<(NodeId, Instant)>>);
-
-impl Rotator {
-    /// Lets `who` rotate, and nobody else until it has ended or `ROTATION_LIMIT` has passed.
-    ///
-    /// # Errors
-    /// That another does, in words.
-    pub fn begin(&self, who: &NodeId) -> Result<(), String> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((other, since)) =
-            held.as_ref().filter(|(n, since)| n != who && since.elapsed() < ROTATION_LIMIT)
-        {
-            return Err(format!("{other} began to rotate them {} s ago", since.elapsed().as_secs()));
-        }
-        *held = Some((who.clone(), Instant::now()));
-        Ok(())
-    }
-
-    /// `who` is through.
-    pub fn end(&self, who: &NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(held, _)| held == who);
-    }
+    /// Who gives everybody new certificates: two who replace the authority at once would each have
+    /// the other's forgotten.
+    pub rotation: Turn,
 }
 
 /// Whose key an authority's certificates are signed with: its print.
@@ -248,20 +224,5 @@ impl Certificates {
             believed: believed.collect(),
             replaces_secrets: false,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_rotates_at_a_time() {
-        let (rotator, [one, other]) = (Rotator::default(), ["n1", "n2"].map(|n| NodeId::new(n).unwrap()));
-        assert!(rotator.begin(&one).is_ok() && rotator.begin(&other).is_err());
-        rotator.end(&other);
-        assert!(rotator.begin(&other).is_err() && rotator.begin(&one).is_ok(), "who was broken off goes on");
-        rotator.end(&one);
-        assert!(rotator.begin(&other).is_ok());
     }
 }

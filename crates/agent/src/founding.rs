@@ -7,8 +7,7 @@
 //! The old store is kept aside. Until the new one is in its place nothing has happened.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::HostConfig;
 use cluster::{ClusterState, NodeId};
@@ -22,6 +21,7 @@ use crate::calls::{self, Call};
 use crate::gone::set_aside;
 use crate::other_store::copy;
 use crate::seat;
+use crate::turn::Turn;
 
 /// A survivor follows one founder for so long, and no other.
 const TURN: Duration = Duration::from_secs(10);
@@ -59,24 +59,16 @@ impl NotFounded {
     }
 }
 
-/// Whom this agent follows, and since when: two founders at once would each have their store.
-static FOLLOWED: Mutex<Option<(NodeId, Instant)>> = Mutex::new(None);
+/// Whom this agent follows: two founders at once would each have their store.
+static FOLLOWED: Turn = Turn::new(TURN);
 
 /// Agrees that `founder` founds the store anew.
 ///
 /// # Errors
 /// Another one does, in words.
 pub fn agree(founder: &NodeId) -> Result<(), String> {
-    let mut followed = FOLLOWED.lock().unwrap_or_else(PoisonError::into_inner);
-    match &*followed {
-        Some((other, at)) if other != founder && at.elapsed() < TURN => {
-            Err(format!("{other} was about to found it {} s ago; try again soon", at.elapsed().as_secs()))
-        }
-        Some(_) | None => {
-            *followed = Some((founder.clone(), Instant::now()));
-            Ok(())
-        }
-    }
+    let taken = FOLLOWED.take(founder);
+    taken.map_err(|(other, seconds)| format!("{other} was about to found it {seconds} s ago; try again soon"))
 }
 
 /// Founds the store as foretold. The agent ends soon after, and begins anew with it.

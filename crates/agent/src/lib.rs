@@ -40,6 +40,7 @@ pub mod start;
 mod timer;
 pub mod token;
 pub mod traces;
+mod turn;
 pub mod verifier;
 pub mod vitals;
 pub mod vows;

@@ -27,7 +27,7 @@ use tokio::task::block_in_place;
 use crate::address::Addresses;
 use crate::build;
 use crate::calls::Callee;
-use crate::certificates::Certificates;
+use crate::certificates::{Certificates, ROTATION_LIMIT};
 use crate::disk_watch::DiskWatch;
 use crate::executor::Tools;
 use crate::founding;
@@ -45,6 +45,7 @@ use crate::secrets::{Custody, Vault};
 use crate::shared::Shared;
 use crate::source::Source;
 use crate::traces;
+use crate::turn::Turn;
 use crate::wal_witness::WalHands;
 use crate::{listen, observer, standby, wal_house, watchers, welcome};
 
@@ -221,8 +222,8 @@ fn callee(
         shared: shared.clone(),
         turn: tokio::sync::Mutex::default(),
     };
-    let (turn, rotator) = Default::default();
-    let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn, rotator };
+    let (turn, rotation) = (tokio::sync::Mutex::default(), Turn::new(ROTATION_LIMIT));
+    let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn, rotation };
     Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets), deeds: deeds.clone() }
 }
 

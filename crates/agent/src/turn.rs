@@ -1,0 +1,56 @@
+//! One member at a time, where two would undo each other's work: each agent lets one go on, and
+//! whoever wants to asks them all.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::NodeId;
+
+/// Whose turn it is, and since when.
+pub(crate) struct Turn {
+    held: Mutex<Option<(NodeId, Instant)>>,
+    /// It ends by itself after so long: its holder may have died.
+    limit: Duration,
+}
+
+impl Turn {
+    pub const fn new(limit: Duration) -> Turn {
+        Turn { held: Mutex::new(None), limit }
+    }
+
+    /// It is the turn of `who` from now on.
+    ///
+    /// # Errors
+    /// Whose it is instead, and for how many seconds it has been.
+    pub fn take(&self, who: &NodeId) -> Result<(), (NodeId, u64)> {
+        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((other, since)) = held.as_ref().filter(|(n, at)| n != who && at.elapsed() < self.limit) {
+            return Err((other.clone(), since.elapsed().as_secs()));
+        }
+        *held = Some((who.clone(), Instant::now()));
+        Ok(())
+    }
+
+    /// `who` is through.
+    pub fn end(&self, who: &NodeId) {
+        self.held.lock().unwrap_or_else(PoisonError::into_inner).take_if(|(held, _)| held == who);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_at_a_time_until_it_ends_or_lapses() {
+        let [one, other] = ["n1", "n2"].map(|n| NodeId::new(n).unwrap());
+        let turn = Turn::new(Duration::MAX);
+        assert!(turn.take(&one).is_ok() && turn.take(&other).is_err());
+        turn.end(&other);
+        assert!(turn.take(&other).is_err() && turn.take(&one).is_ok(), "who was broken off goes on");
+        turn.end(&one);
+        assert!(turn.take(&other).is_ok());
+        let lapsed = Turn::new(Duration::ZERO);
+        assert!(lapsed.take(&one).is_ok() && lapsed.take(&other).is_ok());
+    }
+}
