@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use cluster::policy::{LIMITS, senders_min};
+use cluster::policy::{is_logical, senders_min, way_of_limit};
 use cluster::state::OldSettings;
 use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use serde::{Deserialize, Serialize};
@@ -77,8 +77,7 @@ impl Restart {
     /// The order follows from name and direction.
     #[must_use]
     pub fn new(name: &str, from: &str, to: &str) -> Restart {
-        let number = |text: &str| text.parse::<u64>().unwrap_or(0);
-        let leader_first = LIMITS.contains(&name).then(|| number(to) < number(from));
+        let leader_first = way_of_limit(name, from, to).map(std::cmp::Ordering::is_lt);
         Restart { name: name.into(), from: from.into(), to: to.into(), leader_first }
     }
 }
@@ -95,8 +94,7 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
             new.acks
         ));
     }
-    let logical = |s: &Settings| s.parameters.get("wal_level").is_some_and(|level| level.trim() == "logical");
-    if logical(old) && !logical(new) {
+    if is_logical(&old.parameters) && !is_logical(&new.parameters) {
         all.push("Each server drops its logical slots at its next start.".to_string());
     }
     for name in ["max_wal_senders", "max_replication_slots"] {

@@ -3,6 +3,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -127,6 +128,26 @@ pub fn senders_min(members: usize) -> usize {
 pub fn is_on(value: &str) -> bool {
     let value = value.trim().to_ascii_lowercase();
     value == "on" || value.starts_with(['t', 'y', '1'])
+}
+
+/// Whether these parameters of PostgreSQL ask for logical decoding.
+#[must_use]
+pub fn is_logical(parameters: &BTreeMap<String, String>) -> bool {
+    parameters.get("wal_level").is_some_and(|level| level.trim().eq_ignore_ascii_case("logical"))
+}
+
+/// How the value to come compares with that in force, if `name` is one of `LIMITS`.
+#[must_use]
+pub fn way_of_limit(name: &str, in_force: &str, to_come: &str) -> Option<Ordering> {
+    let number = |text: &str| text.trim().parse::<u64>().ok().filter(|_| LIMITS.contains(&name));
+    Some(number(to_come)?.cmp(&number(in_force)?))
+}
+
+/// Whether the leader is to be restarted before its standbys, by the `ways` of the limits that wait:
+/// with its restart last one that falls would never come into force. Where others rise these go
+/// first, and the next restart is for those that fall.
+pub fn leader_goes_first(ways: impl Iterator<Item = Ordering>) -> bool {
+    ways.filter(|way| way.is_ne()).max() == Some(Ordering::Less)
 }
 
 impl Settings {
@@ -344,5 +365,22 @@ mod tests {
         assert_eq!(short.check(), Ok(()));
         let slow = Timing { heartbeat_ms: 189, ..Timing::default() };
         assert_eq!(slow.check(), Ok(()));
+    }
+
+    #[test]
+    fn the_leader_goes_first_where_limits_only_fall() {
+        let first = |all: &[(&str, &str, &str)]| {
+            leader_goes_first(all.iter().filter_map(|(name, from, to)| way_of_limit(name, from, to)))
+        };
+        let falls = ("max_connections", "200", " 90");
+        assert!(first(&[falls, ("shared_buffers", "1", "2"), ("max_wal_senders", "24", "24")]));
+        assert!(!first(&[falls, ("max_wal_senders", "24", "100")]));
+        assert!(!first(&[("shared_buffers", "2", "1")]) && !first(&[]));
+    }
+
+    #[test]
+    fn wal_level_is_read_as_postgresql_reads_it() {
+        let is = |value: &str| is_logical(&BTreeMap::from([("wal_level".into(), value.into())]));
+        assert!(is("logical") && is("LOGICAL ") && !is("replica"));
     }
 }

@@ -107,7 +107,7 @@ impl ServerConfig {
     /// Whether `wal_level` is to be `logical`.
     #[must_use]
     pub fn is_logical(&self) -> bool {
-        self.parameters.get("wal_level").is_some_and(|level| level.trim().eq_ignore_ascii_case("logical"))
+        cluster::policy::is_logical(&self.parameters)
     }
 
     /// Refuses what PostgreSQL would choke on, or what would undo a promise.

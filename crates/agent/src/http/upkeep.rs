@@ -3,13 +3,13 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::settings::Restart;
 use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
+use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::forecast::{self, Order, Turns, Unwise};
 
@@ -58,9 +58,7 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
     Ok(done(&state, format!("a restart is under way of {said}"), false))
 }
 
-/// Whether what waits for a restart is a limit that a standby must not have below its leader's,
-/// and falls: with the leader's restart last it would never come into force. Where others rise
-/// these go first, and the next restart is for those that fall.
+/// Whether what waits for a restart wants the leader first.
 ///
 /// Servers are asked: their reports may not tell yet of what was agreed a moment ago.
 async fn a_limit_falls(desk: &Desk) -> bool {
@@ -71,11 +69,7 @@ async fn a_limit_falls(desk: &Desk) -> bool {
         .members
         .retain(|node, _| picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
     let waits = judge(&desk.callee, &heard.into(), &picture.state.settings).await.restart;
-    let order = |leader_first| {
-        let mut all = waits.iter().map(|(name, (from, to))| Restart::new(name, from, to));
-        all.any(|r| r.leader_first == Some(leader_first))
-    };
-    order(true) && !order(false)
+    leader_goes_first(waits.iter().filter_map(|(name, (from, to))| way_of_limit(name, from, to)))
 }
 
 fn foretold(state: &ClusterState, turns: &Turns) -> String {

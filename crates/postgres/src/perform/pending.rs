@@ -8,12 +8,12 @@ use std::cmp::Ordering;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use cluster::policy::LIMITS;
+use cluster::policy::{leader_goes_first, way_of_limit};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::Result;
 use crate::perform::Hands;
-use crate::sql::{Sql, read, text};
+use crate::sql::{Sql, text};
 
 pub(super) const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
 
@@ -54,8 +54,7 @@ impl Hands {
         let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
-        let ways: Vec<Ordering> = rows.iter().filter_map(|row| self.way_of_limit(row)).collect();
-        let limit_falls = ways.contains(&Ordering::Less) && !ways.contains(&Ordering::Greater);
+        let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.way_of_limit(row)));
         let mut known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
         Ok((names, limit_falls))
@@ -63,8 +62,8 @@ impl Hands {
 
     /// How the value to come compares with that in force, if the setting in `row` is a limit.
     fn way_of_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
-        let name = text(row, "name").filter(|name| LIMITS.contains(name))?;
+        let name = text(row, "name")?;
         let wanted = self.config().in_force(&self.site.dir, self.site.programs.differences);
-        Some(wanted.get(name)?.trim().parse::<u64>().ok()?.cmp(&read(row, "setting")?))
+        way_of_limit(name, text(row, "setting")?, wanted.get(name)?)
     }
 }
