@@ -10,9 +10,9 @@ function choosing(s) {
   if (s.phase === "elected") return `${s.leader} is elected and opens`;
   const stalled = s.problems.find((p) => p.code === "TAN0626");
   if (stalled) return stalled.what;
-  const seats = s.members.filter((m) => m.standing !== "registered");
+  const seats = s.members.filter((m) => m.standing !== "registered" && !m.tags?.no_vote);
   const heard = seats.filter((m) => m.state !== "unreachable").length;
-  if (!s.etcd && heard <= seats.length / 2) return `only ${heard} of ${seats.length} members are heard, too few for ${s.leader} to lead`;
+  if (!s.etcd && heard <= seats.length / 2) return `only ${heard} of ${seats.length} voters are heard, too few for ${s.leader} to lead`;
   return `${s.leader} leads, and its server takes no writes now`;
 }
 

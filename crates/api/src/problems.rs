@@ -5,7 +5,7 @@ use cluster::report::{Leading, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, Rule};
 
-use crate::status::MemberStatus;
+use crate::status::{MemberStatus, minority};
 use crate::verbs::Problem;
 
 /// The code of a server that ends before it takes connections.
@@ -66,6 +66,15 @@ pub(crate) fn no_etcd(trouble: &str) -> Problem {
         code: code.to_string(),
         what: format!("nobody can be elected, and nothing can be changed: {why}"),
         advice: "a leader that takes writes goes on meanwhile; should it fail, nobody follows it".to_string(),
+    }
+}
+
+/// The same where the members agree among themselves, and only `heard` of `all` who vote are there.
+pub(crate) fn no_majority((heard, all): (usize, usize)) -> Problem {
+    Problem {
+        code: "TAN0649".to_string(),
+        what: format!("nobody can be elected, and nothing can be changed: only {heard} of {all} voters are heard"),
+        advice: "the leader goes on meanwhile; bring the others back, or, if they are gone for good, see 'tanist force-new-store --dry-run'".to_string(),
     }
 }
 
@@ -137,9 +146,7 @@ fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatu
         return advice + "; if it lasts, look at the leader's server and at the logs of the agents";
     }
     let names = away.join(", ");
-    let votes = |m: &&MemberStatus| m.standing != "registered" && !m.tags.contains_key("no_vote");
-    let heard = members.iter().filter(votes).filter(|m| m.state != "unreachable").count();
-    if heard * 2 <= members.iter().filter(votes).count() {
+    if minority(members).is_some() {
         return advice
             + &format!(
                 "; if it lasts, bring {names} back; if most are gone for good, 'tanist force-new-store --dry-run' says what going on without them could lose"

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::notes;
 use crate::outlook::{Outlook, outlook};
 use crate::problems::{
-    few_acks, is_one_zone, no_etcd, old_store, one_copy, one_zone, problems, read_only, stall,
+    few_acks, is_one_zone, no_etcd, no_majority, old_store, one_copy, one_zone, problems, read_only, stall,
 };
 use crate::proxies::ProxyStatus;
 use crate::standby::{self, SourceStatus};
@@ -147,6 +147,22 @@ pub struct MemberStatus {
     pub note: String,
 }
 
+impl MemberStatus {
+    /// Whether it counts towards a majority: it has joined, and is not of a second site.
+    #[must_use]
+    pub fn votes(&self) -> bool {
+        self.standing != "registered" && !self.tags.contains_key("no_vote")
+    }
+}
+
+/// How many of those who vote are heard, and how many they are, if that is no majority.
+#[must_use]
+pub fn minority(members: &[MemberStatus]) -> Option<(usize, usize)> {
+    let voters = || members.iter().filter(|m| m.votes());
+    let (heard, all) = (voters().filter(|m| m.state != "unreachable").count(), voters().count());
+    (all > 0 && heard <= all / 2).then_some((heard, all))
+}
+
 /// The picture of one agent, whose own report is among `reports` with age 0.
 #[must_use]
 pub fn status(
@@ -195,6 +211,8 @@ fn of_members(
         problems = vec![cause];
     }
     problems.extend(etcd.and_then(|e| e.trouble.as_deref()).map(no_etcd));
+    let needs_votes = writable && etcd.is_none() && state.rds.is_none();
+    problems.extend(minority(&members).filter(|_| needs_votes).map(no_majority));
     problems.extend(baseless.then(one_copy));
     problems.extend(few_acks(state, acks).into_iter().chain(read_only(state)));
     let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
@@ -411,6 +429,27 @@ mod tests {
         assert_eq!((said.writable, said.outlook.may_fail), (true, 0), "the leader goes on");
         assert_eq!(said.problems[0].code, "TAN0217");
         assert!(said.problems[0].what.ends_with("no endpoint answers"), "{said:?}");
+    }
+
+    #[test]
+    fn a_leader_that_writes_without_a_majority_is_told_of_and_a_second_site_makes_none() {
+        let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
+        for (raft_id, name) in (1..).zip(["n1", "n2", "n3", "n4", "n5"]) {
+            let mut member =
+                Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+            member.tags.no_vote = raft_id > 3;
+            state.members.insert(id(name).node, member);
+        }
+        let mut told_with = |name: &str, etcd| {
+            reports.insert(id(name).node, (Report::first(id(name)), 0));
+            let said = status(&state, &reports, None, etcd);
+            assert!(said.writable);
+            said.problems.into_iter().find(|p| p.code == "TAN0649").map(|p| p.what)
+        };
+        let etcd = EtcdStatus::default();
+        assert_eq!(told_with("n4", Some(&etcd)), None);
+        assert!(told_with("n5", None).unwrap().contains("1 of 3"));
+        assert_eq!(told_with("n2", None), None);
     }
 
     #[test]

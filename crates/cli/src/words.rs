@@ -45,10 +45,8 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
 
 /// The likely reason why no writes are taken, where no majority is heard. With an etcd none is needed.
 fn minority(s: &Status) -> String {
-    let seated = || s.members.iter().filter(|m| m.standing != "registered");
-    let (heard, seats) = (seated().filter(|m| m.state != "unreachable").count(), seated().count());
-    let few = seats > 0 && heard <= seats / 2 && s.rds.is_none() && s.etcd.is_none();
-    if few { format!("; only {heard} of {seats} members are heard") } else { String::new() }
+    let few = api::status::minority(&s.members).filter(|_| s.rds.is_none() && s.etcd.is_none());
+    few.map_or(String::new(), |(heard, all)| format!("; only {heard} of {all} voters are heard"))
 }
 
 /// The first answer of a standby cluster.
@@ -172,7 +170,7 @@ mod tests {
             let member = |state: &str| MemberStatus { state: state.into(), ..Default::default() };
             s.members = ["running", "unreachable", "unreachable"].map(member).into();
         };
-        assert!(said(false, "open", n2, left).ends_with("now; only 1 of 3 members are heard."));
+        assert!(said(false, "open", n2, left).ends_with("now; only 1 of 3 voters are heard."));
         assert!(
             said(false, "elected", n2, plain)
                 .ends_with("n2 was elected (term 7) and opens its server, for 12 s.")

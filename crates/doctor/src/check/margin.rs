@@ -45,9 +45,12 @@ fn are(all: &[&str]) -> String {
 
 /// A store that needs everybody who is left.
 pub fn voters(facts: &Facts) -> Vec<Finding> {
-    let seats = || facts.status.members.iter().filter(|m| m.standing != "registered");
+    let seats = || facts.status.members.iter().filter(|m| m.votes());
     let away: Vec<&str> = seats().filter(|m| m.state == "unreachable").map(|m| m.name.as_str()).collect();
     let (all, heard) = (seats().count(), seats().count() - away.len());
+    if facts.status.problems.iter().any(|p| p.code == "TAN0649") {
+        return Vec::new(); // it is too late to warn of that
+    }
     // One alone is told of as the only copy; an etcd agrees for them, however few there are.
     if facts.status.etcd.is_some() || all < 2 || heard.saturating_sub(1) > all / 2 {
         return Vec::new();
@@ -57,7 +60,7 @@ pub fn voters(facts: &Facts) -> Vec<Finding> {
     } else {
         format!("bring {} back, or 'tanist member remove NODE' what is gone for good", names(&away))
     };
-    let what = format!("{heard} of {all} members are there, and agreeing on a leader takes {}", all / 2 + 1);
+    let what = format!("{heard} of {all} voters are there, and agreeing on a leader takes {}", all / 2 + 1);
     let then = "When one more host fails, nobody can be elected, and nothing can be agreed on.";
     vec![Finding::new("TAN0751", Level::Danger, what, then, fix)]
 }
@@ -92,6 +95,17 @@ mod tests {
     fn what_status_shows_is_told_with_its_own_code() {
         let paused = Problem { code: "TAN0613".into(), what: "paused".into(), advice: "resume".into() };
         fires(known, "TAN0613", |f| f.status.problems.push(paused.clone()), |f| f.status.problems.clear());
+    }
+
+    #[test]
+    fn a_second_site_is_no_voter_to_spare() {
+        let far = |f: &mut Facts| {
+            let mut far = f.status.members[2].clone();
+            far.tags.insert("no_vote".to_string(), "true".to_string());
+            f.status.members.extend([far.clone(), far]);
+            f.status.members[1].state = "unreachable".to_string();
+        };
+        fires(voters, "TAN0751", far, |f| f.status.members[1].state = "streaming".to_string());
     }
 
     #[test]
