@@ -161,7 +161,7 @@ async fn restarted(client: &Client, mut seen: u64, json: bool) -> Result<Done> {
         }
         if asked != done {
             bail!(
-                "TAN0047: not every server was restarted: {last}. Nothing was lost; 'tanist restart' goes on with the rest"
+                "TAN0047: not every server was restarted: {last}. Nothing was lost; once 'tanist status' shows every server up, 'tanist restart' goes on with the rest"
             );
         }
         let names = done.into_iter().collect::<Vec<String>>().join(", ");

@@ -19,7 +19,7 @@ pub fn ending(facts: &Facts) -> Vec<Finding> {
                 level,
                 format!("the certificate of {name}, or of its authority, {when}"),
                 format!("Then no other agent believes {name}: it can neither vote, nor lead, nor follow."),
-                format!("give {name} a new certificate of the cluster's authority, and restart its agent"),
+                "'tanist certs show' tells which; 'tanist certs rotate' renews the first, with --authority both",
             )
         })
     };

@@ -25,12 +25,12 @@ pub fn successor(facts: &Facts) -> Vec<Finding> {
     let (what, fix) = if standbys.is_empty() {
         (
             format!("{leader} has the only copy of the database"),
-            "'tanist member add NAME HOST:PORT' lets another host in; then start its agent".to_string(),
+            "'tanist member add NAME' lets another host in, and says what to run there".to_string(),
         )
     } else if facts.followers().filter(barred).count() == standbys.len() {
         (
             format!("nobody but {leader} may lead: {} tagged no_failover", are(&standbys)),
-            "take one of them out and let it in again without that tag: 'tanist member remove NODE', 'tanist member add NODE HOST:PORT'".to_string(),
+            "let one of them lead: 'tanist member set NODE --no-failover=false'".to_string(),
         )
     } else {
         return Vec::new();
@@ -56,7 +56,7 @@ pub fn voters(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     let fix = if away.is_empty() {
-        "add a witness on a third host: 'tanist member add --witness NAME HOST:PORT'".to_string()
+        "add a witness on a third host: 'tanist member add --witness NAME'".to_string()
     } else {
         format!("bring {} back, or 'tanist member remove NODE' what is gone for good", names(&away))
     };
@@ -77,7 +77,7 @@ pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
     let away: Vec<&str> =
         facts.followers().filter(|m| m.state != "streaming").map(|m| m.name.as_str()).collect();
     let fix = if away.is_empty() {
-        "let another host in: 'tanist member add NAME HOST:PORT'".to_string()
+        "let another host in: 'tanist member add NAME'".to_string()
     } else {
         format!("bring {} back to streaming: 'tanist status' tells what keeps it", names(&away))
     };
