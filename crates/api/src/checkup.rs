@@ -22,6 +22,10 @@ pub struct Checkup {
     pub agent: String,
     /// When its certificate, or the authority's, ends, Unix milliseconds.
     pub certificate_ends_ms: Option<u64>,
+    /// It has the keys of two authorities, and believes both: a rotation is not finished.
+    pub replaces_authority: bool,
+    /// Old and new passwords are good there: a rotation is not finished.
+    pub replaces_secrets: bool,
     /// Proxies that follow this agent now.
     pub proxies: Vec<String>,
     /// Room where `pg_wal` is, in bytes.

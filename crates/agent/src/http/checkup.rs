@@ -15,7 +15,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
-use peers::{Identity, identity};
+use peers::{Authorities, Identity, identity};
 use postgres::config::is_loopback;
 use postgres::roles::{REPLICATION, REWIND, SUPERUSER};
 use postgres::secrets::Password;
@@ -67,6 +67,7 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         asked_ms,
         agent: env!("CARGO_PKG_VERSION").to_string(),
         proxies: desk.shared.proxies(),
+        replaces_secrets: desk.callee.secrets.vault.known().other.is_some(),
         ..Checkup::default()
     };
     let config = || HostConfig::clone(&desk.config);
@@ -113,6 +114,7 @@ fn unknown(what: &str, why: impl ToString) -> Checkup {
 /// Each part fills fields of its own.
 fn add(all: &mut Checkup, part: Checkup) {
     all.certificate_ends_ms = all.certificate_ends_ms.or(part.certificate_ends_ms);
+    all.replaces_authority |= part.replaces_authority;
     all.free_bytes = all.free_bytes.or(part.free_bytes);
     all.programs = all.programs.or(part.programs);
     all.server = all.server.take().or(part.server);
@@ -131,6 +133,9 @@ async fn host(config: HostConfig) -> Checkup {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
         [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
     }
+    // Several of the operator's own, whose keys are elsewhere, may be meant.
+    let own = |all: Authorities| all.all().filter(|(print, _)| all.signer(print).is_some()).count();
+    found.replaces_authority = Authorities::load(&config.tls.ca).map_or(0, own) > 1;
     if config.postgres.is_some() {
         match server::free_bytes(&pgdata(&config)) {
             Ok(free) => found.free_bytes = Some(free),

@@ -1,7 +1,9 @@
-//! Certificates that end: agents believe nobody without one.
+//! Certificates that end, as agents believe nobody without one, and rotations that did not.
 
+use api::checkup::Checkup;
 use api::units::span;
 
+use crate::facts::names;
 use crate::{Facts, Finding, Host, Level};
 
 const MONTH_MS: u64 = 30 * 86_400_000;
@@ -26,10 +28,43 @@ pub fn ending(facts: &Facts) -> Vec<Finding> {
     facts.hosts.iter().filter_map(finding).collect()
 }
 
+/// A rotation that was begun and not finished: what it was to shut out still gets in.
+pub fn half_rotated(facts: &Facts) -> Vec<Finding> {
+    let finding = |is_half_way: fn(&Checkup) -> bool, old: &str, option: &str| {
+        let hosts = facts.hosts.iter().filter(|(_, host)| is_half_way(&host.checkup));
+        let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
+        (!hosts.is_empty()).then(|| {
+            let what = format!("a rotation is not finished: {old} still good on {}", names(&hosts));
+            let then = "Whoever it was to shut out still gets in.";
+            Finding::new(
+                "TAN0784",
+                Level::Harm,
+                what,
+                then,
+                format!("'tanist certs rotate {option}' goes on"),
+            )
+        })
+    };
+    let authority = finding(|c| c.replaces_authority, "the old authority is", "--finish");
+    let secrets = finding(|c| c.replaces_secrets, "the old passwords and the old token are", "--secrets");
+    authority.into_iter().chain(secrets).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::sample::fires;
+
+    #[test]
+    fn a_rotation_is_finished() {
+        let set = |f: &mut Facts, half_way| {
+            f.host("n2").checkup.replaces_authority = half_way;
+            f.host("n3").checkup.replaces_secrets = half_way;
+        };
+        let found = fires(half_rotated, "TAN0784", |f| set(f, true), |f| set(f, false));
+        assert!(found[0].what.ends_with("n2") && found[0].fix.contains("--finish"), "{found:?}");
+        assert!(found[1].what.ends_with("n3") && found[1].fix.contains("--secrets"), "{found:?}");
+    }
 
     #[test]
     fn a_certificate_is_renewed_in_time() {

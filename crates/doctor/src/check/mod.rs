@@ -69,7 +69,7 @@ const fn check(about: &'static str, needs: Needs, run: fn(&Facts) -> Vec<Finding
 }
 
 /// All of them.
-pub const ALL: [Check; 33] = [
+pub const ALL: [Check; 34] = [
     check("problems that 'tanist status' shows", Needs::Status, margin::known),
     check("somebody who could lead next", Needs::Status, margin::successor),
     check("enough voters for one to fail", Needs::Status, margin::voters),
@@ -98,6 +98,7 @@ pub const ALL: [Check; 33] = [
     check("an archive", Needs::Leader, archive::none),
     check("logical decoding after a failover", Needs::Leader, leading::wal_level),
     check("certificates", Needs::Hosts, certificates::ending),
+    check("rotations of authority and passwords", Needs::Hosts, certificates::half_rotated),
     check("clocks", Needs::Hosts, clocks::apart),
     check("PostgreSQL versions", Needs::Hosts, versions::postgres),
     check("agent versions", Needs::Hosts, versions::agents),
