@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::NodeId;
+use cluster::policy::is_logical;
 use cluster::state::Phase;
 use peers::Peers;
 use postgres::perform::Hands;
+use tokio::task::JoinSet;
 
 use crate::calls::{Call, Callee, ask};
 use crate::shared::{Picture, Shared};
@@ -30,10 +32,39 @@ pub(crate) async fn keep(callee: Callee, shared: Arc<Shared>, me: NodeId) {
     }
 }
 
-/// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
-pub(crate) async fn before_restart(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) {
+/// Asks once more: a restart or a switchover may follow a slot that was made a moment ago.
+pub(crate) async fn ask_now(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) {
     // Without an answer, what was told before holds.
     let _ = tokio::time::timeout(ASK, follow(hands, peers, picture, me)).await;
+}
+
+/// Asks once more for `Call::LacksASlot`.
+pub(crate) async fn lacks_one(callee: Callee) -> bool {
+    let host = &callee.certificates;
+    ask_now(&callee.hands, &host.peers, &host.shared.picture(), &host.config.name).await;
+    callee.hands.lacks_a_slot()
+}
+
+/// Has every standby ask once more, and waits for the reports of those that lack a slot: a change of
+/// leaders that is judged next would lose one that was made a moment ago.
+pub(crate) async fn before_switchover(callee: &Callee, shared: &Arc<Shared>) {
+    let state = shared.picture().state.clone();
+    if !is_logical(&state.settings.parameters) {
+        return;
+    }
+    let mut asked = JoinSet::new();
+    for (node, _) in state.members.iter().filter(|(n, m)| m.is_data_voter() && !state.is_led_by(n)) {
+        let (callee, shared, state, node) = (callee.clone(), shared.clone(), state.clone(), node.clone());
+        asked.spawn(async move {
+            let server = |p: &Picture| p.reports.get(&node).and_then(|(report, _)| report.server.clone());
+            let told = |p: &Picture| server(p).is_some_and(|s| s.lacking_slot().is_some());
+            if callee.ask_member(&state, &node, &Call::LacksASlot).await == Ok(true) {
+                shared.wait_for(ASK, told).await;
+            }
+        });
+    }
+    // Without an answer, what was told before holds.
+    let _ = tokio::time::timeout(ASK, asked.join_all()).await;
 }
 
 async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) -> Result<(), String> {

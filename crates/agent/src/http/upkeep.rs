@@ -145,6 +145,9 @@ pub(super) async fn maintenance(
         ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
         return plan(&desk, at, task(asked.on)).await;
     }
+    if asked.on && desk.shared.picture().state.is_led_by(&node) {
+        crate::slot_copies::before_switchover(&desk.callee, &desk.shared).await;
+    }
     let leads = foresee(&desk, &node, asked.on).map_err(unwise)?;
     if asked.dry_run {
         let first = if leads { "another would take over, and then " } else { "" };

@@ -159,6 +159,12 @@ impl Hands {
         self.uncopied().clear();
     }
 
+    /// Whether a logical slot of the leader's is known to have no copy here; the next probe tells which.
+    #[must_use]
+    pub fn lacks_a_slot(&self) -> bool {
+        !self.uncopied().is_empty() || !self.unsynced().is_empty()
+    }
+
     /// What waits for a restart, in words.
     pub(super) fn uncopied_slots(&self) -> Vec<String> {
         self.uncopied().iter().map(|slot| format!("{UNCOPIED_SLOT} {}", slot.name)).collect()
