@@ -137,6 +137,11 @@ fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
         let (term, program) = (story.term().await, story.stage.plan.binary.clone());
         let next = program.with_file_name("tanist-next");
         std::fs::copy(&program, &next).unwrap();
+        // What a full disk leaves of a copy; a shell would run it without an error.
+        let empty = program.with_file_name("tanist-empty");
+        std::fs::copy("/bin/true", &empty).and_then(|_| std::fs::write(&empty, "")).unwrap();
+        install(&story, &empty);
+        is_refused(&story, &story.leader().await).await;
         install(&story, &next);
         a_typo_changes_nothing(&story, &story.leader().await).await;
         for node in story.stage.plan.data_nodes() {
