@@ -24,7 +24,7 @@ use postgres::Secrets;
 use postgres::config::is_loopback;
 use serde::{Deserialize, Serialize};
 use store::Store;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -174,9 +174,9 @@ async fn must_be_reached(
         return Err(format!("TAN0039: {name} is to have a database, and no PostgreSQL is installed there"));
     }
     // Somebody would answer at either.
-    let taken = state.members.iter().find(|(n, m)| *n != name && m.has_seat() && m.addresses.peers == *peers);
+    let taken = whose(state, name, peers).await;
     let own = is_loopback(host_of(peers)) && !is_loopback(&config.address);
-    if let Some(other) = taken.map(|(n, _)| n).or(own.then_some(&config.name)) {
+    if let Some(other) = taken.or(own.then_some(&config.name)) {
         let option = if asked.renews { "'address' in its tanist.toml" } else { "--address" };
         return Err(format!(
             "TAN0640: {peers} leads to {other}; {option} says how others reach {name}. The token is still good"
@@ -188,6 +188,24 @@ async fn must_be_reached(
         reach(&config.name, address).await?;
     }
     Ok(())
+}
+
+/// The member besides `name` that is at `peers`, however either address is spelt.
+async fn whose<'a>(state: &'a ClusterState, name: &NodeId, peers: &str) -> Option<&'a NodeId> {
+    let others = || state.members.iter().filter(|(n, m)| *n != name && m.has_seat());
+    if let Some((other, _)) = others().find(|(_, m)| m.addresses.peers == peers) {
+        return Some(other);
+    }
+    let resolved = async {
+        let asked: Vec<_> = lookup_host(peers).await.ok()?.collect();
+        for (other, member) in others() {
+            if lookup_host(&member.addresses.peers).await.is_ok_and(|mut at| at.any(|a| asked.contains(&a))) {
+                return Some(other);
+            }
+        }
+        None
+    };
+    timeout(REACH_LIMIT, resolved).await.ok().flatten()
 }
 
 async fn reach(me: &NodeId, address: &str) -> Result<(), String> {
