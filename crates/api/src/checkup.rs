@@ -22,8 +22,8 @@ pub struct Checkup {
     pub agent: String,
     /// When its certificate, or the authority's, ends, Unix milliseconds.
     pub certificate_ends_ms: Option<u64>,
-    /// It has the keys of two authorities, and believes both: a rotation is not finished.
-    pub replaces_authority: bool,
+    /// The prints of the authorities that it believes, and whether it has the key of each.
+    pub authorities: BTreeMap<String, bool>,
     /// Old and new passwords are good there: a rotation is not finished.
     pub replaces_secrets: bool,
     /// Proxies that follow this agent now.

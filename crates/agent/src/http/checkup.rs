@@ -114,7 +114,7 @@ fn unknown(what: &str, why: impl ToString) -> Checkup {
 /// Each part fills fields of its own.
 fn add(all: &mut Checkup, part: Checkup) {
     all.certificate_ends_ms = all.certificate_ends_ms.or(part.certificate_ends_ms);
-    all.replaces_authority |= part.replaces_authority;
+    all.authorities.extend(part.authorities);
     all.free_bytes = all.free_bytes.or(part.free_bytes);
     all.programs = all.programs.or(part.programs);
     all.server = all.server.take().or(part.server);
@@ -133,9 +133,10 @@ async fn host(config: HostConfig) -> Checkup {
         [Ok(own), Ok(ca)] => found.certificate_ends_ms = Some(own.min(ca)),
         [Err(why), _] | [_, Err(why)] => add(&mut found, unknown("its certificate", why)),
     }
-    // Several of the operator's own, whose keys are elsewhere, may be meant.
-    let own = |all: Authorities| all.all().filter(|(print, _)| all.signer(print).is_some()).count();
-    found.replaces_authority = Authorities::load(&config.tls.ca).map_or(0, own) > 1;
+    if let Ok(all) = Authorities::load(&config.tls.ca) {
+        found.authorities =
+            all.all().map(|(print, _)| (print.clone(), all.signer(print).is_some())).collect();
+    }
     if config.postgres.is_some() {
         match server::free_bytes(&pgdata(&config)) {
             Ok(free) => found.free_bytes = Some(free),

@@ -15,13 +15,19 @@ pub fn ending(facts: &Facts) -> Vec<Finding> {
         let left = host.checkup.certificate_ends_ms?.saturating_sub(host.checkup.answered_ms);
         let when = if left == 0 { "has ended".to_string() } else { format!("ends in {}", span(left)) };
         let level = if left < WEEK_MS { Level::Danger } else { Level::Harm };
+        let fix = match left {
+            0 => format!("'tanist member add {name}', then 'tanist join --renew' there"),
+            _ => "'tanist certs rotate', with --authority if 'tanist certs show' says that it is that one"
+                .into(),
+        };
+        let fix = fix + "; with an authority of your own, put new files in place";
         (left < MONTH_MS).then(|| {
             Finding::new(
                 "TAN0776",
                 level,
                 format!("the certificate of {name}, or of its authority, {when}"),
                 format!("Then no other agent believes {name}: it can neither vote, nor lead, nor follow."),
-                "'tanist certs show' tells which; 'tanist certs rotate' renews the first, with --authority both",
+                fix,
             )
         })
     };
@@ -30,23 +36,23 @@ pub fn ending(facts: &Facts) -> Vec<Finding> {
 
 /// A rotation that was begun and not finished: what it was to shut out still gets in.
 pub fn half_rotated(facts: &Facts) -> Vec<Finding> {
-    let finding = |is_half_way: fn(&Checkup) -> bool, old: &str, option: &str| {
+    let finding = |is_half_way: &dyn Fn(&Checkup) -> bool, old: &str, fix: &str| {
         let hosts = facts.hosts.iter().filter(|(_, host)| is_half_way(&host.checkup));
         let hosts: Vec<&str> = hosts.map(|(name, _)| name.as_str()).collect();
         (!hosts.is_empty()).then(|| {
             let what = format!("a rotation is not finished: {old} still good on {}", names(&hosts));
-            let then = "Whoever it was to shut out still gets in.";
-            Finding::new(
-                "TAN0784",
-                Level::Harm,
-                what,
-                then,
-                format!("'tanist certs rotate {option}' goes on"),
-            )
+            Finding::new("TAN0784", Level::Harm, what, "Whoever it was to shut out still gets in.", fix)
         })
     };
-    let authority = finding(|c| c.replaces_authority, "the old authority is", "--finish");
-    let secrets = finding(|c| c.replaces_secrets, "the old passwords and the old token are", "--secrets");
+    // Several of the operator's own, of which no member has a key, may be meant.
+    let is_ours = facts.hosts.values().any(|host| host.checkup.authorities.values().any(|signs| *signs));
+    let authority = finding(
+        &|c| is_ours && c.authorities.len() > 1,
+        "the old authority is",
+        "give each proxy that stands alone new files ('tanist certs proxy NAME'), then 'tanist certs rotate --finish'",
+    );
+    let old = "the old passwords and the old token are";
+    let secrets = finding(&|c| c.replaces_secrets, old, "'tanist certs rotate --secrets' goes on");
     authority.into_iter().chain(secrets).collect()
 }
 
@@ -58,7 +64,10 @@ mod tests {
     #[test]
     fn a_rotation_is_finished() {
         let set = |f: &mut Facts, half_way| {
-            f.host("n2").checkup.replaces_authority = half_way;
+            f.host("n1").checkup.authorities = [("new".to_string(), true)].into();
+            // As a witness, which has no key.
+            let believed = ["new", "old"].into_iter().take(1 + usize::from(half_way));
+            f.host("n2").checkup.authorities = believed.map(|print| (print.to_string(), false)).collect();
             f.host("n3").checkup.replaces_secrets = half_way;
         };
         let found = fires(half_rotated, "TAN0784", |f| set(f, true), |f| set(f, false));
@@ -74,7 +83,7 @@ mod tests {
         };
         for (days, level) in [(20, Level::Harm), (3, Level::Danger), (0, Level::Danger)] {
             let found = fires(ending, "TAN0776", |f| ends(f, days), |f| ends(f, 365));
-            assert_eq!(found[0].level, level);
+            assert_eq!((found[0].level, found[0].fix.contains("--renew")), (level, days == 0));
         }
     }
 }
