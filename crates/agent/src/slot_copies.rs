@@ -48,12 +48,17 @@ pub(crate) async fn lacks_one(callee: Callee) -> bool {
 /// Has every standby ask once more, and waits for the reports of those that lack a slot: a change of
 /// leaders that is judged next would lose one that was made a moment ago.
 pub(crate) async fn before_switchover(callee: &Callee, shared: &Arc<Shared>) {
-    let state = shared.picture().state.clone();
+    let picture = shared.aged();
+    let state = &picture.state;
     if !is_logical(&state.settings.parameters) {
         return;
     }
     let mut asked = JoinSet::new();
-    for (node, _) in state.members.iter().filter(|(n, m)| m.is_data_voter() && !state.is_led_by(n)) {
+    // One that is not heard takes nothing over, and would be waited for.
+    let heard = |n| picture.reports.get(n).is_some_and(|(_, age)| *age < failover::forecast::ALIVE_MS);
+    for (node, _) in
+        state.members.iter().filter(|(n, m)| m.is_data_voter() && !state.is_led_by(n) && heard(*n))
+    {
         let (callee, shared, state, node) = (callee.clone(), shared.clone(), state.clone(), node.clone());
         asked.spawn(async move {
             let server = |p: &Picture| p.reports.get(&node).and_then(|(report, _)| report.server.clone());

@@ -47,7 +47,8 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
     }
-    let leader_first = leader_first || a_limit_falls(&desk).await;
+    let slots = crate::slot_copies::before_switchover(&desk.callee, &desk.shared);
+    let (leader_first, ()) = tokio::join!(async { leader_first || a_limit_falls(&desk).await }, slots);
     let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
     let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
     let said = foretold(&picture.state, &turns);

@@ -134,7 +134,9 @@ pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, byt
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
     let asked: SwitchoverBody = body(&bytes)?;
-    crate::slot_copies::before_switchover(&desk.callee, &desk.shared).await;
+    if asked.at_ms.is_none_or(|at| at <= clock::unix_ms()) {
+        crate::slot_copies::before_switchover(&desk.callee, &desk.shared).await;
+    }
     let whom = foresee_switchover(&desk, &asked)?;
     if asked.dry_run {
         let said = format!("It would go to {whom}: nothing acknowledged would be lost");

@@ -235,7 +235,7 @@ impl Hands {
         if let Err(why) = self.prepare().await {
             tracing::info!(%why, "it is stopped without a checkpoint before");
         }
-        let uncopied = self.uncopied().clone();
+        let uncopied: Vec<_> = self.uncopied().values().flatten().cloned().collect();
         self.stop().await?;
         if let Err(why) = self.place_slot_copies(&uncopied).await {
             tracing::warn!(%why, "it is started without new copies of logical slots");

@@ -105,7 +105,7 @@ pub struct Hands {
     /// What waits for a restart, as last seen.
     pending: Mutex<Pending>,
     /// The leader's logical slots of which the next restart makes copies.
-    uncopied: Mutex<Vec<LogicalSlot>>,
+    uncopied: Mutex<slot_copies::Uncopied>,
     /// The leader's failover slots of which PostgreSQL has made no copy here yet.
     unsynced: Mutex<Vec<String>>,
     /// When standbys last replied, where the server does not tell.

@@ -37,6 +37,10 @@ const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 
     * pg_size_bytes(current_setting('wal_segment_size'))) AS oldest \
     FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS f FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') w";
 
+/// The leader's slots that have no copy here, by name; each with what a restart would put in place, once
+/// our replay has come as far as that.
+pub(super) type Uncopied = std::collections::BTreeMap<String, Option<LogicalSlot>>;
+
 /// A logical slot of the leader's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogicalSlot {
@@ -111,10 +115,10 @@ impl Hands {
             originals.iter().filter(|s| s.has_valid_name() && !self.site.dir.slot(&s.name).exists());
         // A busy subscriber is often a little ahead of our replay: then what was told before will do.
         let replayed = |slot: &LogicalSlot| {
-            let before = uncopied.iter().find(|s| s.name == slot.name);
-            Some(slot).filter(|s| s.confirmed <= replay).or(before).cloned()
+            let before = uncopied.get(&slot.name).and_then(Option::as_ref);
+            (slot.name.clone(), Some(slot).filter(|s| s.confirmed <= replay).or(before).cloned())
         };
-        *uncopied = lacking.filter_map(replayed).take(room).collect();
+        *uncopied = lacking.map(replayed).take(room).collect();
     }
 
     async fn keep_copy(
@@ -167,10 +171,10 @@ impl Hands {
 
     /// What waits for a restart, in words.
     pub(super) fn uncopied_slots(&self) -> Vec<String> {
-        self.uncopied().iter().map(|slot| format!("{UNCOPIED_SLOT} {}", slot.name)).collect()
+        self.uncopied().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
     }
 
-    pub(super) fn uncopied(&self) -> MutexGuard<'_, Vec<LogicalSlot>> {
+    pub(super) fn uncopied(&self) -> MutexGuard<'_, Uncopied> {
         self.uncopied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
