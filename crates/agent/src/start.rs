@@ -465,6 +465,7 @@ async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: H
             let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);
             server.delay_s = if leads { 0 } else { tagged };
             hands.set_config(server);
+            hands.set_copy_rate(now.settings.clone_rate_mb);
             remember(&config, &mut book, address_book::of(&now, &config.name)).await;
             crate::level::note(&config, &mut level, now.level).await;
         }

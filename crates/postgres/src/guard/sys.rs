@@ -1,8 +1,9 @@
-//! The one file that may be unsafe: what must happen between fork and exec.
+//! The one file that may be unsafe: what must happen between fork and exec, and calls that no library wraps.
 #![allow(unsafe_code)]
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -30,7 +31,7 @@ pub fn boottime_ms() -> u64 {
 
 /// Rings from a moment of the boot clock on, until it is set anew. Whoever waits for it is not woken when the
 /// moment is moved, and is not late after the host was suspended (timerfd_create(2)).
-pub(super) struct Alarm(rustix::fd::OwnedFd);
+pub(super) struct Alarm(OwnedFd);
 
 impl Alarm {
     /// One that is not set.
@@ -52,6 +53,18 @@ impl Alarm {
     pub fn wait(&self) {
         while poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None) == Err(rustix::io::Errno::INTR) {}
     }
+}
+
+/// A TCP `socket` sends no more than `bytes_per_second`, evenly, and takes more only while less than
+/// `unsent_bytes` wait (`SO_MAX_PACING_RATE` in socket(7), `TCP_NOTSENT_LOWAT` in the kernel's ip-sysctl.rst).
+pub(crate) fn pace(socket: &OwnedFd, bytes_per_second: u32, unsent_bytes: u32) -> std::io::Result<()> {
+    let set = |level, name, value: u32| {
+        // SAFETY: both options read an integer of four bytes, and `value` outlives the call.
+        let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), 4) };
+        nix::errno::Errno::result(done).map(drop)
+    };
+    set(libc::SOL_SOCKET, libc::SO_MAX_PACING_RATE, bytes_per_second)?;
+    Ok(set(libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, unsent_bytes)?)
 }
 
 /// Nice level of guard and agent, above PostgreSQL's, where that is allowed.

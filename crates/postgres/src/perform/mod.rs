@@ -11,6 +11,7 @@ mod judge;
 mod life;
 mod limits;
 mod opening;
+mod pacing;
 mod passwords;
 mod pending;
 mod probe;
@@ -102,6 +103,8 @@ pub struct Hands {
     minding_roles: tokio::sync::Mutex<()>,
     /// Who may connect may stand on disk as it was only to be judged.
     access_owed: AtomicBool,
+    /// How evenly copies of the database are sent.
+    pacing: Mutex<pacing::Pacing>,
     /// What waits for a restart, as last seen.
     pending: Mutex<Pending>,
     /// The leader's logical slots of which the next restart makes copies.
@@ -148,6 +151,7 @@ impl Hands {
             configuring: tokio::sync::Mutex::default(),
             minding_roles: tokio::sync::Mutex::default(),
             access_owed: AtomicBool::new(false),
+            pacing: Mutex::default(),
             pending: Mutex::default(),
             uncopied: Mutex::default(),
             unsynced: Mutex::default(),

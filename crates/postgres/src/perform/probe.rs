@@ -146,6 +146,7 @@ impl Hands {
             );
             sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
         }
+        self.pace(standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid")).collect());
         let asked = if text(row, "standby") == Some("t") {
             self.standby(row).await
         } else {
@@ -277,6 +278,11 @@ impl Hands {
 
 fn is_impostor(row: &SimpleQueryRow) -> bool {
     text(row, "acknowledges_as").is_some_and(crate::roles::is_of_a_link)
+}
+
+/// To a member: backups of operators are not ours to slow down.
+fn sends_a_copy(row: &SimpleQueryRow) -> bool {
+    text(row, "state") == Some("backup") && text(row, "application_name") == Some(super::pacing::APPLICATION)
 }
 
 fn trouble(state: ServerState, postmaster_pid: u32, why: String) -> Probe {

@@ -11,6 +11,7 @@ use super::{CopyOrder, watched};
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::perform::life::remove_tree;
+use crate::perform::pacing::APPLICATION;
 use crate::perform::rebuild::progress;
 use crate::roles::REPLICATION;
 
@@ -73,7 +74,7 @@ impl Hands {
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         args.extend([
-            format!("--dbname={}", self.replication_source(order.address)?),
+            format!("--dbname={} application_name={APPLICATION}", self.replication_source(order.address)?),
             format!("--pgdata={}", into.display()),
         ]);
         // In another cluster we have none, and `pg_basebackup` makes a temporary one.

@@ -1,0 +1,103 @@
+//! Has the kernel send a member's copy of the database evenly.
+//!
+//! PostgreSQL keeps to `--max-rate` by sending an eighth of a second's share as fast as it can, and
+//! then sleeping (`THROTTLING_FREQUENCY` in basebackup_throttle.c). Commits that meet such a burst wait
+//! behind it, for a processor or in the network's queues (docs/upkeep.md). It has no setting for this, so
+//! we set `SO_MAX_PACING_RATE` (socket(7)) on the walsender's socket.
+//!
+//! That takes Linux 5.6 and the right to trace the server (pidfd_getfd(2)), which root has outside of
+//! containers. Without it the rate holds all the same, in bursts.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::PoisonError;
+
+use rustix::net::{AddressFamily, SocketType, sockopt};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+
+use crate::guard::sys;
+use crate::perform::Hands;
+
+/// The `application_name` of a member's copy; no member has one like it.
+pub(super) const APPLICATION: &str = "tanist:copy";
+/// Bytes a second for each MB/s of the limit: a tenth more, for TLS and the protocol, so that it is
+/// PostgreSQL that sets the rate.
+const BYTES_PER_MB: u32 = (1 << 20) * 11 / 10;
+/// What may wait in the socket: the walsender refills it in pieces of less than this.
+const UNSENT_BYTES_MAX: u32 = 64 * 1024;
+
+/// The limit, and the walsenders that were seen to.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    rate_mb: u32,
+    paced: BTreeSet<i32>,
+}
+
+impl Hands {
+    /// The rate of copies that begin from now on, in MB/s; 0: no limit.
+    pub fn set_copy_rate(&self, rate_mb: u32) {
+        self.pacing.lock().unwrap_or_else(PoisonError::into_inner).rate_mb = rate_mb;
+    }
+
+    /// Paces those of the walsenders that send a copy now which are new. Does not wait for it.
+    pub(super) fn pace(&self, senders: BTreeSet<i32>) {
+        let mut known = self.pacing.lock().unwrap_or_else(PoisonError::into_inner);
+        let rate = known.rate_mb.saturating_mul(BYTES_PER_MB);
+        for &pid in senders.difference(&known.paced).filter(|_| rate > 0) {
+            tokio::task::spawn_blocking(move || {
+                if let Err(why) = pace(pid, rate) {
+                    tracing::info!(pid, %why, "a copy keeps its rate in bursts, as PostgreSQL sends it");
+                }
+            });
+        }
+        known.paced = senders;
+    }
+}
+
+/// Every TCP connection of `pid`; a walsender has one.
+fn pace(pid: i32, bytes_per_second: u32) -> io::Result<()> {
+    let process = pidfd_open(Pid::from_raw(pid).ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty())?;
+    for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+        // Files are left alone: to close one may write it.
+        let is_socket =
+            std::fs::read_link(entry.path()).is_ok_and(|to| to.to_string_lossy().starts_with("socket:"));
+        let number = entry.file_name().to_string_lossy().parse().ok().filter(|_| is_socket);
+        let Some(number) = number else { continue };
+        let socket = pidfd_getfd(&process, number, PidfdGetfdFlags::empty())?;
+        if is_tcp(&socket)? {
+            sys::pace(&socket, bytes_per_second, UNSENT_BYTES_MAX)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_tcp(socket: &OwnedFd) -> io::Result<bool> {
+    let is_ip = [AddressFamily::INET, AddressFamily::INET6].contains(&sockopt::socket_domain(socket)?);
+    Ok(is_ip && sockopt::socket_type(socket)? == SocketType::STREAM)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+    use std::process::Command;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    /// A slow machine only makes it take longer.
+    #[test]
+    fn another_process_sends_no_faster_than_it_is_paced() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let line = OwnedFd::from(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let (wait, go) = io::pipe().unwrap();
+        let script = ["-c", "read go; head -c 4000000 /dev/zero"];
+        let mut sender = Command::new("sh").args(script).stdin(wait).stdout(line).spawn().unwrap();
+        pace(i32::try_from(sender.id()).unwrap(), 4_000_000).unwrap();
+        let began = Instant::now();
+        drop(go);
+        assert_eq!(io::copy(&mut listener.accept().unwrap().0, &mut io::sink()).unwrap(), 4_000_000);
+        assert!(began.elapsed() > Duration::from_millis(500), "{:?}", began.elapsed());
+        sender.wait().unwrap();
+    }
+}
