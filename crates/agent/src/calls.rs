@@ -74,8 +74,8 @@ pub enum Call {
     LogicalSlots,
     /// Of the leader: the names of its logical slots with `failover`.
     FailoverSlots,
-    /// Of a standby: whether its leader has a logical slot now that it has no copy of.
-    LacksASlot,
+    /// The names of its logical slots that are to outlive a change of leaders, or of its copies of them.
+    SlotNames,
 }
 
 /// What a called agent uses.
@@ -187,10 +187,7 @@ impl Callee {
             Call::FailoverSlots => {
                 self.hands.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
-            Call::LacksASlot => {
-                let lacks = self.deeds.spawn(slot_copies::lacks_one(self.clone())).await;
-                lacks.map(Value::from).map_err(|e| e.to_string())
-            }
+            Call::SlotNames => self.hands.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
             Call::Settings(settings) => self.judge(settings).await,
             Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),
         }

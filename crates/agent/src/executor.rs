@@ -165,7 +165,7 @@ impl Tools {
                 self.follow(*term, leader).await?;
             }
             Action::Restart { pid, term, leader } => {
-                crate::slot_copies::ask_now(
+                crate::slot_copies::before_restart(
                     &self.hands,
                     &self.peers,
                     &self.shared.picture(),

@@ -227,6 +227,17 @@ impl ServerReport {
         let uncopied = self.pending_restart.iter().find_map(|waits| waits.strip_prefix(UNCOPIED_SLOT));
         uncopied.map(str::trim).or(self.unsynced_slots.first().map(String::as_str))
     }
+
+    /// It lacks these logical slots and no others. `synced`: PostgreSQL copies them, and no restart.
+    pub fn set_lacking_slots(&mut self, names: impl Iterator<Item = String>, synced: bool) {
+        self.pending_restart.retain(|waits| !waits.starts_with(UNCOPIED_SLOT));
+        self.unsynced_slots.clear();
+        if synced {
+            self.unsynced_slots.extend(names);
+        } else {
+            self.pending_restart.extend(names.map(|name| alloc::format!("{UNCOPIED_SLOT} {name}")));
+        }
+    }
 }
 
 /// What only the sender's being leader lets it know.

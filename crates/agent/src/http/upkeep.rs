@@ -3,6 +3,8 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
+use std::collections::BTreeSet;
+
 use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -17,6 +19,7 @@ use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unw
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::judge;
+use crate::slot_copies::with_lacking;
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
@@ -47,8 +50,9 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
     }
-    let slots = crate::slot_copies::before_switchover(&desk.callee, &desk.shared);
-    let (leader_first, ()) = tokio::join!(async { leader_first || a_limit_falls(&desk).await }, slots);
+    let (falls, keeps_slot) =
+        tokio::join!(async { leader_first || a_limit_falls(&desk).await }, has_the_only_slot(&desk, &nodes));
+    let leader_first = falls || keeps_slot;
     let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
     let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
     let said = foretold(&picture.state, &turns);
@@ -71,6 +75,19 @@ async fn a_limit_falls(desk: &Desk) -> bool {
         .retain(|node, _| picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
     let waits = judge(&desk.callee, &heard.into(), &picture.state.settings).await.restart;
     leader_goes_first(waits.iter().filter_map(|(name, (from, to))| way_of_limit(name, from, to)))
+}
+
+/// Whether the leader alone is to be restarted, and has a logical slot that every other would lose.
+/// Standbys that are restarted before it take their copies then, or have reported by its turn.
+async fn has_the_only_slot(desk: &Desk, nodes: &BTreeSet<NodeId>) -> bool {
+    let state = desk.shared.picture().state.clone();
+    if nodes.is_empty() || !nodes.iter().all(|node| state.is_led_by(node)) {
+        return false;
+    }
+    let picture = with_lacking(&desk.callee, &desk.shared).await;
+    let others = picture.reports.iter().filter(|(node, _)| !nodes.contains(node));
+    let lacks = others.filter_map(|(_, (report, _))| Some(report.server.as_ref()?.lacking_slot().is_some()));
+    lacks.min() == Some(true)
 }
 
 fn foretold(state: &ClusterState, turns: &Turns) -> String {
@@ -146,10 +163,7 @@ pub(super) async fn maintenance(
         ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
         return plan(&desk, at, task(asked.on)).await;
     }
-    if asked.on && desk.shared.picture().state.is_led_by(&node) {
-        crate::slot_copies::before_switchover(&desk.callee, &desk.shared).await;
-    }
-    let leads = foresee(&desk, &node, asked.on).map_err(unwise)?;
+    let leads = foresee(&desk, &node, asked.on).await.map_err(unwise)?;
     if asked.dry_run {
         let first = if leads { "another would take over, and then " } else { "" };
         let word =
@@ -172,10 +186,11 @@ pub(super) async fn maintenance(
 }
 
 /// Whether another has to take over first.
-fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
+async fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
     let picture = desk.shared.aged();
     let me = &desk.config.name;
     if on && forecast::maintenance(scene(&picture), node)? {
+        let picture = with_lacking(&desk.callee, &desk.shared).await;
         forecast::switchover(scene(&picture), me, None)?;
         return Ok(true);
     }

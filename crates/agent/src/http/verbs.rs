@@ -134,10 +134,7 @@ pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, byt
     authorise(&desk, &headers)?;
     has_seat(&desk)?;
     let asked: SwitchoverBody = body(&bytes)?;
-    if asked.at_ms.is_none_or(|at| at <= clock::unix_ms()) {
-        crate::slot_copies::before_switchover(&desk.callee, &desk.shared).await;
-    }
-    let whom = foresee_switchover(&desk, &asked)?;
+    let whom = foresee_switchover(&desk, &asked).await?;
     if asked.dry_run {
         let said = format!("It would go to {whom}: nothing acknowledged would be lost");
         return Ok(done(&desk.shared.picture().state, said, true));
@@ -151,7 +148,7 @@ pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, byt
 /// Refuses at once what would only be called off later, and says to whom it
 /// would go. One that is for later is judged by what is agreed alone: who is
 /// healthy then, the leader sees then.
-fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<String, Response> {
+async fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<String, Response> {
     let picture = desk.shared.picture();
     let me = &desk.config.name;
     let judged = if asked.at_ms.is_some_and(|at| at > clock::unix_ms()) {
@@ -159,6 +156,7 @@ fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<String, Res
         let judged = picture.state.apply(&Command { at_ms: clock::unix_ms(), by: me.clone(), change });
         judged.map(|_| asked.to.as_ref().map_or("the best standby then".to_string(), ToString::to_string))
     } else {
+        let picture = crate::slot_copies::with_lacking(&desk.callee, &desk.shared).await;
         forecast::switchover(scene(&picture), me, asked.to.as_ref()).map(|n| n.to_string())
     };
     let advice = "Nothing was changed; 'tanist status' shows how things are";

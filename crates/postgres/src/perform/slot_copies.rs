@@ -29,6 +29,10 @@ use crate::sql::{Sql, read, text};
 const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn, \
     encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'base64') AS state \
     FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
+const NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary \
+    AND confirmed_flush_lsn IS NOT NULL AND restart_lsn IS NOT NULL";
+const FAILOVER_NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
+    AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL AND (synced OR NOT pg_is_in_recovery())";
 const STANDBY: &str = "SELECT pg_last_wal_replay_lsn() AS replay, \
     current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS room \
     WHERE pg_is_in_recovery()";
@@ -163,10 +167,15 @@ impl Hands {
         self.uncopied().clear();
     }
 
-    /// Whether a logical slot of the leader's is known to have no copy here; the next probe tells which.
-    #[must_use]
-    pub fn lacks_a_slot(&self) -> bool {
-        !self.uncopied().is_empty() || !self.unsynced().is_empty()
+    /// The names of the logical slots that are to outlive a change of leaders: of a leader the
+    /// originals, of a standby the copies that can be used.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn slot_names(&self) -> Result<Vec<String>> {
+        let question = if self.site.programs.differences.failover_slots { FAILOVER_NAMES } else { NAMES };
+        let rows = self.sql().await?.rows("list its logical slots", question).await?;
+        Ok(rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect())
     }
 
     /// What waits for a restart, in words.
