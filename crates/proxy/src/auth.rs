@@ -176,10 +176,14 @@ async fn find(reactor: &Rc<Reactor>, secrets: &Secrets, asker: Asker<'_>) -> Res
     }
     match &secrets.asks {
         Asks::Nobody => Ok(None),
-        Asks::Cluster(verifiers) => verifiers.get(asker.user).await.map_err(|why| {
-            tracing::warn!(%why, "no agent says what this user's secret is");
-            Denied::Told("57P03", "the users of the cluster can't be looked up now".to_string())
-        }),
+        Asks::Cluster(verifiers) => {
+            // The client is told why, before its login is ended for taking too long.
+            let limit = reactor.config.hold.timeout.min(reactor.config.timeouts.client_login.mul_f32(0.95));
+            verifiers.wait_for(asker.user, limit).await.map_err(|why| {
+                tracing::warn!(%why, "no agent says what this user's secret is");
+                Denied::Told("57P03", "the users of the cluster can't be looked up now".to_string())
+            })
+        }
         Asks::Query => {
             let Asker { user, database, target, .. } = asker;
             let Common { list, answers, .. } = &secrets.common;

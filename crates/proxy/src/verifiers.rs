@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::verifier::Known;
@@ -14,6 +15,8 @@ use crate::secrets::Secret;
 
 /// How long an answer is believed.
 pub const KEPT: Duration = Duration::from_secs(5);
+/// Between two questions while nobody can answer.
+const AGAIN: Duration = Duration::from_millis(200);
 /// Users that are kept at a time.
 const USERS_MAX: usize = 10_000;
 
@@ -23,13 +26,15 @@ pub struct Verifiers {
     identity: peers::Identity,
     agents: Vec<String>,
     kept: RefCell<BTreeMap<String, (Instant, Option<Secret>)>>,
+    /// Of all who wait, on every thread, one asks again: the agents have an election to see to.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Verifiers {
     /// Asks these agents.
     #[must_use]
     pub fn new(identity: peers::Identity, agents: Vec<String>) -> Verifiers {
-        Verifiers { identity, agents, kept: RefCell::default() }
+        Verifiers { identity, agents, kept: RefCell::default(), turn: Arc::default() }
     }
 
     /// What is known of a user; `None` if there is none who may log in by SCRAM.
@@ -55,6 +60,29 @@ impl Verifiers {
             }
         }
         Err(why)
+    }
+
+    /// The same, and while no server can be asked it waits for one, up to `limit` in all: a client that
+    /// comes in an outage is held like those that are there.
+    ///
+    /// # Errors
+    /// Why the first try failed.
+    pub async fn wait_for(&self, user: &str, limit: Duration) -> Result<Option<Secret>, String> {
+        let until = tokio::time::Instant::now() + limit;
+        let why = match self.get(user).await {
+            Ok(secret) => return Ok(secret),
+            Err(why) => why,
+        };
+        let again = async {
+            let _turn = self.turn.lock().await;
+            loop {
+                if let Ok(secret) = self.get(user).await {
+                    return secret;
+                }
+                tokio::time::sleep(AGAIN).await;
+            }
+        };
+        tokio::time::timeout_at(until, again).await.map_err(|_| why)
     }
 
     fn keep(&self, user: &str, secret: Option<Secret>) {
