@@ -15,6 +15,8 @@ use crate::secrets::Secret;
 
 /// How long an answer is believed.
 pub const KEPT: Duration = Duration::from_secs(5);
+/// Most logins that one thread holds: a client that gives up is not noticed, and may come again and again.
+const HELD_MAX: usize = 256;
 /// Between two questions while nobody can answer.
 const AGAIN: Duration = Duration::from_millis(200);
 /// Users that are kept at a time.
@@ -26,7 +28,8 @@ pub struct Verifiers {
     identity: peers::Identity,
     agents: Vec<String>,
     kept: RefCell<BTreeMap<String, (Instant, Option<Secret>)>>,
-    /// Of all who wait, on every thread, one asks again: the agents have an election to see to.
+    /// Of all who wait here one asks again: the agents have an election to see to. Each holds a
+    /// reference, by which they are counted.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -63,7 +66,8 @@ impl Verifiers {
     }
 
     /// The same, and while no server can be asked it waits for one, up to `limit` in all: a client that
-    /// comes in an outage is held like those that are there.
+    /// comes in an outage is held like those that are there, unless `HELD_MAX` are already. None of
+    /// them has proven anything, and each keeps a socket.
     ///
     /// # Errors
     /// Why the first try failed.
@@ -73,8 +77,11 @@ impl Verifiers {
             Ok(secret) => return Ok(secret),
             Err(why) => why,
         };
+        if Arc::strong_count(&self.turn) > HELD_MAX {
+            return Err(why);
+        }
         let again = async {
-            let _turn = self.turn.lock().await;
+            let _turn = self.turn.clone().lock_owned().await;
             loop {
                 if let Ok(secret) = self.get(user).await {
                     return secret;
@@ -102,5 +109,30 @@ async fn ask(identity: &peers::Identity, agent: &str, user: &str) -> Result<Opti
         Some(Known::Scram(text)) => Ok(Some(text)),
         Some(Known::Nobody) => Ok(None),
         Some(Known::NotNow) | None => Err(format!("the agent at {agent} has no server that could be asked")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn so_many_logins_are_held_and_no_more() {
+        let (dir, name) = (tempfile::tempdir().unwrap(), cluster::NodeId::new("app").unwrap());
+        let authority = peers::certs::Authority::create("shop").unwrap();
+        authority.issue_to_proxy(&name).unwrap().save_as(dir.path(), "proxy").unwrap();
+        let [ca, cert, key] = ["ca.crt", "proxy.crt", "proxy.key"].map(|file| dir.path().join(file));
+        std::fs::write(&ca, authority.certificate()).unwrap();
+        let nobody = Verifiers::new(peers::Identity::load(&ca, &cert, &key).unwrap(), Vec::new());
+        let log_in = || {
+            let mut login = Box::pin(nobody.wait_for("shop", Duration::from_secs(3600)));
+            login.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending().then_some(login)
+        };
+        let mut held: Vec<_> = (0..2 * HELD_MAX).filter_map(|_| log_in()).collect();
+        assert_eq!(held.len(), HELD_MAX);
+        held.pop();
+        assert!(log_in().is_some());
     }
 }
