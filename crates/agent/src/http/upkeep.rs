@@ -78,7 +78,7 @@ async fn a_limit_falls(desk: &Desk) -> bool {
 }
 
 /// Whether the leader alone is to be restarted, and has a logical slot that every other would lose.
-/// Standbys that are restarted before it take their copies then, or have reported by its turn.
+/// Standbys that are restarted before it take their copies then, if they have replayed as far.
 async fn has_the_only_slot(desk: &Desk, nodes: &BTreeSet<NodeId>) -> bool {
     let state = desk.shared.picture().state.clone();
     if nodes.is_empty() || !nodes.iter().all(|node| state.is_led_by(node)) {
