@@ -52,7 +52,8 @@ pub(crate) fn old_store<'a>(
         r.revision_seen <= state.revision && r.store == state.store && timeline >= state.tli_next.max(1)
     };
     let ahead: Vec<&str> = reports.filter(is_ahead).map(|r| r.member.node.as_str()).collect();
-    (state.ctl.phase == Phase::Revoking && !ahead.is_empty()).then(|| Problem {
+    // The timelines of a standby cluster are given out by its source.
+    (state.ctl.phase == Phase::Revoking && state.standby().is_none() && !ahead.is_empty()).then(|| Problem {
         code: "TAN0648".to_string(),
         what: format!("the store is an older copy than the database of {}, so nobody is elected", ahead.join(", ")),
         advice: "put back the stores that belong to these databases; if there are none, this code's page tells how to go on".to_string(),
