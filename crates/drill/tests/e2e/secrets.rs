@@ -218,6 +218,11 @@ fn soak_new_passwords_at_the_worst_moments_shut_nobody_out() {
         settled(&story).await;
 
         // One that was offered them, and was out when the others went on, gets them when it is let in again.
+        // Not the first node: verbs are given with its token.
+        if story.leader().await.name != story.stage.plan.nodes[0].name {
+            story.hand_over().await;
+            story.whole().await;
+        }
         let (leader, standby) = (story.leader().await, story.standby().await);
         let address = format!("{}:{}", standby.address, standby.peers);
         fault::kill_node(&story.stage, &standby);
