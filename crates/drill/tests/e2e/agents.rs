@@ -3,7 +3,7 @@
 use api::verbs::{Done, SwitchoverBody};
 use api::{Client, ClientError, Status};
 
-use crate::story::{PATIENCE, Story, told};
+use crate::story::{PATIENCE, Story, told, wait_until_async};
 use drill::fault;
 
 #[test]
@@ -20,6 +20,12 @@ fn an_agent_that_dies_or_freezes_touches_neither_server_nor_term() {
                 s.writable && now.is_some() && now != agent
             };
             story.wait_until("another agent", another).await;
+            // Others tell of the last one's report for a while. One that is frozen while it starts is
+            // given longer by its guard than the server's deadline lasts.
+            let urls = vec![format!("http://{}:{}", leader.address, leader.api)];
+            let own = Client { urls, ..story.stage.client() };
+            let is_at_work = async || own.get::<Status>("/v1/status").await.is_ok_and(|s| s.writable);
+            wait_until_async(is_at_work, "the new agent to be at work").await;
             story.writes_flow().await;
             story.whole().await;
         }
