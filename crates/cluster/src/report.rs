@@ -218,6 +218,10 @@ pub struct ServerReport {
     /// It is down and must not be tried or made anew before an operator has looked:
     /// the directory is another major version's, say.
     pub unfit: bool,
+    /// Conditions of a running server that need an operator. Each begins with its error code and
+    /// ends with its remedy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl ServerReport {
@@ -259,6 +263,9 @@ pub struct Leading {
     pub waiters: u32,
     /// It is about to shut down for a switchover, or has.
     pub handing_over: bool,
+    /// All WAL before this position has been archived; `None` if archiving is off or it is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived: Option<Lsn>,
 }
 
 impl Leading {
