@@ -10,6 +10,7 @@
 
 mod agents;
 mod app;
+mod archive;
 mod disk;
 mod dns;
 mod doctor;
@@ -26,17 +27,24 @@ mod network;
 mod overrides;
 mod proxy;
 mod reads;
+mod recovery;
 mod refusals;
+mod restored;
 mod routes;
 mod secrets;
 #[path = "../../../store/tests/servers/mod.rs"]
 mod servers;
 mod settings;
+mod shutdown;
 mod slots;
+mod status;
+mod storage;
 mod story;
 mod strict;
 mod terminal;
+mod timeouts;
 mod traces;
+mod upgrade;
 mod upkeep;
 mod virtual_ip;
 mod wal_witness;

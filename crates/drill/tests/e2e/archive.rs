@@ -1,0 +1,1 @@
+//! The WAL archive and unlogged tables across a change of primary.

@@ -1,0 +1,1 @@
+//! Recovery and promotion that take long, or cannot use SQL.

@@ -1,0 +1,1 @@
+//! Members whose disk was restored from a snapshot.

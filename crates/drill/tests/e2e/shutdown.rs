@@ -1,0 +1,1 @@
+//! Stopping the primary's service.

@@ -1,0 +1,1 @@
+//! What status and history report on every agent.

@@ -1,0 +1,1 @@
+//! Re-cloning on the host's own storage layout.
