@@ -39,7 +39,7 @@ use store::Store;
 pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
 /// A barrier that took so long has our roles put right; mostly it takes milliseconds.
 pub const ROLES_AFTER: Duration = Duration::from_secs(1);
-/// Longest that a switchover's shutdown may take before the tree is killed.
+/// Longest that a switchover's shutdown may stand still before the tree is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Between two questions to a hook that refuses, on the only host that could lead.
@@ -104,6 +104,9 @@ impl Executor {
                 Err(why) => tracing::warn!(?action, %why, "failed"),
             }
             tools.hands.note_deed(outcome.as_ref().err());
+            if failover::retry::is_rebuild(&action) {
+                tools.hands.note_rebuild(outcome.as_ref().err());
+            }
             let setback = |e: HandsError| Setback { why: e.to_string(), of_the_data: e.is_of_the_data() };
             tools.tell_end(action, outcome.map_err(setback)).await;
         }));
@@ -145,7 +148,7 @@ impl Tools {
             Action::Fence { term } => self.fence(*term).await?,
             Action::Recruit { term } => return self.recruit(*term).await.map(Outcome::Recruited),
             Action::HandOver { term } => self.hand_over(*term).await?,
-            Action::Prepare { .. } => self.hands.prepare().await?,
+            Action::Prepare { .. } => self.hands.prepare(|p| self.tell(Event::Progress(Some(p)))).await?,
             Action::FastForward { term, holder, timeline, from, to } => {
                 let (holder, timeline) = (holder.clone(), *timeline);
                 let stretch = Stretch { holder, timeline, from: *from, to: *to };
@@ -172,7 +175,7 @@ impl Tools {
                     &self.source.me(),
                 )
                 .await;
-                self.hands.stop_that(*pid).await?;
+                self.hands.stop_that(*pid, |p| self.tell(Event::Progress(Some(p)))).await?;
                 self.follow(*term, leader).await?;
             }
             Action::Rewind { leader, .. } => self.rebuild(leader, Rebuild::Rewind).await?,

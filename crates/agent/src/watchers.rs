@@ -7,6 +7,7 @@ use cluster::command::MemberState;
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId, Time};
 use failover::Event;
+use failover::replay::is_urgent;
 use postgres::guard::log::wait_until_written;
 use postgres::guard::protocol::Event as GuardEvent;
 use postgres::guard::tree;
@@ -53,6 +54,7 @@ pub async fn probe(
 ) {
     loop {
         let probe = source.name_upstream(hands.probe().await);
+        let urgent = is_urgent(&source.state(), &source.me(), &probe.server, clock::unix_ms());
         let moving = {
             let picture = shared.picture();
             let term = picture.state.ctl.term;
@@ -63,7 +65,8 @@ pub async fn probe(
                 .values()
                 .all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
             let afoot = !settled || picture.state.ctl.phase != Phase::Open || picture.state.rules.len() > 1;
-            (afoot || !voters) && picture.state.standby().is_none()
+            let switchover = picture.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
+            (afoot || !voters || urgent || switchover) && picture.state.standby().is_none()
         };
         if let Some(ms) = probe.wal_silent_ms {
             let _ = events.send(Event::LeaderAlive(Duration::from_millis(ms)));
@@ -71,6 +74,9 @@ pub async fn probe(
         let _ = events.send(Event::Hung(probe.hung));
         if events.send(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new))).is_err() {
             return;
+        }
+        if urgent && let Ok(ended @ 1..) = hands.end_recovery_conflicts().await {
+            tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
         }
         until_next_probe(&shared, moving, &again).await;
     }
@@ -180,7 +186,7 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
     }
 }
 
-/// Slots on every member.
+/// Slots on every member, and our roles on the primary.
 pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) {
     loop {
         // Whoever is being cloned waits for its slot.
@@ -197,6 +203,12 @@ pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) 
             matches!(s.state, cluster::report::ServerState::Standby | cluster::report::ServerState::Primary)
         }) {
             continue;
+        }
+        if running.is_some_and(|s| s.state == cluster::report::ServerState::Primary)
+            && source.leads()
+            && let Err(why) = hands.repair_objects().await
+        {
+            tracing::debug!(%why, "Tanist's roles could not be checked");
         }
         let flushed = |n: &NodeId| Some(picture.reports.get(n)?.0.server.as_ref()?.end);
         let mut wanted = source.slots();

@@ -48,6 +48,7 @@ mutants! {
     CrashUnfenced "crash-unfenced" "A leader whose server died does not resign ((a)).",
     QuietPast "quiet-past" "A recruited member elected earlier does not resign that term (C-22).",
     StuckForever "stuck-forever" "A term that does not open is not ended (C-14).",
+    RecoveryDeadline "recovery-deadline" "An elected server is replaced while its recovery advances (C-14).",
     NowhereForever "nowhere-forever" "A change that leads nowhere is not ended (C-14).",
     SeveredForever "severed-forever" "A leader whose server no standby can reach stays ((c)).",
     LinkedIsNoWord "linked-is-no-word" "That others hear the leader is no evidence for a shrink (C-24).",

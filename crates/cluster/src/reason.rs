@@ -199,7 +199,9 @@ fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 impl fmt::Display for Trigger {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // It may have died by itself or been fenced: a resignation does not tell which.
+            Trigger::Resigned { leader, killed_because: Some(why), .. } => {
+                write!(f, "the agent of {} killed its server because {why}", leader.node)
+            }
             Trigger::Resigned { leader, .. } => {
                 write!(f, "the server of {} has ended and its agent resigned", leader.node)
             }

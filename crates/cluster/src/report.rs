@@ -67,6 +67,9 @@ pub struct Report {
     /// The sender has just resigned because no standby reached its PostgreSQL: it is to be
     /// elected only if nobody else can be.
     pub yields: bool,
+    /// Why the sender killed its own server before it resigned the current term, if it did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub killed_because: Option<String>,
     /// The sender must rebuild its directory or restart its server, and wants out of the commit
     /// rule first (C-10).
     pub wants_out: bool,
@@ -104,6 +107,7 @@ impl Report {
             leading: None,
             progress: None,
             yields: false,
+            killed_because: None,
             wants_out: false,
             level: LEVEL,
             build: String::new(),
@@ -222,6 +226,12 @@ pub struct ServerReport {
     /// ends with its remedy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The recovery or shutdown that it is in, for as long as that advances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub work: Option<Progress>,
+    /// It is down because its recovery found the data or the WAL unusable.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub recovery_failed: bool,
 }
 
 impl ServerReport {

@@ -100,6 +100,7 @@ impl Cup<'_> {
     fn trigger(&mut self, s: &ClusterState) -> Trigger {
         match self.die(4) {
             0 => Trigger::Resigned {
+                killed_because: None,
                 leader: s.ctl.leader.clone().unwrap_or_else(|| self.member(s)),
                 term: self.term(s),
             },

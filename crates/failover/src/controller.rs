@@ -25,6 +25,7 @@ use crate::facts::Facts;
 use crate::fencing;
 use crate::lease::{Desk, Lease, Ticket};
 use crate::level;
+use crate::rejoin;
 use crate::restart;
 use crate::retry::{self, Setback, preempts};
 use crate::rules;
@@ -252,14 +253,14 @@ impl Controller {
         let up = view.leader_is_up();
         let electable = self.state.ctl.phase == Phase::Revoking
             && recruited(&self.state, term, &election::evidence(&view, term)).is_ok();
-        let due = switchover::due(&view).map(|t| t.asked_ms);
+        let (preparation, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
         let severed = severed::is_severed(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
         let w = &mut self.watch;
         w.upstream = upstream;
         w.severed = if severed { term } else { w.severed };
-        w.due_since = due.map(|asked| w.due_since.filter(|d| d.0 == asked).unwrap_or((asked, now)));
+        w.switchover = preparation;
         w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
         w.turn = turn;
         w.failing_since = failing.then(|| w.failing_since.unwrap_or(now));
@@ -271,6 +272,9 @@ impl Controller {
         if grants {
             w.grants_at = now;
         }
+        self.facts.stranded_by = stranded_by.or(self.facts.stranded_by.take());
+        let work = self.facts.work().cloned();
+        self.facts.estimate.observe(now, work.as_ref());
     }
 
     /// What of a verdict is not under way already.
@@ -279,8 +283,15 @@ impl Controller {
         (self.waiting, self.rule) = (verdict.waiting, verdict.rule);
         let mut effects = Effects { promise: verdict.promise, ..Effects::default() };
         if let Some(action) = verdict.action {
-            let free = self.running.as_ref().is_none_or(|r| *r != action && preempts(&action, r));
-            if free {
+            let interrupts = |r: &Action| {
+                preempts(&action, r) || retry::interrupts_checkpoint(&action, r, &self.facts.failures)
+            };
+            if self.running.as_ref().is_none_or(|r| *r != action && interrupts(r)) {
+                if let Action::Fence { term } = action {
+                    let why = fencing::reason_to_kill(&self.view(now, 0));
+                    self.facts.killed = why.map(|why| (term, why)).or(self.facts.killed);
+                }
+                self.facts.progress = None;
                 // A deed that moves the server makes older knowledge of it void.
                 if !retry::leaves_following(&action) {
                     self.facts.following = None;

@@ -11,7 +11,8 @@ use cluster::{Action, Term};
 use crate::view::View;
 use crate::waiting::Waiting;
 use crate::{
-    election, fencing, level, plans, rejoin, restart, retry, rules, salvage, standby, suspicion, switchover,
+    election, fencing, level, plans, rejoin, restart, retry, rules, salvage, standby, stuck, suspicion,
+    switchover,
 };
 
 /// What an agent should do now.
@@ -137,7 +138,7 @@ fn witness(view: &View<'_>) -> Option<Verdict> {
     if view.state.standby().is_some() {
         return Some(Verdict { promise, ..Verdict::default() });
     }
-    let stuck = stuck(view).or_else(|| resigned(view));
+    let stuck = stuck::begin_term(view).or_else(|| resigned(view));
     let elect =
         (view.phase() == Phase::Revoking && election::is_our_turn(view)).then(|| election::ballot(view).ok());
     let command = elect.flatten().or_else(|| suspicion::begin_term(view)).or(stuck);
@@ -172,7 +173,8 @@ fn replace_resigned(view: &View<'_>) -> Option<Verdict> {
             return Some(Verdict::wait(target.to.clone().map_or(Waiting::Candidate, Waiting::Successor)));
         }
     }
-    let trigger = Trigger::Resigned { leader: view.my_id()?, term: view.me.vows.resigned };
+    let killed_because = view.me.killed_because(view.term());
+    let trigger = Trigger::Resigned { leader: view.my_id()?, term: view.me.vows.resigned, killed_because };
     Some(Verdict::ask(Change::BeginTerm { term: view.term().next(), trigger }))
 }
 
@@ -228,12 +230,16 @@ fn promote(view: &View<'_>) -> Verdict {
         ServerState::Down if server.unfit => {
             Verdict::wait(Waiting::Operator(server.trouble.clone().unwrap_or_default()))
         }
-        ServerState::Down | ServerState::Starting => Verdict::act(view, Action::StartCut),
+        ServerState::Down => Verdict::act(view, Action::StartCut),
+        // After a start that succeeded it may accept no connection until it is promoted.
+        ServerState::Starting if !view.me.started => Verdict::act(view, Action::StartCut),
         // A guard that was just started has no deadline in force yet.
-        ServerState::Standby if fencing::needs_lease(view) && !fencing::has_lease(view) => {
+        ServerState::Starting | ServerState::Standby
+            if fencing::needs_lease(view) && !fencing::has_lease(view) =>
+        {
             Verdict::wait(Waiting::Lease)
         }
-        ServerState::Standby | ServerState::Promoting => {
+        ServerState::Starting | ServerState::Standby | ServerState::Promoting => {
             let (term, timeline) = (view.term(), election.tli);
             let (rule, sub) = (rule.rule.clone(), rule.sub);
             Verdict::act(view, Action::Promote { term, timeline, rule, sub })
@@ -300,7 +306,8 @@ fn succeed(view: &View<'_>) -> Option<Verdict> {
 
 /// Somebody else leads, or should: it resigned, got stuck or is missed.
 fn replace_missing(view: &View<'_>) -> Option<Verdict> {
-    let change = resigned(view).or_else(|| stuck(view)).or_else(|| suspicion::begin_term(view))?;
+    let change =
+        resigned(view).or_else(|| stuck::begin_term(view)).or_else(|| suspicion::begin_term(view))?;
     Some(Verdict::ask(change))
 }
 
@@ -313,30 +320,7 @@ fn resigned(view: &View<'_>) -> Option<Change> {
     let patience =
         if planned { switchover::TAKE_OVER_LIMIT } else { Duration::from_millis(view.turn_ms(100) + 100) };
     let waited = view.now.since(since) >= patience;
-    let trigger = Trigger::Resigned { leader: leader.clone(), term: report.vows.resigned };
+    let killed_because = report.killed_because.clone();
+    let trigger = Trigger::Resigned { leader: leader.clone(), term: report.vows.resigned, killed_because };
     waited.then(|| Change::BeginTerm { term: view.term().next(), trigger })
-}
-
-/// An elected leader that is silent, or does not get its server up (O-3). One
-/// whose server is up and waits for standbys is let be: a new term would not
-/// bring them back.
-fn stuck(view: &View<'_>) -> Option<Change> {
-    let leader = view.other_leader().filter(|_| view.phase() == Phase::Elected && view.term() > Term(1))?;
-    let waited = view.now.since(view.watch.phase_since);
-    let turn = Duration::from_millis(view.turn_ms(suspicion::TURN_MS));
-    let report = view.fresh(leader, view.timing().suspicion_ms);
-    let up = report.and_then(|r| r.server.as_ref()).is_some_and(|s| s.state == ServerState::Primary);
-    let working = report.is_some_and(|r| r.progress.is_some());
-    let limit = match report {
-        None => view.suspicion() * 2,
-        Some(_) if working => view.term_limit() * 12,
-        Some(_) => view.term_limit(),
-    };
-    let late = view.now < view.watch.late_until && !on(Mutant::StuckWhileLate);
-    if on(Mutant::StuckForever) || up || waited < limit + turn || late {
-        return None;
-    }
-    let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-    let trigger = Trigger::Stuck { phase: view.phase(), waited_ms };
-    Some(Change::BeginTerm { term: view.term().next(), trigger })
 }

@@ -15,11 +15,11 @@ use cluster::mutant::{Mutant, on};
 use cluster::recruited::{is_valid, recruited};
 use cluster::report::{Recruited, ServerState};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, Position, Rule, Term, Timeline};
+use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline};
 
 use crate::view::View;
 use crate::waiting::Waiting;
-use crate::{lease, severed};
+use crate::{lease, rules, severed};
 
 /// Once an election is safe, wait so long for the rest of those that live: a
 /// second standby in the new rule is worth more than these milliseconds.
@@ -34,6 +34,8 @@ pub const STAND_IN: Duration = Duration::from_millis(600);
 pub const YIELDED: Duration = Duration::from_secs(5);
 /// The candidate that an operator named gets so long to become fit.
 pub const PREFERRED_PATIENCE: Duration = Duration::from_secs(3);
+/// WAL that takes about a tenth of a second to replay.
+const BRIEF_REPLAY_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Everything that is reported for `term`, as evidence.
 #[must_use]
@@ -101,7 +103,22 @@ pub fn ballot(view: &View<'_>) -> Result<Change, Waiting> {
 
 pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Position) -> Option<&'a Evidence> {
     let fits = fit(view.state, view.term(), all, needed, |m| may_be_chosen(view, m));
-    best(view.state, view.state.ctl.leader.as_ref(), &fits, is_patient(view))
+    let replayed = |member: &MemberId| {
+        let own = view.me.recruited.as_ref().filter(|_| member.node == view.me.node);
+        own.or_else(|| view.peers.get(&member.node)?.report.recruited.as_ref())
+            .map_or(Lsn::ZERO, |r| r.replay)
+    };
+    best_by_replay(view.state, view.state.ctl.leader.as_ref(), &fits, is_patient(view), replayed)
+}
+
+/// The member that an operator named: for this term, or for a switchover whose shutdown was not clean.
+pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
+    let ctl = &state.ctl;
+    let first_try = state.elections.last().is_some_and(|e| e.opened.is_some());
+    let due = ctl.target.as_ref().filter(|t| t.at_ms.is_none_or(|at| at <= ctl.since_ms));
+    ctl.preferred
+        .as_ref()
+        .or(due.filter(|_| first_try && !ctl.paused && !ctl.asked).and_then(|t| t.to.as_ref()))
 }
 
 /// Whether the candidate that an operator named may still become fit.
@@ -147,19 +164,35 @@ pub(crate) fn best<'a>(
     fits: &[&'a Evidence],
     patient: bool,
 ) -> Option<&'a Evidence> {
+    best_by_replay(state, old, fits, patient, |_| Lsn::ZERO)
+}
+
+/// As `best`. Among equal positions the one that has replayed most opens soonest; a difference that
+/// is replayed in a moment counts only after priority.
+fn best_by_replay<'a>(
+    state: &ClusterState,
+    old: Option<&MemberId>,
+    fits: &[&'a Evidence],
+    patient: bool,
+    replayed: impl Fn(&MemberId) -> Lsn,
+) -> Option<&'a Evidence> {
     let ctl = &state.ctl;
-    let preferred = ctl.preferred.as_ref();
+    let preferred = named(state);
     if let Some(named) = fits.iter().find(|e| preferred == Some(&e.member.node)) {
         return Some(named);
     }
-    if preferred.is_some() && patient {
+    // The target of a switchover is not waited for if the primary was to succeed itself.
+    let awaited = ctl.preferred.is_some() || preferred.is_some_and(|node| !state.is_led_by(node));
+    if awaited && patient {
         return None;
     }
     let only_old = ctl.paused && !ctl.asked && old.is_some();
     let allowed = fits.iter().filter(|e| !only_old || old == Some(&e.member));
     let key = |e: &&&Evidence| {
         let tags = state.member(&e.member).map(|m| m.tags.priority).unwrap_or_default();
-        (Reverse(old == Some(&e.member)), e.position, tags, Reverse(e.member.clone()))
+        let backlog = e.position.map_or(0, |p| p.lsn.bytes_past(replayed(&e.member)));
+        let replay = (Reverse(backlog / BRIEF_REPLAY_BYTES), tags, Reverse(backlog));
+        (Reverse(old == Some(&e.member)), e.position, replay, Reverse(e.member.clone()))
     };
     allowed.max_by_key(key).copied()
 }
@@ -203,6 +236,13 @@ pub(crate) fn opening_rule(
     }
     fill_up(state, leader, &mut standbys);
     let acks = state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
+    // The last term may have waited in vain for these same standbys.
+    if acks > 0 && state.elections.last().is_some_and(|e| e.opened.is_none()) {
+        let spares = all.iter().filter(|e| e.promise == state.ctl.term && e.member != *leader);
+        let spares =
+            spares.map(|e| &e.member).filter(|m| state.member(m).is_some_and(rules::is_rebuilt_spare));
+        standbys.extend(spares.filter(|m| across(m)).cloned());
+    }
     Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
 }
 

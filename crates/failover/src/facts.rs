@@ -11,6 +11,7 @@ use cluster::state::LEVEL;
 use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 
 use crate::controller::Outcome;
+use crate::progress::Estimate;
 use crate::retry::{Failure, Setback, kind_of};
 use crate::standby::Tracking;
 
@@ -55,6 +56,16 @@ pub struct Facts {
     pub following: Option<(Term, MemberId, Time)>,
     /// The newest term in which our server was restarted to follow its leader.
     pub restarted: Term,
+    /// The newest term in which it was seen to stream.
+    pub streamed: Term,
+    /// The leader from whose running server it got no WAL for `rejoin::FOLLOW_LIMIT`.
+    pub stranded_by: Option<MemberId>,
+    /// How often its recovery has failed since it last kept up with a primary or was rebuilt.
+    pub failed_recoveries: u32,
+    /// The running server was started for a promotion, and has replayed its WAL.
+    pub started: bool,
+    /// The term in which we killed our server, and why.
+    pub killed: Option<(Term, &'static str)>,
     /// The newest term in which it took its turn in a rolling restart.
     pub took_turn: Term,
     /// The directory was just rewound or cloned towards this term's leader.
@@ -67,6 +78,8 @@ pub struct Facts {
     pub failures: BTreeMap<&'static str, Failure>,
     /// Long work under way.
     pub progress: Option<Progress>,
+    /// How fast that advances.
+    pub estimate: Estimate,
 }
 
 /// "Commits reach an ack set of this rule."
@@ -104,12 +117,18 @@ impl Facts {
             not_streaming_since: None,
             following: None,
             restarted: Term(0),
+            streamed: Term(0),
+            stranded_by: None,
+            failed_recoveries: 0,
+            started: false,
+            killed: None,
             took_turn: Term(0),
             rebuilt: Term(0),
             tracking: Tracking::default(),
             sound: false,
             failures: BTreeMap::new(),
             progress: None,
+            estimate: Estimate::default(),
         }
     }
 
@@ -119,15 +138,43 @@ impl Facts {
         self.failures.get(kind).map(|f| &f.why)
     }
 
+    /// Why we killed our server in `term`, if we did.
+    pub(crate) fn killed_because(&self, term: Term) -> Option<String> {
+        self.killed.filter(|(killed_in, _)| *killed_in == term).map(|(_, why)| why.into())
+    }
+
+    /// The long work under way: that of an action, or else of the server itself.
+    pub(crate) fn work(&self) -> Option<&Progress> {
+        self.progress.as_ref().or(self.server.as_ref()?.work.as_ref())
+    }
+
     /// Takes note of a look at the own server, in `term`.
     pub(crate) fn probed(&mut self, now: Time, term: Term, server: ServerReport, leading: Option<Leading>) {
-        let idle = server.state == ServerState::Standby && server.streaming != Some(term);
-        // One that gets its WAL from the archive is neither stuck nor stranded, however long that takes.
-        let fed = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
+        let recovers = matches!(server.state, ServerState::Standby | ServerState::Starting);
+        let idle = recovers && server.streaming != Some(term);
+        // One that replays its own WAL or the archive's is neither stuck nor stranded, however long that takes.
+        let archive = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
+        let fed = archive || server.work.is_some();
+        self.note_recovery(&server);
         self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
         self.tracking.probed(now, server.replay);
         self.server = Some(server);
         self.leading = leading;
+    }
+
+    fn note_recovery(&mut self, server: &ServerReport) {
+        let had_failed = self.server.as_ref().is_some_and(|before| before.recovery_failed);
+        if server.recovery_failed && !had_failed {
+            self.failed_recoveries = self.failed_recoveries.saturating_add(1);
+        }
+        if let Some(term) = server.streaming {
+            (self.streamed, self.stranded_by) = (term, None);
+        }
+        if server.state == ServerState::Primary || (server.streaming.is_some() && server.replay >= server.end)
+        {
+            self.failed_recoveries = 0;
+        }
+        self.started &= server.state == ServerState::Starting;
     }
 
     /// Takes note of a sign of life of the leader's PostgreSQL, so long ago.
@@ -145,6 +192,10 @@ impl Facts {
         if !matches!(standing, Some(MemberState::Clone | MemberState::Catchup)) {
             self.sound = standing == Some(&MemberState::Voter);
         }
+        if before.ctl.target.is_some() && state.ctl.target.is_none() {
+            // Buffers get dirty again before the next switchover.
+            self.prepared = Term(0);
+        }
         if before.standby().is_some() && before.ctl != state.ctl {
             // How long nothing came from one source says nothing of the next, or of a leader.
             (self.tracking, self.not_streaming_since) = (Tracking::default(), None);
@@ -154,6 +205,7 @@ impl Facts {
     /// Takes note of how a deed ended.
     pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
         let kind = kind_of(&action);
+        self.started = action == Action::StartCut && outcome.is_ok();
         match outcome {
             Ok(outcome) => {
                 self.failures.remove(kind);
@@ -195,6 +247,7 @@ impl Facts {
             }
             (Action::Rewind { term, .. } | Action::Clone { term, .. }, _) => {
                 self.rebuilt = term;
+                (self.failed_recoveries, self.stranded_by) = (0, None);
                 self.failures.remove("rewind");
                 self.failures.remove("follow");
             }

@@ -49,23 +49,43 @@ fn fence_leader(view: &View<'_>) -> Option<Action> {
         return read_write.then_some(Action::Fence { term });
     }
     let promoted = view.me.vows.promoting.is_some_and(|p| p.term == term);
-    let right_timeline =
-        view.state.election().zip(view.server()).is_some_and(|(e, s)| s.lineage.timeline == e.tli);
-    let hung =
-        !on(Mutant::HungForever) && view.me.hung_since.is_some_and(|t| view.now.since(t) >= HUNG_LIMIT);
     // While we are promoting, the vow is on disk before the server has moved.
     let busy = matches!(view.running, Some(Action::Promote { .. }));
-    let lost = match view.server_state() {
-        _ if busy => false,
-        ServerState::Primary => !promoted || !right_timeline,
-        ServerState::Promoting => !promoted,
-        // Promoted by hand since it was recruited: what it would grow from is nobody's.
-        ServerState::Standby => promoted || strayed(view),
-        ServerState::Empty | ServerState::Down | ServerState::Starting => promoted,
+    let ended = matches!(view.server_state(), ServerState::Empty | ServerState::Down | ServerState::Starting);
+    let crashed = ended && promoted && !busy && !on(Mutant::CrashUnfenced);
+    (crashed || reason_to_kill(view).is_some()).then_some(Action::Fence { term })
+}
+
+/// Why the running server of the term that we lead must be killed, in words for the history.
+pub(crate) fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
+    let server = view.server().filter(|_| view.i_lead())?;
+    let promoted = view.me.vows.promoting.is_some_and(|p| p.term == view.term());
+    // A timeline that could not be read is not a wrong one.
+    let timeline = Some(server.lineage.timeline).filter(|t| *t != Timeline(0));
+    let wrong_timeline = view.state.election().zip(timeline).is_some_and(|(e, t)| t != e.tli);
+    let misplaced = match server.state {
+        _ if matches!(view.running, Some(Action::Promote { .. })) || on(Mutant::CrashUnfenced) => None,
+        ServerState::Primary | ServerState::Promoting if !promoted => Some("it was promoted by hand"),
+        ServerState::Primary if wrong_timeline => Some("it is not on the timeline of its term"),
+        ServerState::Standby if promoted => {
+            Some("its promotion was interrupted, or it was restarted by hand")
+        }
+        // What it would grow from is nobody's.
+        ServerState::Standby if strayed(view) => Some("it is not on the timeline that it was elected on"),
+        ServerState::Primary
+        | ServerState::Promoting
+        | ServerState::Standby
+        | ServerState::Empty
+        | ServerState::Down
+        | ServerState::Starting => None,
     };
-    let nowhere = view.watch.nowhere_since.is_some_and(|t| view.now.since(t) >= severed::nowhere_limit(view));
-    let lost = lost && !on(Mutant::CrashUnfenced);
-    (lost || hung || nowhere || severed::is_severed(view)).then_some(Action::Fence { term })
+    let lasts = |since: Option<Time>, limit| since.is_some_and(|t| view.now.since(t) >= limit);
+    let hung = lasts(view.me.hung_since, HUNG_LIMIT) && !on(Mutant::HungForever);
+    let nowhere = lasts(view.watch.nowhere_since, severed::nowhere_limit(view));
+    misplaced
+        .or(hung.then_some("its postmaster was stopped or accepted no connections"))
+        .or(nowhere.then_some("no synchronous standby replied, and only a new term can name others"))
+        .or_else(|| severed::is_severed(view).then_some("its standbys could not reach it"))
 }
 
 /// Whether our log is on another timeline than the one that we were elected on.

@@ -15,6 +15,10 @@ impl Controller {
         if self.peers.get(&node).is_some_and(stale) {
             return;
         }
+        // What waited for our own loop was not delayed by the network.
+        if let Some(previous) = self.peers.get(&node).filter(|_| now >= self.watch.late_until) {
+            self.watch.link.observe(now, previous, &report);
+        }
         if self.state.ctl.leader.as_ref() == Some(&report.member) {
             let suspicion_ms = self.state.settings.timing.suspicion_ms;
             let up_ms = self.up_ms(now);

@@ -28,7 +28,12 @@ pub const FOLLOW_AGAIN: Duration = Duration::from_secs(3);
 /// A standby that does not stream from a leader whose server is up is restarted
 /// after so long.
 pub const STUCK_LIMIT: Duration = Duration::from_secs(3);
-/// A standby that runs and does not stream from an open leader for so long
+/// The same for one that has streamed in this term: a restart ends its queries, and the likely cause
+/// is the network.
+pub const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
+/// A server whose recovery has failed this often is cloned again.
+pub const FAILED_RECOVERIES_MAX: u32 = 5;
+/// A standby that runs and does not stream from a primary that it reaches for so long
 /// (its WAL is gone there, say) is rebuilt.
 pub const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
 
@@ -91,7 +96,9 @@ fn follow(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> Verdict 
 /// begins, for ever; a start reads again from what is whole. Tried once a term.
 fn is_stuck(view: &View<'_>, leader: &MemberId, server: &ServerReport) -> bool {
     let told = view.me.following.as_ref().is_some_and(|(t, from, _)| *t == view.term() && from == leader);
-    !on(Mutant::TornForever) && told && starves(view, server, STUCK_LIMIT) && view.me.restarted < view.term()
+    let limit = if view.me.streamed == view.term() { INTERRUPTED_LIMIT } else { STUCK_LIMIT };
+    let limit = limit + view.lossy_patience();
+    !on(Mutant::TornForever) && told && starves(view, server, limit) && view.me.restarted < view.term()
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -124,15 +131,18 @@ fn need(view: &View<'_>, record: &Member, server: &ServerReport, leader: &Member
     if server.streaming == Some(view.term()) {
         return Need::Follow;
     }
-    if view.me.rebuilt == view.term() && !unable(view) {
+    let unable = is_unable(view);
+    if view.me.rebuilt == view.term() && !unable {
         return Need::Follow;
     }
     let Some(lineage) = view.leader_lineage() else {
         return Need::Wait(Waiting::LeaderLineage(view.term()));
     };
-    match (diverged(server, &lineage), stranded(view, server) || unable(view)) {
+    match (diverged(server, &lineage), unable || view.me.stranded_by.as_ref() == Some(leader)) {
         (true, _) if rewound_enough(view) => Need::Clone,
         (true, _) => Need::Rewind,
+        // Attaching would bind it to the rule of this term, which then could not open without it.
+        (false, true) if !view.leader_is_up() => Need::Wait(Waiting::Opening(leader.node.clone())),
         (false, true) => Need::Clone,
         (false, false) => Need::Follow,
     }
@@ -149,10 +159,14 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
     !unknown && !server.lineage.can_follow(server.end, leader)
 }
 
-/// It runs, nothing is wrong with its history, and yet it gets no WAL.
-fn stranded(view: &View<'_>, server: &ServerReport) -> bool {
-    let leads = view.leader_leading().is_some_and(|l| l.writable);
-    leads && starves(view, server, FOLLOW_LIMIT)
+/// The leader, if our server runs and has long got no WAL from it although it answers us. A new copy
+/// is no cure for a network that is down.
+pub(crate) fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
+    let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.patience());
+    let observed = view.leader_leading().is_some();
+    let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, FOLLOW_LIMIT));
+    view.other_leader()
+        .filter(|_| stranded && view.me.rebuilt != view.term() && !view.watch.link.is_lossy(view.now))
 }
 
 /// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader
@@ -160,13 +174,15 @@ fn stranded(view: &View<'_>, server: &ServerReport) -> bool {
 fn starves(view: &View<'_>, server: &ServerReport, limit: Duration) -> bool {
     let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= limit);
     let waits = long(view.me.not_streaming_since) && long(view.watch.leader_up_since);
-    server.state == ServerState::Standby && waits && !upstream::is_replaying(view)
+    // A start that is under way has a limit of its own.
+    let started = server.state == ServerState::Starting && view.running.is_none();
+    (server.state == ServerState::Standby || started) && waits && !upstream::is_replaying(view)
 }
 
-/// It could not be made to follow again and again, with a leader there.
-fn unable(view: &View<'_>) -> bool {
-    let leads = view.leader_leading().is_some_and(|l| l.writable);
-    leads && view.me.failures.get("follow").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX)
+/// It has failed to start, or to stay up, again and again because of its data.
+fn is_unable(view: &View<'_>) -> bool {
+    view.me.failures.get("follow").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX)
+        || view.me.failed_recoveries >= FAILED_RECOVERIES_MAX
 }
 
 /// A database with another system identifier is somebody else's.

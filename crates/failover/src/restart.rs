@@ -144,16 +144,22 @@ fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
 /// Why the server whose turn it is does not run as a standby, if it says so.
 pub(crate) fn failing<'a>(view: &View<'a>) -> Option<&'a String> {
     let next = whose_turn(view).filter(|next| **next != view.me.node)?;
-    server_of(view, next).filter(|s| s.streaming.is_none())?.trouble.as_ref()
+    server_of(view, next).filter(|s| s.streaming.is_none() && s.work.is_none())?.trouble.as_ref()
 }
 
-/// Whose turn it is, and since when nothing has been heard of its going on. A server that is
-/// starting may have much to recover, unless it has failed before.
+/// Whose turn it is, and since when nothing has been heard of its going on. A server may have much
+/// to checkpoint before its restart, and much to recover and to stream after it.
 pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
     let next = whose_turn(view)?;
-    let starts =
-        server_of(view, next).is_some_and(|s| s.state == ServerState::Starting && s.trouble.is_none());
-    let since = view.watch.turn.as_ref().filter(|(n, _)| n == next && !starts).map(|(_, since)| *since);
+    let old = view.state.members.get(next).and_then(|m| m.restart);
+    let comes_back = |s: &ServerReport| {
+        let catches_up = s.streaming.is_some() && old != Some(s.postmaster_pid);
+        catches_up || (s.state == ServerState::Starting && s.trouble.is_none())
+    };
+    let theirs = view.state.member_id(next).and_then(|id| view.fresh(&id, view.timing().patience_ms));
+    let works = if *next == view.me.node { view.me.work() } else { theirs.and_then(|r| r.progress.as_ref()) };
+    let advances = works.is_some() || server_of(view, next).is_some_and(comes_back);
+    let since = view.watch.turn.as_ref().filter(|(n, _)| n == next && !advances).map(|(_, since)| *since);
     Some((next.clone(), since.unwrap_or(view.now)))
 }
 

@@ -1,5 +1,6 @@
 //! How soon a deed that failed may be tried again, and how often.
 
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
@@ -77,6 +78,15 @@ pub fn kind_of(action: &Action) -> &'static str {
     }
 }
 
+/// Whether an action rewinds or replaces the data directory.
+#[must_use]
+pub fn is_rebuild(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Rewind { .. } | Action::Clone { .. } | Action::Track { deed: Deed::Rewind | Deed::Clone, .. }
+    )
+}
+
 /// Whether `action` is worth breaking off what is under way. Only what guards
 /// acknowledged commits is: ending an ack path, a leadership, a server.
 #[must_use]
@@ -98,6 +108,16 @@ pub fn preempts(action: &Action, running: &Action) -> bool {
             | (Action::Promote { .. }, Action::Follow { .. } | Action::Restart { .. } | Action::StartCut)
     );
     (urgent && !protected) || moved
+}
+
+/// Whether a change of the commit rule goes before a checkpoint, which may take minutes and goes on
+/// without us. A change that has failed does not: standbys that it needs may be waiting to be cloned.
+#[must_use]
+pub fn interrupts_checkpoint(action: &Action, running: &Action, failures: &BTreeMap<&str, Failure>) -> bool {
+    matches!(
+        (action, running),
+        (Action::ChangeRule { .. }, Action::Checkpoint { .. } | Action::Prepare { .. })
+    ) && !failures.contains_key(kind_of(action))
 }
 
 /// Whether a deed leaves the server following whom it follows.

@@ -7,7 +7,7 @@
 
 use alloc::collections::BTreeSet;
 
-use cluster::command::{Change, Member};
+use cluster::command::{Change, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, ServerState, StandbyProgress};
 use cluster::state::Phase;
@@ -117,22 +117,32 @@ pub fn leads_nowhere(view: &View<'_>) -> bool {
 
 /// Whether a term can't open because nobody of its rule comes, while another member is
 /// there that only a new term can take instead: one that an active rule binds (C-10),
-/// or, where nobody whom the rule names has a copy that counts, one that streams.
+/// or one that streams and was just rebuilt, or any that streams where nobody whom the rule names has
+/// a copy that counts.
 #[must_use]
 pub fn opens_nowhere(view: &View<'_>) -> bool {
     let Some(newest) = view.state.newest_rule().filter(|r| !is_proven(view, r)) else { return false };
     let primary = view.server().is_some_and(|s| s.state == ServerState::Primary);
-    let elected = view.phase() == Phase::Elected && view.i_lead() && primary;
+    let elected = view.phase() == Phase::Elected && view.i_lead() && primary && view.me.leading.is_some();
     let counts = |m: &MemberId| view.state.member(m).is_some_and(Member::is_data_voter);
     let hopeless = !newest.rule.standbys().iter().any(counts);
     let there = |(node, member): (&NodeId, &Member)| {
         let id = MemberId::new(node.clone(), member.incarnation);
         let report = view.fresh(&id, view.timing().suspicion_ms);
         let streams = |r: &Report| r.server.as_ref().is_some_and(|s| s.streaming == Some(view.term()));
-        let spare = |r: &Report| hopeless && streams(r) && !newest.rule.names(&id);
+        let rebuilt = is_rebuilt_spare(member);
+        let spare = |r: &Report| (hopeless || rebuilt) && streams(r) && !newest.rule.names(&id);
         *node != view.me.node && member.kind.keeps_wal() && report.is_some_and(|r| r.wants_out || spare(r))
     };
     elected && !can_be_satisfied(view, &newest.rule) && view.state.members.iter().any(there)
+}
+
+/// A member that was rebuilt becomes a voter again only in an open term, but an opening rule may name it.
+pub(crate) fn is_rebuilt_spare(member: &Member) -> bool {
+    member.state == MemberState::Catchup
+        && member.kind.keeps_wal()
+        && member.acknowledges()
+        && !member.leaving
 }
 
 /// Whether standbys enough for this rule reply to our server.
@@ -142,6 +152,8 @@ pub(crate) fn can_be_satisfied(view: &View<'_>, rule: &Rule) -> bool {
 
 /// M1 towards the wanted rule, one elementary step at a time.
 fn begin(view: &View<'_>, current: &ActiveRule) -> Option<Step> {
+    // Standbys of a server that cannot be queried are not silent; nothing is known of them.
+    view.me.leading.as_ref()?;
     let (wanted, agreed_by) = wanted(view, &current.rule);
     let rule = next_towards(&current.rule, &wanted).or_else(|| anew(view, current))?;
     let (term, from_sub) = (view.term(), current.sub);
@@ -231,7 +243,9 @@ fn standing(view: &View<'_>, member: &MemberId, stalls: bool) -> Standing {
     if report.is_some_and(|r| r.wants_out) {
         return Standing::Gone(BTreeSet::from([member.node.clone()]));
     }
-    if view.now.since(view.watch.phase_since) < view.shrink() || replies(view, member) {
+    // On a lossy network each standby is silent now and then, and another makes up for it.
+    let lossy = !stalls && view.watch.link.is_lossy(view.now);
+    if view.now.since(view.watch.phase_since) < view.shrink() || replies(view, member) || lossy {
         return Standing::Fit;
     }
     Standing::Gone(agreeing(view, member, report, stalls))

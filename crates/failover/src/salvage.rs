@@ -15,7 +15,9 @@ use cluster::command::Evidence;
 use cluster::recruited::{is_valid, recruited};
 use cluster::{Action, ClusterState, MemberId, Position, Term};
 
-use crate::election::{ELECT_GRACE, best, candidate, evidence, fit, is_patient, is_settled, may_be_chosen};
+use crate::election::{
+    ELECT_GRACE, best, candidate, evidence, fit, is_patient, is_settled, may_be_chosen, named,
+};
 use crate::view::View;
 
 /// The best candidate gets so long; then every other one tries as well (C-14).
@@ -32,7 +34,7 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     }
     let alive = |m: &MemberId| *m == me || view.fresh(m, view.timing().suspicion_ms).is_some();
     // Whom an operator named, the others have to wait for.
-    let named = view.state.ctl.preferred.as_ref().filter(|_| is_patient(view));
+    let named = named(view.state).filter(|_| is_patient(view));
     let may_lead = |m: &MemberId| may_be_chosen(view, m) && named.is_none_or(|n| m.node == *n);
     let (holder, behind) = short(view.state, term, &all, needed, alive, may_lead)?;
     let first = best(view.state, view.state.ctl.leader.as_ref(), &behind, true)?;

@@ -21,22 +21,17 @@ pub const DOUBLINGS_MAX: u32 = 5;
 /// (P), and one of them should lead instead. Only for a leader whose server is primary.
 #[must_use]
 pub fn is_severed(view: &View<'_>) -> bool {
-    let doublings = if on(Mutant::SeveredImpatient) { 0 } else { unopened(view).min(DOUBLINGS_MAX) };
+    let doublings = if on(Mutant::SeveredImpatient) { 0 } else { view.unopened_terms().min(DOUBLINGS_MAX) };
     let limit = view.patience() * 2u32.pow(doublings);
-    view.now.since(view.watch.phase_since) >= limit && should_hand_over(view, view.patience())
+    view.now.since(view.watch.phase_since) >= limit
+        && should_hand_over(view, view.patience() + view.lossy_patience())
 }
 
 /// How long a leader whose rule leads nowhere waits (C-14): longer after each term, but
 /// its own, that could not open.
 #[must_use]
 pub(crate) fn nowhere_limit(view: &View<'_>) -> Duration {
-    view.term_limit() * 2u32.pow(unopened(view).saturating_sub(1).min(DOUBLINGS_MAX))
-}
-
-/// Terms in a row, up to the present one, that have not opened.
-fn unopened(view: &View<'_>) -> u32 {
-    let all = view.state.elections.iter().rev();
-    u32::try_from(all.take_while(|e| e.opened.is_none()).count()).unwrap_or(u32::MAX)
+    view.term_limit() * 2u32.pow(view.unopened_terms().saturating_sub(1).min(DOUBLINGS_MAX))
 }
 
 /// Whether we have resigned for that reason, and nobody has been elected since.
@@ -53,7 +48,8 @@ pub(crate) fn should_hand_over(view: &View<'_>, limit: Duration) -> bool {
     let waits = !view.state.own_rules().any(|r| can_be_satisfied(view, &r.rule));
     let paused = view.state.ctl.paused && !on(Mutant::SeveredPaused);
     let stays = paused || view.phase() == Phase::Revoking || on(Mutant::SeveredForever);
-    if !view.i_lead() || !primary || !waits || stays {
+    // Who replies to a server that cannot be queried is not known.
+    if !view.i_lead() || !primary || !waits || stays || view.me.leading.is_none() {
         return false;
     }
     let others = || view.wal_voters().filter(|(id, m)| id.node != view.me.node && !m.reinit);
@@ -81,7 +77,7 @@ fn lacks(report: &Report, limit: Duration) -> bool {
 }
 
 /// Whether another agent, which we hear, hears this member.
-fn others_hear(view: &View<'_>, member: &MemberId) -> bool {
+pub(crate) fn others_hear(view: &View<'_>, member: &MemberId) -> bool {
     view.peers.iter().any(|(node, heard)| {
         let recent = view.now.since(heard.at) < view.suspicion();
         let seated = view.state.members.get(node).is_some_and(Member::has_seat);

@@ -18,6 +18,8 @@ use cluster::{ClusterState, Durability, MemberId, NodeId, Reason, Term, Time};
 
 use crate::address::Terms;
 use crate::lease::Ends;
+use crate::link::Link;
+use crate::switchover::Preparation;
 use crate::upstream::Course;
 use crate::view::View;
 
@@ -42,6 +44,10 @@ pub struct Watch {
     deaf: u32,
     /// Since when the leader of this term says that its server is a primary.
     pub leader_up_since: Option<Time>,
+    /// When the leader last reported that its server's recovery advances.
+    pub leader_advanced_at: Time,
+    /// Whether the network loses packets.
+    pub link: Link,
     /// Since when we miss the leader.
     pub missing_since: Option<Time>,
     /// When we first saw that the leader has resigned.
@@ -50,9 +56,8 @@ pub struct Watch {
     pub recruited_since: Option<Time>,
     /// Until when we suspect nobody, because our own loop ran late.
     pub late_until: Time,
-    /// When the planned switchover that was asked for at that time (of the wall clock
-    /// there, which names it) was first seen to be due.
-    pub due_since: Option<(u64, Time)>,
+    /// How the switchover that is due is getting on.
+    pub switchover: Option<Preparation>,
     /// The level that every member could take, and since when.
     pub ready_since: Option<(u32, Time)>,
     /// Since when our rule change leads where nobody is left to acknowledge.
@@ -112,6 +117,10 @@ impl Watch {
         up_ms: u64,
         now: Time,
     ) {
+        if report.server.as_ref().is_some_and(|server| server.work.is_some()) && !on(Mutant::RecoveryDeadline)
+        {
+            self.leader_advanced_at = now;
+        }
         let age = report.hears.get(me).copied();
         if age.is_some_and(|age| age < suspicion_ms) {
             self.leader_heard_us = now;
@@ -141,6 +150,9 @@ pub fn missing(view: &View<'_>) -> Option<Missing> {
         return None;
     }
     let silent = view.now.since(view.watch.leader_heard_us);
+    if silent < view.lossy_patience() {
+        return None;
+    }
     let alive = view.me.leader_alive.map_or(Duration::MAX, |t| view.now.since(t));
     let heartbeat_gone = silent >= view.suspicion();
     let wal_gone = alive >= view.suspicion();
@@ -191,7 +203,8 @@ fn just_failed_over(view: &View<'_>) -> bool {
     let begins = |r: &Reason| matches!(r, Reason::TermBegan { .. });
     let began = view.state.history.iter().rev().map(|e| &e.reason).find(|r| begins(r));
     let missed = matches!(began, Some(Reason::TermBegan { trigger: Trigger::Missed { .. }, .. }));
-    missed && view.now.since(view.watch.phase_since) < Duration::from_millis(view.timing().failover_pause_ms)
+    let pause = Duration::from_millis(view.timing().failover_pause_ms) * view.backoff();
+    (missed || view.backoff() > 1) && view.now.since(view.watch.phase_since) < pause
 }
 
 /// Who misses the leader, for how long at most, and whether everybody else has

@@ -9,21 +9,21 @@
 //! leader's server is started as a standby and the term changes as after a crash.
 
 use alloc::collections::BTreeSet;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::{Ballot, Change, Evidence};
 use cluster::report::{Leading, Report, StandbyProgress};
 use cluster::state::{Phase, Switchover};
-use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Rule, Timeline};
+use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Rule, Time, Timeline};
 
 use crate::decide::Verdict;
 use crate::election::evidence;
 use crate::view::View;
 use crate::waiting::Waiting;
 
-/// A switchover that has not found a ready successor after so long is called off.
+/// A switchover that has come no closer for so long is called off.
 pub const READY_LIMIT: Duration = Duration::from_secs(10);
 /// A successor must be this close before the old leader shuts down.
 pub const READY_LAG_BYTES_MAX: u64 = 1024 * 1024;
@@ -52,20 +52,75 @@ pub fn hand_over(view: &View<'_>) -> Option<Verdict> {
     Some(Verdict::act(view, Action::HandOver { term }))
 }
 
-/// Calls off what could not be begun in time, whatever keeps the leader from it:
-/// nobody expects it any more. Counted from when the leader saw it due: the wall
+/// How a switchover that is due is getting on, as the leader sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct Preparation {
+    /// When it was asked for, which identifies it.
+    asked_ms: u64,
+    /// When it was first seen to be due, or last came closer.
+    advanced_at: Time,
+    /// The least replay lag that a possible successor has had, in bytes.
+    least_lag: u64,
+}
+
+/// A switchover advances while the leader checkpoints and while its successor catches up. The
+/// checkpoint has a limit of its own, and fails when it stalls.
+pub(crate) fn observe(view: &View<'_>) -> Option<Preparation> {
+    let target = due(view)?;
+    let new = Preparation { asked_ms: target.asked_ms, advanced_at: view.now, least_lag: u64::MAX };
+    let old = view.watch.switchover.filter(|p| p.asked_ms == target.asked_ms).unwrap_or(new);
+    let heirs =
+        view.data_voters().map(|(id, _)| id).filter(|id| target.to.as_ref().is_none_or(|to| id.node == *to));
+    let lag = heirs.filter_map(|id| field(view).lag_bytes(&id)).min().unwrap_or(u64::MAX);
+    let checkpoints = matches!(view.running, Some(Action::Prepare { .. } | Action::Checkpoint { .. }));
+    Some(match (checkpoint_failure(view, &old), checkpoints) {
+        (Some(_), _) => old,
+        // The lag may grow while the checkpoint takes the disk.
+        (None, true) => new,
+        (None, false) if lag < old.least_lag => Preparation { least_lag: lag, ..new },
+        (None, false) => old,
+    })
+}
+
+fn checkpoint_failure<'a>(view: &View<'a>, preparation: &Preparation) -> Option<&'a String> {
+    let failures = ["prepare", "checkpoint"].into_iter().filter_map(|kind| view.me.failures.get(kind));
+    failures.filter(|f| f.at >= preparation.advanced_at).map(|f| &f.why).next()
+}
+
+/// Calls off a switchover that has stopped advancing, whatever keeps the leader from it:
+/// nobody expects it any more. Counted by the leader's clock: the wall
 /// clock of whoever was asked says nothing here.
 #[must_use]
 pub fn overdue(view: &View<'_>) -> Option<Change> {
     let target = due(view)?;
-    let (_, since) = view.watch.due_since.filter(|(asked_ms, _)| *asked_ms == target.asked_ms)?;
-    let late = view.now.since(since) >= READY_LIMIT;
+    let preparation = view.watch.switchover.filter(|p| p.asked_ms == target.asked_ms)?;
     let handing_over = matches!(view.running, Some(Action::HandOver { .. }));
-    let why = match &target.to {
-        Some(to) => alloc::format!("{to} was not streaming closely enough"),
-        None => "no standby was streaming closely enough".to_string(),
+    if view.now.since(preparation.advanced_at) < READY_LIMIT || handing_over {
+        return None;
+    }
+    let why = match (checkpoint_failure(view, &preparation), &target.to) {
+        (Some(why), _) => alloc::format!("the checkpoint before it failed: {why}"),
+        _ if view.me.leading.is_none() => "the primary could not be queried".to_string(),
+        (None, Some(to)) if *to == view.me.node || is_ready(view, to) => {
+            "a change of the synchronous standbys did not finish".to_string()
+        }
+        (None, Some(to)) => obstacle(view, to),
+        (None, None) => "no standby was streaming closely enough".to_string(),
     };
-    (late && !handing_over).then_some(Change::CancelSwitchover { why })
+    Some(Change::CancelSwitchover { why })
+}
+
+/// Why `to` is not ready.
+fn obstacle(view: &View<'_>, to: &NodeId) -> String {
+    let id = view.state.member_id(to).filter(|id| view.fresh(id, view.timing().suspicion_ms).is_some());
+    match id.map(|id| field(view).lag_bytes(&id)) {
+        None => alloc::format!("the agent of {to} was not heard"),
+        Some(Some(lag)) if lag >= READY_LAG_BYTES_MAX => {
+            alloc::format!("{to} was not streaming closely enough: its replay stayed {} MB behind", lag >> 20)
+        }
+        Some(Some(_)) => alloc::format!("{to} is being rebuilt or removed"),
+        Some(None) => alloc::format!("{to} was not streaming"),
+    }
 }
 
 /// The leader chooses whom a switchover goes to.

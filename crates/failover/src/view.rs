@@ -82,6 +82,25 @@ impl<'a> View<'a> {
         Duration::from_millis(self.timing().patience_ms)
     }
 
+    /// How long silence proves nothing because the network loses packets; zero while it does not.
+    /// Twice P outlasts five retransmissions of one packet.
+    #[must_use]
+    pub fn lossy_patience(&self) -> Duration {
+        if self.watch.link.is_lossy(self.now) { self.patience() * 2 } else { Duration::ZERO }
+    }
+
+    /// Terms in a row, up to the present one, that have not opened.
+    pub(crate) fn unopened_terms(&self) -> u32 {
+        let all = self.state.elections.iter().rev();
+        u32::try_from(all.take_while(|e| e.opened.is_none()).count()).unwrap_or(u32::MAX)
+    }
+
+    /// The factor for the limits of an elected leader: it doubles with each earlier term in a row
+    /// that did not open, up to 8.
+    pub(crate) fn backoff(&self) -> u32 {
+        1 << self.unopened_terms().saturating_sub(1).min(3)
+    }
+
     /// How long a term may stay unopened (C-14).
     #[must_use]
     pub fn term_limit(&self) -> Duration {

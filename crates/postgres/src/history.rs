@@ -1,13 +1,8 @@
 //! Timeline history files: `00000007.history`, one line per ancestor.
 //!
-//! PostgreSQL writes one at promotion and believes whichever it finds, also a
-//! false one. So after a promotion its bytes are compared with the only forms
-//! that they may have (C6): the parent's file and one line more, or with our
-//! placeholders between (protocol (k)). A placeholder is a history file for a
-//! timeline that was given out and may never have been opened; PostgreSQL
-//! chooses the number after the highest it finds.
-//!
-//! Never removes the history of a timeline that was opened.
+//! PostgreSQL writes one at promotion and believes whichever it finds, also a false one, so the
+//! history of a promoted server is verified (C6). Which files a server must have is decided in
+//! [`crate::timelines`].
 
 use std::fs;
 use std::io;
@@ -22,8 +17,6 @@ use crate::os_user::RunAs;
 
 /// What PostgreSQL gives as the reason of every promotion on request.
 pub const PROMOTED: &str = "no recovery target specified";
-/// What our placeholders give as their reason.
-pub const RESERVED: &str = "reserved by tanist";
 /// Longest history that is read: 100,000 promotions.
 const HISTORY_BYTES_MAX: usize = 8 << 20;
 
@@ -143,35 +136,19 @@ pub fn format(lineage: &Lineage, reason: &str) -> Vec<u8> {
     text.unwrap_or_default()
 }
 
-/// What a promotion must have come from.
-#[derive(Clone, Copy, Debug)]
-pub struct Growth<'a> {
-    /// The timeline that was left.
-    pub parent: Timeline,
-    /// The parent's own history file, as it was before the promotion.
-    pub parent_text: Option<&'a [u8]>,
-    /// End of the last record replayed.
-    pub switch: Lsn,
-    /// The placeholder with the highest number, if any was laid.
-    pub placeholder: Option<Timeline>,
-}
-
-impl Growth<'_> {
-    /// Checks the history that the new `timeline` was given, byte by byte, and
-    /// returns the past it says.
-    ///
-    /// # Errors
-    /// `Unexpected`: the server must be stopped, its term given up (C6).
-    pub fn verify(&self, timeline: Timeline, text: &[u8]) -> Result<Lineage, HistoryError> {
-        let plain = extend(self.parent_text, self.parent, self.switch, PROMOTED);
-        let through = self.placeholder.map(|p| {
-            let reserved = extend(self.parent_text, self.parent, self.switch, RESERVED);
-            extend(Some(&reserved), p, self.switch, PROMOTED)
-        });
-        if text != plain && Some(text) != through.as_deref() {
-            return Err(HistoryError::Unexpected { timeline, parent: self.parent, switch: self.switch });
+/// Checks that the history `text` of the new `timeline` continues `base` directly, and leaves it no
+/// earlier than `end`, the end of its last record.
+///
+/// # Errors
+/// `Damaged`, `Unexpected`: the server must be stopped, its term given up (C6).
+pub fn verify(timeline: Timeline, text: &[u8], base: &Lineage, end: Lsn) -> Result<(), HistoryError> {
+    match parse(timeline, text)?.ancestors.split_last() {
+        Some((last, older))
+            if older == base.ancestors && last.timeline == base.timeline && last.end >= end =>
+        {
+            Ok(())
         }
-        parse(timeline, text)
+        Some(_) | None => Err(HistoryError::Unexpected { timeline, parent: base.timeline, switch: end }),
     }
 }
 
@@ -225,80 +202,6 @@ pub fn install(pg_wal: &Path, timeline: Timeline, text: &[u8], owner: RunAs) -> 
     Ok(durable::replace(&pg_wal.join(file_name(timeline)), text, owner)?)
 }
 
-/// Lays placeholders so that the next promotion opens `reserved`: for every
-/// timeline between `parent` and it that has no file yet, one that says "grew
-/// from `parent` at `switch`". Returns the highest that is now there.
-///
-/// To be called with no walreceiver running and everything replayed: a server
-/// that still looks for a timeline to follow could take one for it, and a wrong
-/// `switch` would falsify the history of every later leader.
-///
-/// # Errors
-/// `File`, `NotDurable`.
-pub fn lay_placeholders(
-    pg_wal: &Path,
-    parent: Timeline,
-    switch: Lsn,
-    reserved: Timeline,
-    owner: RunAs,
-) -> Result<Option<Timeline>, HistoryError> {
-    let text = extend(read(pg_wal, parent)?.as_deref(), parent, switch, RESERVED);
-    for timeline in missing(pg_wal, parent, reserved)? {
-        install(pg_wal, timeline, &text, owner)?;
-    }
-    Ok((reserved.0 > parent.0 + 1).then(|| Timeline(reserved.0 - 1)))
-}
-
-/// Those between `parent` and `reserved` that have no history yet, the highest first: a
-/// server that waits for WAL looks for newer timelines from its own on, one after the other,
-/// up to the first that has none (findNewestTimeLine of PostgreSQL's timeline.c). In this
-/// order it finds none or all of them; one in the middle would become the parent.
-fn missing(pg_wal: &Path, parent: Timeline, reserved: Timeline) -> Result<Vec<Timeline>, HistoryError> {
-    let have = list(pg_wal)?;
-    // Bounded by the number of elections since the parent's: each moves on by two.
-    let between = (parent.0.saturating_add(1)..reserved.0).rev().map(Timeline);
-    Ok(between.filter(|t| !have.contains(t)).collect())
-}
-
-/// Whether there are histories of timelines newer than `parent`, on which the log ends: a
-/// server that has seen one may follow it already, and its promotion would grow from there.
-///
-/// # Errors
-/// `File`.
-pub fn has_strays(pg_wal: &Path, parent: Timeline) -> Result<bool, HistoryError> {
-    Ok(list(pg_wal)?.iter().any(|t| *t > parent))
-}
-
-/// Takes back placeholders laid for a promotion that did not happen.
-///
-/// # Errors
-/// `File`, `NotDurable`.
-pub fn remove_placeholders(pg_wal: &Path) -> Result<(), HistoryError> {
-    for timeline in list(pg_wal)? {
-        let text = read(pg_wal, timeline)?.unwrap_or_default();
-        let last = text.split(|b| *b == b'\n').rfind(|l| !l.is_empty()).unwrap_or_default();
-        if last.ends_with(RESERVED.as_bytes()) {
-            durable::remove(&pg_wal.join(file_name(timeline)))?;
-        }
-    }
-    Ok(())
-}
-
-/// Removes the histories of timelines newer than `newest`, of which the log has no
-/// record: a standby fetches them ahead of any WAL, and where such a timeline came to
-/// nothing, it follows no other one for its sake ("is not a child of"). Whoever opened
-/// one of them has it still. To be called with the server down; gives how many went.
-///
-/// # Errors
-/// `File`, `NotDurable`.
-pub fn forget_newer(pg_wal: &Path, newest: Timeline) -> Result<usize, HistoryError> {
-    let strays: Vec<Timeline> = list(pg_wal)?.into_iter().filter(|t| *t > newest).collect();
-    for timeline in &strays {
-        durable::remove(&pg_wal.join(file_name(*timeline)))?;
-    }
-    Ok(strays.len())
-}
-
 fn file_error(deed: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> HistoryError {
     let path = path.into();
     move |source| HistoryError::File { deed, path, source }
@@ -341,64 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn a_promotion_has_two_legal_histories_and_no_third() {
-        let parent_text = extend(None, Timeline(1), Lsn(0x10), PROMOTED);
-        let switch = Lsn(0x20);
-        let growth = Growth {
-            parent: Timeline(2),
-            parent_text: Some(&parent_text),
-            switch,
-            placeholder: Some(Timeline(4)),
-        };
-        let plain = extend(Some(&parent_text), Timeline(2), switch, PROMOTED);
-        let reserved = extend(Some(&parent_text), Timeline(2), switch, RESERVED);
-        let through = extend(Some(&reserved), Timeline(4), switch, PROMOTED);
-        for legal in [&plain, &through] {
-            let lineage = growth.verify(Timeline(5), legal).unwrap();
-            assert_eq!(lineage.end_of(Timeline(2)), Some(switch));
-        }
-        let elsewhere = extend(Some(&parent_text), Timeline(2), Lsn(0x18), PROMOTED);
-        let false_placeholder = extend(Some(&elsewhere), Timeline(4), switch, PROMOTED);
-        for illegal in [&elsewhere, &false_placeholder, &reserved, &parent_text, &Vec::new()] {
-            assert!(growth.verify(Timeline(5), illegal).is_err());
-        }
-    }
-
-    #[test]
-    fn histories_without_a_record_are_forgotten_and_older_ones_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        let owner = RunAs::current();
-        for n in [2, 4, 6] {
-            install(dir.path(), Timeline(n), REAL, owner).unwrap();
-        }
-        assert_eq!(forget_newer(dir.path(), Timeline(2)).unwrap(), 2);
-        assert!(read(dir.path(), Timeline(2)).unwrap().is_some());
-        assert_eq!(read(dir.path(), Timeline(4)).unwrap(), None);
-        assert_eq!(forget_newer(dir.path(), Timeline(2)).unwrap(), 0);
-    }
-
-    #[test]
-    fn a_server_that_looks_while_placeholders_are_laid_sees_none_or_all() {
-        let dir = tempfile::tempdir().unwrap();
-        install(dir.path(), Timeline(4), REAL, RunAs::current()).unwrap();
-        assert!(has_strays(dir.path(), Timeline(2)).unwrap());
-        assert!(!has_strays(dir.path(), Timeline(4)).unwrap());
-        // In the order in which they are laid the one after the parent comes last.
-        let laid = missing(dir.path(), Timeline(2), Timeline(7)).unwrap();
-        assert_eq!(laid, [Timeline(6), Timeline(5), Timeline(3)]);
-    }
-
-    #[test]
-    fn placeholders_fill_the_gap_and_can_be_taken_back() {
-        let dir = tempfile::tempdir().unwrap();
-        let owner = RunAs::current();
-        install(dir.path(), Timeline(2), &extend(None, Timeline(1), Lsn(8), PROMOTED), owner).unwrap();
-        assert_eq!(lay_placeholders(dir.path(), Timeline(2), Lsn(16), Timeline(3), owner).unwrap(), None);
-        let highest = lay_placeholders(dir.path(), Timeline(2), Lsn(16), Timeline(5), owner).unwrap();
-        assert_eq!(highest, Some(Timeline(4)));
-        let laid = lineage(dir.path(), Timeline(4)).unwrap();
-        assert_eq!((laid.end_of(Timeline(1)), laid.end_of(Timeline(2))), (Some(Lsn(8)), Some(Lsn(16))));
-        remove_placeholders(dir.path()).unwrap();
-        assert_eq!(list(dir.path()).unwrap(), [Timeline(2)]);
+    fn a_promotion_must_continue_the_log_that_was_elected() {
+        let (base, end) = (real(), Lsn(0x600_0000));
+        let check = |text: &[u8]| verify(Timeline(6), text, &base, end).is_ok();
+        let plain = extend(Some(REAL), Timeline(3), end, PROMOTED);
+        assert!(check(&plain));
+        assert!(!check(&extend(Some(REAL), Timeline(3), Lsn(0x5FF_FFF8), PROMOTED)), "a record is left out");
+        assert!(!check(&extend(Some(&plain), Timeline(4), end, PROMOTED)), "through another timeline");
+        assert!(!check(&extend(None, Timeline(3), end, PROMOTED)), "without its ancestors");
+        assert!(!check(REAL) && !check(b""));
     }
 }

@@ -5,6 +5,9 @@ use crate::secrets::Secrets;
 
 /// Owns everything; only the agent, through the socket, and the operator.
 pub const SUPERUSER: &str = "postgres";
+/// The agent's way in when `postgres` cannot log in or is no superuser. It has no password, and
+/// `pg_hba.conf` admits it only through the socket.
+pub const AGENT: &str = "tanist_agent";
 /// Streams and takes base backups.
 pub const REPLICATION: &str = "tanist_replication";
 /// Reads files for `pg_rewind`.
@@ -23,6 +26,8 @@ const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
+const UNLIMITED: &str = "CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
+
 /// Statements that make the roles or bring them up to date, in one transaction; may be run again.
 /// They hold SCRAM verifiers, not passwords, so a statement log gives nothing away.
 #[must_use]
@@ -35,13 +40,38 @@ pub fn statements(secrets: &Secrets) -> Vec<String> {
     let mut all = Vec::new();
     for (name, rights, password) in roles {
         all.push(create(name));
-        all.push(format!("ALTER ROLE {name} {rights} PASSWORD {}", literal(&password.verifier())));
+        all.push(format!(
+            "ALTER ROLE {name} {rights} {UNLIMITED} PASSWORD {}",
+            literal(&password.verifier())
+        ));
+        all.push(format!("ALTER ROLE {name} RESET ALL; ALTER ROLE {name} IN DATABASE postgres RESET ALL"));
+        all.push(format!("GRANT CONNECT ON DATABASE postgres TO {name}"));
     }
+    all.push(create(AGENT));
+    all.push(format!("ALTER ROLE {AGENT} LOGIN SUPERUSER {UNLIMITED} PASSWORD NULL"));
     all.push(format!("GRANT pg_monitor TO {MONITOR}"));
+    // Before PostgreSQL 14, pg_rewind creates a temporary table.
+    all.push(format!("GRANT TEMPORARY ON DATABASE postgres TO {REWIND}"));
+    all.push(format!("ALTER ROLE {REWIND} SET default_transaction_read_only = off"));
     all.extend(
         REWIND_FUNCTIONS.iter().map(|f| format!("GRANT EXECUTE ON FUNCTION pg_catalog.{f} TO {REWIND}")),
     );
     all
+}
+
+/// A query whose one value changes whenever anything does that `statements` sets. The value holds
+/// password verifiers and must not be logged.
+#[must_use]
+pub fn fingerprint() -> String {
+    format!(
+        "WITH ours AS (SELECT oid AS id, a::text AS row FROM pg_authid a \
+           WHERE rolname IN ('{AGENT}', '{REPLICATION}', '{REWIND}', '{MONITOR}')) \
+         SELECT concat(ARRAY(SELECT row FROM ours ORDER BY id), \
+           ARRAY(SELECT s::text FROM pg_db_role_setting s JOIN ours ON id = setrole ORDER BY 1), \
+           ARRAY(SELECT roleid FROM pg_auth_members JOIN ours ON id = member ORDER BY 1), \
+           ARRAY(SELECT proacl::text FROM pg_proc WHERE proname IN ('pg_ls_dir', 'pg_stat_file', 'pg_read_binary_file') ORDER BY oid), \
+           (SELECT datacl FROM pg_database WHERE datname = 'postgres'))"
+    )
 }
 
 /// Whether `role` can be a link's; such a name needs no quoting.

@@ -1,20 +1,26 @@
 //! Short conversations with our own server, through its socket, as `postgres`.
 //!
 //! Nothing of ours ever waits for a standby (`synchronous_commit = local`) or
-//! for ever: connecting and each question have a limit, and what is given up
-//! is closed, so a hung server holds no task of ours.
+//! for ever: connecting and each question have a limit.
 
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
-use crate::roles::SUPERUSER;
+use crate::roles::{AGENT, SUPERUSER};
 
+/// The database that Tanist connects to.
+pub const DATABASE: &str = "postgres";
 /// Longest that connecting may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_millis(1500);
+/// Longest that a login which missed `CONNECT_LIMIT` keeps further ones from being tried.
+const BLOCKED_LOGIN_LIMIT: Duration = Duration::from_secs(300);
 /// Longest that an ordinary question may take.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
@@ -22,7 +28,21 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// where a library for sessions is missing.
 const OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=2s \
     -c client_min_messages=error -c default_transaction_read_only=off -c statement_timeout=0 \
-    -c default_transaction_isolation=read\\ committed -c session_preload_libraries= -c local_preload_libraries=";
+    -c default_transaction_isolation=read\\ committed -c session_preload_libraries= -c local_preload_libraries= \
+    -c role=none -c idle_in_transaction_session_timeout=0 -c session_replication_role=replica \
+    -c standard_conforming_strings=on -c jit=off";
+/// The same for settings that exist only from some major version on.
+const OPTIONS_SINCE: [(u32, &str); 2] =
+    [(14, "-c idle_session_timeout=0"), (17, "-c transaction_timeout=0 -c event_triggers=off")];
+
+/// `postgres` may not log in or does not exist (28000), or is no superuser (42501).
+const ROLE_UNUSABLE: [&str; 2] = ["28000", "42501"];
+
+/// Logins that have missed `CONNECT_LIMIT`, by socket directory, port and database. A backend that
+/// waits for a catalog lock does not notice that its client has left, so trying again and again
+/// would fill the server's connection table.
+static BLOCKED_LOGINS: Mutex<Vec<(Target, AbortHandle)>> = Mutex::new(Vec::new());
+type Target = (PathBuf, u16, String);
 
 /// A connection; closed when dropped.
 pub struct Sql {
@@ -42,7 +62,7 @@ impl Sql {
     /// # Errors
     /// `Unreachable`, `NotReady`, `Hung`.
     pub async fn connect(dir: &NodeDir, port: u16) -> Result<Sql> {
-        Sql::connect_to(dir, port, "postgres").await
+        Sql::connect_to(dir, port, DATABASE).await
     }
 
     /// The same, to another of its databases.
@@ -50,17 +70,33 @@ impl Sql {
     /// # Errors
     /// As `connect`.
     pub async fn connect_to(dir: &NodeDir, port: u16, database: &str) -> Result<Sql> {
+        let hung = || Error::Hung { what: "connect", limit: CONNECT_LIMIT };
+        let blocked = || BLOCKED_LOGINS.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (dir.sockets().to_path_buf(), port, database.to_string());
+        blocked().retain(|(_, login)| !login.is_finished());
+        if blocked().iter().any(|(other, _)| *other == key) {
+            return Err(hung());
+        }
         let mut config = tokio_postgres::Config::new();
-        config
-            .host_path(dir.sockets())
-            .port(port)
-            .user(SUPERUSER)
-            .dbname(database)
-            .application_name("tanist");
-        config.options(OPTIONS);
-        let connecting = timeout(CONNECT_LIMIT, config.connect(NoTls)).await;
-        let hung = Error::Hung { what: "connect", limit: CONNECT_LIMIT };
-        let (client, connection) = connecting.map_err(|_| hung)?.map_err(|e| refused("connect", &e))?;
+        config.host_path(dir.sockets()).port(port).dbname(database).application_name("tanist");
+        config.options(options(dir));
+        let mut login = tokio::spawn(timeout(BLOCKED_LOGIN_LIMIT, Sql::log_in(config)));
+        let Ok(ended) = timeout(CONNECT_LIMIT, &mut login).await else {
+            blocked().push((key, login.abort_handle()));
+            return Err(hung());
+        };
+        ended.ok().and_then(std::result::Result::ok).ok_or_else(hung)?
+    }
+
+    async fn log_in(config: tokio_postgres::Config) -> Result<Sql> {
+        let as_role = async |role| config.clone().user(role).connect(NoTls).await;
+        let unusable =
+            |e: &tokio_postgres::Error| e.code().is_some_and(|c| ROLE_UNUSABLE.contains(&c.code()));
+        let connected = match as_role(SUPERUSER).await {
+            Err(e) if unusable(&e) => as_role(AGENT).await.map_err(|_| e),
+            connected => connected,
+        };
+        let (client, connection) = connected.map_err(|e| refused("connect", &e))?;
         let task = tokio::spawn(async move {
             // Its error is the one that the question at hand gets too.
             let _ = connection.await;
@@ -106,6 +142,14 @@ impl Sql {
         Ok(messages.into_iter().filter_map(row).collect())
     }
 
+    /// Runs a statement with no time limit; the caller decides how long to wait.
+    ///
+    /// # Errors
+    /// `Sql`, `NotReady`, `Unreachable`.
+    pub async fn run(&self, what: &'static str, statement: &str) -> Result<()> {
+        self.client.batch_execute(statement).await.map_err(|e| refused(what, &e))
+    }
+
     /// The first column of the first row.
     ///
     /// # Errors
@@ -115,6 +159,14 @@ impl Sql {
         let value = rows.first().and_then(|r| r.get(0)).map(str::to_string);
         value.ok_or_else(|| Error::BadAnswer(format!("no row for '{what}'")))
     }
+}
+
+/// Options of a login override the defaults of the role and of the database.
+fn options(dir: &NodeDir) -> String {
+    let version = std::fs::read_to_string(dir.pgdata().join("PG_VERSION")).unwrap_or_default();
+    let major: u32 = version.trim().parse().unwrap_or(0);
+    let newer = OPTIONS_SINCE.iter().filter(|(since, _)| major >= *since).map(|(_, options)| *options);
+    [OPTIONS].into_iter().chain(newer).collect::<Vec<_>>().join(" ")
 }
 
 fn refused(what: &'static str, e: &tokio_postgres::Error) -> Error {

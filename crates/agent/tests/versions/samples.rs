@@ -121,7 +121,7 @@ fn tasks() -> Vec<Task> {
 
 fn triggers() -> Vec<Trigger> {
     vec![
-        Trigger::Resigned { leader: id("n1"), term: Term(6) },
+        Trigger::Resigned { leader: id("n1"), term: Term(6), killed_because: None },
         Trigger::HandedOver { leader: id("n1"), term: Term(6) },
         Trigger::Missed { by: BTreeSet::from([node("n2"), node("n3")]), silent_ms: 600 },
         Trigger::Operator { to: Some(node("n2")), accept_loss: BTreeSet::from([node("n1")]) },

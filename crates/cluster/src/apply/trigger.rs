@@ -19,7 +19,7 @@ pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), Refused> 
         Trigger::Resigned { .. } | Trigger::HandedOver { .. } if recruits => {
             Err(no_trigger("nobody leads who could resign"))
         }
-        Trigger::Resigned { leader, term } | Trigger::HandedOver { leader, term }
+        Trigger::Resigned { leader, term, .. } | Trigger::HandedOver { leader, term }
             if s.ctl.leader.as_ref() == Some(leader) && *term >= s.ctl.term =>
         {
             Ok(())

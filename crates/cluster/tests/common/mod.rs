@@ -104,7 +104,7 @@ pub fn missed(by: &[&str]) -> Trigger {
 }
 
 pub fn resigned(name: &str, term: u64) -> Trigger {
-    Trigger::Resigned { leader: member(name), term: Term(term) }
+    Trigger::Resigned { leader: member(name), term: Term(term), killed_because: None }
 }
 
 pub fn operator(to: Option<&str>, dead: &[&str]) -> Trigger {

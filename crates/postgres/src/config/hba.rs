@@ -14,7 +14,7 @@
 
 use crate::error::{Error, Result};
 use crate::os_user::RunAs;
-use crate::roles::{LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
+use crate::roles::{AGENT, LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
 
 /// Names of the operating-system users that are `postgres` through the socket:
 /// the agent's and the server's. Empty when neither has a name.
@@ -126,7 +126,7 @@ pub fn objection(kind: &str, databases: &[String], users: &[String], method: &st
 pub fn map(local_users: &[String], lines: &[String]) -> String {
     let mut text = String::from("# Written by Tanist: edits are lost.\n");
     for user in local_users {
-        text.push_str(&format!("{MAP}  \"{user}\"  {SUPERUSER}\n"));
+        text.push_str(&format!("{MAP}  \"{user}\"  {SUPERUSER}\n{MAP}  \"{user}\"  {AGENT}\n"));
     }
     for line in lines {
         text.push_str(line);
@@ -145,6 +145,9 @@ pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> S
     let first = [
         format!("local    all          {SUPERUSER}  {own}"),
         format!("local    replication  {SUPERUSER}  {own}"),
+        format!("local    all          {AGENT}  {own}"),
+        format!("local    replication  {AGENT}  reject"),
+        format!("host     all,replication  {AGENT}  all  reject"),
         format!("local    postgres     {MONITOR}  {scram}"),
         format!("local    all,replication  {ours},+{LINKS}  reject"),
         format!("{host}  replication  {REPLICATION}  all  {scram}"),

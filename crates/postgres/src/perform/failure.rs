@@ -21,6 +21,8 @@ const BEGINS: [&str; 2] = ["starting PostgreSQL", "listening on Unix socket"];
 pub(super) struct Failure {
     of_the_server: Option<String>,
     of_a_file: Option<String>,
+    /// The server's last run ended because recovery found the data unusable.
+    recovery_failed: bool,
 }
 
 impl Hands {
@@ -49,6 +51,11 @@ impl Hands {
         self.failure().of_a_file = of_a_file.map(Error::to_string);
     }
 
+    /// Takes note of how a rewind or a clone ended. Probes tell of a failure until one succeeds.
+    pub fn note_rebuild(&self, failed: Option<&Error>) {
+        *self.failure() = Failure { of_the_server: failed.map(Error::to_string), ..Failure::default() };
+    }
+
     fn failure(&self) -> MutexGuard<'_, Failure> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -60,8 +67,13 @@ impl Hands {
     /// A server that has gone down by itself may have said why.
     pub(super) async fn look_for_panic(&self) {
         let log = self.site.log.clone();
-        if let Ok(Some(why)) = durable::off_loop(move || Ok(panic_in(&tail(&log)))).await {
-            self.set_failure(why);
+        let Ok(tail) = durable::off_loop(move || Ok(tail(&log))).await else { return };
+        let recovery = recovery_failure_in(&tail).map(Error::StartFailed);
+        let mut failure = self.failure();
+        failure.recovery_failed = recovery.as_ref().is_some_and(Error::is_of_the_data);
+        // The log is older than a failed rewind or clone, and older news.
+        if failure.of_the_server.is_none() {
+            failure.of_the_server = panic_in(&tail).or(recovery.map(|why| why.to_string()));
         }
     }
 
@@ -71,10 +83,10 @@ impl Hands {
         let works = match server.state {
             ServerState::Primary => server.trouble.is_none(),
             ServerState::Standby => server.streaming.is_some(),
-            ServerState::Empty => self.failure().of_a_file.is_none(),
-            ServerState::Down | ServerState::Starting | ServerState::Promoting => false,
+            ServerState::Empty | ServerState::Down | ServerState::Starting | ServerState::Promoting => false,
         };
         let mut failure = self.failure();
+        server.recovery_failed = failure.recovery_failed && server.state == ServerState::Down;
         if works {
             *failure = Failure::default();
         } else if !server.unfit
@@ -101,9 +113,26 @@ fn tail(log: &Path) -> String {
 /// The last PANIC since the last start. Whatever else a server says when it ends, it also says
 /// when it is told to.
 fn panic_in(tail: &str) -> Option<String> {
-    let since = BEGINS.iter().filter_map(|words| tail.rfind(words)).max().map_or(tail, |at| &tail[at..]);
-    let said = since.lines().rev().find_map(|l| l.split_once("PANIC:"))?.1.trim();
+    let said = last_run(tail).lines().rev().find_map(|l| l.split_once("PANIC:"))?.1.trim();
     Some(format!("it ended: {said}"))
+}
+
+/// The error with which the startup process ended in the last run. One that was killed says nothing.
+fn recovery_failure_in(tail: &str) -> Option<String> {
+    let (before, after) = last_run(tail).rsplit_once("startup process (PID ")?;
+    let how = after.lines().next()?;
+    if !how.contains("exit code 1") && !how.contains("signal 6") {
+        return None;
+    }
+    let message = |line| ["PANIC:", "FATAL:"].iter().find_map(|level| str::split_once(line, level));
+    let of_a_session =
+        |said: &&str| ["the database system is", "terminating"].iter().any(|w| said.starts_with(w));
+    let mut messages = before.lines().rev().filter_map(message).map(|(_, said)| said.trim());
+    messages.find(|said| !of_a_session(said)).map(str::to_string)
+}
+
+fn last_run(tail: &str) -> &str {
+    BEGINS.iter().filter_map(|words| tail.rfind(words)).max().map_or(tail, |at| &tail[at..])
 }
 
 #[cfg(test)]
@@ -119,6 +148,20 @@ mod tests {
         let why = "it ended: could not write to file \"pg_wal/xlogtemp.9\": No space left on device";
         assert_eq!(panic_in(LOG).as_deref(), Some(why));
         assert_eq!(panic_in(&format!("{LOG}x [8] LOG:  starting PostgreSQL 15.18\n")), None);
+    }
+
+    #[test]
+    fn recovery_has_failed_only_if_the_startup_process_ended_with_an_error() {
+        let log = |how: &str| {
+            format!(
+                "[9] PANIC:  WAL contains references to invalid pages\n[12] FATAL:  the database system is starting up\n\
+                 [7] LOG:  startup process (PID 9) {how}\n"
+            )
+        };
+        let said = recovery_failure_in(&log("was terminated by signal 6: Aborted"));
+        assert_eq!(said.as_deref(), Some("WAL contains references to invalid pages"));
+        assert_eq!(recovery_failure_in(&log("was terminated by signal 9: Killed")), None);
+        assert_eq!(recovery_failure_in(LOG), None);
     }
 
     #[test]

@@ -4,27 +4,30 @@ use std::path::Path;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use cluster::report::{Progress, ServerReport};
 use tokio::time::timeout;
 
 use crate::command::{ENVIRONMENT, command, run};
 use crate::config::include;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, upstream};
-use crate::control_file::ControlFile;
+use crate::control_file::{ControlFile, DbState};
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::guard::protocol::Start;
 use crate::guard::tree;
 use crate::layout::{NodeDir, TRIGGER_FILE};
-use crate::perform::stream::forget_strays;
+use crate::perform::activity::{Activity, Worker};
 use crate::perform::{Hands, WalEnd};
 use crate::secrets::SUPERUSER_FILE;
 use crate::wal;
 
-/// Longest that a start may take until connections are taken: crash recovery.
-pub const START_LIMIT: Duration = Duration::from_secs(600);
-/// Longest that an orderly stop may take before the tree is killed.
-pub const STOP_LIMIT: Duration = Duration::from_secs(10);
+/// A start fails when recovery has not advanced for this long.
+pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);
+/// A standby that has been idle for this long has replayed all the WAL that it has.
+const RECOVERY_IDLE: Duration = Duration::from_secs(1);
+/// An orderly stop ends in a kill when its checkpoint has not advanced for this long.
+pub const STOP_STALL_LIMIT: Duration = Duration::from_secs(10);
 /// Longest that a shutdown for a switchover waits until all standbys have it: one
 /// that is slow or gone is no reason to stay away.
 pub const SENT_LIMIT: Duration = Duration::from_millis(500);
@@ -119,17 +122,18 @@ impl Hands {
             self.remove_slots_unless_logical()?;
             self.prepare_directory()?;
             let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
-            let cleared = durable::off_loop(move || {
+            let restored = durable::off_loop(move || {
                 wal::partial::restore_or_tell(&pgdata, owner);
-                wal::half_streamed::set_aside(&pgdata)?;
-                forget_strays(&pgdata)
+                Ok(())
             });
-            if let Err(why) = cleared.await {
+            restored.await?;
+            if let Err(why) = self.settle_timelines().await {
                 // A rewound directory's log ends before the point at which it is consistent
                 // until the rest has been streamed; the server itself judges what is there.
                 tracing::info!(%why, "the end of the log can't be told before this start");
             }
             self.forget_still();
+            self.remember(&ServerReport::default());
             let port = self.config().port;
             tree::remove_stale_socket(&self.site.dir.pgdata(), self.site.dir.sockets(), port);
             let pgdata = self.site.dir.pgdata().display().to_string();
@@ -154,21 +158,34 @@ impl Hands {
         }
     }
 
+    /// Waits until the server accepts connections, or has replayed all of its WAL without doing so.
+    /// A standby accepts none until it has a complete snapshot of the primary's transactions, which
+    /// may take WAL from the next primary, or its own promotion.
     async fn wait_ready(&self) -> Result<()> {
-        let began = Instant::now();
+        let pgdata = self.site.dir.pgdata();
+        let (began, mut startup) = (Instant::now(), Activity::of(Worker::Startup));
         loop {
             match self.sql().await {
-                Ok(_) => return Ok(()),
-                Err(Error::NotReady(_) | Error::Unreachable(_) | Error::Hung { .. }) => {}
-                Err(other) => return Err(other),
+                // A server that refuses our login is running.
+                Ok(_) | Err(Error::Sql { .. }) if self.says_it_runs() => return Ok(()),
+                Ok(_) | Err(_) => {}
             }
             if self.site.guard.status().await?.postmaster.is_none() {
                 return Err(self.start_failure());
             }
-            if began.elapsed() > START_LIMIT {
-                return Err(Error::StartFailed(format!("it takes no connections after {START_LIMIT:?}")));
+            let idle = startup.idle_time(&pgdata);
+            let follows = |control: ControlFile| {
+                control.state == DbState::InArchiveRecovery
+                    && startup.segment_start(control.segment_bytes).is_some()
+            };
+            if idle >= RECOVERY_IDLE && ControlFile::read(&pgdata).is_ok_and(follows) {
+                return Ok(());
             }
-            tokio::time::sleep(LOOK * 3).await;
+            if idle >= START_STALL_LIMIT {
+                return Err(Error::Hung { what: "advance in its recovery", limit: START_STALL_LIMIT });
+            }
+            // Each refused login forks a backend and writes a line to the server's log.
+            tokio::time::sleep((began.elapsed() / 20).clamp(LOOK * 3, LOOK * 50)).await;
         }
     }
 
@@ -206,7 +223,7 @@ impl Hands {
         Err(Error::Guard { deed: "kill the server", why })
     }
 
-    /// Stops the server in order, or kills it when that takes too long.
+    /// Stops the server in order, or kills it when its shutdown stops advancing.
     ///
     /// # Errors
     /// `Guard`, `File`.
@@ -214,8 +231,10 @@ impl Hands {
         if self.site.guard.status().await?.postmaster.is_some() {
             // One that ended meanwhile needs no signal.
             let _ = self.site.guard.signal(SIGINT).await;
-            let began = Instant::now();
-            while began.elapsed() < STOP_LIMIT && self.site.guard.status().await?.postmaster.is_some() {
+            let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+            while checkpointer.idle_time(&pgdata) < STOP_STALL_LIMIT
+                && self.site.guard.status().await?.postmaster.is_some()
+            {
                 tokio::time::sleep(LOOK).await;
             }
         }
@@ -227,12 +246,12 @@ impl Hands {
     ///
     /// # Errors
     /// `Guard`, `File`.
-    pub async fn stop_that(&self, pid: u32) -> Result<()> {
+    pub async fn stop_that(&self, pid: u32, tell: impl Fn(Progress)) -> Result<()> {
         let runs = self.site.guard.status().await?.postmaster;
         if runs.is_none_or(|p| p.unsigned_abs() != pid) {
             return Ok(());
         }
-        if let Err(why) = self.prepare().await {
+        if let Err(why) = self.prepare(tell).await {
             tracing::info!(%why, "it is stopped without a checkpoint before");
         }
         let uncopied: Vec<_> = self.uncopied().values().flatten().cloned().collect();
@@ -245,17 +264,16 @@ impl Hands {
 
     /// P1 of a switchover: a fast shutdown, watched by the control file and not
     /// by the postmaster's end, which waits for archiver and logger too. `None`
-    /// when it took too long and the tree was killed.
+    /// when the shutdown checkpoint did not advance for `stall_limit` and the tree was killed.
     ///
     /// # Errors
     /// `Guard`, `File`.
-    pub async fn shut_down_for_handover(&self, limit: Duration) -> Result<Option<WalEnd>> {
+    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalEnd>> {
         self.site.guard.signal(SIGINT).await?;
-        let began = Instant::now();
+        let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
         let mut clean = None;
-        while clean.is_none() && began.elapsed() < limit {
+        while clean.is_none() && checkpointer.idle_time(&pgdata) < stall_limit {
             tokio::time::sleep(LOOK).await;
-            let pgdata = self.site.dir.pgdata();
             // A control file that is being rewritten is looked at again.
             clean = wal::clean_shutdown(&pgdata).ok().flatten();
         }

@@ -3,6 +3,7 @@
 //! `Hands` is what an agent acts with. Every deed may be repeated, and one that
 //! was broken off leaves a state from which the next can go on.
 
+mod activity;
 mod configure;
 mod failover_slots;
 mod failure;
@@ -10,6 +11,7 @@ mod in_force;
 mod judge;
 mod life;
 mod limits;
+mod log_end;
 mod opening;
 mod pacing;
 mod passwords;
@@ -17,6 +19,8 @@ mod pending;
 mod probe;
 mod promotion;
 mod rebuild;
+mod repair;
+mod replay;
 mod replica;
 mod replies;
 mod rule;
@@ -24,6 +28,7 @@ mod slot_copies;
 mod slots;
 mod stream;
 mod trial;
+mod unobserved;
 pub mod vitals;
 
 use std::path::PathBuf;
@@ -31,7 +36,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cluster::{Lineage, Lsn, MemberId};
+use cluster::MemberId;
 
 use crate::config::{ServerConfig, Transport};
 use crate::error::{Error, Result};
@@ -45,6 +50,7 @@ use crate::programs::Programs;
 use crate::sql::Sql;
 
 pub use judge::{Judgement, Waits};
+pub use log_end::WalEnd;
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
@@ -79,6 +85,14 @@ pub struct Hands {
     access: Mutex<Option<Access>>,
     /// End of the WAL of a server that is down; read once.
     still: Mutex<Option<WalEnd>>,
+    /// Where the next scan of the WAL resumes.
+    scans: log_end::Scans,
+    /// Progress of a server that replays its own WAL or shuts down.
+    recovery: Mutex<Option<replay::Recovery>>,
+    /// What is known of a server that can no longer be queried.
+    last_seen: Mutex<unobserved::LastSeen>,
+    /// The fingerprint of our roles as they were last written.
+    roles_written: Mutex<Option<String>>,
     /// Why the server or a deed failed last; nothing once the server works again.
     failure: Mutex<failure::Failure>,
     /// The server may not have been told yet that settings of ours were put right on disk.
@@ -117,19 +131,6 @@ pub struct Hands {
     installed: Installed,
 }
 
-/// Where our log ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalEnd {
-    /// Our past.
-    pub lineage: Lineage,
-    /// Start of the last whole record, which says whose it is (C-1).
-    pub last_start: Lsn,
-    /// Its end.
-    pub end: Lsn,
-    /// How far it is replayed.
-    pub replay: Lsn,
-}
-
 impl Hands {
     /// Hands on the server of `site`.
     #[must_use]
@@ -140,6 +141,10 @@ impl Hands {
             me: Mutex::default(),
             access: Mutex::default(),
             still: Mutex::default(),
+            scans: log_end::Scans::default(),
+            recovery: Mutex::default(),
+            last_seen: Mutex::default(),
+            roles_written: Mutex::default(),
             failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),
             in_force: Mutex::default(),

@@ -1,21 +1,28 @@
 //! C5: from a standby with a past to a primary on the reserved timeline.
+//!
+//! SQL is used where the server accepts a login, but a promotion never depends on it. A standby
+//! refuses or blocks every login while it lacks a snapshot of the failed primary's transactions or
+//! holds that primary's lock on a catalog, and only the promotion ends either condition.
 
 use std::time::{Duration, Instant};
 
-use cluster::{Lineage, Lsn, Rule, Timeline};
+use cluster::{Lsn, Rule, Timeline};
 
-use crate::config::upstream;
+use crate::config::{include, upstream};
+use crate::control_file::{ControlFile, DbState};
 use crate::error::{Error, Result};
-use crate::history::{self, Growth};
-use crate::perform::Hands;
+use crate::perform::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
+use crate::perform::replay::PROGRESS_EXPIRES;
+use crate::perform::{Hands, WalEnd};
 use crate::sql::{Sql, read, text};
 use crate::wal::{between, partial};
+use crate::{history, timelines};
 
-/// Longest that replaying what is there may take.
-pub const REPLAY_LIMIT: Duration = Duration::from_secs(300);
-/// Longest that PostgreSQL may take to leave recovery once asked.
-pub const PROMOTE_LIMIT: Duration = Duration::from_secs(30);
+/// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
+pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
+/// A standby that has reached its last WAL segment gets this long to accept a login.
+const LOGIN_GRACE: Duration = Duration::from_millis(300);
 /// Longest that a reload may take to be seen by new connections.
 pub const RELOAD_LIMIT: Duration = Duration::from_secs(5);
 /// One that is not seen after so long may be overridden; mostly it takes milliseconds.
@@ -44,31 +51,20 @@ impl Hands {
         F: FnOnce(u64) -> W,
         W: Future<Output = Result<()>>,
     {
-        let (base, switch) = self.replay_on_our_timeline().await?;
-        let sql = self.sql().await?;
-        let next_xid = if self.site.programs.differences.xid8 {
-            "SELECT pg_snapshot_xmax(pg_current_snapshot())"
-        } else {
-            "SELECT txid_snapshot_xmax(txid_current_snapshot())"
-        };
-        let xid = sql.value("tell its next transaction id", next_xid).await?;
+        let log = self.log_to_promote().await?;
+        let sql = self.replay_everything(log.end).await?;
         let way = self.way_of_promotion().await?;
         let pg_wal = self.site.dir.pgdata().join("pg_wal");
-        let parent = base.timeline;
-        let parent_text = history::read(&pg_wal, parent)?;
-        let placeholder =
-            history::lay_placeholders(&pg_wal, parent, switch, order.timeline, self.site.run_as);
-        let placeholder = placeholder?;
-        self.put_in_force(&order.rule).await?;
-        if let Err(why) = validate(xid.parse().unwrap_or(0)).await {
-            history::remove_placeholders(&pg_wal)?;
+        timelines::complete(&pg_wal, &log.lineage, order.timeline, self.site.run_as)?;
+        let sql = self.offer_rule(sql, &order.rule).await?;
+        if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
+            timelines::remove_dangling(&pg_wal)?;
             self.write_names(&self.site.dir, None)?;
             return Err(why);
         }
-        self.ask_for_promotion(way, &sql).await?;
-        self.wait_promoted(&sql).await?;
-        let growth = Growth { parent, parent_text: parent_text.as_deref(), switch, placeholder };
-        let verified = self.verify(&sql, order.timeline, &growth).await;
+        self.ask_for_promotion(way, sql.as_ref()).await?;
+        self.wait_promoted(sql).await?;
+        let verified = self.verify(order.timeline, &log);
         match &verified {
             Ok(()) => self.fill_between(order.timeline),
             Err(_) => self.kill_tree().await?,
@@ -96,47 +92,106 @@ impl Hands {
         });
     }
 
-    /// Replays everything, on a server that has seen no timeline beyond the log's own: one
+    /// The end of the log, on a server that has seen no timeline beyond the log's own: one
     /// that has fetched the history of a leader that it never got a record of may follow
-    /// that already, and would be promoted from there. Such a one is started afresh.
-    async fn replay_on_our_timeline(&self) -> Result<(Lineage, Lsn)> {
-        let found = self.replay_everything().await?;
-        if !history::has_strays(&self.site.dir.pgdata().join("pg_wal"), found.0.timeline)? {
-            return Ok(found);
+    /// that already, and would be promoted from there. Such a one is restarted.
+    async fn log_to_promote(&self) -> Result<WalEnd> {
+        let log = self.wal_end().await?;
+        if !timelines::has_strays(&self.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
+            return Ok(log);
         }
-        tracing::warn!(timeline = %found.0.timeline, "the server knows of newer timelines that came to nothing");
+        tracing::warn!(timeline = %log.lineage.timeline, "restarting a server that knows of abandoned timelines");
         self.kill_tree().await?;
         self.start_cut().await?;
-        self.replay_everything().await
+        self.wal_end().await
     }
 
-    /// Waits until everything received is replayed; returns the past that was
-    /// replayed and where it ends.
-    async fn replay_everything(&self) -> Result<(Lineage, Lsn)> {
-        let scanned = self.wal_end().await?;
-        let needed = scanned.end;
-        let began = Instant::now();
-        let sql = self.sql().await?;
+    /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
+    /// that it got there. Otherwise the promotion itself replays whatever is left.
+    async fn replay_everything(&self, needed: Lsn) -> Result<Option<Sql>> {
+        let pgdata = self.site.dir.pgdata();
+        let segment_bytes = ControlFile::read(&pgdata)?.segment_bytes;
+        let (mut startup, mut kept, mut replayed) = (Activity::of(Worker::Startup), None, Lsn::ZERO);
         loop {
-            let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, pg_is_wal_replay_paused() AS paused";
-            let rows = sql.rows("tell how far it has replayed", query).await?;
-            let row = rows.first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
-            if text(row, "standby") != Some("t") {
-                return Err(Error::NotInRecovery);
-            }
-            if text(row, "paused") == Some("t") {
-                sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;
-            }
-            // A directory fresh from initdb has replayed nothing, and has nothing to.
-            let replayed: Lsn = read(row, "lsn").unwrap_or(needed);
-            if replayed >= needed {
-                return Ok((scanned.lineage, replayed));
-            }
-            if began.elapsed() > REPLAY_LIMIT {
-                return Err(Error::ReplayBehind { replayed, needed, limit: REPLAY_LIMIT });
+            let position = self.resume_and_tell_replay(&mut kept).await;
+            let idle = startup.idle_time(&pgdata);
+            match position {
+                // A directory fresh from initdb has replayed nothing, and has nothing to.
+                Ok(position) if position.is_none_or(|at| at >= needed) => return Ok(kept),
+                Ok(Some(at)) if at > replayed => {
+                    replayed = at;
+                    startup.note_progress();
+                }
+                Ok(_) if idle >= PROMOTE_STALL_LIMIT => {
+                    return Err(Error::ReplayBehind { replayed, needed, limit: PROMOTE_STALL_LIMIT });
+                }
+                Ok(_) => {}
+                Err(Error::NotInRecovery) => return Err(Error::NotInRecovery),
+                Err(why) => {
+                    self.check_running().await?;
+                    let reached = startup.segment_start(segment_bytes).unwrap_or(0);
+                    let at_end = reached + u64::from(segment_bytes) >= needed.0;
+                    if idle >= if at_end { LOGIN_GRACE } else { PROGRESS_EXPIRES } {
+                        tracing::warn!(%why, "the server accepts no login and is promoted without one");
+                        return Ok(None);
+                    }
+                    tokio::time::sleep(LOOK * 10).await;
+                }
             }
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// The replay position. `kept` holds a connection afterwards only if it worked.
+    async fn resume_and_tell_replay(&self, kept: &mut Option<Sql>) -> Result<Option<Lsn>> {
+        let sql = match kept.take() {
+            Some(sql) => sql,
+            None => self.sql().await?,
+        };
+        let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, \
+            CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused";
+        let rows = sql.rows("tell how far it has replayed", query).await?;
+        let row = rows.first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        if text(row, "standby") != Some("t") {
+            return Err(Error::NotInRecovery);
+        }
+        if text(row, "paused") == Some("t") {
+            sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;
+        }
+        *kept = Some(sql);
+        Ok(read(row, "lsn"))
+    }
+
+    /// The first transaction id of the new timeline; 0 if it cannot be asked for (C-17).
+    async fn next_xid(&self, sql: Option<&Sql>) -> u64 {
+        let query = if self.site.programs.differences.xid8 {
+            "SELECT pg_snapshot_xmax(pg_current_snapshot())"
+        } else {
+            "SELECT txid_snapshot_xmax(txid_current_snapshot())"
+        };
+        let Some(sql) = sql else { return 0 };
+        let xid = sql.value("tell its next transaction id", query).await;
+        xid.ok().and_then(|xid| xid.parse().ok()).unwrap_or(0)
+    }
+
+    /// Puts the opening rule in force, or only has it loaded where no login can confirm it. That is
+    /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
+    async fn offer_rule(&self, sql: Option<Sql>, rule: &Rule) -> Result<Option<Sql>> {
+        if sql.is_some() {
+            match self.put_in_force(rule).await {
+                Err(Error::Sql { .. } | Error::Hung { .. }) => {}
+                confirmed => return confirmed.map(|()| sql),
+            }
+        }
+        include::strip_overrides(&self.site.dir, self.site.run_as)?;
+        self.write_names(&self.site.dir, Some(rule))?;
+        self.site.guard.signal(SIGHUP).await?;
+        self.note_in_force(rule);
+        Ok(sql)
+    }
+
+    async fn check_running(&self) -> Result<()> {
+        self.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.start_failure())
     }
 
     /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
@@ -167,28 +222,52 @@ impl Hands {
         Ok(())
     }
 
-    async fn wait_promoted(&self, sql: &Sql) -> Result<()> {
-        let began = Instant::now();
-        while sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await? != "f" {
-            if began.elapsed() > PROMOTE_LIMIT {
-                return Err(Error::PromotionLate(PROMOTE_LIMIT));
+    /// Waits for as long as the end of recovery advances, which may include replay and a checkpoint.
+    async fn wait_promoted(&self, mut sql: Option<Sql>) -> Result<()> {
+        let pgdata = self.site.dir.pgdata();
+        let mut workers = [Worker::Startup, Worker::Checkpointer].map(Activity::of);
+        while !self.has_left_recovery(&mut sql).await? {
+            if workers.iter_mut().map(|worker| worker.idle_time(&pgdata)).min() > Some(PROMOTE_STALL_LIMIT) {
+                return Err(Error::PromotionLate(PROMOTE_STALL_LIMIT));
             }
             tokio::time::sleep(LOOK / 2).await;
         }
         Ok(())
     }
 
+    async fn has_left_recovery(&self, kept: &mut Option<Sql>) -> Result<bool> {
+        if kept.is_none() {
+            self.check_running().await?;
+            if ControlFile::read(&self.site.dir.pgdata())?.state != DbState::InProduction {
+                return Ok(false);
+            }
+        }
+        let sql = match kept.take() {
+            Some(sql) => sql,
+            None => match self.sql().await {
+                Ok(sql) => sql,
+                // The postmaster admits clients only once the startup process has exited.
+                Err(why) => return Ok(!matches!(why, Error::NotReady(_))),
+            },
+        };
+        let Ok(recovers) = sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await else {
+            return Ok(false);
+        };
+        *kept = Some(sql);
+        Ok(recovers == "f")
+    }
+
     /// C6: the timeline is the reserved one and its history says what it must.
-    async fn verify(&self, sql: &Sql, expected: Timeline, growth: &Growth<'_>) -> Result<()> {
-        let file = sql.value("name its WAL file", "SELECT pg_walfile_name(pg_current_wal_lsn())").await?;
-        let found = file.get(..8).and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
+    fn verify(&self, expected: Timeline, log: &WalEnd) -> Result<()> {
+        let pgdata = self.site.dir.pgdata();
+        // The end-of-recovery record sets the second; the first checkpoint moves it to the first.
+        let control = ControlFile::read(&pgdata)?;
+        let found = control.timeline.max(control.min_recovery_timeline);
         if found != expected {
             return Err(Error::WrongTimeline { found, expected });
         }
-        let pg_wal = self.site.dir.pgdata().join("pg_wal");
-        let text = history::read(&pg_wal, expected)?;
-        let text = text.ok_or(Error::WrongHistory(expected))?;
-        growth.verify(expected, &text).map(|_| ()).map_err(|why| {
+        let text = history::read(&pgdata.join("pg_wal"), expected)?.ok_or(Error::WrongHistory(expected))?;
+        history::verify(expected, &text, &log.lineage, log.end).map_err(|why| {
             tracing::error!(%why, "the history file is not what the election reserved");
             Error::WrongHistory(expected)
         })

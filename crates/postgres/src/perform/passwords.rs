@@ -78,7 +78,8 @@ impl Hands {
         };
         let all = off_loop(made).await?;
         sql.rows("log no statement", "SET log_statement = 'none'").await?;
-        sql.rows("make Tanist's roles", &all.join(";\n")).await.map(drop)
+        sql.rows("make Tanist's roles", &all.join(";\n")).await?;
+        self.note_roles(sql).await
     }
 
     /// Whose the superuser's password is.

@@ -26,7 +26,7 @@ pub struct Probe {
     pub server: ServerReport,
     /// While it is primary.
     pub leading: Option<Leading>,
-    /// The postmaster lives and answers nobody.
+    /// The postmaster is stopped, or neither accepts connections nor writes WAL.
     pub hung: bool,
     /// Milliseconds since the walreceiver last heard its leader.
     pub wal_silent_ms: Option<u64>,
@@ -68,6 +68,7 @@ impl Hands {
     /// Looks at the server; never fails, for not to be reached is a finding too.
     pub async fn probe(&self) -> Probe {
         let mut probe = self.look().await;
+        self.note_work(&mut probe.server);
         self.recall_failure(&mut probe.server);
         probe.server.installed = self.installed.version(&self.site.programs).await;
         probe
@@ -88,36 +89,27 @@ impl Hands {
         };
         let Some(pid) = postmaster else { return self.probe_still().await };
         let mut kept = self.probing.lock().await;
-        let asked = self.ask(&mut kept).await;
-        if asked.is_err() {
+        let was_connected = kept.is_some();
+        let mut asked = self.ask(&mut kept).await;
+        if was_connected && asked.as_ref().is_err_and(is_disconnect) {
+            // Only a new login tells a terminated session from a server that is going down.
             *kept = None;
+            asked = self.ask(&mut kept).await;
         }
         self.answered.store(if asked.is_ok() { pid } else { 0 }, Ordering::Relaxed);
-        drop(kept);
-        let pid_number = pid.unsigned_abs();
         match asked {
             Ok(mut probe) => {
-                probe.server.postmaster_pid = pid_number;
+                probe.server.postmaster_pid = pid.unsigned_abs();
                 probe.hung = !sleeps && tree::state_of(pid) == Some('T');
+                self.remember(&probe.server);
                 probe
             }
-            // It starts: no trouble, unless it failed before.
-            Err(Error::NotReady(_)) => trouble(ServerState::Starting, pid_number, String::new()),
-            Err(Error::Unreachable(_)) if tree::state_of(pid) != Some('T') => {
-                trouble(ServerState::Starting, pid_number, String::new())
+            Err(why) => {
+                // A connection that still works is kept: the next one may find no free slot.
+                kept.take_if(|_| matches!(why, Error::Hung { .. } | Error::Unreachable(_)));
+                self.probe_without_sql(pid, &why).await
             }
-            Err(why) => Probe { hung: true, ..self.unanswered(pid_number, &why) },
         }
-    }
-
-    /// It lives and does not answer: what it was is all we know.
-    fn unanswered(&self, pid: u32, why: &Error) -> Probe {
-        let lineage = self.newest_lineage(Timeline(0)).unwrap_or_default();
-        let promoted = upstream::is_promoted(&self.site.dir, self.site.programs.differences);
-        let state = if promoted { ServerState::Primary } else { ServerState::Standby };
-        let mut probe = trouble(state, pid, why.to_string());
-        probe.server.lineage = lineage;
-        probe
     }
 
     async fn ask(&self, kept: &mut Option<Sql>) -> Result<Probe> {
@@ -227,7 +219,7 @@ impl Hands {
         Ok(Probe { server, leading: Some(leading), ..Probe::default() })
     }
 
-    fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
+    pub(super) fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
         let pg_wal = self.site.dir.pgdata().join("pg_wal");
         let timeline = if timeline == Timeline(0) {
             ControlFile::read(&self.site.dir.pgdata())
@@ -252,8 +244,7 @@ impl Hands {
         probe.server.unfit = unfit.is_some();
         probe.server.sysid = control.map_or(0, |c| c.sysid);
         if let Some(end) = end {
-            (probe.server.lineage, probe.server.end, probe.server.replay) =
-                (end.lineage, end.end, end.replay);
+            (probe.server.lineage, probe.server.end, probe.server.replay) = (end.lineage, end.end, end.end);
         }
         probe
     }
@@ -274,6 +265,12 @@ impl Hands {
     pub fn lineage(&self) -> Lineage {
         self.newest_lineage(Timeline(0)).unwrap_or_default()
     }
+}
+
+/// SQLSTATE class 57P: the server ended the session.
+fn is_disconnect(why: &Error) -> bool {
+    matches!(why, Error::Unreachable(_))
+        || matches!(why, Error::Sql { sqlstate, .. } if sqlstate.starts_with("57P"))
 }
 
 fn is_impostor(row: &SimpleQueryRow) -> bool {

@@ -13,7 +13,7 @@ use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::TRIGGER_FILE;
 use crate::perform::Hands;
-use crate::perform::opening::PROMOTE_LIMIT;
+use crate::perform::opening::PROMOTE_STALL_LIMIT;
 use crate::programs::Programs;
 use crate::sql::Sql;
 
@@ -63,20 +63,25 @@ impl Hands {
         Ok(way)
     }
 
-    /// Tells the server to leave recovery.
-    pub(super) async fn ask_for_promotion(&self, way: Way, sql: &Sql) -> Result<()> {
+    /// Tells the server to leave recovery. Without a connection, or where the function fails, it is
+    /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
+    pub(super) async fn ask_for_promotion(&self, way: Way, sql: Option<&Sql>) -> Result<()> {
         let (dir, owner) = (&self.site.dir, self.site.run_as);
         tracing::info!(?way, "the server is promoted");
+        let Some(sql) = sql else { return self.signal_promotion().await };
         match way {
-            Way::Function => sql.rows("be promoted", "SELECT pg_promote(false)").await.map(drop),
+            Way::Function => match sql.rows("be promoted", "SELECT pg_promote(false)").await {
+                Ok(_) => Ok(()),
+                Err(_) => self.signal_promotion().await,
+            },
             Way::PgCtl => {
                 let pgdata = format!("--pgdata={}", dir.pgdata().display());
                 let args = ["promote".to_string(), "--no-wait".to_string(), pgdata];
                 let asking =
                     run("pg_ctl", command(&self.site.programs.path("pg_ctl"), &args, owner, dir.dir()));
-                timeout(PROMOTE_LIMIT, asking)
+                timeout(PROMOTE_STALL_LIMIT, asking)
                     .await
-                    .map_err(|_| Error::PromotionLate(PROMOTE_LIMIT))?
+                    .map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?
                     .map(drop)
             }
             Way::TriggerFile => {
@@ -85,5 +90,10 @@ impl Hands {
                 self.site.guard.signal(Signal::SIGHUP as i32).await
             }
         }
+    }
+
+    async fn signal_promotion(&self) -> Result<()> {
+        durable::replace(&self.site.dir.pgdata().join("promote"), b"", self.site.run_as)?;
+        self.site.guard.signal(Signal::SIGUSR1 as i32).await
     }
 }

@@ -107,6 +107,7 @@ impl Hands {
     /// A rebuilt directory has the leader's files: ours again, its slots gone.
     fn after_rebuild(&self, pgdata: &Path) -> Result<u64> {
         self.forget_still();
+        self.forget_scans();
         if let Ok(slots) = fs::read_dir(pgdata.join("pg_replslot")) {
             for slot in slots.flatten() {
                 remove_tree(&slot.path())?;

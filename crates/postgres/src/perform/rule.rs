@@ -2,21 +2,27 @@
 //! positions of walsenders, never by the return of a statement (C-7, C-9, (i)).
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
+use cluster::report::Progress;
 use cluster::{Lsn, MemberId, Rule};
+use tokio::time::timeout;
 
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::perform::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
+use crate::perform::{Hands, replay};
 use crate::sql::{Sql, read, text};
 
 /// A walsender that lags behind a rule change for longer is ended.
 pub const LAGGING_LIMIT: Duration = Duration::from_secs(2);
 /// Longest that a rule change may take to be proven before it is judged again.
 pub const CHANGE_LIMIT: Duration = Duration::from_secs(15);
-/// Longest that a checkpoint may take.
-pub const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
+/// A checkpoint is given up when the checkpointer has not advanced for this long.
+pub const CHECKPOINT_STALL_LIMIT: Duration = Duration::from_secs(60);
+/// Between two reports of a checkpoint's progress.
+const CHECKPOINT_LOOK: Duration = Duration::from_millis(500);
 
 struct Sender {
     pid: u32,
@@ -79,16 +85,37 @@ impl Hands {
     /// `Sql` and its kin.
     pub async fn checkpoint(&self) -> Result<()> {
         let sql = self.sql().await?;
-        sql.rows_within("checkpoint", "CHECKPOINT", CHECKPOINT_LIMIT).await.map(|_| ())
+        self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
     }
 
     /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
     ///
     /// # Errors
     /// `Sql` and its kin.
-    pub async fn prepare(&self) -> Result<()> {
-        self.checkpoint().await?;
-        self.checkpoint().await
+    pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
+        let sql = self.sql().await?;
+        let twice = async {
+            sql.run("checkpoint", "CHECKPOINT").await?;
+            sql.run("checkpoint", "CHECKPOINT").await
+        };
+        self.await_checkpointer(twice, tell).await
+    }
+
+    /// Waits for a statement that waits for a checkpoint, for as long as the checkpointer advances.
+    pub(super) async fn await_checkpointer(
+        &self,
+        statement: impl Future<Output = Result<()>>,
+        tell: impl Fn(Progress),
+    ) -> Result<()> {
+        let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+        let mut statement = pin!(statement);
+        while checkpointer.idle_time(&pgdata) < CHECKPOINT_STALL_LIMIT {
+            match timeout(CHECKPOINT_LOOK, &mut statement).await {
+                Ok(done) => return done,
+                Err(_) => tell(replay::writing("checkpoint", &checkpointer)),
+            }
+        }
+        Err(Error::Hung { what: "advance in its checkpoint", limit: CHECKPOINT_STALL_LIMIT })
     }
 }
 

@@ -10,13 +10,13 @@ use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::guard::tree;
-use crate::history;
 use crate::layout::term_of_passfile;
+use crate::os_user::RunAs;
 use crate::perform::life::LOOK;
-use crate::perform::{Hands, WalEnd, split_address};
+use crate::perform::{Hands, split_address};
 use crate::roles::REPLICATION;
 use crate::salvage::Stage;
-use crate::sql::read;
+use crate::timelines;
 use crate::wal::{self, ScanStart};
 
 /// Longest that a cut ack path may take to be gone.
@@ -88,10 +88,7 @@ impl Hands {
 
     /// Processes of our server with that word in their title.
     pub(super) fn titled(&self, word: &str) -> Vec<i32> {
-        let title = |pid: &i32| {
-            let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&line).contains(word)
-        };
+        let title = |pid: &i32| super::activity::title(*pid).is_some_and(|title| title.contains(word));
         tree::pids(&self.site.dir.pgdata()).into_iter().filter(title).collect()
     }
 
@@ -173,11 +170,11 @@ impl Hands {
     }
 
     async fn leads_behind_a_hole(&self) -> bool {
-        let replayed = self.replayed().await.ok();
-        let pgdata = self.site.dir.pgdata();
+        let replayed = self.replayed_at_least().await;
+        let (pgdata, from) = (self.site.dir.pgdata(), self.scan_start(replayed));
         let looked = durable::off_loop(move || {
-            let from = replayed.map_or(ScanStart::Redo, ScanStart::Replayed);
-            Ok(wal::unfinished::leads_behind_a_hole(&pgdata, from)?)
+            let look = |from| wal::unfinished::leads_behind_a_hole(&pgdata, from);
+            Ok(look(from).or_else(|_| look(ScanStart::Redo))?)
         });
         looked.await.unwrap_or_else(|why| {
             // A rewound directory, say, ends before the point at which it is consistent.
@@ -199,8 +196,8 @@ impl Hands {
     }
 
     /// Stops the server for a new leader that it can't come to, and cuts off what it
-    /// would wait for: the record that its old leader never finished, and timelines
-    /// of which it has no record.
+    /// would wait for: the record that its old leader never finished. The next start forgets
+    /// the timelines of which it has no record.
     ///
     /// # Errors
     /// `Guard`, `File`.
@@ -214,9 +211,7 @@ impl Hands {
             if tree::is_alive(&pgdata) {
                 return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
             }
-            let cut = wal::unfinished::cut_off(&pgdata, &keep)?;
-            forget_strays(&pgdata)?;
-            Ok(cut)
+            Ok(wal::unfinished::cut_off(&pgdata, &keep)?)
         });
         match cut.await {
             Ok(true) => tracing::warn!("what followed the last whole record was cut off"),
@@ -244,53 +239,31 @@ impl Hands {
         put
     }
 
-    /// Where our log ends, on disk when this returns. Works with the server
-    /// down, and with it running while nothing is received.
-    ///
-    /// # Errors
-    /// What the scan says: the server then has no position.
-    pub async fn wal_end(&self) -> Result<WalEnd> {
-        let running = self.site.guard.status().await?.postmaster.is_some();
-        let replayed = if running { self.replayed().await.ok() } else { None };
-        self.wal_end_from(replayed).await
-    }
-
-    /// As `wal_end`, of a server that has replayed so far.
-    pub(super) async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalEnd> {
-        let pgdata = self.site.dir.pgdata();
-        let found = durable::off_loop(move || {
-            let from = replayed.map_or(ScanStart::Redo, ScanStart::Replayed);
-            let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo));
-            let found = found?;
-            found.sync(&pgdata)?;
-            Ok(found)
-        });
-        let found = found.await?;
-        let replay = replayed.unwrap_or(found.end);
-        Ok(WalEnd { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
-    }
-
-    pub(super) async fn replayed(&self) -> Result<Lsn> {
-        let sql = self.sql().await?;
-        let rows = sql.rows("tell how far it has replayed", "SELECT pg_last_wal_replay_lsn() AS lsn").await?;
-        let lsn = rows.first().and_then(|r| read(r, "lsn"));
-        lsn.ok_or_else(|| Error::BadAnswer("it has replayed nothing".to_string()))
+    /// Prepares `pg_wal` for a start: PostgreSQL must find exactly the timeline on which the log
+    /// ends to be the latest. The server must be down.
+    pub(super) async fn settle_timelines(&self) -> Result<()> {
+        let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
+        let scan = self.wal_end_from(None).await;
+        durable::off_loop(move || {
+            let pg_wal = pgdata.join("pg_wal");
+            let settled = scan.and_then(|scan| keep_only(&pgdata, &scan.lineage, owner));
+            timelines::remove_dangling(&pg_wal)?;
+            settled
+        })
+        .await
     }
 }
 
-/// Removes the histories of timelines of which the log has no record. The server must be
-/// down.
-pub(super) fn forget_strays(pgdata: &Path) -> Result<()> {
+/// Completes the histories of `lineage`, and removes those of newer timelines.
+fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
     let (control, pg_wal) = (ControlFile::read(pgdata)?, pgdata.join("pg_wal"));
-    let known = control.timeline.max(control.min_recovery_timeline);
-    // Nearly always: then the log need not be read, which may take long.
-    if !history::has_strays(&pg_wal, known)? {
+    timelines::complete(&pg_wal, lineage, lineage.timeline, owner)?;
+    if !timelines::has_strays(&pg_wal, lineage.timeline)? {
         return Ok(());
     }
-    let owner = wal::scan_end(pgdata, ScanStart::Redo)?.lineage.timeline;
-    let strays = history::forget_newer(&pg_wal, owner.max(known))?;
-    if strays > 0 {
-        tracing::warn!(strays, "histories of timelines that came to nothing were removed");
-    }
+    wal::half_streamed::set_aside(pgdata)?;
+    let newest = lineage.timeline.max(control.timeline).max(control.min_recovery_timeline);
+    let removed = timelines::forget_newer(&pg_wal, newest)?;
+    tracing::warn!(removed, "removed the history files of timelines of which the WAL has no record");
     Ok(())
 }

@@ -1,8 +1,8 @@
-//! The switch segment of timelines that came to nothing.
+//! The switch segment of earlier timelines.
 //!
 //! A walsender that sends an older timeline reads the segment in which it ends from
-//! the *next* timeline's file (`WalSndSegmentOpen` in walsender.c). Between two of
-//! ours lies a placeholder (protocol (k)), which never had a file: a standby that is
+//! the *next* timeline's file (`WalSndSegmentOpen` in walsender.c). A clone lacks that file, and
+//! a past made by the first release leads through placeholders, which never had one: a standby that is
 //! behind by one record would ask for it without end ("requested WAL segment ... has
 //! already been removed"). So each gets the bytes that it shares with its parent.
 

@@ -4,9 +4,9 @@
 
 use std::fs;
 
-use cluster::{Lsn, Timeline};
+use cluster::{Lineage, Lsn, Timeline};
 use postgres::wal::{ScanStart, between, scan_end};
-use postgres::{RunAs, history};
+use postgres::{RunAs, history, timelines};
 
 use crate::real::{Server, wait_until};
 use crate::stage::process::{self, Frozen};
@@ -108,7 +108,8 @@ fn one_that_is_behind_follows_past_a_placeholder_once_that_has_the_segment() {
     primary.crash();
     detach(&leader);
     let (pg_wal, owner) = (leader.pgdata.join("pg_wal"), RunAs::for_server().unwrap());
-    history::lay_placeholders(&pg_wal, Timeline(1), leader.replayed(), Timeline(3), owner).unwrap();
+    let through = history::extend(None, Timeline(1), leader.replayed(), "reserved");
+    history::install(&pg_wal, Timeline(2), &through, owner).unwrap();
     wait_until("it to see it", || leader.log().contains("new target timeline is 2"));
     leader.promote();
     assert!(has_history(&leader, 3) && !has_history(&leader, 4));
@@ -119,6 +120,30 @@ fn one_that_is_behind_follows_past_a_placeholder_once_that_has_the_segment() {
     wait_until_caught_up(&leader, &behind);
     assert_eq!(Session::open(&behind).sql("select count(*) from t where v = 'beyond'"), "1");
     assert_eq!(between::fill(&leader.pgdata, Timeline(3), owner).unwrap(), 0, "once is enough");
+}
+
+/// (k): a history without ancestors uses up its number, and no server ever switches to it.
+#[test]
+fn a_placeholder_without_ancestors_is_skipped_and_never_followed() {
+    let stage = Stage::new();
+    let mut primary = stage.primary("n1", "");
+    let leader = stage.standby("n2", &primary, "");
+    let behind = stage.standby("n3", &primary, "");
+    detach(&behind);
+    Session::open(&primary).sql("insert into t values ('beyond')");
+    wait_until_caught_up(&primary, &leader);
+    primary.crash();
+    detach(&leader);
+    let (pg_wal, base) = (leader.pgdata.join("pg_wal"), Lineage::initdb());
+    timelines::complete(&pg_wal, &base, Timeline(4), RunAs::for_server().unwrap()).unwrap();
+    wait_until("it to see them", || leader.log().contains("new timeline 3 is not a child"));
+    let end = leader.replayed();
+    leader.promote();
+    history::verify(Timeline(4), &history::read(&pg_wal, Timeline(4)).unwrap().unwrap(), &base, end).unwrap();
+    set(&behind, "primary_conninfo", &conninfo(&leader, "n3"));
+    wait_until_streams(&leader, "n3");
+    wait_until_caught_up(&leader, &behind);
+    assert_eq!(Session::open(&behind).sql("select count(*) from t where v = 'beyond'"), "1");
 }
 
 /// (k): it looks for one number after the other, and a gap ends the search.

@@ -155,7 +155,7 @@ fn trigger(world: &World, rng: &mut Rng, member: &MemberId, by: BTreeSet<NodeId>
         |m: &MemberId| world.places.get(&m.node).map_or(cluster::Term(0), |p| world.hosts[*p].vows.resigned);
     match rng.below(5) {
         0 => Trigger::Stuck { phase: s.ctl.phase, waited_ms: 0 },
-        1 => Trigger::Resigned { leader: member.clone(), term: resigned(member) },
+        1 => Trigger::Resigned { leader: member.clone(), term: resigned(member), killed_because: None },
         2 => Trigger::HandedOver { leader: member.clone(), term: resigned(member) },
         3 => Trigger::Operator {
             to: rng.chance(500).then(|| member.node.clone()),

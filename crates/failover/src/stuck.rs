@@ -1,0 +1,48 @@
+//! Ends a term whose elected server does not open (O-3, C-14).
+//!
+//! A new term kills the elected server and starts recovery over, so it is begun only when that
+//! server has stopped advancing or its agent is gone. Each term in a row that failed to open doubles
+//! the time that the next one gets.
+
+use core::time::Duration;
+
+use cluster::Term;
+use cluster::command::{Change, Trigger};
+use cluster::mutant::{Mutant, on};
+use cluster::report::ServerState;
+use cluster::state::Phase;
+
+use crate::view::View;
+use crate::{severed, suspicion};
+
+/// A promotion hook gets this many term limits.
+const HOOK_LIMITS: u32 = 12;
+
+/// The command that ends the term, if it is due. A server that is up and waits for standbys is left
+/// alone: a new term would not bring them back.
+pub(crate) fn begin_term(view: &View<'_>) -> Option<Change> {
+    let leader = view.other_leader().filter(|_| view.phase() == Phase::Elected && view.term() > Term(1))?;
+    let watch = view.watch;
+    let (since, limit) = match view.fresh(leader, view.timing().suspicion_ms) {
+        None if severed::others_hear(view, leader) => (watch.leader_advanced_at, view.term_limit()),
+        None => {
+            let heard = view.peers.get(&leader.node).filter(|h| h.report.member == *leader).map(|h| h.at);
+            (heard.unwrap_or_default(), view.lossy_patience().max(view.suspicion() * 2))
+        }
+        Some(report) if report.server.as_ref().is_some_and(|s| s.state == ServerState::Primary) => {
+            return None;
+        }
+        Some(report) if report.progress.is_some() && !on(Mutant::RecoveryDeadline) => {
+            (watch.leader_advanced_at, view.term_limit() * HOOK_LIMITS)
+        }
+        Some(_) => (watch.leader_advanced_at, view.term_limit()),
+    };
+    let limit = limit * view.backoff() + Duration::from_millis(view.turn_ms(suspicion::TURN_MS));
+    let late = view.now < watch.late_until && !on(Mutant::StuckWhileLate);
+    if on(Mutant::StuckForever) || view.now.since(since.max(watch.phase_since)) < limit || late {
+        return None;
+    }
+    let waited_ms = u64::try_from(view.now.since(watch.phase_since).as_millis()).unwrap_or(u64::MAX);
+    let trigger = Trigger::Stuck { phase: view.phase(), waited_ms };
+    Some(Change::BeginTerm { term: view.term().next(), trigger })
+}

@@ -1,0 +1,176 @@
+//! Tells whether a background process of the server is making progress, without SQL.
+//!
+//! Recovery, checkpoints and shutdowns take time in proportion to the data, so they are ended only
+//! when they have stopped advancing. The evidence comes from `/proc`, because a server in crash
+//! recovery or in shutdown accepts no connections.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::guard::tree;
+
+/// Shortest time between two samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// A process is busy if it uses this many clock ticks (10 ms each) within `CPU_WINDOW`. A startup
+/// process that only polls for WAL uses about a tenth of that.
+const BUSY_TICKS: u64 = 3;
+const CPU_WINDOW: Duration = Duration::from_secs(1);
+
+/// The processes that do work in proportion to the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Worker {
+    /// Replays WAL.
+    Startup,
+    /// Writes checkpoints and restartpoints, including that of a shutdown.
+    Checkpointer,
+}
+
+/// Watches one process.
+#[derive(Debug)]
+pub(super) struct Activity {
+    worker: Worker,
+    pid: Option<i32>,
+    began: Instant,
+    sampled_at: Instant,
+    advanced_at: Option<Instant>,
+    /// Clock ticks used at the start of the current window.
+    cpu: Option<(u64, Instant)>,
+    /// The I/O counter at the first and at the latest sample.
+    io: Option<(u64, u64)>,
+    /// The highest WAL segment named in the process title, as the two halves of its file name.
+    segment: Option<(u32, u32)>,
+}
+
+impl Activity {
+    /// Takes no sample yet, so work that ends within `SAMPLE_INTERVAL` costs nothing.
+    pub(super) fn of(worker: Worker) -> Activity {
+        let now = Instant::now();
+        Activity {
+            worker,
+            pid: None,
+            began: now,
+            sampled_at: now,
+            advanced_at: None,
+            cpu: None,
+            io: None,
+            segment: None,
+        }
+    }
+
+    /// Samples the process and returns how long it has not advanced.
+    pub(super) fn idle_time(&mut self, pgdata: &Path) -> Duration {
+        if self.sampled_at.elapsed() >= SAMPLE_INTERVAL {
+            self.sampled_at = Instant::now();
+            if self.sample(pgdata) == Some(true) {
+                self.note_progress();
+            }
+        }
+        self.advanced_at.unwrap_or(self.began).elapsed()
+    }
+
+    /// Samples the process and returns whether it was seen to advance within `span`.
+    pub(super) fn advanced_within(&mut self, pgdata: &Path, span: Duration) -> bool {
+        self.idle_time(pgdata) < span && self.advanced_at.is_some()
+    }
+
+    /// Records progress that the caller saw by other means.
+    pub(super) fn note_progress(&mut self) {
+        self.advanced_at = Some(Instant::now());
+    }
+
+    /// The start of the WAL segment that the startup process has reached, in bytes.
+    pub(super) fn segment_start(&self, segment_bytes: u32) -> Option<u64> {
+        self.segment.map(|(high, low)| (u64::from(high) << 32) + u64::from(low) * u64::from(segment_bytes))
+    }
+
+    /// Bytes that the checkpointer has written since it was first sampled.
+    pub(super) fn bytes_written(&self) -> u64 {
+        self.io.map_or(0, |(first, latest)| latest.saturating_sub(first))
+    }
+
+    /// Whether the process has advanced since the last sample; `None` if it cannot be found.
+    fn sample(&mut self, pgdata: &Path) -> Option<bool> {
+        let worker = self.worker;
+        let titled = |pid: i32| Some((pid, title(pid).filter(|title| is_title_of(worker, title))?));
+        let (pid, title) =
+            self.pid.and_then(titled).or_else(|| tree::pids(pgdata).into_iter().find_map(titled))?;
+        if self.pid.replace(pid) != Some(pid) {
+            (self.cpu, self.io, self.segment) = (None, None, None);
+        }
+        let (waits_for_disk, ticks) = parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
+        let (ticks_before, window) = *self.cpu.get_or_insert((ticks, self.sampled_at));
+        let computes = ticks.saturating_sub(ticks_before) >= BUSY_TICKS;
+        if computes || window.elapsed() >= CPU_WINDOW {
+            self.cpu = Some((ticks, self.sampled_at));
+        }
+        let io = io_counter(pid, worker).unwrap_or(0);
+        let (first, latest) = self.io.unwrap_or((io, io));
+        self.io = Some((first, io));
+        let segment = segment_in(&title);
+        let next_segment = self.segment.is_some() && segment > self.segment;
+        self.segment = self.segment.max(segment);
+        Some(waits_for_disk || computes || io > latest || next_segment)
+    }
+}
+
+/// The title of a process, as `ps` shows it.
+pub(super) fn title(pid: i32) -> Option<String> {
+    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    Some(String::from_utf8_lossy(&line).replace('\0', " "))
+}
+
+/// A backend's title may begin with the same word, its role's name, but goes on to name the client.
+fn is_title_of(worker: Worker, title: &str) -> bool {
+    let name = match worker {
+        Worker::Startup => ": startup ",
+        Worker::Checkpointer => ": checkpointer ",
+    };
+    title.contains(name) && !title.contains(['(', '['])
+}
+
+/// From "startup recovering 000000020000000A0000001F": the file name without its timeline.
+fn segment_in(title: &str) -> Option<(u32, u32)> {
+    let name = title.split_whitespace().rfind(|word| word.len() == 24)?;
+    let half = |range| u32::from_str_radix(name.get(range)?, 16).ok();
+    half(8..16).zip(half(16..24))
+}
+
+/// From `/proc/PID/stat`: whether the process waits for a disk, and the clock ticks it has used.
+fn parse_stat(stat: &str) -> Option<(bool, u64)> {
+    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+    let ticks = |n: usize| fields.get(n)?.parse::<u64>().ok();
+    Some((*fields.first()? == "D", ticks(11)? + ticks(12)?))
+}
+
+/// An idle startup process rereads the last WAL page and writes to the log, so only its reads from
+/// the disk count.
+fn io_counter(pid: i32, worker: Worker) -> Option<u64> {
+    let counter = match worker {
+        Worker::Startup => "read_bytes: ",
+        Worker::Checkpointer => "wchar: ",
+    };
+    let all = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    all.lines().find_map(|line| line.strip_prefix(counter))?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backend_is_not_taken_for_a_background_process() {
+        let replaying = "postgres: n1: startup recovering 000000020000000A0000001F ";
+        assert!(is_title_of(Worker::Startup, replaying) && !is_title_of(Worker::Checkpointer, replaying));
+        assert!(!is_title_of(Worker::Startup, "postgres: n1: startup shop 10.0.0.4(51234) idle "));
+        assert!(!is_title_of(Worker::Startup, "postgres: n1: startup shop [local] idle "));
+        assert_eq!(segment_in(replaying), Some((0xA, 0x1F)));
+        assert_eq!(segment_in("postgres: n1: startup "), None);
+    }
+
+    #[test]
+    fn the_state_and_ticks_follow_the_process_name() {
+        let stat = "7 (a) b) D 1 7 7 0 -1 4194368 90 0 0 0 12 30 0 0 20 0 1";
+        assert_eq!(parse_stat(stat), Some((true, 42)));
+    }
+}

@@ -1,0 +1,118 @@
+//! Reports on a running server that cannot be queried.
+//!
+//! A full connection table, a catalog lock, a missing role or a lack of file descriptors keeps the
+//! agent out of a server that serves its clients well. Such a server keeps its role. It counts as
+//! hung only if its postmaster is stopped, or neither accepts connections nor writes WAL.
+
+use std::sync::PoisonError;
+use std::time::{Duration, SystemTime};
+
+use cluster::report::{ServerReport, ServerState};
+use cluster::{Lsn, Timeline};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use crate::config::upstream;
+use crate::durable::off_loop;
+use crate::error::Error;
+use crate::guard::tree;
+use crate::perform::{Hands, Probe};
+
+/// Longest that a postmaster may take to answer a request that needs no login.
+const PING_LIMIT: Duration = Duration::from_secs(1);
+/// An SSLRequest, which a new backend answers before it reads any catalog or takes a slot.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+/// What is remembered between probes.
+#[derive(Debug, Default)]
+pub(super) struct LastSeen {
+    /// The result of the last probe that could use SQL.
+    report: ServerReport,
+    /// When a WAL file was last modified, as of the last unanswered ping.
+    wal_modified: Option<SystemTime>,
+}
+
+impl Hands {
+    /// Remembers a report for the time when the server cannot be queried.
+    pub(super) fn remember(&self, server: &ServerReport) {
+        self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report.clone_from(server);
+    }
+
+    /// The replay position of the last standby that could be queried.
+    pub(super) fn last_replayed(&self) -> Option<Lsn> {
+        let last = &self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report;
+        (last.state == ServerState::Standby && last.replay > Lsn::ZERO).then_some(last.replay)
+    }
+
+    /// The probe of postmaster `pid`, which could not be queried because of `why`.
+    pub(super) async fn probe_without_sql(&self, pid: i32, why: &Error) -> Probe {
+        let postmaster_pid = pid.unsigned_abs();
+        let last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report.clone();
+        let last = Some(last).filter(|last| last.postmaster_pid == postmaster_pid);
+        let state = tree::state_of(pid);
+        let has_run = (last.is_some() || self.says_it_runs()) && state != Some('Z');
+        let no_socket = matches!(why, Error::Unreachable(_)) && !has_run;
+        if state != Some('T') && (matches!(why, Error::NotReady(_)) || no_socket) {
+            return Probe { server: self.starting(postmaster_pid), ..Probe::default() };
+        }
+        let last = last.unwrap_or_default();
+        let promoted = upstream::is_promoted(&self.site.dir, self.site.programs.differences);
+        let mut server = if last.state == ServerState::Primary {
+            last
+        } else if promoted {
+            let lineage = self.newest_lineage(Timeline(0)).unwrap_or_default();
+            ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() }
+        } else {
+            self.standby_by_files(last).await
+        };
+        server.postmaster_pid = postmaster_pid;
+        server.trouble = Some(why.to_string());
+        let hung = state == Some('T') || (matches!(why, Error::Hung { .. }) && self.is_unresponsive().await);
+        Probe { server, hung, ..Probe::default() }
+    }
+
+    /// The other members need the history of an elected server to start their own recovery
+    /// alongside it.
+    fn starting(&self, postmaster_pid: u32) -> ServerReport {
+        let (lineage, end) = self.last_scan().map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+        ServerReport { state: ServerState::Starting, postmaster_pid, lineage, end, ..ServerReport::default() }
+    }
+
+    async fn standby_by_files(&self, last: ServerReport) -> ServerReport {
+        let scan = self.wal_end_from((last.replay > Lsn::ZERO).then_some(last.replay)).await;
+        let (lineage, end) = scan.map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+        let term = upstream::term_on_disk(&self.site.dir, self.site.programs.differences).ok().flatten();
+        let streaming = term.filter(|_| self.is_receiving());
+        ServerReport { state: ServerState::Standby, lineage, end, replay: Lsn::ZERO, streaming, ..last }
+    }
+
+    /// A ping that cannot be sent, for lack of a file descriptor for example, proves nothing.
+    async fn is_unresponsive(&self) -> bool {
+        let socket = self.site.dir.sockets().join(format!(".s.PGSQL.{}", self.port()));
+        let ping = async {
+            let mut stream = UnixStream::connect(socket).await?;
+            stream.write_all(&SSL_REQUEST).await?;
+            stream.read_u8().await
+        };
+        let unanswered = match timeout(PING_LIMIT, ping).await {
+            // The listen queue is full.
+            Ok(Err(e)) => e.kind() == std::io::ErrorKind::WouldBlock,
+            Ok(Ok(_)) => false,
+            Err(_) => true,
+        };
+        unanswered && !self.has_written_wal().await
+    }
+
+    /// Whether a WAL file was modified since this was last asked.
+    async fn has_written_wal(&self) -> bool {
+        let pg_wal = self.site.dir.pgdata().join("pg_wal");
+        let newest = off_loop(move || {
+            let files = std::fs::read_dir(&pg_wal).map_err(Error::file("read", &pg_wal))?.flatten();
+            Ok(files.filter_map(|file| file.metadata().ok()?.modified().ok()).max())
+        });
+        let Ok(newest) = newest.await else { return true };
+        let mut last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut last.wal_modified, newest) != newest
+    }
+}
