@@ -384,9 +384,11 @@ impl World {
         let hung = s.runs() && s.stopped.contains(&Process::Postmaster);
         let known =
             matches!(s.state, ServerState::Primary | ServerState::Standby | ServerState::Down) && !hung;
-        let mut report = ServerReport { state: s.state, ..ServerReport::default() };
+        let mut report = ServerReport { state: s.state, work: s.work(self.now), ..ServerReport::default() };
         if hung {
             report.lineage = s.wal.lineage.clone();
+        } else if report.work.is_some() && !known {
+            (report.lineage, report.end) = (s.wal.log_lineage(), s.wal.end());
         } else if known {
             report.sysid = s.sysid;
             report.version = 150_000;

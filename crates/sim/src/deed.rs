@@ -389,9 +389,11 @@ impl World {
             return Next::Again(ms(100));
         }
         if step < count {
-            return Next::Step(self.span(ms(15), ms(60)) + self.fsync(at));
+            let dirty = std::mem::take(&mut self.hosts[at].server.backlog.checkpoint);
+            return Next::Step(self.span(ms(15), ms(60)) + self.fsync(at) + dirty);
         }
         let s = &mut self.hosts[at].server;
+        s.backlog.redo = 0;
         s.checkpointed = s.wal.lineage.timeline;
         done()
     }

@@ -212,6 +212,7 @@ impl Host {
         let owner = crate::mutation::position_owner(wal);
         let position =
             cluster::lineage::term_of(owner, state).map(|term| cluster::Position::new(term, wal.end()));
-        Recruited { term, position, lineage: crate::mutation::position_lineage(wal), replay: wal.end() }
+        let replay = if self.server.backlog.redo > 0 { cluster::Lsn::ZERO } else { wal.end() };
+        Recruited { term, position, lineage: crate::mutation::position_lineage(wal), replay }
     }
 }

@@ -34,7 +34,9 @@ impl World {
         s.life += 1;
         s.state = ServerState::Starting;
         let life = s.life;
-        let recovery = self.span(ms(40), ms(250));
+        let (redo, now) = (s.backlog.redo, self.now);
+        self.hosts[at].server.backlog.replayed_at = now + redo;
+        let recovery = self.span(ms(40), ms(250)) + redo;
         self.after(recovery, What::Ready(at, life));
     }
 

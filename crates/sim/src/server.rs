@@ -13,6 +13,7 @@ use cluster::report::ServerState;
 use cluster::{Lineage, MemberId, Rule, Term, Timeline};
 
 use crate::clock::Us;
+use crate::fault::slow::Backlog;
 use crate::network::At;
 use crate::wal::Wal;
 
@@ -141,6 +142,8 @@ pub struct Server {
     pub reserved: Option<(Timeline, Term)>,
     /// A user promoted it; no election did.
     pub by_user: bool,
+    /// Replay, checkpoint and copy that take long.
+    pub backlog: Backlog,
 }
 
 impl Server {

@@ -165,6 +165,7 @@ pub fn story(seed: u64) -> String {
          expect rule {everybody} within {WHOLE_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
     rehearsals(&mut text, &mut rng, &scene, everybody);
+    crate::fault::slow::epilogue(&mut text, seed, &scene, everybody);
     let _ = write!(text, "expect serving within {SERVE_WITHIN}\nwait 4s\nend\n");
     text
 }

@@ -68,7 +68,7 @@ impl World {
         let s = &host.server;
         let wanted = s.state == ServerState::Standby && s.receiver.is_none() && host.up;
         let Some((up, term)) = s.upstream_live.filter(|_| wanted) else { return };
-        if host.paused || s.stopped.contains(&Process::Startup) || s.replay_paused {
+        if host.paused || s.stopped.contains(&Process::Startup) || s.replay_paused || s.replays(self.now) {
             return self.after(ms(50), What::Receive(down, self.hosts[down].server.life));
         }
         // C-5: no credential, no connection, whatever the process read before.
@@ -131,7 +131,7 @@ impl World {
         s.wal.lineage = theirs;
         s.wal.torn &= !(writes || longer > have);
         s.receiver = Some(Receiver { stream: id, ending: false });
-        s.heard_at = self.now;
+        (s.heard_at, s.backlog.redo) = (self.now, 0);
         self.hosts[up].server.senders.insert(member.clone(), id);
         let stream = Stream {
             up,

@@ -90,7 +90,7 @@ impl World {
                 self.kill_server(at);
                 let (low, high) =
                     if how == Rebuild::Clone { (ms(500), ms(2500)) } else { (ms(200), ms(900)) };
-                Next::Step(self.span(low, high))
+                Next::Step(self.span(low, high) + self.hosts[at].server.backlog.copy)
             }
             3 => {
                 self.copy(at, up, how);
@@ -119,7 +119,7 @@ impl World {
             s.wal.sync();
             s.replayed = s.wal.records.len();
         }
-        s.sysid = sysid;
+        (s.sysid, s.backlog.copy, s.backlog.redo) = (sysid, 0, 0);
         s.checkpointed = checkpointed;
         s.state = ServerState::Down;
         (s.names, s.upstream, s.credential) = (Names::Placeholder, None, None);

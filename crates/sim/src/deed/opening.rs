@@ -55,7 +55,8 @@ impl World {
                 s.replay_paused = false;
                 self.replay(at);
                 let s = &self.hosts[at].server;
-                if s.replayed < s.wal.records.len() && s.stopped.contains(&Process::Startup) {
+                let stopped = s.replayed < s.wal.records.len() && s.stopped.contains(&Process::Startup);
+                if stopped || s.replays(self.now) {
                     return Next::Again(ms(20));
                 }
                 self.hosts[at].server.replayed = self.hosts[at].server.wal.records.len();

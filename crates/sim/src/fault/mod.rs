@@ -23,6 +23,7 @@ mod power;
 mod process;
 mod replay;
 mod rogue;
+pub(crate) mod slow;
 mod store;
 mod tear;
 mod user_promote;
@@ -156,7 +157,7 @@ pub enum Over {
 /// What is wrong with it.
 pub fn act(world: &mut World, line: &Line) -> Result<(), String> {
     let verb = line.word(0);
-    for fault in FAULTS.iter().filter(|f| f.verbs.contains(&verb)) {
+    for fault in FAULTS.iter().chain([&slow::FAULT]).filter(|f| f.verbs.contains(&verb)) {
         if let Some(done) = (fault.act)(world, line) {
             if done.is_ok() {
                 world.counts.faults += u64::from(fault.name != "calm");

@@ -1,0 +1,91 @@
+//! A large, busy database, on which work takes minutes: `slow n2 replay 90s` gives a server that
+//! much WAL to replay, `slow n1 checkpoint 40s` that many dirty buffers, and `slow n3 copy 120s`
+//! makes its next rewind or clone take so long.
+//!
+//! This is no fault, so `calm` does not end it, and a restart begins the replay again.
+
+use core::fmt::Write as _;
+
+use cluster::report::{Progress, ServerState};
+
+use super::{Fault, Scene, host_at};
+use crate::clock::{Us, us};
+use crate::rng::Rng;
+use crate::server::{Process, Server};
+use crate::story::span;
+
+pub(super) const FAULT: Fault = Fault {
+    name: "slow",
+    verbs: &["slow"],
+    draw: |_, _| None,
+    act: |world, line| {
+        Some((|| {
+            let (at, lasts, now) = (host_at(world, line, 1)?, us(span(line.word(3))?), world.now);
+            let backlog = &mut world.hosts[at].server.backlog;
+            match line.word(2) {
+                "replay" => (backlog.redo, backlog.replayed_at) = (lasts, now + lasts),
+                "checkpoint" => backlog.checkpoint = lasts,
+                "copy" => backlog.copy = lasts,
+                other => return Err(format!("'{other}' is not replay, checkpoint or copy")),
+            }
+            Ok(())
+        })())
+    },
+};
+
+/// Storms that end with a change of primary on a large database, per mille.
+const STORMS: u64 = 40;
+/// Longest replay, checkpoint or copy in a storm, in seconds.
+const LONGEST_S: u64 = 130;
+
+/// Work that a server has ahead of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// What replay takes after each start, until a checkpoint or restartpoint.
+    pub redo: Us,
+    /// When the running server will have replayed its WAL.
+    pub replayed_at: Us,
+    /// What the next checkpoint takes.
+    pub checkpoint: Us,
+    /// What the next rewind or clone takes.
+    pub copy: Us,
+}
+
+impl Server {
+    /// Whether it is in recovery with WAL of its own still to replay.
+    pub(crate) fn replays(&self, now: Us) -> bool {
+        matches!(self.state, ServerState::Starting | ServerState::Standby) && now < self.backlog.replayed_at
+    }
+
+    /// What a probe reports of that replay.
+    pub(crate) fn work(&self, now: Us) -> Option<Progress> {
+        let advances = self.replays(now) && self.receiver.is_none() && self.works(Process::Startup);
+        advances.then(|| Progress { what: "recovery".into(), percent: None, detail: String::new() })
+    }
+}
+
+/// The end of some storms. It has a chance of its own, so that the rest of each storm stays as it is.
+pub(crate) fn epilogue(text: &mut String, seed: u64, scene: &Scene, everybody: &str) {
+    let mut rng = Rng::new(seed ^ 0x5107);
+    if !rng.chance(STORMS) {
+        return;
+    }
+    for node in &scene.data {
+        for work in ["replay", "checkpoint", "copy"] {
+            let _ = writeln!(text, "slow {node} {work} {}s", rng.range(6, LONGEST_S));
+        }
+    }
+    let power_loss: String = scene.all.iter().map(|node| format!("kill {node} for 2s\n")).collect();
+    text.push_str(rng.of(&[
+        "kill leader postmaster\n",
+        "kill leader for 9s\n",
+        "maybe switchover\n",
+        &power_loss,
+    ]));
+    text.push_str(rng.of(&["wait 12s\n", "wait 12s\ncrash leader agent\n"]));
+    // The candidate replays, then the standby that it waits for; a former primary may need a copy first.
+    let (serve_s, whole_s) = (4 * LONGEST_S, 6 * LONGEST_S);
+    let _ =
+        writeln!(text, "calm\nexpect serving within {serve_s}s\nexpect rule {everybody} within {whole_s}s");
+    let _ = writeln!(text, "expect serving within {serve_s}s");
+}

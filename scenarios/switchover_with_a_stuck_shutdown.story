@@ -1,0 +1,8 @@
+# A shutdown that stands still ends in a kill. The election that follows still goes to the member that was named.
+cluster n1 n2 n3 durability quorum
+lead n1
+write w1
+when hand-over:1 any freeze it checkpointer for 60s
+switchover n3
+expect term 2 leader n3 within 10s
+expect durable w1
