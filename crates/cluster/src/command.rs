@@ -318,7 +318,7 @@ pub enum Trigger {
         /// The newest term that it has resigned, durably.
         term: Term,
         /// Why its agent killed the server; `None` if the server ended by itself.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(default)]
         killed_because: Option<String>,
     },
     /// The same in a planned switchover: it shut its server down for its successor.

@@ -76,13 +76,9 @@ pub(crate) fn epilogue(text: &mut String, seed: u64, scene: &Scene, everybody: &
         }
     }
     let power_loss: String = scene.all.iter().map(|node| format!("kill {node} for 2s\n")).collect();
-    text.push_str(rng.of(&[
-        "kill leader postmaster\n",
-        "kill leader for 9s\n",
-        "maybe switchover\n",
-        &power_loss,
-    ]));
-    text.push_str(rng.of(&["wait 12s\n", "wait 12s\ncrash leader agent\n"]));
+    let events = ["kill leader postmaster\n", "kill leader for 9s\n", "maybe switchover\n", &power_loss];
+    let meanwhile = if rng.chance(500) { "crash leader agent\n" } else { "" };
+    let _ = write!(text, "{}wait 12s\n{meanwhile}", rng.of(&events));
     // The candidate replays, then the standby that it waits for; a former primary may need a copy first.
     let (serve_s, whole_s) = (4 * LONGEST_S, 6 * LONGEST_S);
     let _ =
