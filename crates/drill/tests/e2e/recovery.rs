@@ -1,1 +1,326 @@
 //! Recovery and promotion that take long, or cannot use SQL.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use api::verbs::{Done, FailoverBody};
+use drill::fault::{self, process};
+use drill::layout::PlannedNode;
+use postgres::guard::tree;
+use tokio_postgres::{Client, NoTls};
+
+use crate::story::{PATIENCE, Story, sql_beside, tanist, told, wait_until, wait_until_async};
+
+fn pgdata(story: &Story, node: &PlannedNode) -> PathBuf {
+    story.stage.plan.node_dir(node).join("pgdata")
+}
+
+fn server_log(story: &Story, node: &PlannedNode) -> String {
+    std::fs::read_to_string(story.stage.plan.node_dir(node).join("log/postgres.log")).unwrap()
+}
+
+/// The processes of a server whose title has these words.
+fn titled(story: &Story, node: &PlannedNode, words: &str) -> Vec<i32> {
+    let has =
+        |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|t| t.contains(words));
+    tree::pids(&pgdata(story, node)).into_iter().filter(has).collect()
+}
+
+async fn try_connect(
+    story: &Story,
+    node: &PlannedNode,
+    database: &str,
+) -> Result<Client, tokio_postgres::Error> {
+    let mut config = tokio_postgres::Config::new();
+    config.host_path(story.stage.plan.node_dir(node).join("run")).port(node.postgres);
+    let (client, connection) = config.user("postgres").dbname(database).connect(NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
+async fn session(story: &Story, node: &PlannedNode, statements: &str) -> Client {
+    let client = try_connect(story, node, "postgres").await.unwrap();
+    client.batch_execute(statements).await.unwrap();
+    client
+}
+
+/// Lets a fault last: what is tested is that nothing happens meanwhile.
+async fn wait_until_it_has_lasted(seconds: u64) {
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
+fn lose_power(story: &Story) {
+    let nodes = &story.stage.plan.nodes;
+    let frozen: Vec<_> = nodes
+        .iter()
+        .map(|n| process::freeze(&story.stage.pids(n).agent.into_iter().collect::<Vec<_>>()))
+        .collect();
+    nodes.iter().for_each(|node| fault::kill_node(&story.stage, node));
+    drop(frozen);
+    nodes.iter().for_each(|node| story.stage.start(node).unwrap());
+}
+
+/// Lets every startup process run for a moment at a time, for `seconds` after the first has shown
+/// progress in `status`.
+async fn wait_until_replay_has_crawled(story: &Story, seconds: u64) {
+    let (began, mut shown) = (Instant::now(), None::<Instant>);
+    while shown.is_none_or(|at| at.elapsed().as_secs() < seconds) {
+        assert!(began.elapsed() < PATIENCE, "status never showed the recovery");
+        let startups: Vec<i32> =
+            story.stage.plan.nodes.iter().flat_map(|n| titled(story, n, ": startup")).collect();
+        let frozen = process::freeze(&startups);
+        tokio::time::sleep(Duration::from_millis(if startups.len() < 3 && shown.is_none() {
+            20
+        } else {
+            250
+        }))
+        .await;
+        let status = serde_json::to_string(&story.stage.status().await).unwrap();
+        shown = shown.or(status.contains("replaying WAL").then(Instant::now));
+        drop(frozen);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[test]
+fn a_recovery_that_advances_is_not_ended_however_long_it_takes() {
+    told(async {
+        let story = Story::begin("long-recovery", 3).await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        session(&story, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
+        lose_power(&story);
+        wait_until_replay_has_crawled(&story, 9).await;
+        story.next_term(term).await;
+        assert_eq!(story.term().await, term + 1, "one election is enough");
+        story.end().await;
+    });
+}
+
+#[test]
+fn a_standby_that_accepts_no_login_is_promoted() {
+    told(async {
+        let story = Story::begin("no-login", 3).await;
+        // The standbys replay the lock on pg_class and hold it until they are promoted.
+        let (leader, term) = (story.leader().await, story.term().await);
+        let locking = session(&story, &leader, "BEGIN; CLUSTER pg_class USING pg_class_oid_index").await;
+        let other = try_connect(&story, &leader, "template1").await.unwrap();
+        other.batch_execute("CREATE TABLE flushes_the_lock ()").await.unwrap();
+        let standby = story.standby().await;
+        wait_until_async(async || sql_beside(&story, &standby, "SELECT").is_err(), "logins to block").await;
+        fault::kill_node(&story.stage, &leader);
+        drop(locking);
+        story.next_term(term).await;
+        story.stage.start(&leader).unwrap();
+        story.whole().await;
+
+        // With more than 64 subtransactions open, no standby gets a snapshot from this checkpoint.
+        let (leader, term) = (story.leader().await, story.term().await);
+        let savepoints = "SAVEPOINT s; INSERT INTO nested VALUES (1);".repeat(100);
+        let _open =
+            session(&story, &leader, &format!("CREATE TABLE nested (n int); COMMIT; BEGIN; {savepoints}"))
+                .await;
+        session(&story, &leader, "CHECKPOINT; CREATE TABLE after_the_checkpoint ()").await;
+        for node in story.stage.plan.data_nodes() {
+            let replayed = async || sql_beside(&story, node, "SELECT FROM after_the_checkpoint").is_ok();
+            wait_until_async(replayed, "the checkpoint to be replayed").await;
+            session(&story, node, "CHECKPOINT").await;
+        }
+        lose_power(&story);
+        story.next_term(term).await;
+        let promoted =
+            std::fs::read_to_string(story.stage.plan.node_dir(&story.leader().await).join("tanist.log"));
+        assert!(promoted.unwrap().contains("promoted without one"), "the server accepted a login after all");
+        story.end().await;
+    });
+}
+
+#[test]
+fn a_primary_that_cannot_be_observed_is_left_alone() {
+    told(async {
+        let story = Story::begin("unobserved", 3).await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        let postmaster = story.stage.pids(&leader).postmaster;
+        let working = try_connect(&story, &leader, "template1").await.unwrap();
+
+        let locking = session(&story, &leader, "BEGIN; LOCK pg_class").await;
+        assert!(fault::kill_agent(&story.stage, &leader));
+        wait_until_it_has_lasted(8).await;
+        working.batch_execute("CREATE TABLE while_locked ()").await.unwrap();
+        let blocked = titled(&story, &leader, "[local]").len();
+        assert!(blocked <= 8, "{blocked} of the agent's logins wait for the lock");
+        drop(locking);
+
+        let mut held = Vec::new();
+        let fill = async |held: &mut Vec<Client>, seconds| {
+            let began = Instant::now();
+            while began.elapsed().as_secs() < seconds || held.len() < 180 {
+                held.extend(try_connect(&story, &leader, "postgres").await);
+            }
+        };
+        fill(&mut held, 1).await;
+        // The slots of the old agent must be taken before the new one starts.
+        let guard = process::freeze(&[story.stage.pids(&leader).guard.unwrap()]);
+        assert!(fault::kill_agent(&story.stage, &leader));
+        wait_until_async(
+            async || try_connect(&story, &leader, "postgres").await.map(|c| held.push(c)).is_ok(),
+            "a slot",
+        )
+        .await;
+        drop(guard);
+        fill(&mut held, 6).await;
+        working.batch_execute("CREATE TABLE while_full ()").await.unwrap();
+        drop(held);
+
+        story.writes_flow().await;
+        assert_eq!((story.term().await, story.stage.pids(&leader).postmaster), (term, postmaster));
+
+        assert!(fault::freeze_postmaster(&story.stage, &leader));
+        story.next_term(term).await;
+        let history = tanist(&story, &["history", "--json"]);
+        assert!(history.contains("killed its server because its postmaster was stopped"), "{history}");
+        story.end().await;
+    });
+}
+
+#[test]
+fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
+    told(async {
+        let mut story = Story::begin("repair", 3).await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        story.load.take().unwrap().finish().await;
+        let admin = try_connect(&story, &leader, "template1").await.unwrap();
+        for statement in [
+            "ALTER ROLE tanist_replication NOLOGIN NOREPLICATION PASSWORD 'other' VALID UNTIL '2001-01-01'",
+            "ALTER DATABASE postgres ALLOW_CONNECTIONS false",
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = 'postgres'",
+            "ALTER DATABASE postgres RENAME TO renamed",
+            "ALTER ROLE postgres SET statement_timeout = 1",
+            "ALTER ROLE postgres NOLOGIN",
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_replication",
+            // Returns once a standby has logged in again and acknowledged it.
+            "CREATE TABLE acknowledged ()",
+        ] {
+            // The agent may have opened the database again before it is renamed.
+            let ran = tokio::time::timeout(PATIENCE, admin.batch_execute(statement)).await.expect(statement);
+            assert!(ran.is_ok() || statement.contains("RENAME"), "{statement}: {ran:?}");
+        }
+        story.whole().await;
+        assert_eq!(story.term().await, term);
+        fault::kill_node(&story.stage, &leader);
+        story.wait_until("a failover", |s| s.term > term && s.writable).await;
+        story.stage.start(&leader).unwrap();
+        story.whole().await;
+    });
+}
+
+#[test]
+fn a_switchover_waits_for_its_checkpoint_and_not_for_readers() {
+    told(async {
+        let story = Story::begin("slow-switchover", 3).await;
+        let (leader, target) = (story.leader().await, story.standby().await);
+        let no_limit = ["settings", "set", "max_standby_streaming_delay=-1"];
+        tanist(&story, &no_limit);
+        let unlimited =
+            async || sql_beside(&story, &target, "SHOW max_standby_streaming_delay").as_deref() == Ok("-1");
+        wait_until_async(unlimited, "the setting").await;
+        let primary = session(&story, &leader, "CREATE TABLE contested ()").await;
+        wait_until_async(async || sql_beside(&story, &target, "TABLE contested").is_ok(), "the table").await;
+        let reader = session(&story, &target, "BEGIN; TABLE contested").await;
+        primary.batch_execute("DROP TABLE contested").await.unwrap();
+
+        let frozen = process::freeze(&titled(&story, &leader, ": checkpointer"));
+        assert_eq!(frozen.count(), 1);
+        tanist(&story, &["switchover", "--no-wait", "--to", target.name.as_str()]);
+        wait_until_it_has_lasted(12).await;
+        assert!(story.stage.status().await.unwrap().switchover.is_some(), "it was called off");
+        drop(frozen);
+        story
+            .wait_until("the target to lead", |s| {
+                s.writable && s.leader.as_deref() == Some(target.name.as_str())
+            })
+            .await;
+        assert!(reader.batch_execute("SELECT").await.is_err(), "the reader still blocks replay");
+        story.end().await;
+    });
+}
+
+/// What can be seen of a promotion from outside, in order.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Elected,
+    PlaceholdersWritten,
+    HistoryWritten,
+    RecoveryEnded,
+}
+
+/// Waits until the elected server has come to `step`, and returns its node.
+async fn wait_until_promotion_reaches(story: &Story, step: Step, term: u64) -> (PlannedNode, u64) {
+    let (began, client) = (Instant::now(), story.stage.client());
+    let (node, term) = loop {
+        let status = client.best("/v1/status", |s: &api::Status| (s.term, s.revision)).await.ok();
+        let elected = status.filter(|s| s.term > term && s.phase != "revoking");
+        if let Some((leader, term)) = elected.and_then(|s| Some((s.leader?, s.term))) {
+            break (story.stage.plan.node(&leader).unwrap().clone(), term);
+        }
+        assert!(began.elapsed() < PATIENCE, "nobody was elected after term {term}");
+    };
+    // Elections reserve every second timeline.
+    let history =
+        |timeline: u64| pgdata(story, &node).join(format!("pg_wal/{timeline:08X}.history")).exists();
+    let reached = || match step {
+        Step::Elected => true,
+        Step::PlaceholdersWritten => history(2 * term - 1),
+        Step::HistoryWritten => history(2 * term),
+        Step::RecoveryEnded => history(2 * term) && titled(story, &node, ": startup").is_empty(),
+    };
+    // Another term may have replaced this one.
+    let elected_at = Instant::now();
+    wait_until(|| reached() || elected_at.elapsed().as_secs() >= 5, "the step").await;
+    (node, term)
+}
+
+#[test]
+fn promotions_that_are_aborted_again_and_again_leave_every_standby_able_to_follow() {
+    told(async {
+        let mut seed: u64 = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
+        let mut below = |n: u64| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (seed >> 33) % n
+        };
+        let story = Story::begin("aborted-promotions", 3).await;
+        let (leader, mut term) = (story.leader().await, story.term().await);
+        assert!(fault::kill_postmaster(&story.stage, &leader));
+        let steps = [Step::Elected, Step::PlaceholdersWritten, Step::HistoryWritten, Step::RecoveryEnded];
+        for round in 0..16 {
+            let step = steps[(round + below(2) as usize) % steps.len()];
+            let (node, elected_in) = wait_until_promotion_reaches(&story, step, term).await;
+            term = elected_in;
+            match below(3) {
+                0 => drop(fault::kill_postmaster(&story.stage, &node)),
+                1 => {
+                    fault::kill_node(&story.stage, &node);
+                    story.stage.start(&node).unwrap();
+                }
+                _ => drop(fault::kill_agent(&story.stage, &node)),
+            }
+            // Ends the term if the fault did not; refused if it did.
+            let ends = async || {
+                let body = FailoverBody { term: Some(term), ..FailoverBody::default() };
+                let _: Result<Done, _> = story.stage.client().send("POST", "/v1/failover", &body).await;
+                story.stage.status().await.is_some_and(|s| s.term > term)
+            };
+            wait_until_async(ends, "the term to end").await;
+        }
+        story.next_term(term).await;
+        story.whole().await;
+        for node in story.stage.plan.data_nodes() {
+            let log = server_log(&story, node);
+            let bad = log.lines().find(|l| {
+                l.contains("PANIC")
+                    || l.contains("could not receive timeline history file from the primary server: ERROR")
+            });
+            assert_eq!(bad, None, "on {}", node.name);
+        }
+        story.end().await;
+    });
+}
