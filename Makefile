@@ -13,8 +13,7 @@ help: ## this list
 
 demo: ## a cluster of three on this machine: load, switchover, a crash, a lost node, a verdict
 	@tools/install demo
-	@$(MAKE) --no-print-directory release
-	$(BINARY) demo $(ARGS)
+	cargo run --locked --package cli -- demo $(ARGS)
 
 check: ## format, lints, house rules, pure tests; no root, no network, nothing installed
 	@tools/check
@@ -24,7 +23,7 @@ test: ## all that CI runs: installs what the tests need, then check, then real s
 	@tools/test
 
 storm: ## whole clusters by chance, a fixed set of seeds (SEEDS=1..5001)
-	cargo run --locked --release --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
+	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
 soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on PostgreSQL 16, 17 and 18, whole clusters on 11 to 18, and the long stories and pages of the handbook
 	@tools/soak $(or $(HOURS),1)
