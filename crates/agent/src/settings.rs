@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::Kind;
+use cluster::report::ServerState;
 use cluster::{ClusterState, NodeId, Settings};
 use postgres::Error;
 use postgres::perform::{Hands, Judgement};
@@ -37,7 +38,9 @@ pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: Node
         let picture = shared.picture();
         let server = picture.reports.get(&me).and_then(|(r, _)| r.server.as_ref());
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
-        let now = (hands.config(), picture.state.reloads, pid);
+        // Some settings are forced on a standby only, so a promotion changes the files too.
+        let primary = server.is_some_and(|s| s.state == ServerState::Primary);
+        let now = (hands.config(), picture.state.reloads, pid, primary);
         if !picture.state.exists() || done.as_ref() == Some(&now) && !hands.owes_access() {
             if agreed.borrow().revision == picture.state.revision {
                 tokio::select! {
@@ -47,7 +50,7 @@ pub async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: Node
             }
             continue;
         }
-        let reloads = done.as_ref().is_some_and(|(_, reloads, _)| *reloads != now.1);
+        let reloads = done.as_ref().is_some_and(|(_, reloads, ..)| *reloads != now.1);
         match hands.keep_configured(reloads).await {
             Ok(()) => (done, said) = (Some(now), String::new()),
             Err(Error::NotReady(_)) => {}

@@ -61,9 +61,9 @@ pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -
             "\nlisten {section}\n    bind {address}\n    mode tcp\n    balance {}\n",
             if reads { "leastconn" } else { "first" }
         );
-        // Sessions may rest for hours; keepalives find those whose client is gone.
+        // PostgreSQL lets a session rest for ever, and HAProxy for 24 days at most. Keepalives find dead clients.
         out +=
-            "    timeout connect 2s\n    timeout client 24h\n    timeout server 24h\n    timeout check 1s\n";
+            "    timeout connect 2s\n    timeout client 24d\n    timeout server 24d\n    timeout check 1s\n";
         out += "    option clitcpka\n    option srvtcpka\n    option redispatch\n    retries 3\n";
         out += &asked(check, reads);
         // An agent that restarts does not answer for half a second, and nobody is to lose a session for that. One

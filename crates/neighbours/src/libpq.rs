@@ -40,8 +40,9 @@ pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Ve
         Want::Write => ("primary", "primary"),
         Want::Read => ("preferSecondary&loadBalanceHosts=true", "prefer-standby;Load Balance Hosts=true"),
     };
-    // A host that is gone refuses nobody: without limits a client waits for minutes.
-    let patience = "connect_timeout=2&tcp_user_timeout=2000&keepalives_idle=1&keepalives_interval=1";
+    // A host that is gone refuses nobody, and without `tcp_user_timeout` a client waits 15 minutes for it. Linux
+    // also applies that limit to a live server that is not reading, as in a COPY behind a lock, so it is generous.
+    let patience = "connect_timeout=2&tcp_user_timeout=60000&keepalives_idle=10&keepalives_interval=5";
     let one = |driver, speaks, text| ConnectionString { driver, speaks, text };
     vec![
         one(

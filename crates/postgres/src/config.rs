@@ -126,9 +126,9 @@ impl ServerConfig {
         hba::File::Ident.check(&self.ident)
     }
 
-    /// The text of `tanist.conf`.
+    /// The text of `tanist.conf` for a standby, or for a server that has been promoted.
     #[must_use]
-    pub fn render(&self, dir: &NodeDir, differences: &Differences, host: Host) -> String {
+    pub fn render(&self, dir: &NodeDir, differences: &Differences, host: Host, standby: bool) -> String {
         let mut text =
             String::from("# Written by Tanist before every start and on every change: edits are lost.\n");
         for (title, lines) in self.sections(dir, differences, host) {
@@ -136,6 +136,10 @@ impl ServerConfig {
             for (name, value) in lines {
                 text.push_str(&setting_line(&name, &value));
             }
+        }
+        if standby {
+            text.push_str("\n# while this server is a standby\n");
+            text.extend(parameters::IN_RECOVERY.map(|(name, value)| setting_line(name, value)));
         }
         text.push('\n');
         if differences.standby_signal {
@@ -146,7 +150,7 @@ impl ServerConfig {
         text
     }
 
-    /// Every setting of `tanist.conf`, by who says so; of two with one name the later counts.
+    /// The settings of `tanist.conf` that hold in every role, by who says so; of two with one name the later counts.
     #[must_use]
     pub fn sections(&self, dir: &NodeDir, differences: &Differences, host: Host) -> [Section; 3] {
         let mut owned = parameters::owned(self, dir, differences);
@@ -181,7 +185,8 @@ impl ServerConfig {
     /// `BadParameter`, `File`.
     pub fn install(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
         self.check()?;
-        let text = self.render(dir, differences, Host::of(&dir.pgdata()));
+        let standby = !upstream::is_promoted(dir, differences);
+        let text = self.render(dir, differences, Host::of(&dir.pgdata()), standby);
         let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
         changed |= self.install_access(dir, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
@@ -266,7 +271,7 @@ pub(crate) mod tests {
         config.parameters.insert("application_name".to_string(), r"it's \ here".to_string());
         let dir = NodeDir::new("/n1").unwrap();
         for row in &TABLE {
-            let text = config.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true });
+            let text = config.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true }, true);
             let user = text.find(r"application_name = 'it''s \\ here'").unwrap();
             assert!(user < text.find("restart_after_crash = 'off'").unwrap());
             assert!(text.ends_with("include 'tanist.sync.conf'\n"));
@@ -275,12 +280,44 @@ pub(crate) mod tests {
             assert_eq!(text.contains("wal_keep_segments"), row.major < 13, "{}", row.major);
             let syncfs = "recovery_init_sync_method = 'syncfs'";
             assert_eq!(text.contains(syncfs), row.major >= 14, "{}", row.major);
-            assert!(!config.render(&dir, row, Host::default()).contains("recovery_init_sync_method"));
+            assert!(!config.render(&dir, row, Host::default(), true).contains("recovery_init_sync_method"));
             let mut asked = config.clone();
             asked.parameters.insert("recovery_init_sync_method".to_string(), "fsync".to_string());
-            let text = asked.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true });
+            let text = asked.render(&dir, row, Host { copy_on_write: false, syncfs_tells: true }, true);
             let users = text.find("recovery_init_sync_method = 'fsync'").unwrap();
             assert!(text.find(syncfs).is_none_or(|ours| ours < users), "the user's wins");
+        }
+    }
+
+    #[test]
+    fn timeouts_are_forced_only_where_they_govern_a_members_own_stream() {
+        let dir = NodeDir::new("/n1").unwrap();
+        let last = |config: &ServerConfig, row, standby, name: &str| {
+            let text = config.render(&dir, row, Host::default(), standby);
+            text.lines()
+                .rev()
+                .find_map(|l| Some(l.strip_prefix(name)?.trim_matches([' ', '=', '\'']).to_string()))
+        };
+        let timeouts = [
+            ("tcp_user_timeout", None),
+            ("max_standby_streaming_delay", None),
+            ("max_standby_archive_delay", None),
+            ("wal_sender_timeout", None),
+            ("wal_receiver_timeout", Some("5s")),
+            ("wal_receiver_status_interval", Some("1s")),
+            ("wal_retrieve_retry_interval", Some("100ms")),
+        ];
+        for row in &TABLE {
+            for (name, on_standby) in timeouts {
+                let mut config = config();
+                let default = (row.major == 11 && name == "wal_sender_timeout").then_some("5s");
+                assert_eq!(last(&config, row, false, name).as_deref(), default, "{name}");
+                assert_eq!(last(&config, row, true, name).as_deref(), on_standby.or(default), "{name}");
+                config.parameters.insert(name.to_string(), "7min".to_string());
+                assert!(config.check().is_ok(), "{name}");
+                assert_eq!(last(&config, row, false, name).as_deref(), Some("7min"), "{name}");
+                assert_eq!(last(&config, row, true, name).as_deref(), on_standby.or(Some("7min")), "{name}");
+            }
         }
     }
 

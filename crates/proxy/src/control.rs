@@ -27,6 +27,8 @@ pub enum Order {
     Late = 32,
     /// It waits for long: its client is to be told.
     Wait = 64,
+    /// Check whether its server's host still acknowledges.
+    Check = 128,
     /// Look again: something that it waits for has come.
     Look = 8,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rds::tls::host_and_port;
 use route::Backend;
@@ -18,6 +18,7 @@ use wire::start::ask::{self, SslAnswer};
 
 use crate::connect_query;
 use crate::line::Line;
+use crate::liveness;
 use crate::over_rds;
 use crate::pool::Pool;
 use crate::reactor::Reactor;
@@ -29,8 +30,6 @@ use crate::waiter::Refusal;
 
 /// Longest message of a server during login.
 const MESSAGE_BYTES_MAX: u64 = 64 << 10;
-/// Unacknowledged bytes break a connection after so long, so that a silent cut is noticed.
-pub const USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Opens one connection for a pool.
 ///
@@ -109,10 +108,7 @@ pub async fn connect(reactor: &Reactor, address: &str) -> io::Result<Stream> {
         // On this host, and nobody can listen: no TLS, as PostgreSQL has none there.
         other => return Ok(other),
     };
-    let options = socket2::SockRef::from(&socket);
-    options.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
-    let idle = socket2::TcpKeepalive::new().with_time(USER_TIMEOUT).with_interval(Duration::from_secs(1));
-    options.set_tcp_keepalive(&idle)?;
+    liveness::keep_alive(&socket)?;
     let Some(tls) = &reactor.server_tls else { return Ok(Stream::Tcp(socket)) };
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     socket.write_all(&ask::SSL_REQUEST_PACKET).await?;

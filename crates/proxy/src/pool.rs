@@ -28,6 +28,7 @@ use crate::secrets::Proof;
 use crate::server::{Place, Server};
 use crate::share::Share;
 use crate::timeouts::Timeouts;
+use crate::trouble;
 use crate::waiter::{Leaves, Refusal, Waiter};
 use crate::warm::Warm;
 
@@ -360,6 +361,7 @@ impl Pool {
             let pause = match opened {
                 Ok(server) => {
                     pool.retries.succeeded(&address);
+                    trouble::connected(&reactor, &address);
                     pool.opened(server);
                     None
                 }
@@ -369,6 +371,7 @@ impl Pool {
                         pool.refuse_all(&refusal);
                     } else {
                         reactor.missed(&address);
+                        trouble::failed(&reactor, &pool, &address, begun, &refusal);
                     }
                     Some(pool.retries.failed(&address, begun, Instant::now()))
                 }

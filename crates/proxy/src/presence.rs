@@ -12,6 +12,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::admin::tally;
 use crate::reactor::Reactor;
 use crate::routing::{Target, Wants};
+use crate::trouble;
 
 /// Between two looks at whether clients are held.
 const LOOK: Duration = Duration::from_millis(200);
@@ -39,6 +40,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let config = &reactor.config;
     let doors = config.listen.iter().chain(&config.listen_read);
     let mut all = ProxyStatus { listens: doors.take(1).cloned().collect(), ..ProxyStatus::default() };
+    all.trouble = trouble::current(reactor);
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     for (key, tally) in tally::by_key(&reactor.threads).await {
         all.clients += number(tally.clients);

@@ -21,6 +21,7 @@ use crate::fresh::Fresh;
 use crate::gates::Stop;
 use crate::links::Links;
 use crate::live::Live;
+use crate::liveness;
 use crate::pool::{Key, Pool};
 use crate::routing::{Choice, Routing, Wants};
 use crate::secrets::Secrets;
@@ -316,6 +317,7 @@ impl Reactor {
             self.loads.tidy();
             self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
             self.end_period();
+            self.check_servers();
         }
         self.end_overdue();
         self.strict.look_again();
@@ -339,6 +341,18 @@ impl Reactor {
             self.why_waiting(pool.wants.get())
         };
         pool.refuse_late(limit, &Refusal::for_now("57P03", why));
+    }
+
+    /// Has every client that may be waiting for a vanished host check its connection.
+    fn check_servers(&self) {
+        let now = self.now.get();
+        for listed in self.clients.borrow().values().filter(|listed| listed.facts.server.get() != 0) {
+            let waits =
+                listed.facts.busy_since().is_some_and(|since| now >= since + liveness::CHECK_INTERVAL);
+            if waits || listed.facts.replication.get() != wire::start::Replication::Off {
+                listed.control.give(Order::Check);
+            }
+        }
     }
 
     fn end_period(&self) {

@@ -262,6 +262,9 @@ impl Relay {
         let _ = self.control.take(Order::Look);
         let _ = self.control.take(Order::Late);
         let _ = self.control.take(Order::Cut);
+        if self.control.take(Order::Check) && self.server.line.stream().is_dead() {
+            return Some(Words::fatal("08006", "the server's host does not answer"));
+        }
         if self.control.take(Order::Cancel) {
             cancel::forward(&self.server, &self.control);
         }

@@ -7,11 +7,13 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
 use route::{Backend, Settings};
+use tokio::time::timeout;
 use wire::frame::Header;
 
 use crate::balance::{Load, Use};
 use crate::facts::ServerFacts;
 use crate::line::Line;
+use crate::liveness::CHECK_INTERVAL;
 use crate::pool::Pool;
 use crate::reactor::Reactor;
 use crate::share;
@@ -228,19 +230,23 @@ impl Server {
     /// Lets it finish what its client asked for before it said good-bye, and closes it; nobody takes the answers.
     pub async fn finish(mut self) {
         let mut said = false;
-        std::future::poll_fn(|cx| {
-            let told = if std::mem::replace(&mut said, true) { Ok(()) } else { self.line.say(cx, TERMINATE) };
-            let drained = self.line.poll_drain(cx);
+        let mut poll = |line: &mut Line, cx: &mut Context<'_>| {
+            let told = if std::mem::replace(&mut said, true) { Ok(()) } else { line.say(cx, TERMINATE) };
+            let drained = line.poll_drain(cx);
             if told.is_err() || matches!(drained, Poll::Ready(Err(_))) {
                 return Poll::Ready(());
             }
-            while let Ok(1..) = ready!(self.line.poll_fill(cx)) {
-                let bytes = self.line.input.filled().len();
-                self.line.input.consume(bytes);
+            while let Ok(1..) = ready!(line.poll_fill(cx)) {
+                let bytes = line.input.filled().len();
+                line.input.consume(bytes);
             }
             Poll::Ready(())
-        })
-        .await;
+        };
+        while !self.line.stream().is_dead() {
+            if timeout(CHECK_INTERVAL, std::future::poll_fn(|cx| poll(&mut self.line, cx))).await.is_ok() {
+                return;
+            }
+        }
     }
 
     /// Runs one of our own queries and gives its rows; nobody else may use the connection meanwhile.
@@ -263,7 +269,11 @@ impl Server {
         let mut rows = Vec::new();
         let mut error = None;
         loop {
-            let (tag, body) = self.line.message(ROW_BYTES_MAX).await?;
+            let (tag, body) = match timeout(CHECK_INTERVAL, self.line.message(ROW_BYTES_MAX)).await {
+                Ok(message) => message?,
+                Err(_) if self.line.stream().is_dead() => return Err(io::ErrorKind::TimedOut.into()),
+                Err(_) => continue,
+            };
             match tag {
                 wire::back::DATA_ROW => {
                     let text = |v: Option<&[u8]>| v.map(|v| String::from_utf8_lossy(v).into_owned());

@@ -162,6 +162,12 @@ impl Stream {
         self.tcp().is_none_or(|s| s.peer_addr().is_ok_and(|a| a.ip().is_loopback()))
     }
 
+    /// Whether the other host has stopped acknowledging what is sent to it.
+    #[must_use]
+    pub fn is_dead(&self) -> bool {
+        self.tcp().is_some_and(crate::liveness::is_dead)
+    }
+
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Stream::Tcp(s) => Some(s),

@@ -26,6 +26,7 @@ use crate::limits::is_full;
 use crate::pool::Key;
 use crate::reactor::Reactor;
 use crate::share::{self, Share};
+use crate::trouble::Trouble;
 
 /// Something to be done on another thread.
 pub type Job = Box<dyn FnOnce(&Rc<Reactor>) + Send>;
@@ -50,6 +51,8 @@ pub struct Threads {
     follower: Option<Follower>,
     /// Bytes that clients have said who wait for a server.
     pub held: AtomicUsize,
+    /// Failed connections to the primary.
+    pub(crate) trouble: Mutex<Trouble>,
     /// What an administrator has closed.
     pub gates: Gates,
     /// A connection to a server has ended, or a client has left, or a tick has passed.
@@ -112,6 +115,7 @@ impl Threads {
             drained: Mutex::new(Drained { threads: vec![None; count].into(), told: None }),
             follower,
             held: AtomicUsize::new(0),
+            trouble: Mutex::default(),
             gates: Gates::default(),
             emptied: Notify::new(),
             stops: Notify::new(),

@@ -31,7 +31,7 @@ pub fn overruling(dir: &NodeDir) -> Result<Option<String>> {
 }
 
 fn overrules(text: &str) -> bool {
-    let last = text.lines().rfind(|line| parameters::is_owned(name_in(line)));
+    let last = text.lines().rfind(|line| parameters::is_ever_forced(name_in(line)));
     !text.is_empty() && last.is_none_or(|line| line.trim() != our_line())
 }
 
@@ -67,7 +67,10 @@ pub fn strip_overrides(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 }
 
 fn without_owned(text: &str) -> String {
-    text.lines().filter(|line| !parameters::is_owned(name_in(line))).map(|line| format!("{line}\n")).collect()
+    text.lines()
+        .filter(|line| !parameters::is_ever_forced(name_in(line)))
+        .map(|line| format!("{line}\n"))
+        .collect()
 }
 
 /// The setting that a line is about; "" for a comment or an empty line.
@@ -102,7 +105,7 @@ mod tests {
     #[test]
     fn only_our_settings_are_taken_out_of_auto_conf() {
         let text = "# comment about primary_conninfo\nwork_mem = '8MB'\nprimary_conninfo = 'host=x'\n\
-                    Synchronous_Standby_Names=''\n  port 1\nreport_x.port = '1'\n";
+                    Synchronous_Standby_Names=''\n  port 1\nreport_x.port = '1'\nwal_receiver_timeout = 0\n";
         assert_eq!(
             without_owned(text),
             "# comment about primary_conninfo\nwork_mem = '8MB'\nreport_x.port = '1'\n"

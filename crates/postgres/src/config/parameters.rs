@@ -1,5 +1,5 @@
 //! Which settings are ours, which are only our defaults, and which the cluster
-//! may choose (protocol 1.6).
+//! may choose. docs/postgresql-settings.md gives the reason for each.
 //!
 //! Never touches a file.
 
@@ -51,8 +51,24 @@ impl Floor {
     }
 }
 
-/// Half-open walsenders of a vanished standby live on for this long at most.
+/// Either end of a replication stream between members gives up on a silent peer after this long.
 const STREAM_TIMEOUT: &str = "5s";
+
+/// Startup options of a member's replication connection. They end the walsender of a vanished member, which
+/// holds that member's slot, without affecting other walsenders. PostgreSQL 11 has no such per-session setting.
+#[must_use]
+pub fn walsender_options(differences: &Differences) -> Option<String> {
+    differences.settings_of_12.then(|| format!("-c wal_sender_timeout={STREAM_TIMEOUT}"))
+}
+
+/// Forced only during recovery, where they govern the member's own walreceiver. On a primary they govern
+/// logical replication workers instead, so the cluster's parameters or PostgreSQL's defaults apply there.
+pub const IN_RECOVERY: [(&str, &str); 3] = [
+    ("wal_retrieve_retry_interval", "100ms"),
+    ("wal_receiver_status_interval", "1s"),
+    // The walreceiver pings after half of this, which failure detection relies on.
+    ("wal_receiver_timeout", STREAM_TIMEOUT),
+];
 
 /// What we set unless the cluster's settings say otherwise.
 #[must_use]
@@ -65,10 +81,18 @@ pub fn defaults(config: &ServerConfig, differences: &Differences, host: Host) ->
         ("log_timezone", "UTC"),
         ("log_line_prefix", "%m [%p] %q%a "),
         ("tcp_keepalives_idle", "10"),
-        ("tcp_keepalives_interval", "3"),
-        ("tcp_keepalives_count", "3"),
+        // Many probes, so that a lossy link does not end an idle session.
+        ("tcp_keepalives_interval", "1"),
+        ("tcp_keepalives_count", "9"),
         ("wal_level", "replica"),
+        ("password_encryption", "scram-sha-256"),
     ];
+    if differences.settings_of_12 {
+        lines.push(("ssl_min_protocol_version", "TLSv1.2"));
+    } else {
+        // Members can't ask for it per connection; see `walsender_options`.
+        lines.push(("wal_sender_timeout", STREAM_TIMEOUT));
+    }
     if host.syncfs_tells && differences.init_sync_method {
         // After a crash every file is made durable first: by opening each, a big directory
         // takes minutes before it recovers at all.
@@ -117,9 +141,6 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
             set("promote_trigger_file", TRIGGER_FILE.to_string());
         }
     }
-    if differences.settings_of_12 {
-        set("tcp_user_timeout", STREAM_TIMEOUT.to_string());
-    }
     if differences.allow_alter_system {
         set("allow_alter_system", "off".to_string());
     }
@@ -134,32 +155,21 @@ pub fn owned(config: &ServerConfig, dir: &NodeDir, differences: &Differences) ->
             set("ssl_cert_file", tls.cert.display().to_string());
             set("ssl_key_file", tls.key.display().to_string());
             set("ssl_ca_file", tls.ca.display().to_string());
-            if differences.settings_of_12 {
-                set("ssl_min_protocol_version", "TLSv1.2".to_string());
-            }
         }
     }
     lines
 }
 
 /// The same on every version and host.
-const INSISTED: [(&str, &str); 14] = [
+const INSISTED: [(&str, &str); 7] = [
     // A crashed primary would open itself again within half a second.
     ("restart_after_crash", "off"),
     ("fsync", "on"),
     ("full_page_writes", "on"),
     ("wal_log_hints", "on"),
     ("hot_standby", "on"),
-    ("password_encryption", "scram-sha-256"),
     // So that our reading of its log does not depend on the host's language.
     ("lc_messages", "C"),
-    ("wal_retrieve_retry_interval", "100ms"),
-    ("wal_receiver_status_interval", "1s"),
-    ("wal_receiver_timeout", STREAM_TIMEOUT),
-    ("wal_sender_timeout", STREAM_TIMEOUT),
-    // A candidate must not lag behind a reader for longer than a failover may take.
-    ("max_standby_streaming_delay", "3s"),
-    ("max_standby_archive_delay", "3s"),
     // The process list is how we know that no walreceiver is left (C-5).
     ("update_process_title", "on"),
 ];
@@ -194,7 +204,7 @@ fn raised(config: &ServerConfig) -> Vec<(&'static str, u32)> {
 
 /// Ours, though not always written: they are taken out of `postgresql.auto.conf`
 /// and refused as cluster-wide parameters.
-const RESERVED: [&str; 37] = [
+const RESERVED: [&str; 35] = [
     "allow_alter_system",
     "cluster_name",
     "config_file",
@@ -225,11 +235,9 @@ const RESERVED: [&str; 37] = [
     "ssl_cert_file",
     "ssl_crl_file",
     "ssl_key_file",
-    "ssl_min_protocol_version",
     "sync_replication_slots",
     "synchronized_standby_slots",
     "synchronous_standby_names",
-    "tcp_user_timeout",
     "unix_socket_directories",
     crate::perform::NOTICE,
 ];
@@ -239,6 +247,13 @@ const RESERVED: [&str; 37] = [
 pub fn is_owned(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     RESERVED.contains(&name.as_str()) || INSISTED.iter().any(|(owned, _)| *owned == name)
+}
+
+/// Whether `name` may be set nowhere after `tanist.conf`: there it would override what Tanist forces, now or
+/// once the server is a standby.
+#[must_use]
+pub fn is_ever_forced(name: &str) -> bool {
+    is_owned(name) || IN_RECOVERY.iter().any(|(forced, _)| forced.eq_ignore_ascii_case(name))
 }
 
 /// Refuses a cluster-wide parameter that is ours, would break a promise, or

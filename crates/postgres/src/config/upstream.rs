@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use cluster::{MemberId, Term};
 
+use crate::config::parameters::walsender_options;
 use crate::config::quote::{conninfo, setting_line};
 use crate::durable;
 use crate::error::Result;
@@ -76,6 +77,7 @@ impl Upstream {
         ];
         pairs.extend(keepalives());
         pairs.extend(of_libpq_12(differences, TCP_USER_TIMEOUT_MS));
+        pairs.extend(walsender_options(differences).map(|options| ("options", options)));
         // Where the leader's slots are read; the stream itself takes no notice of it.
         pairs.extend(differences.failover_slots.then(|| ("dbname", "postgres".to_string())));
         pairs.extend(self.transport.pairs());
@@ -324,6 +326,7 @@ mod tests {
             assert!(modern.contains("primary_slot_name = 'tanist_n_2_1'"));
             assert!(render(&dir, None, row).starts_with("primary_conninfo = ''\nprimary_slot_name = ''\n"));
             assert_eq!(modern.contains("gssencmode"), row.major >= 12);
+            assert_eq!(modern.contains("options=''-c wal_sender_timeout=5s''"), row.major >= 12);
             assert_eq!(modern.contains("tcp_user_timeout"), row.major >= 12);
             assert_eq!(modern.contains("sync_replication_slots = 'on'"), row.major >= 17);
             assert_eq!(modern.contains("dbname="), row.major >= 17);

@@ -44,7 +44,7 @@ where
     let name = upstream.me.to_string();
     let asking = async {
         let mut leader =
-            Replication::login(connect().await?, &upstream.secrets.shown().replication, &name).await?;
+            Replication::login(connect().await?, &upstream.secrets.shown().replication, &name, "").await?;
         let system = leader.identify().await?;
         let origin = newest_origin(&mut leader, system).await?;
         let lineage = leaders_lineage(&mut leader, system).await?;

@@ -22,9 +22,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::keyring::Keyring;
 use crate::perform::WalEnd;
+use crate::version::Version;
 use crate::wal::page::Form;
 use crate::wal::segment::holders;
 use crate::witness::replication::{Heard, Replication};
@@ -242,9 +244,11 @@ impl Job<'_> {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let name = self.upstream.me.to_string();
+        let differences = Version(self.store.origin().major.saturating_mul(10_000)).differences()?;
+        let options = walsender_options(differences).unwrap_or_default();
         let asking = async {
             let password = self.upstream.secrets.shown().replication;
-            let mut leader = Replication::login(connect().await?, &password, &name).await?;
+            let mut leader = Replication::login(connect().await?, &password, &name, &options).await?;
             let system = leader.identify().await?;
             let origin = self.store.origin();
             if system.sysid != origin.sysid {

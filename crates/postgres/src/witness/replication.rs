@@ -73,16 +73,18 @@ struct Message {
 type Row = Vec<Option<Bytes>>;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
-    /// Logs in as Tanist's replication role under `name`, the `application_name`.
+    /// Logs in as Tanist's replication role under `name`, the `application_name`. `options` are settings for the
+    /// walsender, in libpq's form.
     ///
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
-    pub async fn login(stream: S, password: &Password, name: &str) -> Result<Replication<S>> {
+    pub async fn login(stream: S, password: &Password, name: &str, options: &str) -> Result<Replication<S>> {
         let parameters = [
             ("user", REPLICATION),
             ("replication", "true"),
             ("application_name", name),
             ("client_encoding", "UTF8"),
+            ("options", options),
         ];
         Replication::login_with(stream, password, parameters).await
     }
@@ -91,10 +93,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
     ///
     /// # Errors
     /// As `login`.
-    pub async fn login_with(
+    pub async fn login_with<const N: usize>(
         stream: S,
         password: &Password,
-        parameters: [(&str, &str); 4],
+        parameters: [(&str, &str); N],
     ) -> Result<Replication<S>> {
         let mut it = Replication { stream, input: BytesMut::with_capacity(READ_BYTES) };
         it.say(|out| frontend::startup_message(parameters, out)).await?;

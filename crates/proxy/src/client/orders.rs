@@ -34,6 +34,12 @@ impl Client {
                 }
             }
         }
+        if self.control.take(Order::Check) && self.server.as_ref().is_some_and(|s| s.line.stream().is_dead())
+        {
+            // Answers that arrived before the silence count.
+            while self.hear_server(cx)? {}
+            self.lose(cx, Loss::Silent, None)?;
+        }
         if self.control.take(Order::Cancel) {
             self.cancel();
         }

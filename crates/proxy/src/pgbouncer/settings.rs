@@ -99,7 +99,7 @@ const IDLE: [(&str, &str, &str); 36] = [
     ("listen_backlog", "", "4096 connections may wait to be accepted"),
     ("sbuf_loopcnt", "", "its buffers are of another kind"),
     ("resolv_conf", "", "the system's resolver is asked"),
-    ("tcp_user_timeout", "", "a server that falls silent is noticed within 3 s"),
+    ("tcp_user_timeout", "", "a host that falls silent is noticed within 5 s"),
     ("conffile", "", "it is this file"),
     ("load_balance_hosts", "", "there is one host"),
 ];

@@ -17,9 +17,9 @@ use super::pool::Who;
 
 /// Between two tries to get something over a link that is cut: TCP sends it again.
 const HELD: Us = ms(100);
-/// A proxy gives a connection up that has been dark for so long (`login::USER_TIMEOUT`).
+/// A proxy gives a connection up that has been dark for so long (`liveness::SILENCE_LIMIT`).
 const USER_TIMEOUT: Us = ms(3000);
-/// A server does (its `tcp_keepalives_*`, and what is unacknowledged sooner).
+/// A server does (its `tcp_keepalives_*`).
 const SERVER_PATIENCE: Us = ms(12_000);
 
 /// What goes from a proxy to a server.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use api::HostConfig;
 use api::host_config::Postgres;
+use postgres::config::parameters::IN_RECOVERY;
 use postgres::config::quote::{conninfo, literal, setting_line};
 use postgres::guard::{tree, unit::drop_in};
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
@@ -35,20 +36,15 @@ const QUESTION: &str = "SELECT json_build_object(
     'unapplied', EXISTS (SELECT FROM pg_settings WHERE pending_restart),
     'idle_slots', ARRAY (SELECT slot_name FROM pg_replication_slots
         WHERE pg_is_in_recovery() AND NOT active AND slot_type = 'physical' AND slot_name ~ '^tanist_'),
+    'earlier', (SELECT coalesce(json_object_agg(name, setting ORDER BY seqno), '{}') FROM (
+        SELECT lower(name) AS name, setting, seqno, max(seqno) OVER (PARTITION BY lower(name)) AS last
+        FROM pg_file_settings WHERE name IS NOT NULL) every WHERE seqno < last),
     'settings', (SELECT json_object_agg(lower(name), setting ORDER BY seqno) FROM pg_file_settings
         WHERE name IS NOT NULL AND sourcefile NOT LIKE '%/postgresql.auto.conf'))";
 const WORKS: &str =
     "SELECT NOT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
 /// Right only with an agent beside the server: PostgreSQL's defaults hold again.
-const FOR_AN_AGENT: [&str; 7] = [
-    "allow_alter_system",
-    "restart_after_crash",
-    "tcp_user_timeout",
-    "unix_socket_directories",
-    "wal_receiver_timeout",
-    "wal_retrieve_retry_interval",
-    "wal_sender_timeout",
-];
+const FOR_AN_AGENT: [&str; 3] = ["allow_alter_system", "restart_after_crash", "unix_socket_directories"];
 /// Files that say which role a server has. A leader has the first too, with other bytes than once it is fenced.
 const ROLE: [&str; 3] = ["standby.signal", SYNC_CONF, UPSTREAM_CONF];
 const ACCESS: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
@@ -59,6 +55,8 @@ struct Said {
     streams: bool,
     unapplied: bool,
     idle_slots: Vec<String>,
+    /// For each setting that the files name more than once, the value that the last one overrides.
+    earlier: BTreeMap<String, String>,
     settings: BTreeMap<String, String>,
 }
 
@@ -184,6 +182,10 @@ impl Plain {
         let at = |name: &str| self.conf.join(name).display().to_string();
         let (mut settings, mut files) = (self.said.settings.clone(), Vec::new());
         settings.retain(|name, _| !FOR_AN_AGENT.contains(&name.as_str()));
+        for (name, _) in IN_RECOVERY.into_iter().filter(|_| self.said.standby) {
+            settings.remove(name);
+            settings.extend(self.said.earlier.get(name).map(|value| (name.to_string(), value.clone())));
+        }
         let tls =
             [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key"), ("ssl_ca_file", "root.crt")];
         for (setting, name) in tls {

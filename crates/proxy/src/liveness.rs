@@ -1,0 +1,93 @@
+//! Tells a server whose host has vanished from one that is alive but not reading.
+//!
+//! `TCP_USER_TIMEOUT` can't: Linux also applies it while a live peer's receive window stays closed (tcp(7)),
+//! which would cut off a COPY that waits for a lock or a disk. So idle connections are left to keepalives, and
+//! whoever waits for a server checks `TCP_INFO` for segments that the peer's kernel has not acknowledged.
+
+use std::io;
+use std::mem::offset_of;
+use std::time::Duration;
+
+use nix::sys::socket::getsockopt;
+use nix::{getsockopt_impl, libc, sockopt_impl};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+
+/// Time between two checks of a connection on which an answer is awaited.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A host counts as gone only after it has acknowledged nothing for this long.
+const SILENCE_LIMIT: Duration = Duration::from_secs(3);
+/// It must also have ignored this many retransmissions or probes in a row.
+const UNANSWERED_MIN: u8 = 3;
+
+/// The start of `struct tcp_info` (linux/tcp.h), which every kernel fills; the rest depends on its version.
+type InfoBytes = [u8; 60];
+
+sockopt_impl!(TcpInfo, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, InfoBytes);
+
+/// Has the kernel end an idle connection 5 s after the last sign of its peer.
+pub fn keep_alive(socket: &TcpStream) -> io::Result<()> {
+    let keepalive = TcpKeepalive::new()
+        .with_time(Duration::from_secs(2))
+        .with_interval(Duration::from_secs(1))
+        .with_retries(UNANSWERED_MIN.into());
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}
+
+/// Whether the peer's host has stopped acknowledging.
+pub fn is_dead(socket: &TcpStream) -> bool {
+    getsockopt(socket, TcpInfo).is_ok_and(|bytes| Info::read(&bytes).is_dead())
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Info {
+    /// Retransmission timeouts since new data was last acknowledged. Linux does not count them while the
+    /// peer's window is closed (`tcp_retransmit_timer`).
+    retransmits: u8,
+    /// The retransmission timeout. It doubles each time, so it is about as long as all earlier ones together.
+    rto: Duration,
+    /// Window and keepalive probes since the last acknowledgement.
+    probes: u8,
+    since_ack: Duration,
+}
+
+impl Info {
+    fn read(bytes: &InfoBytes) -> Info {
+        let number = |at: usize| u64::from(u32::from_ne_bytes(std::array::from_fn(|i| bytes[at + i])));
+        Info {
+            retransmits: bytes[offset_of!(libc::tcp_info, tcpi_retransmits)],
+            rto: Duration::from_micros(number(offset_of!(libc::tcp_info, tcpi_rto))),
+            probes: bytes[offset_of!(libc::tcp_info, tcpi_probes)],
+            since_ack: Duration::from_millis(number(offset_of!(libc::tcp_info, tcpi_last_ack_recv))),
+        }
+    }
+
+    fn is_dead(self) -> bool {
+        // Not judged by `since_ack`: on a link that is cut one way, the peer's own retransmissions reset that.
+        let data_ignored = self.retransmits >= UNANSWERED_MIN && self.rto >= SILENCE_LIMIT;
+        let probes_ignored = self.probes >= UNANSWERED_MIN && self.since_ack >= SILENCE_LIMIT;
+        data_ignored || probes_ignored
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_host_that_ignores_us_is_dead() {
+        let cases = [
+            ("retransmissions are ignored", (4, 3264, 0, 3300), true),
+            ("the same, while the peer's segments still arrive", (4, 3264, 0, 10), true),
+            ("window probes are ignored", (0, 204, 3, 20_000), true),
+            ("a short outage", (3, 1632, 0, 2000), false),
+            ("a closed window, probed ever more rarely", (0, 204, 0, 100_000), false),
+            ("one lost window probe", (0, 204, 1, 100_000), false),
+            ("a window that closed on data in flight", (0, 60_000, 0, 50_000), false),
+        ];
+        for (case, (retransmits, rto_ms, probes, ack_ms), dead) in cases {
+            let [rto, since_ack] = [rto_ms, ack_ms].map(Duration::from_millis);
+            assert_eq!(Info { retransmits, rto, probes, since_ack }.is_dead(), dead, "{case}");
+        }
+    }
+}

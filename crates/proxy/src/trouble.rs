@@ -1,0 +1,129 @@
+//! Notices that this proxy can't connect to the primary, for its log and for `tanist status`.
+//!
+//! The agents can't see this themselves: the primary may be healthy, and only the path from here broken.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use crate::pool::Pool;
+use crate::reactor::Reactor;
+use crate::threads::lock;
+use crate::waiter::Refusal;
+
+/// Shorter runs of failures are part of any failover, and are not reported.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
+/// Time between two log lines about the same run of failures.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Waiting clients cause attempts all the time. If none has failed for this long beyond the connect timeout,
+/// nobody is waiting, and what was seen before is out of date.
+const STALE_AFTER: Duration = Duration::from_secs(5);
+
+/// The current run of failed connections to the primary, shared by all threads.
+#[derive(Debug, Default)]
+pub struct Trouble(Option<Failures>);
+
+#[derive(Debug)]
+struct Failures {
+    address: String,
+    why: String,
+    first: Instant,
+    last: Instant,
+    expires: Instant,
+    logged: Option<Instant>,
+}
+
+/// A login at `address` that began at `begun` has failed.
+pub fn failed(reactor: &Reactor, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
+    // A server that only refuses one more connection still serves this pool's clients on the others.
+    let serves = refusal.code != "08006" && pool.counts().0 > pool.logins();
+    if serves || reactor.routing.borrow().primary.as_ref() != Some(address) {
+        return;
+    }
+    let (now, timeout) = (Instant::now(), reactor.config.timeouts.server_connect);
+    if lock(&reactor.threads.trouble).failed(address, &refusal.message, begun..now, timeout) {
+        tracing::warn!(
+            "TAN0817: cannot connect to the primary, and clients are waiting: {}",
+            refusal.message
+        );
+    }
+}
+
+/// A login at `address` has succeeded.
+pub fn connected(reactor: &Reactor, address: &str) {
+    if lock(&reactor.threads.trouble).connected(address) {
+        tracing::info!(%address, "connections to the primary succeed again");
+    }
+}
+
+/// Why the current primary can't be reached, if it can't.
+pub fn current(reactor: &Reactor) -> Option<String> {
+    let primary = reactor.routing.borrow().primary.clone()?;
+    lock(&reactor.threads.trouble).at(&primary, Instant::now()).map(ToString::to_string)
+}
+
+impl Trouble {
+    /// Records a failed attempt; returns whether it is time to log it.
+    fn failed(
+        &mut self,
+        address: &str,
+        why: &str,
+        attempt: std::ops::Range<Instant>,
+        timeout: Duration,
+    ) -> bool {
+        let now = attempt.end;
+        let earlier = self.0.take().filter(|f| f.address == address && now < f.expires);
+        let (first, logged) = earlier.map_or((attempt.start, None), |f| (f.first, f.logged));
+        let logs = now >= first + REPORT_AFTER && logged.is_none_or(|at| now >= at + LOG_INTERVAL);
+        self.0 = Some(Failures {
+            address: address.to_string(),
+            why: why.to_string(),
+            first,
+            last: now,
+            expires: now + timeout + STALE_AFTER,
+            logged: if logs { Some(now) } else { logged },
+        });
+        logs
+    }
+
+    /// Ends the run of failures at `address`; returns whether it had been logged.
+    fn connected(&mut self, address: &str) -> bool {
+        self.0.take_if(|f| f.address == address).is_some_and(|f| f.logged.is_some())
+    }
+
+    fn at(&self, address: &str, now: Instant) -> Option<&str> {
+        let lasts =
+            |f: &&Failures| f.address == address && f.last >= f.first + REPORT_AFTER && now < f.expires;
+        self.0.as_ref().filter(lasts).map(|f| f.why.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    #[test]
+    fn lasting_failures_are_reported_and_logged_at_intervals() {
+        let (mut trouble, start) = (Trouble::default(), Instant::now());
+        let at = |s| start + Duration::from_secs(s);
+        let logged: Vec<u64> =
+            (0..70).filter(|s| trouble.failed("a", "why", at(*s)..at(*s), TIMEOUT)).collect();
+        assert_eq!(logged, [2, 32, 62]);
+        assert_eq!(trouble.at("a", at(70)), Some("why"));
+        assert_eq!(trouble.at("b", at(70)), None, "another server is the primary now");
+        assert_eq!(trouble.at("a", at(80)), None, "nobody has tried since");
+        assert!(!trouble.connected("b") && trouble.connected("a"));
+        assert_eq!(trouble.at("a", at(70)), None);
+    }
+
+    #[test]
+    fn separate_short_failures_do_not_add_up() {
+        let (mut trouble, start) = (Trouble::default(), Instant::now());
+        for (address, s) in [("a", 0), ("a", 1), ("a", 60), ("b", 63)] {
+            let now = start + Duration::from_secs(s);
+            assert!(!trouble.failed(address, "why", now..now, TIMEOUT));
+            assert_eq!(trouble.at(address, now), None);
+        }
+    }
+}
