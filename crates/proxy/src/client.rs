@@ -63,6 +63,8 @@ pub struct Client {
     listening: bool,
     /// When it last looked at its server: which of all clients' turns on this thread.
     turn: u64,
+    /// Which server it lost and when, until it has the connection on which its statement is run again.
+    lost: Option<Box<(Rc<str>, Instant)>>,
 }
 
 impl Drop for Client {
@@ -107,6 +109,7 @@ impl Client {
             goodbye: false,
             listening: false,
             turn: 0,
+            lost: None,
         }
     }
 

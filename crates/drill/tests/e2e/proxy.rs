@@ -4,7 +4,7 @@ use drill::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{Story, all_went_well, told, wait_until};
+use crate::story::{PATIENCE, Story, all_went_well, told, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
 pub async fn client(url: &str) -> Client {
@@ -67,6 +67,32 @@ fn lost_leaders_behind_the_proxy_cost_open_transactions_and_nothing_else() {
         assert_eq!(rows(&idle).await, 1);
         story.stage.start(&leader).unwrap();
         all_went_well(story).await;
+    });
+}
+
+#[test]
+fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
+    told(async {
+        let story = Story::begin_behind_proxy("proxy-crashes").await;
+        let asker = client(&story.stage.document().write_url).await;
+        // Each run leaves a line, then kills its backend as the kernel does one that is out of memory.
+        let runs = story.stage.plan.dir.join("runs");
+        std::fs::write(&runs, "").unwrap();
+        std::fs::set_permissions(&runs, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
+        let program = format!("echo >>{}; kill -KILL %s", runs.display());
+        let crash = format!(
+            "CREATE FUNCTION crash() RETURNS void LANGUAGE plpgsql AS $$ BEGIN
+                 EXECUTE format('COPY (SELECT) TO PROGRAM ''{program}''', pg_backend_pid()); END $$;
+             CREATE VIEW deadly AS SELECT crash()::text"
+        );
+        asker.batch_execute(&crash).await.unwrap();
+        let answer = tokio::time::timeout(PATIENCE, asker.simple_query("SELECT * FROM deadly")).await;
+        let error = answer.expect("it is run again and again").unwrap_err();
+        assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
+        asker.simple_query("SELECT 1").await.unwrap();
+        assert_eq!(std::fs::read_to_string(&runs).unwrap().lines().count(), 2);
+        story.writes_flow().await;
+        story.end().await;
     });
 }
 

@@ -36,8 +36,19 @@ impl Client {
         Ok(())
     }
 
-    /// Takes a server, as soon as it shows what this client must see.
+    /// Takes a server, as soon as it shows what this client must see. The client may be left with neither a server
+    /// nor a place in the queue, and then asks again.
     pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<Server>) -> Result<(), End> {
+        // A statement has only one more try. Older connections to the server that was just lost may be about to
+        // end as well, so they are closed: only a later login shows that the server still works.
+        if self
+            .lost
+            .as_deref()
+            .is_some_and(|(address, at)| server.address == *address && server.opened <= *at)
+        {
+            return Ok(());
+        }
+        self.lost = None;
         let after = match self.pool.key.target {
             Target::Primary => None,
             Target::Replica | Target::Any => self.session.settings().get(after::READ_AFTER),

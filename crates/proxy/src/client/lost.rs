@@ -1,6 +1,7 @@
 //! What a client's server left undone when it went, and what is done about it.
 
 use std::task::Context;
+use std::time::Instant;
 
 use route::routes::RanIn;
 use route::session::{Loss, Outcome};
@@ -35,6 +36,7 @@ impl Client {
         // Whatever waited for a lease at that server is answered otherwise.
         self.unsure = None;
         let ran_in = server.backend.ran_in();
+        self.lost = Some(Box::new((server.address.clone(), Instant::now())));
         drop(server);
         let reactor = self.reactor.clone();
         let mut out = reactor.out.borrow_mut();
@@ -48,7 +50,10 @@ impl Client {
     fn after_loss(&mut self, outcome: Outcome, ran_in: RanIn, cx: &mut Context<'_>) -> Result<(), End> {
         self.unread = true;
         match outcome {
-            Outcome::Goes => Ok(()),
+            Outcome::Goes => {
+                self.lost = None;
+                Ok(())
+            }
             Outcome::End => {
                 let _ = self.line.poll_drain(cx);
                 Err(End)

@@ -3,6 +3,9 @@
 //! Clients send the next request before they have read the end of the one
 //! before, or many at once. So all of them are kept, in order, for as long as
 //! all are short and whole; one that is over goes from the front.
+//!
+//! A request is run again at most once. It may be what crashed its server, and
+//! would then crash every new primary in turn.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -36,6 +39,10 @@ pub(super) struct Again {
     ends: VecDeque<End>,
     /// What has gone from the front.
     gone: End,
+    /// How many bytes at the front of the client's input were handed back by `take` and not read yet.
+    returned: usize,
+    /// How many bytes at the front of `bytes` are being run for the second time.
+    repeated: usize,
 }
 
 impl Again {
@@ -43,7 +50,7 @@ impl Again {
     pub fn begin(&mut self, keeps: bool) {
         self.rest();
         self.keeps = keeps;
-        self.bytes.clear();
+        self.clear();
     }
 
     /// A request begins while others are owed.
@@ -52,16 +59,33 @@ impl Again {
         self.ends.push_back(End { bytes, renamed: self.gone.renamed + self.renamed.len() });
     }
 
-    /// A message of the last request: `None` if it can't be said a second time.
-    pub fn keep(&mut self, message: Option<&[u8]>) {
+    /// A message of the last request, at offset `at` of the client's input: `None` if it can't be said a
+    /// second time.
+    pub fn keep(&mut self, message: Option<&[u8]>, at: usize) {
         let message = message.filter(|m| self.keeps && self.bytes.len() + m.len() <= AGAIN_BYTES_MAX);
-        match message {
-            Some(message) => self.bytes.extend_from_slice(message),
-            None => {
-                self.keeps = false;
-                self.bytes.clear();
-            }
+        let Some(message) = message else {
+            self.keeps = false;
+            return self.clear();
+        };
+        self.bytes.extend_from_slice(message);
+        if at < self.returned {
+            self.repeated = self.bytes.len();
         }
+    }
+
+    /// So many bytes of the client's input were read, whether they were sent, refused or skipped.
+    pub fn consumed(&mut self, bytes: usize) {
+        self.returned = self.returned.saturating_sub(bytes);
+    }
+
+    /// Whether anything from this offset of `all` on is being run for the second time.
+    pub fn repeats_from(&self, offset: usize) -> bool {
+        self.repeated > offset
+    }
+
+    fn clear(&mut self) {
+        self.bytes.clear();
+        self.repeated = 0;
     }
 
     /// A name of the client's stood for `old` before the message that is kept.
@@ -75,7 +99,7 @@ impl Again {
     pub fn over(&mut self) {
         // Mostly there is one at a time.
         if self.ends.is_empty() {
-            self.bytes.clear();
+            self.clear();
             self.renamed.clear();
             return;
         }
@@ -110,7 +134,9 @@ impl Again {
 
     /// All but the first is run again.
     pub fn drop_first(&mut self) {
-        self.bytes.drain(..self.first_end().bytes);
+        let first = self.first_end().bytes;
+        self.bytes.drain(..first);
+        self.repeated = self.repeated.saturating_sub(first);
     }
 
     /// Nothing is owed any more; the bytes may still be taken.
@@ -140,7 +166,10 @@ impl Again {
         self.renamed.pop()
     }
 
+    /// All that is kept, for the caller to put in front of the client's input.
     pub fn take(&mut self) -> Vec<u8> {
+        self.returned += self.bytes.len();
+        self.repeated = 0;
         core::mem::take(&mut self.bytes)
     }
 }
@@ -153,10 +182,10 @@ mod tests {
     fn no_more_is_kept_than_may_be() {
         let mut again = Again::default();
         again.begin(true);
-        again.keep(Some(&[1; AGAIN_BYTES_MAX]));
+        again.keep(Some(&[1; AGAIN_BYTES_MAX]), 0);
         assert_eq!(again.all().len(), AGAIN_BYTES_MAX);
-        again.keep(Some(&[2]));
-        again.keep(Some(&[3]));
+        again.keep(Some(&[2]), 0);
+        again.keep(Some(&[3]), 0);
         assert!(again.all().is_empty(), "a part of what was said would be run again");
     }
 
@@ -164,10 +193,10 @@ mod tests {
     fn what_was_said_before_is_not_run_again() {
         let mut again = Again::default();
         again.begin(true);
-        again.keep(Some(b"before"));
+        again.keep(Some(b"before"), 0);
         again.renames(b"a", None);
         again.begin(true);
-        again.keep(Some(b"now"));
+        again.keep(Some(b"now"), 0);
         assert_eq!(again.all(), b"now");
         assert!(again.last_renamed().is_none());
     }

@@ -117,6 +117,12 @@ impl Session {
         buf: &[u8],
         out: &mut Out,
     ) -> Taken {
+        let taken = self.read(shelf, backend, buf, out);
+        self.batch.again.consumed(taken.bytes);
+        taken
+    }
+
+    fn read(&mut self, shelf: &mut Shelf, backend: Option<&mut Backend>, buf: &[u8], out: &mut Out) -> Taken {
         let mut backend = backend;
         let mut at = 0;
         loop {
@@ -200,11 +206,11 @@ impl Session {
                 dropped(message)
             }
             front::COPY_DATA => {
-                self.batch.again.keep(None);
+                self.batch.again.keep(None, message.at);
                 passed(message, &mut turn.out.to_server)
             }
             front::COPY_DONE | front::COPY_FAIL => {
-                self.batch.again.keep(None);
+                self.batch.again.keep(None, message.at);
                 self.copying = false;
                 self.owed.push_back(Expect::CopyEnd);
                 passed(message, &mut turn.out.to_server)
@@ -315,7 +321,7 @@ impl Session {
     /// Keeps a message, if it may be said again.
     pub(super) fn keep(&mut self, message: &Message<'_>) {
         let whole = message.body().map(|_| &message.bytes[..message.there()]);
-        self.batch.again.keep(whole);
+        self.batch.again.keep(whole, message.at);
     }
 
     fn query(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {

@@ -5,7 +5,7 @@
 //! | nothing | nothing; the next statement goes to another server |
 //! | a statement in a transaction | rolled back for certain: 40001, and the client must end its transaction |
 //! | COMMIT, or a single statement in a transaction of ours | its number tells: asked of the next leader |
-//! | a single statement that only reads, nothing of it shown | run again |
+//! | a single statement that only reads, nothing of it shown | run again, once; after that 40001 |
 //! | a single statement that may write | 08007, unless the server said that it gave up before |
 //!
 //! Requests that were sent behind the first are run again as well, where they surely were not begun or
@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 
 use wire::back::{self, Transaction, Words};
 
-use super::tell::{Verdict, rolled_back, unknown};
+use super::tell::{Verdict, lost_twice, rolled_back, unknown};
 use super::{Fallen, Part, Rest, Session};
 use crate::expect::{Asker, Ends, Expect};
 use crate::pin::Pin;
@@ -144,7 +144,8 @@ impl Session {
             // What only reads and fails changes nothing for those behind it.
             Fate::NotCommitted => {
                 let reads = self.first_only_reads();
-                return self.tell_first(&requests, Verdict::Error(rolled_back()), reads, out);
+                let words = if self.batch.again.repeats_from(0) { lost_twice() } else { rolled_back() };
+                return self.tell_first(&requests, Verdict::Error(words), reads, out);
             }
             // What else was asked for in the same batch can't be answered any more.
             Fate::Committed | Fate::Unknown => self.tell(&requests, Verdict::Error(unknown()), out),
@@ -196,7 +197,7 @@ impl Session {
         let harmless = || {
             requests.len() == 1 || self.only_first || self.all_only_read(first..self.batch.again.all().len())
         };
-        single && there && harmless()
+        single && there && !self.batch.again.repeats_from(skipped) && harmless()
     }
 
     /// A client that was told that its settings hold can't stay when they went with its server.

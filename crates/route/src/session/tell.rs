@@ -33,6 +33,11 @@ pub(super) fn rolled_back() -> Words<'static> {
         .hint("run the transaction again")
 }
 
+pub(super) fn lost_twice() -> Words<'static> {
+    Words::error("40001", "two servers in a row were lost during this statement, and it was rolled back")
+        .hint("the statement may be what crashes them: check the servers' logs before running it again")
+}
+
 impl Session {
     /// Answers everything that is owed. A block that was open and did not end stays open as a failed one.
     pub(super) fn tell(&mut self, requests: &[Request], first: Verdict<'_>, out: &mut Out) {

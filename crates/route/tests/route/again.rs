@@ -330,3 +330,48 @@ fn flush_brings_what_is_ours_to_say() {
         assert_eq!(heard.last().map(String::as_str), Some("3"), "{rules:?} {heard:?}");
     }
 }
+
+#[test]
+fn a_request_is_run_again_once_and_each_later_one_has_its_own_try() {
+    let requests = [query("SELECT 1"), run("SELECT 1"), run("INSERT INTO t VALUES (1)")];
+    for rules in all_rules().filter(|rules| rules.rides) {
+        for (index, Say(request)) in requests.iter().enumerate() {
+            if index == 2 && !rules.settle_autocommit {
+                continue;
+            }
+            let mut world = lives(&[], rules, Death::ended());
+            for round in 0..3 {
+                world.kills_its_server(request, Loss::Ended);
+                assert!(answers(&world.heard).is_empty(), "{rules:?}: request {index} was not run again");
+                let survives = round == 1;
+                if !survives {
+                    world.kills_its_server(&[], Loss::Ended);
+                }
+                world.goes_on(&[]);
+                let heard = answers(&std::mem::take(&mut world.heard));
+                let [answer] = heard.as_slice() else { panic!("{rules:?}: {heard:?}") };
+                assert_eq!(
+                    answer.iter().any(|one| one.starts_with("E 40001")),
+                    !survives,
+                    "{rules:?}: {answer:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn requests_that_were_sent_together_are_run_again_once() {
+    let together = [query("SELECT 1").0, run("SELECT 2").0, query("SELECT 3").0].concat();
+    for rules in all_rules().filter(|rules| rules.rides) {
+        for loss in [Loss::Ended, Loss::Silent] {
+            let mut world = lives(&[], rules, Death::ended());
+            world.kills_its_server(&together, loss);
+            assert!(answers(&world.heard).is_empty(), "{rules:?} {loss:?}");
+            world.kills_its_server(&[], loss);
+            world.goes_on(&[]);
+            let failed: Vec<bool> = answers(&world.heard).iter().map(|answer| has_failed(answer)).collect();
+            assert_eq!(failed, [true; 3], "{rules:?} {loss:?}");
+        }
+    }
+}

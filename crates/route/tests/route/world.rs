@@ -159,6 +159,13 @@ impl World {
         assert!(matches!(heard, Heard::More | Heard::Whole(_)), "{heard:?} {:?}", self.session);
     }
 
+    /// The client says this, or has said it already, and the server that gets it is lost before it answers.
+    pub fn kills_its_server(&mut self, bytes: &[u8], loss: Loss) {
+        self.waiting.extend_from_slice(bytes);
+        self.front();
+        self.dies(Death { loss, ..Death::ended() });
+    }
+
     fn dies(&mut self, death: Death) {
         if death.words {
             self.server.flush();
