@@ -1,1 +1,195 @@
-//! Upgrades from the first release.
+//! A cluster that the last release created keeps working with this build.
+//!
+//! The release is built from this repository's history, once, under `target/released`. `TANIST_E2E_RELEASED`
+//! names a binary to use instead.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use drill::fault;
+use drill::layout::PlannedNode;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::proxy::client;
+use crate::story::{Story, all_went_well, binary, sql_beside, tanist, told, wait_until, wait_until_async};
+
+/// The commit of the last release.
+const RELEASE: &str = "c2a09d6";
+/// The protocol level of that release.
+const RELEASE_LEVEL: u32 = 1;
+
+#[test]
+fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
+    let Some(released) = released() else { return };
+    told(async {
+        let story = created_by(&released, "rolling").await;
+        install_this_build(&story);
+        let (first, term) = (story.standby().await, story.term().await);
+        reload(&story, &first).await;
+        assert_eq!(story.term().await, term, "a reload caused an election");
+
+        // Each version hands over to the other, and both follow a primary of the other.
+        let old: Vec<_> = story.stage.plan.data_nodes().filter(|n| n.name != first.name).collect();
+        for to in [&first, old[0]] {
+            tanist(&story, &["switchover", "--to", to.name.as_str()]);
+            story.whole().await;
+            story.writes_flow().await;
+            assert_eq!(story.leader().await.name, to.name);
+        }
+        tanist(&story, &["settings", "set", "work_mem=7MB"]);
+        assert!(old.iter().all(|node| !runs_this_build(&story, node)));
+
+        // An old standby is upgraded by a restart, and the old primary by a reload.
+        story.stage.stop(old[1]);
+        story.stage.start(old[1]).unwrap();
+        story.whole().await;
+        reload(&story, old[0]).await;
+        is_upgraded(&story, "7MB").await;
+        story.hand_over().await;
+        story.writes_flow().await;
+        // The proxy is still the old one.
+        all_went_well(story).await;
+    });
+}
+
+#[test]
+fn a_cluster_of_the_last_release_opens_after_a_full_stop() {
+    let Some(released) = released() else { return };
+    told(async {
+        let story = created_by(&released, "full-stop").await;
+        // One member is left with a crashed server, as by a power loss.
+        fault::kill_node(&story.stage, &story.standby().await);
+        story.stage.down(false).unwrap();
+        install_this_build(&story);
+        for node in &story.stage.plan.nodes {
+            story.stage.start(node).unwrap();
+        }
+        story.whole().await;
+        story.stage.start_proxy().unwrap();
+        story.writes_flow().await;
+        is_upgraded(&story, "6MB").await;
+        story.lose_leader().await;
+        story.end().await;
+    });
+}
+
+/// A cluster under load whose every file was written by the release, with a setting and a switchover in its past.
+async fn created_by(released: &Path, name: &str) -> Story {
+    let story = Story::begin_behind_proxy_with(name, |options| {
+        let mut up = Command::new(released);
+        up.args(["playground", "up", "--base-port", "0", "--dir"]).arg(&options.dir);
+        if let Some(pg_bin) = &options.pg_bin {
+            up.arg("--pg-bin").arg(pg_bin);
+        }
+        run(&mut up);
+    });
+    let story = story.await;
+    tanist(&story, &["settings", "set", "work_mem=6MB"]);
+    story.hand_over().await;
+    story.whole().await;
+    story
+}
+
+/// Replaces the program as a package does; processes that run keep the old one.
+fn install_this_build(story: &Story) {
+    let new = story.stage.plan.binary.with_extension("new");
+    fs::copy(binary(), &new).unwrap();
+    fs::File::open(&new).unwrap().sync_all().unwrap();
+    fs::rename(&new, &story.stage.plan.binary).unwrap();
+}
+
+fn runs_this_build(story: &Story, node: &PlannedNode) -> bool {
+    let installed = fs::metadata(&story.stage.plan.binary).unwrap().ino();
+    let runs = |pid: i32| fs::metadata(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.ino() == installed);
+    let pids = story.stage.pids(node);
+    pids.guard.is_some_and(runs) && pids.agent.is_some_and(runs)
+}
+
+/// Upgrades a host as `systemctl reload tanist` does, which leaves its server running.
+async fn reload(story: &Story, node: &PlannedNode) {
+    let before = story.stage.pids(node);
+    kill(Pid::from_raw(before.guard.unwrap()), Signal::SIGUSR2).unwrap();
+    wait_until(|| runs_this_build(story, node), "the new version").await;
+    story.whole().await;
+    story.writes_flow().await;
+    assert_eq!(story.stage.pids(node).postmaster, before.postmaster, "{} was restarted", node.name);
+}
+
+/// Every member runs this build at its level, and has the settings that were made before.
+async fn is_upgraded(story: &Story, work_mem: &str) {
+    for node in story.stage.plan.data_nodes() {
+        assert!(runs_this_build(story, node), "{}", node.name);
+        let shown = || sql_beside(story, node, "SHOW work_mem").as_deref() == Ok(work_mem);
+        wait_until(shown, "the setting").await;
+    }
+    let through_proxy = client(&story.stage.document().write_url).await;
+    assert_eq!(through_proxy.query_one("SHOW work_mem", &[]).await.unwrap().get::<_, &str>(0), work_mem);
+    let level = cluster::state::LEVEL;
+    if level > RELEASE_LEVEL {
+        let raised = async || tanist(story, &["history"]).contains(&format!("level {level}"));
+        wait_until_async(raised, "the level to be raised").await;
+    }
+}
+
+/// The binary of the last release; `None`, and the test is skipped, in a tree without that history.
+fn released() -> Option<PathBuf> {
+    if let Some(named) = std::env::var_os("TANIST_E2E_RELEASED") {
+        return Some(named.into());
+    }
+    let target = binary().parent().and_then(Path::parent).unwrap().to_path_buf();
+    let dir = target.join("released").join(RELEASE);
+    let program = dir.join("tanist");
+    if program.exists() {
+        return Some(program);
+    }
+    let git = || {
+        let mut git = Command::new("git");
+        git.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
+        git
+    };
+    if !git().args(["cat-file", "-e", RELEASE]).output().is_ok_and(|out| out.status.success()) {
+        let why = format!("an upgrade from {RELEASE}: it needs that commit ('git fetch --unshallow')");
+        assert!(std::env::var_os("TANIST_REQUIRE_ALL").is_none(), "{why}");
+        let _ = writeln!(std::io::stderr(), "skipped: {why}");
+        return None;
+    }
+    let (source, archive) = (dir.join("source"), dir.join("source.tar"));
+    fs::create_dir_all(&source).unwrap();
+    run(git().args(["archive", RELEASE, "--output"]).arg(&archive));
+    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&source));
+    build(&source, &target);
+    fs::rename(source.join("target/debug/tanist"), &program).unwrap();
+    fs::remove_dir_all(&source).and_then(|()| fs::remove_file(&archive)).unwrap();
+    Some(program)
+}
+
+/// Builds the workspace in `source` into its own `target`, with the dependencies already compiled in `shared`.
+fn build(source: &Path, shared: &Path) {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build", "--quiet", "--locked", "--package", "cli"]).current_dir(source);
+    cargo.env("CARGO_TARGET_DIR", source.join("target")).env("CARGO_BUILD_BUILD_DIR", shared);
+    // Cargo names artifacts by package, relative path and profile, so the old crates would overwrite today's.
+    // A profile that nobody else uses gives them names of their own.
+    for entry in fs::read_dir(source.join("crates")).unwrap() {
+        let package = entry.unwrap().file_name().into_string().unwrap();
+        for setting in ["codegen-units=17", "debug=false", "incremental=false"] {
+            cargo.arg("--config").arg(format!("profile.dev.package.{package}.{setting}"));
+        }
+    }
+    // Build scripts watch some of what Cargo sets for a test, and would run again here and in the next build.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            cargo.env_remove(name);
+        }
+    }
+    run(&mut cargo);
+}
+
+fn run(command: &mut Command) {
+    let out = command.output().unwrap();
+    assert!(out.status.success(), "{command:?}: {}", String::from_utf8_lossy(&out.stderr));
+}
