@@ -26,6 +26,9 @@ pub struct ProxyStatus {
     pub wait_ms: u64,
     /// Its connections to servers.
     pub servers: u64,
+    /// Why the proxy cannot connect to the primary; absent while it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trouble: Option<String>,
 }
 
 impl ProxyStatus {
