@@ -4,6 +4,7 @@
 //! not know it says so, and does nothing.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
 use bytes::Bytes;
@@ -34,6 +35,8 @@ pub enum Call {
     },
     /// Whether it is there: `true`.
     Here,
+    /// Whether its service is being stopped: `true` or `false`.
+    Stopping,
     /// What it shows and believes: an `api::certificates::HostCertificate`.
     Certificate,
     /// A certificate for whoever asks, PEM, if it has the key.
@@ -149,6 +152,7 @@ impl Callee {
         let yes = |()| Value::from(true);
         match call {
             Call::Here => Ok(yes(())),
+            Call::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
             Call::Certificate => {
                 let replaces_secrets = self.secrets.vault.known().other.is_some();
                 let told = HostCertificate { replaces_secrets, ..certificates.tell()? };

@@ -33,6 +33,7 @@ pub mod seat;
 mod secrets;
 pub mod settings;
 pub mod shared;
+mod shutdown;
 mod slot_copies;
 pub mod source;
 pub mod standby;

@@ -1,7 +1,7 @@
 //! What the agent's loop lets others read: the HTTP API above all.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
@@ -53,6 +53,8 @@ pub struct Shared {
     picture: watch::Sender<Arc<Picture>>,
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
+    /// The service is being stopped, so this member should not become the primary.
+    pub(crate) stopping: AtomicBool,
     pub(crate) chores: Chores,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(Observation, Ages, Instant)>>,

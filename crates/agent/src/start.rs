@@ -43,6 +43,7 @@ use crate::run::{Agent, Wires};
 use crate::seat;
 use crate::secrets::{Custody, Vault};
 use crate::shared::Shared;
+use crate::shutdown::Stopper;
 use crate::source::Source;
 use crate::traces;
 use crate::turn::Turn;
@@ -158,7 +159,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     }
     mind_members(&config, &peers, (&store, &shared), &hands, &deeds);
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
-    tokio::spawn(watchers::hear_guard(news, again.clone()));
+    tokio::spawn(Stopper::new(&callee, &store).listen(news, again.clone()));
     tokio::spawn(watchers::read_store(store.clone(), read.clone(), events_tx.clone()));
     tokio::spawn(watchers::look_at_leader(source.clone(), look.clone(), events_tx.clone()));
     let disk = match config.kind {

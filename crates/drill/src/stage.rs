@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use api::{Client, Status};
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
+use nix::sys::signal::Signal;
 use postgres::RunAs;
 
 use crate::furnish::{program, reachable, write};
@@ -19,8 +20,10 @@ use crate::processes::{Pids, child_of, running};
 
 /// Longest that a cluster may take to be whole.
 pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
-/// Longest that stopping a node in order may take.
+/// Longest that stopping a node may take without a switchover.
 pub const STOP_LIMIT: Duration = Duration::from_secs(15);
+/// Longest that it may take with one.
+const SWITCHOVER_STOP_LIMIT: Duration = Duration::from_secs(60);
 /// Most data nodes of a local cluster.
 pub const NODES_MAX: u16 = 7;
 
@@ -311,32 +314,41 @@ impl Stage {
         write(&dir.join("guard.pid"), &child.id().to_string(), 0o644)
     }
 
-    /// Stops a node in order, or kills it.
+    /// Stops a node as its service manager would, so a primary switches over first; or kills it.
     pub fn stop(&self, node: &PlannedNode) {
+        self.stop_with(node, Signal::SIGTERM, SWITCHOVER_STOP_LIMIT);
+    }
+
+    /// Stops the proxy, then all nodes at once and without a switchover.
+    pub fn stop_all(&self) {
+        self.stop_proxy();
+        std::thread::scope(|scope| {
+            for node in &self.plan.nodes {
+                scope.spawn(|| self.stop_with(node, Signal::SIGINT, STOP_LIMIT));
+            }
+        });
+    }
+
+    fn stop_with(&self, node: &PlannedNode, signal: Signal, limit: Duration) {
         let Some(guard) = self.pids(node).guard else {
             // Whatever a guard that died has left.
             return crate::fault::kill_node(self, node);
         };
         let pid = nix::unistd::Pid::from_raw(guard);
-        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
+        let _ = nix::sys::signal::kill(pid, signal);
         let began = Instant::now();
-        while self.pids(node).guard.is_some() && began.elapsed() < STOP_LIMIT {
+        while self.pids(node).guard.is_some() && began.elapsed() < limit {
             std::thread::sleep(Duration::from_millis(20));
         }
         crate::fault::kill_node(self, node);
     }
 
-    /// Stops everything, standbys first; with `wipe` nothing is left.
+    /// Stops everything; with `wipe` nothing is left.
     ///
     /// # Errors
     /// `Folder`.
     pub fn down(&self, wipe: bool) -> Result<(), StageError> {
-        self.stop_proxy();
-        std::thread::scope(|scope| {
-            for node in &self.plan.nodes {
-                scope.spawn(|| self.stop(node));
-            }
-        });
+        self.stop_all();
         if let Some(network) = self.plan.network {
             network.remove(&self.plan.nodes);
         }

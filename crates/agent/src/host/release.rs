@@ -23,8 +23,8 @@ use super::HostError;
 use super::unit::{self, UNIT, systemctl};
 pub use plain::Plain;
 
-/// Longest that a guard may take to end; it gives its server 10 s.
-const END_LIMIT: Duration = Duration::from_secs(60);
+/// Longest that a guard may take to end: it drains the proxy and waits for the shutdown checkpoint.
+const END_LIMIT: Duration = Duration::from_secs(900);
 
 /// A host that is about to leave.
 pub struct Release {

@@ -126,10 +126,9 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
         Deed::Stop { node, at } => {
             let stage = Stage::open(&at.dir)?;
             if node.is_none() {
-                stage.stop_proxy();
-            }
-            for node in chosen(&stage, node.as_deref())? {
-                stage.stop(&node);
+                stage.stop_all();
+            } else {
+                chosen(&stage, node.as_deref())?.iter().for_each(|node| stage.stop(node));
             }
             show(&stage, json)?;
         }

@@ -51,6 +51,11 @@ impl Agent {
         self.child.as_ref().map(|c| c.pid)
     }
 
+    /// Whether it runs and has contacted the guard.
+    pub fn is_up(&self) -> bool {
+        self.child.as_ref().is_some_and(|c| c.heard.is_some() && !c.killed)
+    }
+
     /// It has said something.
     pub fn heard(&mut self) {
         if let Some(child) = &mut self.child {

@@ -16,7 +16,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status};
+use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status, WaitFor};
 use super::sys::Alarm;
 use crate::error::{Error, Result};
 
@@ -226,6 +226,15 @@ impl Client {
         done(deed, &self.ask(deed, &Ask::Drill { runs }).await?)
     }
 
+    /// Tells a guard that is stopping what to wait for.
+    ///
+    /// # Errors
+    /// `Guard`.
+    pub async fn wait_for(&self, what: WaitFor) -> Result<()> {
+        let deed = "delay its stop";
+        done(deed, &self.ask(deed, &Ask::WaitFor(what)).await?)
+    }
+
     /// What is.
     ///
     /// # Errors
@@ -279,7 +288,7 @@ async fn listen(read: OwnedReadHalf, asked: &Mutex<Asked>, news: mpsc::Unbounded
                 let oldest = lock(asked).waiting.pop_first();
                 tell(oldest.map(|(_, waiting)| waiting), Heard { answer, numbered: false });
             }
-            Ok(event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired)) => {
+            Ok(event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping)) => {
                 let _ = news.send(event);
             }
             Err(why) => tracing::warn!(%why, "the guard said something that can't be read"),

@@ -31,6 +31,7 @@ mod proxy;
 mod renew;
 pub mod second_hand;
 mod server;
+mod shutdown;
 pub mod sys;
 pub mod tree;
 pub mod unit;
@@ -54,6 +55,7 @@ use protocol::{Answer, Ask, Event, Status};
 use proxy::Proxy;
 use renew::{Held, Trial};
 use server::Server;
+use shutdown::{Drain, ServerStop, Step};
 
 pub use agent::{FIRST_WORD, SILENCE};
 pub use lock::LOCK_FILE;
@@ -64,8 +66,6 @@ const TURN: Duration = Duration::from_millis(100);
 const HELD_UP: Duration = Duration::from_millis(200);
 /// Between two blows at a server that would not die.
 const AGAIN: Duration = Duration::from_millis(500);
-/// Longest that an orderly stop of the server may take when the guard is told to end.
-const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// What a guard guards.
 #[derive(Clone, Debug)]
@@ -132,7 +132,10 @@ struct Guard {
     dying: Option<Instant>,
     /// A deadline has fired and something of the server may still live.
     untold: bool,
-    ending: Option<Instant>,
+    /// SIGTERM was received, and the agent and PostgreSQL still run.
+    draining: Option<Drain>,
+    /// PostgreSQL was told to stop.
+    ending: Option<ServerStop>,
     /// The agent ends, and then this becomes the next version.
     renewing: bool,
     trial: Trial,
@@ -171,6 +174,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         fired: held.fired,
         dying: None,
         untold: false,
+        draining: None,
         ending: None,
         renewing: false,
         trial: Trial::new(config.trial),
@@ -182,11 +186,7 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let mut notify = notify::Notify::from_environment();
     while !guard.turn() {
         if let Some(notify) = &mut notify {
-            notify.turn(
-                guard.ending.is_some(),
-                guard.agent.pid().is_some(),
-                guard.server.postmaster().is_some(),
-            );
+            notify.turn(guard.state());
         }
     }
     guard.faults.end();
@@ -206,6 +206,7 @@ impl Guard {
         self.reap();
         self.faults.turn(&mut self.agent, &self.server, &self.pgdata);
         self.keep_agent();
+        self.drain();
         if self.is_over() {
             return true;
         }
@@ -214,6 +215,16 @@ impl Guard {
         self.line.accept(self.agent.pid());
         self.listen();
         false
+    }
+
+    fn state(&self) -> notify::State {
+        match (self.agent.pid(), self.server.postmaster()) {
+            _ if self.ending.is_some() => notify::State::Stopping,
+            _ if self.draining.is_some() => notify::State::Draining,
+            (Some(_), Some(_)) => notify::State::Running,
+            (Some(_), None) => notify::State::NoServer,
+            (None, _) => notify::State::NoAgent,
+        }
     }
 
     /// Until something happens, the deadline, or the end of the turn.
@@ -320,6 +331,9 @@ impl Guard {
         if self.ending.is_some() {
             return;
         }
+        if self.draining.is_some() {
+            return self.agent.keep();
+        }
         if std::mem::take(&mut self.renewing) {
             self.renew();
         }
@@ -355,29 +369,50 @@ impl Guard {
             match signal {
                 None | Some(Signal::SIGCHLD) => {}
                 Some(Signal::SIGUSR2) => self.renewing |= self.trial.begin(),
-                Some(_) => {
-                    let again = self.ending.is_some();
-                    self.end(again);
-                }
+                Some(_) if self.draining.is_some() || self.ending.is_some() => self.end(true),
+                Some(Signal::SIGTERM) => self.draining = Some(Drain::new(Instant::now())),
+                Some(_) => self.end(false),
             }
         }
     }
 
-    /// An orderly end: the agent first, then the server; in a hurry, both at
-    /// once. The deadline stays in force: others count on it.
+    /// After SIGTERM: waits for the agent's switchover, then for the proxy's clients.
+    fn drain(&mut self) {
+        let Some(drain) = &mut self.draining else { return };
+        let now = Instant::now();
+        if drain.must_announce(now) {
+            self.line.tell(&Event::Stopping);
+        }
+        match drain.next(now, self.agent.is_up(), self.proxy.pid().is_some()) {
+            Step::Wait => {}
+            Step::SignalProxy => self.proxy.end(),
+            Step::StopServer => self.end(false),
+        }
+    }
+
+    /// Stops the agent and the server: a fast shutdown, or in a hurry an immediate one.
     fn end(&mut self, hurry: bool) {
         self.agent.kill();
         self.proxy.end();
         self.line.hang_up();
         let _ = self.server.signal(if hurry { Signal::SIGQUIT } else { Signal::SIGINT });
-        self.ending.get_or_insert_with(Instant::now);
+        self.draining = None;
+        self.ending.get_or_insert_with(|| ServerStop::new(Instant::now()));
     }
 
     fn is_over(&mut self) -> bool {
-        let Some(since) = self.ending else { return false };
-        let late = since.elapsed() > STOP_LIMIT;
-        if !late && (self.agent.pid().is_some() || self.server.postmaster().is_some()) {
-            return false;
+        let Some(stop) = &mut self.ending else { return false };
+        if self.agent.pid().is_some() || self.server.postmaster().is_some() {
+            let pids = self.server.pids();
+            // Other members rely on the deadline for as long as this server could acknowledge a
+            // commit. After that it would only interrupt the shutdown checkpoint.
+            if shutdown::is_closed(&self.pgdata, &pids) {
+                self.deadline_ms = None;
+            }
+            if !stop.has_stalled(Instant::now(), &pids) {
+                return false;
+            }
+            say!("PostgreSQL's shutdown makes no progress: killing it");
         }
         // What is left when the postmaster is gone, or would not go.
         let _ = self.kill_server();
@@ -426,6 +461,9 @@ impl Guard {
             }
             Ask::Fault(order) => self.faults.order(order)?,
             Ask::Drill { runs } => self.faults.hear_drill(runs),
+            Ask::WaitFor(what) => {
+                self.draining.iter_mut().for_each(|d| d.record_answer(what, Instant::now()))
+            }
         }
         Ok(Answer::Done)
     }

@@ -10,6 +10,32 @@ use std::time::{Duration, Instant};
 pub(super) const VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];
 /// So many signs of life in one period of the watchdog: some may be dropped.
 const BEATS: u32 = 4;
+/// While stopping, systemd's timeout is extended this often. The guard ends a stop that has stalled.
+const EXTEND_EVERY: Duration = Duration::from_secs(5);
+
+/// What systemd is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Running,
+    NoServer,
+    NoAgent,
+    Draining,
+    Stopping,
+}
+
+impl State {
+    fn message(self) -> &'static str {
+        match self {
+            State::Running => "READY=1\nSTATUS=Agent and PostgreSQL run",
+            State::NoServer => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
+            State::NoAgent => "READY=1\nSTATUS=The agent has ended and is started again",
+            State::Draining => {
+                "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Switching over if primary, then draining the proxy"
+            }
+            State::Stopping => "STOPPING=1\nEXTEND_TIMEOUT_USEC=60000000\nSTATUS=Stopping PostgreSQL",
+        }
+    }
+}
 
 pub(super) struct Notify {
     socket: UnixDatagram,
@@ -36,14 +62,11 @@ impl Notify {
 
     /// For each turn of the loop that keeps the deadline: that loop is what the watchdog watches.
     /// Ready does not wait for the server, which may need hours for its copy, or other hosts that are off.
-    pub fn turn(&mut self, ending: bool, agent_runs: bool, server_runs: bool) {
-        let state = match (ending, agent_runs, server_runs) {
-            (true, _, _) => "STOPPING=1\nSTATUS=Stopping PostgreSQL",
-            (false, true, true) => "READY=1\nSTATUS=Agent and PostgreSQL run",
-            (false, true, false) => "READY=1\nSTATUS=The agent runs, PostgreSQL does not",
-            (false, false, _) => "READY=1\nSTATUS=The agent has ended and is started again",
-        };
-        let due = state != self.told.0 || self.every.is_some_and(|every| self.told.1.elapsed() >= every);
+    pub fn turn(&mut self, state: State) {
+        let extend = matches!(state, State::Draining | State::Stopping).then_some(EXTEND_EVERY);
+        let state = state.message();
+        let elapsed = self.told.1.elapsed();
+        let due = state != self.told.0 || self.every.into_iter().chain(extend).any(|every| elapsed >= every);
         if due && self.socket.send_to_addr(format!("{state}\nWATCHDOG=1").as_bytes(), &self.to).is_ok() {
             self.told = (state, Instant::now());
         }

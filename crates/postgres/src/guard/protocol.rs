@@ -62,6 +62,20 @@ pub enum Ask {
         /// It runs.
         runs: bool,
     },
+    /// The answer to `Event::Stopping`, repeated until the agent is stopped.
+    WaitFor(WaitFor),
+}
+
+/// What a guard that was told to stop should wait for before it stops PostgreSQL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WaitFor {
+    /// The switchover away from this host.
+    Switchover,
+    /// The transactions of the local proxy's clients.
+    Clients,
+    /// Nothing: the cluster has no primary, so those transactions cannot finish.
+    Nothing,
 }
 
 /// For how long the virtual addresses are this host's.
@@ -153,6 +167,8 @@ pub enum Event {
     },
     /// The deadline has passed, and nothing is left of the server.
     DeadlineFired,
+    /// The guard was told to stop, and asks what it should wait for (`Ask::WaitFor`).
+    Stopping,
 }
 
 /// To one request.

@@ -56,7 +56,7 @@ impl Proxy {
         }
     }
 
-    /// Tells it to end; nobody waits for it.
+    /// Tells it to close its ports and to end when its clients have finished their transactions.
     pub fn end(&self) {
         if let Some(pid) = self.pid() {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);

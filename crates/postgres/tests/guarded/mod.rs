@@ -311,7 +311,9 @@ impl Agent {
             match self.hear() {
                 Event::Answer(answer) => return answer,
                 event @ Event::Numbered { .. } => panic!("nobody gave a number: {event:?}"),
-                event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired) => self.news.push(event),
+                event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping) => {
+                    self.news.push(event)
+                }
             }
         }
     }

@@ -1,0 +1,146 @@
+//! The agent's part when its guard is told to stop: a primary switches over first.
+//!
+//! `failover`'s `Shutdown` decides. This task carries out its steps and keeps telling the guard
+//! what to wait for, until the guard ends the agent.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cluster::command::{Change, Command};
+use cluster::{ClusterState, NodeId};
+use failover::forecast::Scene;
+use failover::level::shutdown::{Shutdown, Step};
+use peers::Peers;
+use postgres::guard::client::Client as Guard;
+use postgres::guard::protocol::{Event, WaitFor};
+use store::Store;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::calls::{Call, Callee, ask};
+use crate::clock;
+use crate::run::SUBMIT_LIMIT;
+use crate::shared::Shared;
+use crate::watchers;
+
+/// Between two steps.
+const STEP: Duration = Duration::from_millis(50);
+/// The guard gets the current answer at least this often.
+const ANSWER_EVERY: Duration = Duration::from_millis(250);
+/// How long a successor may take to say whether it is stopping too.
+const CALL_LIMIT: Duration = Duration::from_secs(2);
+/// The proxy's clients are waited for this long while the cluster takes no writes: a failover fits in.
+const OUTAGE_LIMIT: Duration = Duration::from_secs(5);
+
+/// What the task uses.
+pub(crate) struct Stopper {
+    me: NodeId,
+    guard: Guard,
+    store: Store,
+    peers: Peers,
+    shared: Arc<Shared>,
+}
+
+impl Stopper {
+    pub fn new(callee: &Callee, store: &Store) -> Stopper {
+        let host = &callee.certificates;
+        Stopper {
+            me: host.config.name.clone(),
+            guard: callee.hands.site().guard.clone(),
+            store: store.clone(),
+            peers: host.peers.clone(),
+            shared: host.shared.clone(),
+        }
+    }
+
+    /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
+    pub async fn listen(self, mut events: mpsc::UnboundedReceiver<Event>, probe: Arc<Notify>) {
+        let (others, others_rx) = mpsc::unbounded_channel();
+        tokio::spawn(watchers::hear_guard(others_rx, probe));
+        let mut stopper = Some(self);
+        while let Some(event) = events.recv().await {
+            if event != Event::Stopping {
+                let _ = others.send(event);
+            } else if let Some(stopper) = stopper.take() {
+                tokio::spawn(stopper.run());
+            }
+        }
+    }
+
+    async fn run(self) {
+        self.shared.stopping.store(true, Ordering::Relaxed);
+        let (answer, mut current) = watch::channel(WaitFor::Switchover);
+        // Beside the steps, which may wait for the store longer than the guard waits for an answer.
+        let answering = async {
+            loop {
+                let what = *current.borrow_and_update();
+                if let Err(why) = self.guard.wait_for(what).await {
+                    tracing::warn!(%why, "the guard does not wait for this agent");
+                }
+                let _ = timeout(ANSWER_EVERY, current.changed()).await;
+            }
+        };
+        tokio::select! {
+            () = answering => {}
+            () = self.take_steps(&answer) => {}
+        }
+    }
+
+    async fn take_steps(&self, answer: &watch::Sender<WaitFor>) {
+        let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
+        loop {
+            let picture = self.shared.aged();
+            let scene = Scene { state: &picture.state, reports: &picture.reports };
+            let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
+            let status = self.shared.status(&picture);
+            if status.writable || status.source.is_some() || !matches!(step, Step::Stop(_)) {
+                served = Instant::now();
+            }
+            let what = match step {
+                Step::Stop(_) if served.elapsed() < OUTAGE_LIMIT => WaitFor::Clients,
+                Step::Stop(_) => WaitFor::Nothing,
+                Step::Wait | Step::SwitchTo(_) | Step::Cancel(_) => WaitFor::Switchover,
+            };
+            let changed = answer.send_if_modified(|old| std::mem::replace(old, what) != what);
+            match step {
+                Step::SwitchTo(to) => self.switch_to(&picture.state, to).await,
+                Step::Cancel(why) => self.submit(Change::CancelSwitchover { why }).await,
+                Step::Stop(why) if changed => tracing::info!("ready to stop: {why}"),
+                Step::Stop(_) | Step::Wait => {}
+            }
+            sleep(STEP).await;
+        }
+    }
+
+    async fn switch_to(&self, state: &ClusterState, to: NodeId) {
+        let address = state.members.get(&to).map_or("", |m| m.addresses.peers.as_str());
+        if timeout(CALL_LIMIT, self.stays(address)).await.unwrap_or(false) {
+            tracing::info!("the primary is being stopped: switching over to {to}");
+            self.submit(Change::Switchover { to: Some(to), at_ms: None }).await;
+        } else {
+            tracing::info!("no switchover to {to}: it is stopping too, or does not answer");
+        }
+    }
+
+    /// Whether the agent at `address` answers and is not being stopped.
+    async fn stays(&self, address: &str) -> bool {
+        match ask::<bool>(&self.peers, address, &Call::Stopping).await {
+            Ok(stopping) => !stopping,
+            // An older version does not know that question.
+            Err(_) => ask::<bool>(&self.peers, address, &Call::Here).await.is_ok(),
+        }
+    }
+
+    /// Returns when the next step can see the change.
+    async fn submit(&self, change: Change) {
+        let command = Command { at_ms: clock::unix_ms(), by: self.me.clone(), change };
+        match timeout(SUBMIT_LIMIT, self.store.submit(command)).await {
+            Ok(Ok(state)) => {
+                self.shared.wait_for(SUBMIT_LIMIT, |p| p.state.revision >= state.revision).await;
+            }
+            Ok(Err(why)) => tracing::warn!(%why, "the switchover request was not accepted"),
+            Err(_) => tracing::warn!("the store did not answer the switchover request in time"),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Decides what a member does before its service stops: a primary switches over first.
+//!
+//! The switchover is an ordinary one, so the primary's own rules cancel it when it stalls. This
+//! module picks the successor, tries the next one if that fails, and gives up when none is left.
+//! It then waits for the new term to open, because that may need this member's vote or its standby.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use cluster::command::{Change, Command};
+use cluster::report::{Progress, Report};
+use cluster::state::{Phase, Switchover};
+use cluster::{Lsn, MemberId, NodeId, Term, Time};
+
+use crate::forecast::{HEARD_MS, Scene};
+use crate::switchover::Field;
+
+/// How long a standby whose agent is reachable may take to appear as streaming.
+const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
+/// How long the next term is waited for without progress, once this server has stopped.
+const TAKEOVER_STALL: Duration = Duration::from_secs(10);
+/// The same for the switchover before that. Only a store that accepts no cancellation takes this long.
+const SWITCHOVER_STALL: Duration = Duration::from_secs(300);
+/// Elections that fail again and again are no progress: at most this many terms are waited for.
+const TERMS_MAX: u64 = 2;
+
+/// What the stopping member does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Keep running.
+    Wait,
+    /// Request a switchover to this member, unless it is stopping too. Returned once per member and term.
+    SwitchTo(NodeId),
+    /// Cancel the pending switchover, for this reason. Returned once per switchover.
+    Cancel(String),
+    /// Nothing is left to wait for, for this reason.
+    Stop(&'static str),
+}
+
+/// What a stopping member remembers between two steps.
+#[derive(Debug, Default)]
+pub struct Shutdown {
+    /// The last term in which this member was the primary.
+    led: Option<Term>,
+    tried: BTreeSet<NodeId>,
+    /// `asked_ms` of the switchover that was cancelled last.
+    cancelled: Option<u64>,
+    /// How far things were when they last changed.
+    advanced: Option<(Stage, Time)>,
+}
+
+/// Any change of this counts as progress.
+#[derive(Debug, PartialEq, Eq)]
+struct Stage {
+    term: Term,
+    phase: Phase,
+    target: Option<Switchover>,
+    resigned: bool,
+    /// Of the primary, or of the member that was elected.
+    work: Option<Progress>,
+    /// How far the elected member has replayed.
+    replay: Option<Lsn>,
+}
+
+impl Shutdown {
+    /// The next step of `me`. `wall_ms` is Unix milliseconds, for scheduled switchovers.
+    pub fn step(&mut self, scene: Scene<'_>, me: &NodeId, now: Time, wall_ms: u64) -> Step {
+        let ctl = &scene.state.ctl;
+        let open = ctl.phase == Phase::Open;
+        let due = ctl.target.as_ref().filter(|t| open && t.at_ms.is_none_or(|at| at <= wall_ms));
+        let resigned = report(scene, me).is_some_and(|r| r.vows.resigned >= ctl.term);
+        let idle = self.idle_for(scene, resigned, now);
+        if !(open && scene.state.is_led_by(me)) {
+            let to_us = due.filter(|t| t.to.as_ref() == Some(me));
+            let cancel = to_us.and_then(|t| self.cancel(t, format!("{me} is being stopped")));
+            return cancel.unwrap_or_else(|| self.await_successor(scene, me, idle));
+        }
+        if self.led.replace(ctl.term) != Some(ctl.term) {
+            self.tried.clear();
+        }
+        if resigned {
+            return wait(scene, me, idle < TAKEOVER_STALL);
+        }
+        let Some(target) = due else { return self.begin(scene, me, idle) };
+        match target.to.as_ref().filter(|to| report(scene, to).is_none()) {
+            Some(gone) => self
+                .cancel(target, format!("{gone} is not reachable"))
+                .unwrap_or(Step::Stop("the successor is not reachable")),
+            None => wait(scene, me, idle < SWITCHOVER_STALL),
+        }
+    }
+
+    fn await_successor(&self, scene: Scene<'_>, me: &NodeId, idle: Duration) -> Step {
+        let ctl = &scene.state.ctl;
+        match self.led {
+            None => Step::Stop("this member is not the primary"),
+            Some(_) if ctl.phase == Phase::Open => Step::Stop("another member is the primary now"),
+            Some(led) => wait(scene, me, idle < TAKEOVER_STALL && ctl.term.0 <= led.0 + TERMS_MAX),
+        }
+    }
+
+    fn begin(&mut self, scene: Scene<'_>, me: &NodeId, idle: Duration) -> Step {
+        if scene.state.ctl.paused {
+            return Step::Stop("failover is paused");
+        }
+        let candidates = self.candidates(scene, me);
+        let Some(successor) = best(scene, me, &candidates) else {
+            let may_appear = !candidates.is_empty() && idle < CANDIDATE_WAIT;
+            return if may_appear { Step::Wait } else { Step::Stop("no standby can take over") };
+        };
+        // The next term would discard a switchover that is scheduled for later anyway.
+        if let Some(later) = &scene.state.ctl.target {
+            let why = format!("{me} is being stopped and switches over now");
+            return self.cancel(later, why).unwrap_or(Step::Stop("a scheduled switchover is in the way"));
+        }
+        self.tried.insert(successor.clone());
+        Step::SwitchTo(successor)
+    }
+
+    /// Reachable members that may become the primary and have not been tried.
+    fn candidates(&self, scene: Scene<'_>, me: &NodeId) -> Vec<MemberId> {
+        let fit = scene.state.members.iter().filter(|(_, m)| m.is_data_voter() && m.leads());
+        let new = fit.filter(|(n, _)| *n != me && !self.tried.contains(*n) && report(scene, n).is_some());
+        new.filter_map(|(n, _)| scene.state.member_id(n)).collect()
+    }
+
+    fn cancel(&mut self, target: &Switchover, why: String) -> Option<Step> {
+        (self.cancelled.replace(target.asked_ms) != Some(target.asked_ms)).then_some(Step::Cancel(why))
+    }
+
+    /// How long nothing has advanced.
+    fn idle_for(&mut self, scene: Scene<'_>, resigned: bool, now: Time) -> Duration {
+        let ctl = &scene.state.ctl;
+        let leader = ctl.leader.as_ref().and_then(|l| report(scene, &l.node));
+        let elected = leader.filter(|_| ctl.phase == Phase::Elected);
+        let stage = Stage {
+            term: ctl.term,
+            phase: ctl.phase,
+            target: ctl.target.clone(),
+            resigned,
+            work: leader.and_then(|r| r.progress.clone()),
+            replay: elected.and_then(|r| r.server.as_ref()).map(|s| s.replay),
+        };
+        self.advanced.take_if(|(before, _)| *before != stage);
+        now.since(self.advanced.get_or_insert((stage, now)).1)
+    }
+}
+
+fn report<'a>(scene: Scene<'a>, node: &NodeId) -> Option<&'a Report> {
+    scene.reports.get(node).filter(|(_, age)| *age < HEARD_MS).map(|(report, _)| report)
+}
+
+fn wait(scene: Scene<'_>, me: &NodeId, advances: bool) -> Step {
+    if !scene.reports.keys().any(|node| node != me && report(scene, node).is_some()) {
+        return Step::Stop("no other member is reachable");
+    }
+    if advances { Step::Wait } else { Step::Stop("the switchover makes no progress") }
+}
+
+/// The candidate to switch over to. Replay lag or a missing logical slot does not rule one out, as it
+/// does for an operator's switchover: the alternative is a failover, which costs the same and more.
+fn best(scene: Scene<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
+    let field = Field { state: scene.state, leading: report(scene, me)?.leading.as_ref() };
+    let mut state = scene.state.clone();
+    state.ctl.target = None;
+    let accepted = |id: &&MemberId| {
+        let change = Change::Switchover { to: Some(id.node.clone()), at_ms: None };
+        state.apply(&Command { at_ms: 0, by: me.clone(), change }).is_ok()
+    };
+    let streaming = candidates.iter().filter(|id| field.lag_bytes(id).is_some());
+    let ready: Vec<MemberId> = streaming.filter(accepted).cloned().collect();
+    let lacks_slot =
+        |id: &MemberId| report(scene, &id.node).and_then(|r| r.server.as_ref()?.lacking_slot()).is_some();
+    let complete = field.choose(ready.iter().filter(|id| !lacks_slot(id)).cloned());
+    complete.or_else(|| field.choose(ready.into_iter())).map(|id| id.node)
+}

@@ -1,0 +1,198 @@
+//! The stages of an orderly stop, and what each one waits for.
+//!
+//! ```text
+//!   SIGTERM ─▶ switchover (primary only) ─▶ proxy drains ─▶ PostgreSQL's fast shutdown
+//!   SIGINT, SIGQUIT, SIGHUP ─────────────────────────────▶ PostgreSQL's fast shutdown
+//! ```
+//! The agent runs during the first two stages and says what is worth waiting for. The guard
+//! knows nothing about roles, and does not wait for an agent that does not answer.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::protocol::WaitFor;
+
+/// How long the agent's last answer is valid, and how long its first answer may take.
+const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// The agent is told about the stop again this often, because it may have been restarted.
+const REPEAT: Duration = Duration::from_millis(500);
+/// The proxy closes its remaining clients after 30 s; one that takes longer hangs.
+const DRAIN_LIMIT: Duration = Duration::from_secs(35);
+/// PostgreSQL is killed when its shutdown has made no progress for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(10);
+/// The same while the checkpointer waits for the disk: one fsync of a large file shows no progress.
+const DISK_WAIT_LIMIT: Duration = Duration::from_secs(600);
+
+/// The stages before PostgreSQL is stopped: switchover and drain.
+pub(super) struct Drain {
+    began: Instant,
+    announced: Option<Instant>,
+    answer: Option<(WaitFor, Instant)>,
+    proxy_signalled: Option<Instant>,
+}
+
+/// What the guard does next during a `Drain`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Wait,
+    SignalProxy,
+    StopServer,
+}
+
+impl Drain {
+    pub fn new(now: Instant) -> Drain {
+        Drain { began: now, announced: None, answer: None, proxy_signalled: None }
+    }
+
+    /// Whether the agent should be told about the stop now.
+    pub fn must_announce(&mut self, now: Instant) -> bool {
+        let due = self.announced.is_none_or(|at| now - at >= REPEAT);
+        if due {
+            self.announced = Some(now);
+        }
+        due
+    }
+
+    pub fn record_answer(&mut self, answer: WaitFor, now: Instant) {
+        self.answer = Some((answer, now));
+    }
+
+    /// `agent_is_up`: an agent runs and has contacted the guard.
+    pub fn next(&mut self, now: Instant, agent_is_up: bool, proxy_runs: bool) -> Step {
+        let wait_for = match self.answer {
+            Some((answer, at)) if now - at < ANSWER_LIMIT => answer,
+            None if agent_is_up && now - self.began < ANSWER_LIMIT => return Step::Wait,
+            Some(_) | None => WaitFor::Clients,
+        };
+        match (wait_for, self.proxy_signalled) {
+            (WaitFor::Switchover, _) => Step::Wait,
+            (WaitFor::Clients, None) if proxy_runs => {
+                self.proxy_signalled = Some(now);
+                Step::SignalProxy
+            }
+            (WaitFor::Clients, Some(at)) if proxy_runs && now - at < DRAIN_LIMIT => Step::Wait,
+            (WaitFor::Clients | WaitFor::Nothing, _) => Step::StopServer,
+        }
+    }
+}
+
+/// Watches PostgreSQL's fast shutdown, whose checkpoint grows with `shared_buffers`.
+pub(super) struct ServerStop {
+    advanced: Instant,
+    waited_for_disk: Instant,
+    written: u64,
+}
+
+impl ServerStop {
+    pub fn new(now: Instant) -> ServerStop {
+        ServerStop { advanced: now, waited_for_disk: now, written: 0 }
+    }
+
+    /// Whether the shutdown has stopped advancing. `pids` are the server's processes.
+    pub fn has_stalled(&mut self, now: Instant, pids: &[i32]) -> bool {
+        let checkpointer = pids.iter().find(|pid| title(**pid).is_some_and(|t| t == "checkpointer"));
+        let in_disk_wait = checkpointer.is_some_and(|pid| super::tree::state_of(*pid) == Some('D'));
+        self.judge(now, checkpointer.and_then(|pid| bytes_written(*pid)), in_disk_wait)
+    }
+
+    fn judge(&mut self, now: Instant, written: Option<u64>, in_disk_wait: bool) -> bool {
+        // A checkpointer that has just exited has advanced too.
+        let written = written.unwrap_or(0);
+        if std::mem::replace(&mut self.written, written) != written {
+            self.advanced = now;
+        }
+        if in_disk_wait && now - self.advanced < DISK_WAIT_LIMIT {
+            self.waited_for_disk = now;
+        }
+        now - self.advanced.max(self.waited_for_disk) > STALL_LIMIT
+    }
+}
+
+/// Whether the server can no longer answer a query or acknowledge a commit: the postmaster has
+/// begun its shutdown, which is irreversible, and no client backend or WAL receiver is left.
+pub(super) fn is_closed(pgdata: &Path, pids: &[i32]) -> bool {
+    // The eighth line is the postmaster's status (LOCK_FILE_LINE_PM_STATUS in pidfile.h).
+    let pid_file = std::fs::read_to_string(pgdata.join("postmaster.pid")).unwrap_or_default();
+    let stopping = pid_file.lines().nth(7).is_some_and(|status| status.trim() == "stopping");
+    let postmaster = pid_file.lines().next().and_then(|pid| pid.parse::<i32>().ok());
+    let harmless = |pid: &i32| Some(*pid) == postmaster || title(*pid).is_some_and(|t| !may_acknowledge(&t));
+    stopping && postmaster.is_some_and(|pid| pids.contains(&pid)) && pids.iter().all(harmless)
+}
+
+/// A client backend's title is `USER DATABASE HOST(PORT) ACTIVITY`, or has `[local]` as its host.
+fn may_acknowledge(title: &str) -> bool {
+    let has_client = title.split(' ').any(|word| word == "[local]" || word.ends_with(')'));
+    title.starts_with("walreceiver") || (has_client && !title.starts_with("walsender "))
+}
+
+/// The process title without `postgres: ` and the cluster name.
+fn title(pid: i32) -> Option<String> {
+    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let text = String::from_utf8_lossy(&bytes).replace('\0', " ");
+    Some(text.rsplit(": ").next()?.trim().to_string())
+}
+
+fn bytes_written(pid: i32) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("wchar: "))?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn clock() -> impl Fn(u64) -> Instant {
+        let start = Instant::now();
+        move |seconds| start + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn the_proxy_drains_after_a_switchover_of_any_length() {
+        let at = clock();
+        let mut drain = Drain::new(at(0));
+        assert_eq!(drain.next(at(0), true, true), Step::Wait);
+        for second in 0..1000 {
+            drain.record_answer(WaitFor::Switchover, at(second));
+            assert_eq!(drain.next(at(second), true, true), Step::Wait);
+        }
+        drain.record_answer(WaitFor::Clients, at(1000));
+        assert_eq!(drain.next(at(1000), true, true), Step::SignalProxy);
+        assert_eq!(drain.next(at(1020), true, true), Step::Wait);
+        assert_eq!(drain.next(at(1021), true, false), Step::StopServer);
+        assert_eq!(drain.next(at(1040), true, true), Step::StopServer, "the proxy hangs");
+    }
+
+    #[test]
+    fn a_silent_agent_and_a_cluster_without_a_primary_are_not_waited_for() {
+        let at = clock();
+        assert_eq!(Drain::new(at(0)).next(at(0), false, false), Step::StopServer);
+        let mut drain = Drain::new(at(0));
+        assert_eq!(drain.next(at(4), true, false), Step::StopServer);
+        drain.record_answer(WaitFor::Switchover, at(4));
+        assert_eq!(drain.next(at(8), true, true), Step::SignalProxy);
+        drain.record_answer(WaitFor::Nothing, at(9));
+        assert_eq!(drain.next(at(9), true, true), Step::StopServer);
+    }
+
+    #[test]
+    fn a_shutdown_is_killed_only_when_its_checkpoint_has_stalled() {
+        let at = clock();
+        let mut stop = ServerStop::new(at(0));
+        assert!((1..=1000).all(|second| !stop.judge(at(second), Some(second * 8192), false)));
+        let written = Some(1000 * 8192);
+        assert!((1001..=1100).all(|second| !stop.judge(at(second), written, true)), "a long fsync");
+        assert!(!stop.judge(at(1105), written, false));
+        assert!(stop.judge(at(1111), written, false));
+        assert!(stop.judge(at(1700), written, true), "the disk hangs");
+    }
+
+    #[test]
+    fn only_client_backends_and_wal_receivers_acknowledge() {
+        for title in ["app shop 10.0.0.4(51234) COMMIT", "archiver shop [local] idle", "walreceiver"] {
+            assert!(may_acknowledge(title), "{title}");
+        }
+        for title in ["checkpointer", "archiver last was 0001", "walsender r 10.0.0.2(4) streaming 0/3"] {
+            assert!(!may_acknowledge(title), "{title}");
+        }
+    }
+}
