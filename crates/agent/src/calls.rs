@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
+use api::proxies::ProxyStatus;
 use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
@@ -37,6 +38,8 @@ pub enum Call {
     Here,
     /// Whether its service is being stopped: `true` or `false`.
     Stopping,
+    /// These proxies have told the caller that their clients are not served: `true`.
+    TroubledProxies(Vec<ProxyStatus>),
     /// What it shows and believes: an `api::certificates::HostCertificate`.
     Certificate,
     /// A certificate for whoever asks, PEM, if it has the key.
@@ -153,6 +156,10 @@ impl Callee {
         match call {
             Call::Here => Ok(yes(())),
             Call::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
+            Call::TroubledProxies(proxies) => {
+                certificates.shared.proxy_troubles.set(from, proxies);
+                Ok(yes(()))
+            }
             Call::Certificate => {
                 let replaces_secrets = self.secrets.vault.known().other.is_some();
                 let told = HostCertificate { replaces_secrets, ..certificates.tell()? };

@@ -27,6 +27,7 @@ mod observer;
 pub mod other_store;
 pub mod overrides;
 pub mod preflight;
+mod proxy_troubles;
 pub mod routing;
 pub mod run;
 pub mod seat;

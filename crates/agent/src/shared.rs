@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::proxies::ProxyStatus;
-use api::status::EtcdStatus;
+use api::status::{EtcdStatus, status_with};
+use cluster::health::Stalls;
 use cluster::rds::seen::Observation;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 
 use crate::chores::Chores;
 use crate::clock;
+use crate::proxy_troubles::ProxyTroubles;
 
 /// An agent whose loop has not turned for longer stands still.
 pub const STILL_MS: u64 = 3_000;
@@ -45,6 +47,19 @@ pub struct Picture {
     pub turned_ms: u64,
     /// The etcd that keeps what is agreed, if one does.
     pub etcd: Option<EtcdStatus>,
+    /// Positions that should move and do not.
+    pub stalls: Stalls,
+    /// Proxies whose clients are not served, whichever agent they told.
+    pub troubled_proxies: Vec<ProxyStatus>,
+}
+
+impl Picture {
+    /// `/v1/status` without the list of proxies.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let over_time = (&self.stalls, self.troubled_proxies.as_slice());
+        status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time)
+    }
 }
 
 /// The newest picture.
@@ -56,6 +71,7 @@ pub struct Shared {
     /// The service is being stopped, so this member should not become the primary.
     pub(crate) stopping: AtomicBool,
     pub(crate) chores: Chores,
+    pub(crate) proxy_troubles: ProxyTroubles,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(Observation, Ages, Instant)>>,
 }
@@ -147,18 +163,23 @@ impl Shared {
     /// `/v1/status` as of `picture`, with the proxies that follow this agent now.
     #[must_use]
     pub fn status(&self, picture: &Picture) -> Status {
-        let status =
-            api::status(&picture.state, &picture.reports, picture.waiting.clone(), picture.etcd.as_ref());
-        Status { proxies: self.presences(), ..status }
+        Status { proxies: self.presences(), ..picture.status() }
     }
 
     /// How the clients of those proxies fare that follow this agent and told of late, by name.
     #[must_use]
     pub fn presences(&self) -> Vec<ProxyStatus> {
+        self.presences_of(|who| matches!(who, Bearer::Proxy(_)))
+    }
+
+    /// The same for the chosen subscribers: the proxy of a database host has its member's certificate.
+    pub(crate) fn presences_of(&self, chosen: impl Fn(&Bearer) -> bool) -> Vec<ProxyStatus> {
         let Some(subscribers) = self.subscribers.get() else { return Vec::new() };
         let present = subscribers.present();
         let said = |s: &Subscriber| match (&s.who, &s.presence) {
-            (Bearer::Proxy(name), Some((body, at))) if at.elapsed() < PRESENCE_AGE_MAX => {
+            (Bearer::Proxy(name) | Bearer::Node(name), Some((body, at)))
+                if chosen(&s.who) && at.elapsed() < PRESENCE_AGE_MAX =>
+            {
                 ProxyStatus::from_bytes(name.as_str(), body)
             }
             _ => None,
@@ -188,7 +209,11 @@ impl Shared {
             let mut reports = std::mem::take(&mut picture.reports);
             reports.retain(|n, _| view.peers.contains_key(n) || own.as_ref().is_some_and(|(me, _)| me == n));
             reports.extend(heard.chain(own));
+            let mut stalls = std::mem::take(&mut picture.stalls);
+            stalls.observe(&state, &reports, now);
             *picture = Picture {
+                stalls,
+                troubled_proxies: self.proxy_troubles.all(),
                 grants: leader_only || failover::fencing::has_grants(&view),
                 waiting: controller.waiting().map(ToString::to_string),
                 deadline_ms: controller.guard_deadline(now).map_or(picture.deadline_ms, clock::boot_ms),

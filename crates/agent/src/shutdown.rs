@@ -93,7 +93,7 @@ impl Stopper {
             let picture = self.shared.aged();
             let scene = Scene { state: &picture.state, reports: &picture.reports };
             let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
-            let status = self.shared.status(&picture);
+            let status = picture.status();
             if status.writable || status.source.is_some() || !matches!(step, Step::Stop(_)) {
                 served = Instant::now();
             }

@@ -39,6 +39,10 @@ export function verdict(state, now) {
     const text = `Not known here: ${state.agent} does not hear ${s.leader}, which leads term ${s.term}.`;
     return { kind: "unknown", text, aloud: text };
   }
+  if (s.phase === "open" && !s.rds && s.problems.some((p) => p.what.startsWith("whether writes are taken is not known"))) {
+    const text = `Not known: the agent of ${s.leader}, which leads term ${s.term}, cannot query PostgreSQL.`;
+    return { kind: "unknown", text, aloud: text };
+  }
   const why = choosing(s) + (s.waiting && s.phase !== "open" ? `, waiting ${s.waiting}` : "");
   const since = state.stopped ?? s.since_ms;
   return { kind: "stopped", text: `Not writable for ${lasted(Math.max(0, now - since))}: ${why}.`, aloud: `Not writable: ${why}.` };
@@ -80,6 +84,7 @@ export function drawAnswers(state, now) {
   document.body.dataset.now = answer.kind;
   say(by("write"), answer.text);
   set(by("write"), "title", answer.title ?? "");
+  by("write").classList.toggle("fragile", answer.kind === "writable" && state.status.outlook.may_fail === 0);
   say(by("aloud"), answer.aloud);
   say(by("cost"), cost(state));
   by("cost").classList.toggle("grave", Boolean(state.status?.rds ? !state.status.outlook.may_fail : state.status?.outlook.at_risk_bytes));

@@ -10,6 +10,7 @@ pub mod history;
 pub mod host_config;
 pub mod host_file;
 pub mod hosts;
+mod member_problems;
 mod notes;
 pub mod outlook;
 mod problems;

@@ -37,9 +37,9 @@ pub struct Outlook {
 }
 
 impl Outlook {
-    /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420).
+    /// Where the leader's server does not run as agreed, as by another commit rule (TAN0420), or cannot be queried.
     pub(crate) fn unknown() -> Outlook {
-        let words = "What a failure would cost can't be told: the leader's server does not run as agreed.";
+        let words = "What a failure would cost can't be told: the primary reports an error.";
         Outlook { words: words.to_string(), ..Outlook::default() }
     }
 }

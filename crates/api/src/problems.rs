@@ -1,5 +1,6 @@
 //! What is wrong now, and what to do: the problems in `status`.
 
+use cluster::health::{Stalls, missing_acknowledgements};
 use cluster::policy::is_on;
 use cluster::report::{Leading, Report};
 use cluster::state::Phase;
@@ -8,8 +9,9 @@ use cluster::{ClusterState, Durability, MemberId, Rule};
 use crate::status::{MemberStatus, minority};
 use crate::verbs::Problem;
 
-/// The code of a server that ends before it takes connections.
-const DID_NOT_START: &str = "TAN0411";
+pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
+    Problem { code: code.to_string(), what, advice: advice.to_string() }
+}
 
 /// WAL without a base is no second copy ((g), C-15).
 pub(crate) fn one_copy() -> Problem {
@@ -96,28 +98,27 @@ pub(crate) fn one_zone(state: &ClusterState, leader: &MemberId) -> Problem {
     }
 }
 
-/// Commits that nobody acknowledges: the leader is up, and too few of its rule's standbys reply.
-pub(crate) fn stall(state: &ClusterState, leads: &Leading) -> Option<Problem> {
-    let replies = |m: &&MemberId| leads.hears(m, state.settings.timing.shrink_ms);
-    let acked = |r: &Rule| r.is_acked_by(r.standbys().iter().filter(replies));
-    let newest = state.newest_rule().filter(|_| !state.own_rules().any(|r| acked(&r.rule)))?;
-    let missing = newest.rule.standbys().iter().filter(|m| !replies(m));
-    let missing: Vec<String> = missing.map(|m| m.node.to_string()).collect();
-    Some(Problem {
-        code: "TAN0626".to_string(),
-        what: format!(
-            "commits wait for {} more of {}, which the leader's server hears nothing of",
-            (newest.rule.acks() as usize).saturating_sub(newest.rule.standbys().len() - missing.len()),
-            missing.join(", ")
-        ),
-        advice: "bring one of them back, or open the way from it to the leader's PostgreSQL port".to_string(),
-    })
+/// Commits that nobody acknowledges: too few synchronous standbys reply, or their replies do not advance.
+pub(crate) fn stall(state: &ClusterState, leads: &Leading, stalls: &Stalls) -> Option<Problem> {
+    let silent = missing_acknowledgements(state, leads).map(|what| {
+        (what, "bring one of them back, or open the way from it to the leader's PostgreSQL port")
+    });
+    let stuck = || {
+        let what = "commits are waiting, and the synchronous standbys acknowledge nothing new".to_string();
+        let advice = "check the standbys' disks; with synchronous_commit = remote_apply, check that their replay is not paused or blocked by a query";
+        stalls.of_commits().map(|_| (what, advice))
+    };
+    let (what, advice) = silent.or_else(stuck)?;
+    Some(Problem { code: "TAN0626".to_string(), what, advice: advice.to_string() })
 }
 
 /// What is known of writes where none are seen to be taken.
-fn no_writes(state: &ClusterState, leader_heard: bool) -> String {
+fn no_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatus]) -> String {
     let (term, leader) = (state.ctl.term, state.ctl.leader.as_ref().map_or("nobody", |l| l.node.as_str()));
     match state.ctl.phase {
+        Phase::Open if members.iter().any(MemberStatus::is_unobserved_primary) => format!(
+            "whether writes are taken is not known: {leader} leads term {term}, and its agent cannot query PostgreSQL"
+        ),
         Phase::Open if leader_heard => {
             format!("no writes are taken: {leader} leads term {term} and its server does not take them now")
         }
@@ -134,6 +135,10 @@ fn no_writes(state: &ClusterState, leader_heard: bool) -> String {
 /// What an operator can do about that. An election may need whoever is away, and while
 /// automatic failover is off nobody else than the leader that was may lead.
 fn until_writes(state: &ClusterState, leader_heard: bool, members: &[MemberStatus]) -> String {
+    let leader = members.iter().find(|m| m.role == "leader" && m.trouble.is_none());
+    if let Some((name, work)) = leader.and_then(|m| Some((&m.name, m.progress.as_ref()?))) {
+        return format!("no action is needed while {name} makes progress ({work})");
+    }
     let away = members.iter().filter(|m| m.state == "unreachable" && m.standing != "registered");
     let away: Vec<&str> = away.map(|m| m.name.as_str()).collect();
     let mut advice = "wait a moment".to_string();
@@ -165,13 +170,12 @@ pub(crate) fn problems(
     (open, leader_heard): (bool, bool),
     lonely: bool,
     members: &[MemberStatus],
+    of_members: Vec<Problem>,
 ) -> Vec<Problem> {
     let mut all = Vec::new();
-    let mut add = |code: &str, what: String, advice: &str| {
-        all.push(Problem { code: code.to_string(), what, advice: advice.to_string() });
-    };
+    let mut add = |code: &str, what: String, advice: &str| all.push(problem(code, what, advice));
     if !open {
-        add("TAN0610", no_writes(state, leader_heard), &until_writes(state, leader_heard, members));
+        add("TAN0610", no_writes(state, leader_heard, members), &until_writes(state, leader_heard, members));
     }
     if lonely {
         add(
@@ -180,31 +184,8 @@ pub(crate) fn problems(
             "bring a standby back; it acknowledges again by itself",
         );
     }
-    let away = ["unreachable", "quarantined", "stopped"];
-    let amiss = |m: &&MemberStatus| away.contains(&m.state.as_str()) || m.trouble.is_some();
-    // Who is worked on may be away.
-    for m in members.iter().filter(|m| !m.maintenance || m.state == "quarantined").filter(amiss) {
-        if m.standing == "registered" {
-            let advice = "run 'tanist join' on its host with the token of 'tanist member add', then start it";
-            add("TAN0621", format!("{} may join and has not yet", m.name), advice);
-            continue;
-        }
-        if m.standing == "written-off" {
-            let advice = "if its host comes back it joins anew by itself; else 'tanist member remove NODE'";
-            add("TAN0612", format!("{} was declared dead", m.name), advice);
-            continue;
-        }
-        let why = m.trouble.clone().map_or(String::new(), |t| format!(" ({t})"));
-        // A leader's copy may be the only whole one.
-        let advice = match m.role.as_str() {
-            _ if why.contains(DID_NOT_START) && !state.old_settings.is_empty() => {
-                "look at its agent's log; if a setting is to blame, 'tanist settings undo' takes the last change back"
-            }
-            "leader" => "look at its host and its agent's log",
-            _ => "look at its host and its agent's log; 'tanist reinit NODE' makes its copy anew",
-        };
-        add("TAN0612", format!("{} is {}{why}", m.name, m.state), advice);
-    }
+    all.extend(of_members);
+    let mut add = |code: &str, what: String, advice: &str| all.push(problem(code, what, advice));
     if let Some(to) = members.iter().find_map(|m| m.tags.get("moving_to")) {
         let what = format!("the sites are half way through changing places, to {to}");
         add("TAN0050", what, "if that was broken off, 'tanist site move' goes on");

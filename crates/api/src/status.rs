@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Kind, Member, MemberState};
+use cluster::health::{Stalls, missing_wal};
 use cluster::rds::Policy;
 use cluster::rds::seen::Panel;
 use cluster::rds::step::Step;
-use cluster::report::{Report, ServerState};
-use cluster::state::Phase;
+use cluster::report::{Report, ServerReport, ServerState};
+use cluster::state::{Phase, Switchover};
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::member_problems::{of_member, warnings};
 use crate::notes;
 use crate::outlook::{Outlook, outlook};
 use crate::problems::{
@@ -24,7 +26,11 @@ use crate::standby::{self, SourceStatus};
 use crate::upkeep::{PlanStatus, planned};
 use crate::verbs::Problem;
 
+pub use crate::member_problems::of_proxy as proxy_problem;
 pub use crate::routes::REPORT_AGE_MS_MAX;
+
+/// A standby that has replayed all it received and lacks more than this does not know its delay.
+const CURRENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// The document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,6 +159,12 @@ impl MemberStatus {
     pub fn votes(&self) -> bool {
         self.standing != "registered" && !self.tags.contains_key("no_vote")
     }
+
+    /// Whether it is a running primary that its agent reports an error for, as when it cannot be queried.
+    #[must_use]
+    pub fn is_unobserved_primary(&self) -> bool {
+        self.role == "leader" && self.state == "running" && self.trouble.is_some()
+    }
 }
 
 /// How many of those who vote are heard, and how many they are, if that is no majority.
@@ -171,9 +183,25 @@ pub fn status(
     waiting: Option<String>,
     etcd: Option<&EtcdStatus>,
 ) -> Status {
-    let mut status = of_members(state, reports, waiting, etcd);
+    status_with(state, reports, waiting, etcd, (&Stalls::default(), &[]))
+}
+
+/// The same with what an agent learns over time: stalled positions, and proxies in trouble.
+#[must_use]
+pub fn status_with(
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
+    (stalls, proxies): (&Stalls, &[ProxyStatus]),
+) -> Status {
+    let mut status = of_members(state, reports, waiting, etcd, stalls);
     if let Some(panel) = Panel::of(state, reports) {
         crate::status_over_rds::complete(&mut status, &panel);
+    }
+    // Without a primary every proxy holds its clients, and the cause is listed already.
+    if status.writable {
+        status.problems.extend(proxies.iter().filter_map(proxy_problem));
     }
     status
 }
@@ -183,19 +211,21 @@ fn of_members(
     reports: &BTreeMap<NodeId, (Report, u64)>,
     waiting: Option<String>,
     etcd: Option<&EtcdStatus>,
+    stalls: &Stalls,
 ) -> Status {
     let fresh = |n: &NodeId| reports.get(n).filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(r, _)| r);
     let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase != Phase::Revoking);
     let leads = leader.and_then(|l| fresh(&l.node)).and_then(|r| r.leading.as_ref());
     let open = state.ctl.phase == Phase::Open && leads.is_some_and(|l| l.writable);
-    let stalled = leads.filter(|_| open).and_then(|l| stall(state, l));
+    let stalled = leads.filter(|_| open).and_then(|l| stall(state, l, stalls));
     let writable = open && stalled.is_none();
-    let end = leads.map(|l| l.end);
+    let primary = leader.and_then(|l| fresh(&l.node));
     let rule = weakest_rule(state);
     let names = rule.iter().flat_map(|r| r.standbys()).map(|m| m.node.to_string()).collect();
     let acks = rule.as_ref().map_or(0, cluster::Rule::acks);
     let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
-    let members: Vec<MemberStatus> = present.map(|(n, m)| member(state, n, m, fresh(n), end)).collect();
+    let members: Vec<MemberStatus> =
+        present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls)).collect();
     let several = members.iter().filter(|m| !m.role.ends_with("witness")).count() > 1;
     let lonely = acks == 0 && state.settings.durability != Durability::Async && several;
     // WAL without a base is no second copy ((g), C-15).
@@ -203,8 +233,8 @@ fn of_members(
     let baseless = acks > 0 && several && !rule.iter().flat_map(|r| r.standbys()).any(data);
     let agents = state.members.iter().filter(|(n, m)| m.votes() && fresh(n).is_some()).count();
     let heard = who_agrees(state, agents, etcd);
-    let leader_heard = leader.is_some_and(|l| fresh(&l.node).is_some());
-    let mut problems = problems(state, (open, leader_heard), lonely, &members);
+    let of_each = of_each_member(state, &members, reports.keys().filter_map(fresh), open.then_some(stalls));
+    let mut problems = problems(state, (open, primary.is_some()), lonely, &members, of_each);
     problems.extend(stalled);
     if let Some(cause) = old_store(state, reports.keys().filter_map(fresh)) {
         // All else follows from it, and to wait or to copy a member anew would be bad advice.
@@ -232,11 +262,7 @@ fn of_members(
         sync: Sync { names, acks },
         degraded: lonely || baseless || near.is_some(),
         paused: state.ctl.paused,
-        switchover: state
-            .ctl
-            .target
-            .as_ref()
-            .map(|t| t.to.as_ref().map_or("anybody".to_string(), ToString::to_string)),
+        switchover: state.ctl.target.as_ref().map(successor),
         waiting,
         members,
         problems,
@@ -247,6 +273,29 @@ fn of_members(
         ..Status::default()
     };
     standby::amend(status, state, reports)
+}
+
+fn successor(switchover: &Switchover) -> String {
+    switchover.to.as_ref().map_or("anybody".to_string(), ToString::to_string)
+}
+
+/// The problems and warnings of all members. `stalls` is given while there is a primary to stream from.
+fn of_each_member<'a>(
+    state: &ClusterState,
+    members: &[MemberStatus],
+    reports: impl Iterator<Item = &'a Report>,
+    stalls: Option<&Stalls>,
+) -> Vec<Problem> {
+    let reports: BTreeMap<&str, &Report> = reports.map(|r| (r.member.node.as_str(), r)).collect();
+    let mut all = Vec::new();
+    for m in members {
+        let report = reports.get(m.name.as_str()).copied();
+        let follower = report.filter(|_| m.role == "standby" || m.role == "wal-witness");
+        let no_wal = follower.zip(stalls).and_then(|(report, stalls)| missing_wal(state, report, stalls));
+        all.extend(of_member(state, m, no_wal));
+        all.extend(report.into_iter().flat_map(warnings));
+    }
+    all
 }
 
 /// While one rule replaces another a commit may have obeyed either: what holds is the weaker one.
@@ -295,8 +344,8 @@ fn member(
     state: &ClusterState,
     node: &NodeId,
     m: &Member,
-    report: Option<&Report>,
-    end: Option<Lsn>,
+    (report, primary): (Option<&Report>, Option<&Report>),
+    stalls: &Stalls,
 ) -> MemberStatus {
     let id = MemberId::new(node.clone(), m.incarnation);
     let leads = state.ctl.leader.as_ref() == Some(&id) && state.ctl.phase != Phase::Revoking;
@@ -312,6 +361,9 @@ fn member(
         Some(percent) => format!("{} {percent} %: {}", p.what, p.detail),
         None => format!("{}: {}", p.what, p.detail),
     });
+    let lag_bytes = server.zip(primary).and_then(|(server, primary)| lag_bytes(server, primary));
+    let receiving = report.is_some_and(|r| missing_wal(state, r, stalls).is_none());
+    let replay_lag_ms = server.zip(lag_bytes).and_then(|(s, lag)| replay_lag_ms(s, lag, receiving));
     let tags = m.tags.named().into_iter().map(|(name, value)| (name.to_string(), value)).collect();
     MemberStatus {
         name: node.to_string(),
@@ -319,8 +371,8 @@ fn member(
         state: doing(m, report, leads).to_string(),
         timeline: server.map_or(0, |s| s.lineage.timeline.0),
         lsn: server.map_or(Lsn::ZERO, |s| s.end).to_string(),
-        lag_bytes: if leads { Some(0) } else { end.zip(server).map(|(end, s)| end.bytes_past(s.end)) },
-        replay_lag_ms: if leads { Some(0) } else { end.and(server).map(|s| s.replay_lag_ms) },
+        lag_bytes: if leads { Some(0) } else { lag_bytes },
+        replay_lag_ms: if leads { Some(0) } else { replay_lag_ms },
         sync: state.own_rules().all(|r| r.rule.names(&id)) && state.own_rules().next().is_some(),
         api: m.addresses.api.clone(),
         postgres: m.addresses.postgres.clone(),
@@ -339,6 +391,22 @@ fn member(
             server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up)),
         ),
     }
+}
+
+/// `None` if either position is unknown, or if the standby's WAL has diverged from the primary's.
+fn lag_bytes(standby: &ServerReport, primary: &Report) -> Option<u64> {
+    let end = primary.leading.as_ref()?.end;
+    let follows = standby.streaming.is_some()
+        || primary.server.as_ref().is_some_and(|p| standby.lineage.can_follow(standby.end, &p.lineage));
+    (follows && end > Lsn::ZERO && standby.end > Lsn::ZERO).then(|| end.bytes_past(standby.end))
+}
+
+/// A standby reports 0 when it has replayed all that it received, or no commit yet. That is its
+/// delay only while it receives what the primary writes.
+fn replay_lag_ms(standby: &ServerReport, lag_bytes: u64, receiving: bool) -> Option<u64> {
+    let lacks = lag_bytes.saturating_add(standby.end.bytes_past(standby.replay));
+    let current = receiving && lacks <= CURRENT_BYTES_MAX;
+    (standby.replay_lag_ms > 0 || current).then_some(standby.replay_lag_ms)
 }
 
 fn standing(state: &MemberState) -> &'static str {
@@ -365,7 +433,7 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
     }
     let Some(server) = &report.server else { return "running" };
     match server.state {
-        ServerState::Empty if m.state == MemberState::Clone => "cloning",
+        ServerState::Empty if m.state == MemberState::Clone && server.trouble.is_none() => "cloning",
         ServerState::Empty | ServerState::Down => "stopped",
         ServerState::Primary if leads => "running",
         ServerState::Starting => "starting",
@@ -376,125 +444,4 @@ fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use cluster::report::{Leading, ServerReport, StandbyProgress};
-    use cluster::{ActiveRule, Rule, Term};
-    use std::collections::BTreeSet;
-
-    fn id(name: &str) -> MemberId {
-        MemberId::new(NodeId::new(name).unwrap(), 1)
-    }
-
-    /// What status says where n1 leads, commits wait for one of n2 and n3, and these replied
-    /// so many milliseconds ago.
-    fn said(replies: &[(&str, u64)]) -> Status {
-        said_with(replies, None)
-    }
-
-    fn said_with(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
-        let (state, reports) = led(replies);
-        status(&state, &reports, None, etcd)
-    }
-
-    fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)>) {
-        let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
-        let mut state = ClusterState::default();
-        (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
-        let mode = state.settings.durability;
-        state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
-        let row = |(name, reply_age_ms): &(&str, u64)| StandbyProgress {
-            member: id(name),
-            streaming: true,
-            sent: Lsn::ZERO,
-            write: Lsn::ZERO,
-            flush: Lsn::ZERO,
-            replay: Lsn::ZERO,
-            reply_age_ms: *reply_age_ms,
-            replay_lag_ms: 0,
-        };
-        let standbys = replies.iter().map(row).collect();
-        let leading = Leading { writable: true, standbys, ..Leading::default() };
-        let report = Report { leading: Some(leading), ..Report::first(id("n1")) };
-        (state, BTreeMap::from([(id("n1").node, (report, 0))]))
-    }
-
-    #[test]
-    fn where_an_etcd_agrees_no_majority_of_members_is_needed() {
-        let replies = [("n2", 10), ("n3", 10)];
-        let etcd = EtcdStatus { trouble: None };
-        assert_eq!(said_with(&replies, Some(&etcd)).problems, []);
-        let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()) };
-        let said = said_with(&replies, Some(&lost));
-        assert_eq!((said.writable, said.outlook.may_fail), (true, 0), "the leader goes on");
-        assert_eq!(said.problems[0].code, "TAN0217");
-        assert!(said.problems[0].what.ends_with("no endpoint answers"), "{said:?}");
-    }
-
-    #[test]
-    fn a_leader_that_writes_without_a_majority_is_told_of_and_a_second_site_makes_none() {
-        let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
-        for (raft_id, name) in (1..).zip(["n1", "n2", "n3", "n4", "n5"]) {
-            let mut member =
-                Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
-            member.tags.no_vote = raft_id > 3;
-            state.members.insert(id(name).node, member);
-        }
-        let mut told_with = |name: &str, etcd| {
-            reports.insert(id(name).node, (Report::first(id(name)), 0));
-            let said = status(&state, &reports, None, etcd);
-            assert!(said.writable);
-            said.problems.into_iter().find(|p| p.code == "TAN0649").map(|p| p.what)
-        };
-        let etcd = EtcdStatus::default();
-        assert_eq!(told_with("n4", Some(&etcd)), None);
-        assert!(told_with("n5", None).unwrap().contains("1 of 3"));
-        assert_eq!(told_with("n2", None), None);
-    }
-
-    #[test]
-    fn while_a_leader_is_chosen_the_rule_is_that_of_the_term_before() {
-        let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
-        let mut state = ClusterState::default();
-        (state.ctl.term, state.ctl.phase) = (Term(2), Phase::Revoking);
-        let mode = state.settings.durability;
-        state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
-        let said = status(&state, &BTreeMap::new(), None, None);
-        assert_eq!((said.sync.acks, said.degraded), (1, false));
-    }
-
-    #[test]
-    fn a_leader_without_a_server_is_heard_all_the_same() {
-        let mut state = ClusterState::default();
-        (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
-        let first = |reports| status(&state, &reports, None, None).problems[0].what.clone();
-        let heard = first(BTreeMap::from([(id("n1").node, (Report::first(id("n1")), 0))]));
-        assert!(heard.starts_with("no writes are taken: n1 leads"), "{heard}");
-        let silent = first(BTreeMap::new());
-        assert!(silent.starts_with("whether writes are taken is not known"), "{silent}");
-    }
-
-    #[test]
-    fn nothing_is_promised_of_a_leader_that_runs_by_another_rule() {
-        let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
-        let leader = Member { incarnation: 1, state: MemberState::Voter, ..Member::default() };
-        state.members.insert(id("n1").node, leader);
-        assert_ne!(status(&state, &reports, None, None).outlook, Outlook::unknown());
-        let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
-        reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
-        let said = status(&state, &reports, None, None);
-        assert!(said.problems[0].what.contains("TAN0420") && said.outlook == Outlook::unknown(), "{said:?}");
-    }
-
-    #[test]
-    fn a_leader_whose_commits_nobody_acknowledges_is_not_writable() {
-        let code = |s: &Status| s.problems.first().map(|p| p.code.clone());
-        let well = said(&[("n2", 900), ("n3", 9_000)]);
-        assert!(well.writable && code(&well).is_none(), "{well:?}");
-        for stalled in [said(&[]), said(&[("n2", 9_000)])] {
-            assert!(!stalled.writable, "{stalled:?}");
-            assert_eq!(code(&stalled).as_deref(), Some("TAN0626"));
-            assert!(stalled.problems[0].what.contains("1 more of n2, n3"), "{:?}", stalled.problems);
-        }
-    }
-}
+mod tests;

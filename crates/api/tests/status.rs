@@ -1,12 +1,16 @@
 //! What `status` says of a member is what its agent does.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use api::status;
+use api::proxies::ProxyStatus;
+use api::status::status_with;
+use api::{Status, status};
 use cluster::command::{Kind, Member, MemberState};
-use cluster::report::{Leading, Progress, Report, ServerReport, ServerState};
+use cluster::health::Stalls;
+use cluster::report::{Leading, Progress, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::{Control, Phase};
-use cluster::{ClusterState, MemberId, NodeId, Term};
+use cluster::{ClusterState, Lsn, MemberId, NodeId, Term, Time};
 
 fn node(name: &str) -> NodeId {
     NodeId::new(name).expect("a good name")
@@ -102,4 +106,158 @@ fn settings_that_are_not_kept_or_that_stop_clients_writes_are_problems() {
     state.settings.acks = 2;
     state.settings.parameters.insert("default_transaction_read_only".into(), "True".into());
     assert!(has(&state, "TAN0647") && has(&state, "TAN0781"));
+}
+
+/// n1 is a writable primary at position 1000; n2 and n3 stream from it and have everything.
+struct Healthy {
+    state: ClusterState,
+    reports: BTreeMap<NodeId, (Report, u64)>,
+    stalls: Stalls,
+}
+
+impl Healthy {
+    fn new() -> Healthy {
+        let (id, term, end) = (|name| MemberId::new(node(name), 1), Term(3), Lsn(1000));
+        let rule = cluster::Rule::new([id("n2"), id("n3")].into(), 1).expect("one of two");
+        let mode = cluster::Durability::Quorum;
+        let state = ClusterState {
+            members: ["n1", "n2", "n3"].map(|n| (node(n), member(MemberState::Voter))).into(),
+            ctl: Control { term, phase: Phase::Open, leader: Some(id("n1")), ..Control::default() },
+            rules: vec![cluster::ActiveRule { term, leader: id("n1"), sub: 1, rule, mode }],
+            ..ClusterState::default()
+        };
+        let row = |name| StandbyProgress {
+            member: id(name),
+            streaming: true,
+            sent: end,
+            write: end,
+            flush: end,
+            replay: end,
+            reply_age_ms: 0,
+            replay_lag_ms: 0,
+        };
+        let report = |name| {
+            let leads = name == "n1";
+            let state = if leads { ServerState::Primary } else { ServerState::Standby };
+            let streaming = (!leads).then_some(term);
+            let server = Some(ServerReport { state, streaming, end, replay: end, ..Default::default() });
+            let standbys = vec![row("n2"), row("n3")];
+            let leading = leads.then(|| Leading { writable: true, end, standbys, ..Leading::default() });
+            (node(name), (Report { server, leading, ..Report::first(id(name)) }, 0))
+        };
+        Healthy { state, reports: ["n1", "n2", "n3"].map(report).into(), stalls: Stalls::default() }
+    }
+
+    fn report(&mut self, name: &str) -> &mut Report {
+        &mut self.reports.get_mut(&node(name)).expect("a member").0
+    }
+
+    fn server(&mut self, name: &str) -> &mut ServerReport {
+        self.report(name).server.get_or_insert_default()
+    }
+
+    fn leading(&mut self) -> &mut Leading {
+        self.report("n1").leading.get_or_insert_default()
+    }
+
+    fn at(&mut self, seconds: u64) -> Status {
+        self.stalls.observe(&self.state, &self.reports, Time(Duration::from_secs(seconds)));
+        status_with(&self.state, &self.reports, None, None, (&self.stalls, &[]))
+    }
+}
+
+fn problems(status: &Status) -> String {
+    status.problems.iter().map(|p| format!("{}: {}. {}\n", p.code, p.what, p.advice)).collect()
+}
+
+fn lags(status: &Status) -> (Option<u64>, Option<u64>) {
+    (status.members[1].lag_bytes, status.members[1].replay_lag_ms)
+}
+
+#[test]
+fn a_standby_that_receives_no_wal_is_a_problem_and_its_delay_is_unknown() {
+    let mut cluster = Healthy::new();
+    cluster.at(0);
+    let idle = cluster.at(100);
+    assert_eq!((problems(&idle).as_str(), lags(&idle)), ("", (Some(0), Some(0))));
+    (cluster.leading().end, cluster.server("n3").end) = (Lsn(2000), Lsn(2000));
+    assert_eq!(problems(&cluster.at(101)), "");
+    let stalled = cluster.at(106);
+    assert!(problems(&stalled).starts_with("TAN0612: n2 receives no WAL: its WAL stream has stalled"));
+    assert_eq!((stalled.problems.len(), lags(&stalled)), (1, (Some(1000), None)));
+    cluster.server("n2").end = Lsn(1001);
+    assert_eq!(problems(&cluster.at(107)), "", "it is slow, and advances");
+    cluster.server("n2").streaming = None;
+    assert!(problems(&cluster.at(108)).contains("n2 receives no WAL: it is not streaming"));
+    *cluster.server("n2") = ServerReport { state: ServerState::Starting, ..ServerReport::default() };
+    assert_eq!(lags(&cluster.at(109)), (None, None));
+}
+
+#[test]
+fn commits_that_wait_without_any_new_acknowledgement_are_a_problem() {
+    let mut cluster = Healthy::new();
+    cluster.leading().waiters = 3;
+    for second in 0..20 {
+        cluster.leading().standbys[0].flush = Lsn(1000 + second);
+        assert!(cluster.at(second).writable, "a busy primary always has waiting commits");
+    }
+    let stuck = cluster.at(25);
+    assert!(!stuck.writable && problems(&stuck).starts_with("TAN0626: commits are waiting"), "{stuck:?}");
+    cluster.leading().waiters = 0;
+    assert!(cluster.at(26).writable);
+}
+
+#[test]
+fn advice_fits_the_cause() {
+    let mut cluster = Healthy::new();
+    cluster.state.members.insert(node("n2"), member(MemberState::Clone));
+    *cluster.server("n2") = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
+    let copying = Progress { what: "clone".into(), percent: Some(40), detail: "2 h left".into() };
+    cluster.report("n2").progress = Some(copying.clone());
+    let advancing = "TAN0612: n2 does not stream yet (clone 40 %: 2 h left). no action is needed";
+    assert!(problems(&cluster.at(0)).starts_with(advancing));
+    cluster.report("n2").progress = None;
+    cluster.server("n2").trouble = Some("could not open file \"./stray\": Permission denied".into());
+    cluster.reports.remove(&node("n3"));
+    let failed = problems(&cluster.at(1));
+    assert!(failed.contains("n2 is stopped (could not open file \"./stray\""), "{failed}");
+    assert!(failed.contains("n3 is unreachable. check that its host is up") && !failed.contains("reinit"));
+    cluster.state.ctl.phase = Phase::Elected;
+    cluster.report("n1").progress = Some(Progress { what: "recovery".into(), ..copying });
+    assert!(cluster.at(2).problems[0].advice.ends_with("n1 makes progress (recovery 40 %: 2 h left)"));
+}
+
+#[test]
+fn warnings_keep_their_code_and_their_remedy() {
+    let mut cluster = Healthy::new();
+    cluster.server("n1").warnings =
+        vec!["TAN0491: archiving fails: disk full. Fix archive_command.".into(), "no code".into()];
+    let expected = "TAN0491: on n1, archiving fails: disk full. Fix archive_command\n\
+                    TAN0675: on n1, no code. read its agent's log\n";
+    assert_eq!(problems(&cluster.at(0)), expected);
+}
+
+#[test]
+fn a_primary_that_cannot_be_queried_is_not_said_to_be_down() {
+    let mut cluster = Healthy::new();
+    cluster.report("n1").leading = None;
+    cluster.server("n1").trouble = Some("too many clients already".into());
+    let said = problems(&cluster.at(0));
+    assert!(said.starts_with("TAN0610: whether writes are taken is not known"), "{said}");
+    assert!(said.contains("too many clients already"), "{said}");
+}
+
+#[test]
+fn a_proxy_whose_clients_are_not_served_is_a_problem() {
+    let cluster = Healthy::new();
+    let said = |proxy: ProxyStatus| {
+        let proxies = [ProxyStatus { name: "app".into(), ..proxy }];
+        problems(&status_with(&cluster.state, &cluster.reports, None, None, (&cluster.stalls, &proxies)))
+    };
+    let well = ProxyStatus::default;
+    assert_eq!(said(ProxyStatus { held: 3, wait_ms: 900, ..well() }), "");
+    assert!(said(ProxyStatus { held: 3, wait_ms: 9000, ..well() }).contains("held 3 of its clients"));
+    assert!(said(ProxyStatus { waiting: 2, wait_ms: 9000, ..well() }).contains("2 of its clients waiting"));
+    let cut_off = said(ProxyStatus { trouble: Some("timed out".into()), ..well() });
+    assert!(cut_off.starts_with("TAN0676: proxy app") && cut_off.contains("timed out"), "{cut_off}");
 }

@@ -4,6 +4,7 @@
 use api::Status;
 use api::proxies::ProxyStatus;
 use api::standby::SourceStatus;
+use api::status::MemberStatus;
 use api::upkeep::PlanStatus;
 use api::verbs::Problem;
 
@@ -31,6 +32,9 @@ pub fn lead(s: &Status, clock: &Clock) -> String {
         }
         (Some(who), "open") if s.problems.iter().any(|p| p.code == UNACKNOWLEDGED) => {
             format!("Not writable: {}, and too few standbys acknowledge its commits.", leads(who))
+        }
+        (Some(who), "open") if s.members.iter().any(MemberStatus::is_unobserved_primary) => {
+            format!("Not known whether writes are taken: {}, and its agent cannot query it.", leads(who))
         }
         (Some(who), "open") => {
             format!("Not writable: {}, and its server takes no writes now{}.", leads(who), minority(s))
@@ -139,7 +143,6 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use api::status::MemberStatus;
 
     fn said(writable: bool, phase: &str, leader: Option<&str>, change: impl Fn(&mut Status)) -> String {
         let mut status = Status { writable, phase: phase.into(), term: 7, ..Status::default() };

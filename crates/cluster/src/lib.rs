@@ -16,6 +16,7 @@ pub mod address;
 mod apply;
 pub mod command;
 mod difference;
+pub mod health;
 pub mod lineage;
 pub mod local;
 pub mod lsn;

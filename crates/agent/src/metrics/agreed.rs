@@ -10,7 +10,7 @@ use crate::shared::Picture;
 
 pub(super) fn write(page: &mut Page, scene: &Scene<'_>) {
     let picture = scene.picture;
-    let status = api::status(&picture.state, &picture.reports, None, picture.etcd.as_ref());
+    let status = picture.status();
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     control(page, &status, &scene.vitals.node);

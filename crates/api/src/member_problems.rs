@@ -1,0 +1,131 @@
+//! The problems of single members and proxies in `status`, each with advice that fits its cause.
+
+use cluster::ClusterState;
+use cluster::report::Report;
+
+use crate::problems::problem;
+use crate::proxies::ProxyStatus;
+use crate::status::MemberStatus;
+use crate::units::span;
+use crate::verbs::Problem;
+
+/// A member is away or does not do its work.
+const MEMBER: &str = "TAN0612";
+/// A warning without a code of its own.
+const WARNING: &str = "TAN0675";
+/// A proxy's clients get no server connection.
+const PROXY: &str = "TAN0676";
+/// The code of a server that ends before it takes connections.
+const DID_NOT_START: &str = "TAN0411";
+/// A proxy's clients that have waited this long are a problem, in milliseconds. A failover takes less.
+const CLIENT_WAIT_MS_MAX: u64 = 5_000;
+
+/// Why a member does not do its work. `no_wal`: why it receives no WAL although a primary has some.
+pub(crate) fn of_member(state: &ClusterState, m: &MemberStatus, no_wal: Option<&str>) -> Option<Problem> {
+    let name = &m.name;
+    // A member under maintenance may be away.
+    if m.maintenance && m.state != "quarantined" {
+        return None;
+    }
+    let away = ["unreachable", "quarantined", "stopped"].contains(&m.state.as_str());
+    if m.trouble.is_none() && (!away || m.state == "stopped" && m.progress.is_some()) {
+        let why = no_wal?;
+        return Some(match &m.progress {
+            Some(work) => {
+                let what = format!("{name} does not stream yet ({work})");
+                problem(MEMBER, what, "no action is needed while this advances")
+            }
+            None => problem(MEMBER, format!("{name} receives no WAL: {why}"), no_wal_advice(m)),
+        });
+    }
+    Some(match m.standing.as_str() {
+        "registered" => problem(
+            "TAN0621",
+            format!("{name} may join and has not yet"),
+            "run 'tanist join' on its host with the token of 'tanist member add', then start it",
+        ),
+        "written-off" => problem(
+            MEMBER,
+            format!("{name} was declared dead"),
+            "if its host comes back it joins anew by itself; else 'tanist member remove NODE'",
+        ),
+        _ => {
+            let why = m.trouble.as_ref().map_or(String::new(), |t| format!(" ({t})"));
+            problem(MEMBER, format!("{name} is {}{why}", m.state), &advice(state, m))
+        }
+    })
+}
+
+fn no_wal_advice(m: &MemberStatus) -> &'static str {
+    match m.state.as_str() {
+        "starting" | "cloning" => {
+            "it streams once its agent has started it; if this lasts, read its agent's log"
+        }
+        _ if m.tags.contains_key("delay_s") && m.state == "catching-up" => {
+            "a delayed standby streams again once it has replayed the WAL that it has; otherwise read its PostgreSQL log"
+        }
+        _ => "check its disk, its connection to the primary's PostgreSQL port, and its PostgreSQL log",
+    }
+}
+
+fn advice(state: &ClusterState, m: &MemberStatus) -> String {
+    let name = &m.name;
+    match (m.state.as_str(), m.trouble.as_deref()) {
+        ("quarantined", _) => {
+            format!("move its data directory away if you need it; 'tanist reinit {name}' re-clones it")
+        }
+        ("unreachable", _) => {
+            "check that its host is up, that Tanist runs there, and that other members can reach it".into()
+        }
+        (_, None) => "its agent starts it when it can; if it stays down, read that agent's log".into(),
+        (_, Some(why)) if why.contains("No space left") => {
+            "free disk space on its host; its agent keeps retrying".into()
+        }
+        (_, Some(why)) if why.contains(DID_NOT_START) && !state.old_settings.is_empty() => {
+            "read its PostgreSQL log; if a setting is to blame, 'tanist settings undo' takes the last change back"
+                .into()
+        }
+        (_, Some(_)) if m.standing == "rebuild" => {
+            "fix that error, whose cause may be on the primary; every copy fails the same way until then".into()
+        }
+        (_, Some(_)) => "fix that error; its agent's log and its PostgreSQL log have the details".into(),
+    }
+}
+
+/// A server's warnings, each of the form `TANnnnn: fact. Remedy.`
+pub(crate) fn warnings(report: &Report) -> impl Iterator<Item = Problem> {
+    report.server.iter().flat_map(|s| &s.warnings).map(|warning| {
+        let coded = warning.split_once(": ").filter(|(code, _)| code.len() == 7 && code.starts_with("TAN"));
+        let (code, text) = coded.unwrap_or((WARNING, warning));
+        let text = text.trim_end_matches('.');
+        let (fact, remedy) = text.rsplit_once(". ").unwrap_or((text, "read its agent's log"));
+        problem(code, format!("on {}, {fact}", report.member.node), remedy)
+    })
+}
+
+/// Why a proxy's clients are not served although the primary takes writes.
+#[must_use]
+pub fn of_proxy(proxy: &ProxyStatus) -> Option<Problem> {
+    let ProxyStatus { name, listens, held, waiting, active, wait_ms, .. } = proxy;
+    let reach =
+        "check the network and pg_hba.conf between that proxy's host and the primary's PostgreSQL port";
+    let waited = span(*wait_ms);
+    let (what, advice) = match &proxy.trouble {
+        Some(why) => (format!("cannot connect to the primary ({why})"), reach),
+        None if *wait_ms < CLIENT_WAIT_MS_MAX => return None,
+        None if *held > 0 => (
+            format!("has held {held} of its clients for up to {waited} because it knows no server for them"),
+            "check that it can reach the agents of all members, and read its log",
+        ),
+        None if *waiting == 0 => return None,
+        None => (
+            format!("has kept {waiting} of its clients waiting for a server connection for up to {waited}"),
+            if *active > 0 {
+                "look for long transactions that use up its pool, or enlarge the pool"
+            } else {
+                "check that it is not paused and that it can reach the primary's PostgreSQL port"
+            },
+        ),
+    };
+    Some(problem(PROXY, format!("proxy {name} ({listens}) {what}"), advice))
+}

@@ -1,0 +1,121 @@
+//! Unit tests of `status`.
+
+use super::*;
+use cluster::report::{Leading, ServerReport, StandbyProgress};
+use cluster::{ActiveRule, Rule, Term};
+use std::collections::BTreeSet;
+
+fn id(name: &str) -> MemberId {
+    MemberId::new(NodeId::new(name).unwrap(), 1)
+}
+
+/// What status says where n1 leads, commits wait for one of n2 and n3, and these replied
+/// so many milliseconds ago.
+fn said(replies: &[(&str, u64)]) -> Status {
+    said_with(replies, None)
+}
+
+fn said_with(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
+    let (state, reports) = led(replies);
+    status(&state, &reports, None, etcd)
+}
+
+fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)>) {
+    let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
+    let mut state = ClusterState::default();
+    (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
+    let mode = state.settings.durability;
+    state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
+    let row = |(name, reply_age_ms): &(&str, u64)| StandbyProgress {
+        member: id(name),
+        streaming: true,
+        sent: Lsn::ZERO,
+        write: Lsn::ZERO,
+        flush: Lsn::ZERO,
+        replay: Lsn::ZERO,
+        reply_age_ms: *reply_age_ms,
+        replay_lag_ms: 0,
+    };
+    let standbys = replies.iter().map(row).collect();
+    let leading = Leading { writable: true, standbys, ..Leading::default() };
+    let report = Report { leading: Some(leading), ..Report::first(id("n1")) };
+    (state, BTreeMap::from([(id("n1").node, (report, 0))]))
+}
+
+#[test]
+fn where_an_etcd_agrees_no_majority_of_members_is_needed() {
+    let replies = [("n2", 10), ("n3", 10)];
+    let etcd = EtcdStatus { trouble: None };
+    assert_eq!(said_with(&replies, Some(&etcd)).problems, []);
+    let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()) };
+    let said = said_with(&replies, Some(&lost));
+    assert_eq!((said.writable, said.outlook.may_fail), (true, 0), "the leader goes on");
+    assert_eq!(said.problems[0].code, "TAN0217");
+    assert!(said.problems[0].what.ends_with("no endpoint answers"), "{said:?}");
+}
+
+#[test]
+fn a_leader_that_writes_without_a_majority_is_told_of_and_a_second_site_makes_none() {
+    let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
+    for (raft_id, name) in (1..).zip(["n1", "n2", "n3", "n4", "n5"]) {
+        let mut member = Member { incarnation: 1, raft_id, state: MemberState::Voter, ..Member::default() };
+        member.tags.no_vote = raft_id > 3;
+        state.members.insert(id(name).node, member);
+    }
+    let mut told_with = |name: &str, etcd| {
+        reports.insert(id(name).node, (Report::first(id(name)), 0));
+        let said = status(&state, &reports, None, etcd);
+        assert!(said.writable);
+        said.problems.into_iter().find(|p| p.code == "TAN0649").map(|p| p.what)
+    };
+    let etcd = EtcdStatus::default();
+    assert_eq!(told_with("n4", Some(&etcd)), None);
+    assert!(told_with("n5", None).unwrap().contains("1 of 3"));
+    assert_eq!(told_with("n2", None), None);
+}
+
+#[test]
+fn while_a_leader_is_chosen_the_rule_is_that_of_the_term_before() {
+    let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
+    let mut state = ClusterState::default();
+    (state.ctl.term, state.ctl.phase) = (Term(2), Phase::Revoking);
+    let mode = state.settings.durability;
+    state.rules.push(ActiveRule { term: Term(1), leader: id("n1"), sub: 1, rule, mode });
+    let said = status(&state, &BTreeMap::new(), None, None);
+    assert_eq!((said.sync.acks, said.degraded), (1, false));
+}
+
+#[test]
+fn a_leader_without_a_server_is_heard_all_the_same() {
+    let mut state = ClusterState::default();
+    (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
+    let first = |reports| status(&state, &reports, None, None).problems[0].what.clone();
+    let heard = first(BTreeMap::from([(id("n1").node, (Report::first(id("n1")), 0))]));
+    assert!(heard.starts_with("no writes are taken: n1 leads"), "{heard}");
+    let silent = first(BTreeMap::new());
+    assert!(silent.starts_with("whether writes are taken is not known"), "{silent}");
+}
+
+#[test]
+fn nothing_is_promised_of_a_leader_that_runs_by_another_rule() {
+    let (mut state, mut reports) = led(&[("n2", 10), ("n3", 10)]);
+    let leader = Member { incarnation: 1, state: MemberState::Voter, ..Member::default() };
+    state.members.insert(id("n1").node, leader);
+    assert_ne!(status(&state, &reports, None, None).outlook, Outlook::unknown());
+    let server = ServerReport { trouble: Some("TAN0420: …".into()), ..ServerReport::default() };
+    reports.values_mut().for_each(|(report, _)| report.server = Some(server.clone()));
+    let said = status(&state, &reports, None, None);
+    assert!(said.problems[0].what.contains("TAN0420") && said.outlook == Outlook::unknown(), "{said:?}");
+}
+
+#[test]
+fn a_leader_whose_commits_nobody_acknowledges_is_not_writable() {
+    let code = |s: &Status| s.problems.first().map(|p| p.code.clone());
+    let well = said(&[("n2", 900), ("n3", 9_000)]);
+    assert!(well.writable && code(&well).is_none(), "{well:?}");
+    for stalled in [said(&[]), said(&[("n2", 9_000)])] {
+        assert!(!stalled.writable, "{stalled:?}");
+        assert_eq!(code(&stalled).as_deref(), Some("TAN0626"));
+        assert!(stalled.problems[0].what.contains("1 more of n2, n3"), "{:?}", stalled.problems);
+    }
+}

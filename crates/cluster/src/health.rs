@@ -1,0 +1,108 @@
+//! Whether commits are acknowledged and standbys receive WAL, for `status` and history alike.
+//!
+//! Some faults show in a single report. Others show only as a position that should move and does
+//! not, so `Stalls` compares reports over time. No failover decision depends on this module.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use crate::lsn::Lsn;
+use crate::node::{MemberId, NodeId};
+use crate::report::{Leading, Report, ServerState, StandbyProgress};
+use crate::rule::Rule;
+use crate::state::{ClusterState, Phase};
+use crate::time::Time;
+
+/// A position that should move has stalled after this long. Servers are probed every 750 ms.
+pub const STALL_LIMIT: Duration = Duration::from_secs(5);
+
+/// Positions that should move, and since when each has not.
+#[derive(Clone, Debug, Default)]
+pub struct Stalls {
+    now: Time,
+    /// What the synchronous standbys have acknowledged, while commits wait for them.
+    acknowledged: Option<(Lsn, Time)>,
+    /// What each standby has received, while the primary has more.
+    received: BTreeMap<NodeId, (Lsn, Time)>,
+}
+
+impl Stalls {
+    /// Takes in the latest report of every member, with its age in milliseconds.
+    pub fn observe(&mut self, state: &ClusterState, reports: &BTreeMap<NodeId, (Report, u64)>, now: Time) {
+        let fresh = |n: &NodeId| {
+            reports.get(n).filter(|(_, age)| *age < state.settings.timing.shrink_ms).map(|(r, _)| r)
+        };
+        let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
+        // The figures of a primary that cannot be observed stand still as well.
+        let observed = |r: &&Report| r.server.as_ref().is_none_or(|s| s.trouble.is_none());
+        let leading = leader.and_then(|l| fresh(&l.node)).filter(observed).and_then(|r| r.leading.as_ref());
+        let since =
+            |old: Option<&(Lsn, Time)>, lsn| old.copied().filter(|o| o.0 == lsn).unwrap_or((lsn, now));
+        let acknowledged = leading.filter(|l| l.waiters > 0).and_then(|l| acknowledged(state, l));
+        self.acknowledged = acknowledged.map(|lsn| since(self.acknowledged.as_ref(), lsn));
+        let behind = |node: &NodeId| {
+            let server = fresh(node)?.server.as_ref().filter(|s| s.streaming.is_some())?;
+            (server.end < leading?.end).then(|| (node.clone(), since(self.received.get(node), server.end)))
+        };
+        self.received = reports.keys().filter_map(behind).collect();
+        self.now = now;
+    }
+
+    /// How long commits have waited without any acknowledgement, if that is `STALL_LIMIT` or more.
+    #[must_use]
+    pub fn of_commits(&self) -> Option<Duration> {
+        self.lasting(self.acknowledged.as_ref())
+    }
+
+    /// The same for a connected standby that receives none of the WAL it lacks.
+    #[must_use]
+    pub fn of_standby(&self, node: &NodeId) -> Option<Duration> {
+        self.lasting(self.received.get(node))
+    }
+
+    fn lasting(&self, position: Option<&(Lsn, Time)>) -> Option<Duration> {
+        position.map(|(_, since)| self.now.since(*since)).filter(|lasted| *lasted >= STALL_LIMIT)
+    }
+}
+
+/// The position up to which commits are released.
+fn acknowledged(state: &ClusterState, leading: &Leading) -> Option<Lsn> {
+    let rule = &state.newest_rule()?.rule;
+    let applied = state.settings.parameters.get("synchronous_commit").is_some_and(|v| v == "remote_apply");
+    let position = |p: &StandbyProgress| if applied { p.replay } else { p.flush };
+    let mut all: Vec<Lsn> = leading.standbys.iter().filter(|p| rule.names(&p.member)).map(position).collect();
+    all.sort_unstable();
+    all.into_iter().nth_back((rule.acks() as usize).checked_sub(1)?)
+}
+
+/// Why no commit can be acknowledged, if too few synchronous standbys reply to the primary.
+#[must_use]
+pub fn missing_acknowledgements(state: &ClusterState, leading: &Leading) -> Option<String> {
+    let replies = |m: &&MemberId| leading.hears(m, state.settings.timing.shrink_ms);
+    let acked = |r: &Rule| r.is_acked_by(r.standbys().iter().filter(replies));
+    let rule = &state.newest_rule().filter(|_| !state.own_rules().any(|r| acked(&r.rule)))?.rule;
+    let missing: Vec<String> =
+        rule.standbys().iter().filter(|m| !replies(m)).map(|m| m.node.to_string()).collect();
+    Some(format!(
+        "commits wait for {} more of {}, which the leader's server hears nothing of",
+        (rule.acks() as usize).saturating_sub(rule.standbys().len() - missing.len()),
+        missing.join(", ")
+    ))
+}
+
+/// Why a standby whose agent sent `report` receives no WAL in the current term; `None` if it does.
+#[must_use]
+pub fn missing_wal(state: &ClusterState, report: &Report, stalls: &Stalls) -> Option<&'static str> {
+    let server = report.server.as_ref()?;
+    match server.state {
+        ServerState::Empty => Some("its data directory is empty"),
+        ServerState::Down => Some("PostgreSQL is not running"),
+        ServerState::Starting => Some("PostgreSQL is starting"),
+        ServerState::Promoting | ServerState::Primary => Some("PostgreSQL is not in recovery"),
+        ServerState::Standby if server.streaming != Some(state.ctl.term) => Some("it is not streaming"),
+        ServerState::Standby => stalls.of_standby(&report.member.node).map(|_| "its WAL stream has stalled"),
+    }
+}
