@@ -13,9 +13,11 @@ use failover::forecast::Scene;
 use failover::level::shutdown::{Shutdown, Step};
 use peers::Peers;
 use postgres::guard::client::Client as Guard;
+use postgres::guard::log::wait_until_written;
 use postgres::guard::protocol::{Event, WaitFor};
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::{Call, Callee, ask};
@@ -102,11 +104,17 @@ impl Stopper {
                 Step::Stop(_) => WaitFor::Nothing,
                 Step::Wait | Step::SwitchTo(_) | Step::Cancel(_) => WaitFor::Switchover,
             };
-            let changed = answer.send_if_modified(|old| std::mem::replace(old, what) != what);
+            if let Step::Stop(why) = step
+                && *answer.borrow() == WaitFor::Switchover
+            {
+                tracing::info!("ready to stop: {why}");
+                // The guard may end this process as soon as it has the answer.
+                let _ = spawn_blocking(wait_until_written).await;
+            }
+            answer.send_if_modified(|old| std::mem::replace(old, what) != what);
             match step {
                 Step::SwitchTo(to) => self.switch_to(&picture.state, to).await,
                 Step::Cancel(why) => self.submit(Change::CancelSwitchover { why }).await,
-                Step::Stop(why) if changed => tracing::info!("ready to stop: {why}"),
                 Step::Stop(_) | Step::Wait => {}
             }
             sleep(STEP).await;

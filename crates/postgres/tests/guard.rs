@@ -88,7 +88,10 @@ fn a_numbered_request_is_answered_by_its_number() {
     assert_eq!(agent.hear(), Event::Numbered { number: 7, answer: Answer::Done });
     let failed = |event: Event| match event {
         Event::Numbered { number, answer } => (number, refused(&answer)),
-        other @ (Event::Answer(_) | Event::PostmasterEnded { .. } | Event::DeadlineFired) => {
+        other @ (Event::Answer(_)
+        | Event::PostmasterEnded { .. }
+        | Event::DeadlineFired
+        | Event::Stopping) => {
             panic!("{other:?}")
         }
     };
