@@ -4,8 +4,12 @@
 use std::path::PathBuf;
 
 use api::HostConfig;
+use cluster::command::{Change, Command};
 use cluster::state::FIRST_LEVEL;
 use postgres::{RunAs, durable};
+use store::Store;
+
+use crate::{build, clock};
 
 fn file(config: &HostConfig) -> PathBuf {
     config.data_dir.join("level")
@@ -15,6 +19,15 @@ fn file(config: &HostConfig) -> PathBuf {
 pub(crate) fn noted(config: &HostConfig) -> u32 {
     let text = std::fs::read_to_string(file(config)).unwrap_or_default();
     text.trim().parse().unwrap_or(FIRST_LEVEL)
+}
+
+/// A cluster that this build has just created has no older member to wait for.
+pub(crate) async fn raise_new_cluster(config: &HostConfig, store: &Store) {
+    let change = Change::Raise { level: build::level() };
+    let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
+    if let Err(why) = store.submit(command).await {
+        tracing::info!(%why, "the level is raised later, by the primary");
+    }
 }
 
 /// Notes `agreed` unless it is `known` already. What fails is tried again at the next start.

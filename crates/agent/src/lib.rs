@@ -18,6 +18,7 @@ pub mod gone;
 pub mod hooks;
 pub mod host;
 pub mod http;
+mod incidents;
 pub mod keeper;
 mod kept_in;
 mod level;

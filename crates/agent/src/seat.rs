@@ -302,7 +302,8 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     let mut told = None;
     loop {
         match store.submit(command.clone()).await {
-            Ok(_) | Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
+            Ok(_) => break crate::level::raise_new_cluster(config, store).await,
+            Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
             // The same again is no news.
             Err(why) if told.as_ref() == Some(&why) => {}
             Err(why) => {

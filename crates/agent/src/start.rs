@@ -48,7 +48,7 @@ use crate::source::Source;
 use crate::traces;
 use crate::turn::Turn;
 use crate::wal_witness::WalHands;
-use crate::{listen, observer, proxy_troubles, standby, wal_house, watchers, welcome};
+use crate::{incidents, listen, observer, proxy_troubles, standby, wal_house, watchers, welcome};
 
 /// Why an agent can't start.
 #[derive(Debug, thiserror::Error)]
@@ -249,6 +249,7 @@ fn mind_members(
     deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone(), shared.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
     tokio::spawn(proxy_troubles::share(config.name.clone(), peers.clone(), shared.clone()));
+    tokio::spawn(incidents::record(config.name.clone(), store.clone(), shared.clone()));
     if let Some(collector) = config.traces.clone() {
         tokio::spawn(traces::send(collector, config.name.clone(), store.clone()));
     }

@@ -11,6 +11,7 @@ const MARKS = {
   loss: ["M0-5L5 4H-5Z", "may be lost"],
   failure: ["M-4-4L4 4M4-4L-4 4", "failure"],
   forced: ["M-4-4L4 4M4-4L-4 4M-6 6H6", "forced failover"],
+  outage: ["M0-5V1M0 3V5", "outage"],
   switchover: ["M0-5L5 0L0 5L-5 0Z", "switchover"],
   drill: ["M-5-4H5L0 5Z", "drill"],
   paused: ["M-2.5-4V4M2.5-4V4", "paused"],

@@ -101,6 +101,7 @@ impl ClusterState {
             }
             Change::Raise { level } => upkeep::raise(self, c, *level),
             Change::Contest { rival } => upkeep::contest(self, c, *rival),
+            Change::Record(incident) => upkeep::record(self, c, incident),
         }
     }
 

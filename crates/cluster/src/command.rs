@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
+use crate::incident::{INCIDENT_LEVEL, Incident};
 use crate::lineage::Lineage;
 use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
@@ -262,6 +263,8 @@ pub enum Change {
         /// The other.
         rival: StoreId,
     },
+    /// Write the beginning or the end of an incident into the history.
+    Record(Incident),
 }
 
 impl Change {
@@ -269,8 +272,7 @@ impl Change {
     /// is written beside the change in the log, for builds that can't read the change itself.
     #[must_use]
     pub fn level(&self) -> u32 {
-        // The first kind that came after a release gets the first line of a `match`.
-        FIRST_LEVEL
+        if matches!(self, Change::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
     }
 }
 

@@ -17,6 +17,7 @@ mod apply;
 pub mod command;
 mod difference;
 pub mod health;
+pub mod incident;
 pub mod lineage;
 pub mod local;
 pub mod lsn;

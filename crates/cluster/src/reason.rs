@@ -10,6 +10,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Tags, Trigger};
+use crate::incident::Incident;
 use crate::lsn::{Lsn, Position, Timeline};
 use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
@@ -189,6 +190,8 @@ pub enum Reason {
         /// It may have acknowledged so long after it was last heard, milliseconds.
         time_ms: u64,
     },
+    /// An outage or the loss of a standby began or ended.
+    Incident(Incident),
 }
 
 fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
@@ -279,6 +282,7 @@ impl fmt::Display for Reason {
             Reason::Planned(plan) => write!(f, "planned as number {}: {}", plan.id, plan.task),
             Reason::Unplanned { plan, outcome: Some(how) } => write!(f, "due: {}: {how}", plan.task),
             Reason::Unplanned { plan, outcome: None } => write!(f, "called off: {}", plan.task),
+            Reason::Incident(incident) => incident.fmt(f),
             Reason::Standby(news) => news.fmt(f),
             Reason::Invited(n) => write!(f, "{n} was given a one-time token"),
             Reason::Redeemed(n) => write!(f, "{n} has shown its one-time token"),

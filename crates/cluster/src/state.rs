@@ -31,8 +31,8 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// What this build understands of what others may ask for. A change that an older build
 /// would judge otherwise, or not at all, has a level, and is refused below it; the leader
 /// raises the agreed level (`Raise`) once every member reports one as high.
-pub const LEVEL: u32 = 1;
-/// The level of the first release, on which every cluster begins.
+pub const LEVEL: u32 = 2;
+/// The level of the first release, on which every cluster is claimed.
 pub const FIRST_LEVEL: u32 = 1;
 
 /// Which store a state comes from. One that was founded anew after the loss of its

@@ -7,6 +7,7 @@ use api::history::Entry;
 use cluster::NodeId;
 use cluster::Reason;
 use cluster::command::Trigger;
+use cluster::incident::{Incident, Subject};
 use cluster::rds::step::Step;
 use cluster::state::Event;
 use serde::Serialize;
@@ -81,6 +82,8 @@ fn mark(reason: &Reason) -> (&'static str, Option<String>) {
         R::RestartAsked { .. } | R::RestartCancelled { .. } => ("restart", None),
         R::Restarted(n) => ("restart", Some(n)),
         R::Planned(_) | R::Unplanned { .. } => ("plan", None),
+        R::Incident(Incident { subject: Subject::Standby(n), .. }) => ("member", Some(n)),
+        R::Incident(_) => ("outage", None),
         R::Raised { .. } => ("level", None),
         R::MayBeLost { leader, .. } => ("loss", Some(leader)),
         R::Refounded { .. } | R::Contested { .. } => ("loss", None),

@@ -8,6 +8,7 @@ use api::verifier::Known;
 use cluster::command::{
     Addresses, Ballot, Change, Evidence, Kind, Member, MemberState, Registration, Tags, Ticket, Trigger,
 };
+use cluster::incident::{Incident, Subject};
 use cluster::local::{Promoting, Rebuild};
 use cluster::plan::{Plan, Task};
 use cluster::report::{
@@ -21,7 +22,7 @@ use cluster::{
     Settings, Term, Timeline, Vows,
 };
 use postgres::RunAs;
-use postgres::guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status};
+use postgres::guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status, WaitFor};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -210,6 +211,7 @@ fn changes() -> Vec<Change> {
         Change::Raise { level: 2 },
         Change::Contest { rival: store() },
     ];
+    all.extend(incidents().into_iter().map(Change::Record));
     all.extend(steps().into_iter().map(Change::Standby));
     all.extend(triggers().into_iter().map(|trigger| Change::BeginTerm { term, trigger }));
     all.extend(tasks().into_iter().map(|task| Change::Plan { at_ms: 5, task }));
@@ -260,7 +262,14 @@ fn reasons() -> Vec<Reason> {
     ];
     let began = |trigger| Reason::TermBegan { trigger, old_leader: Some(node("n1")) };
     all.extend(triggers().into_iter().map(began));
+    all.extend(incidents().into_iter().map(Reason::Incident));
     all
+}
+
+fn incidents() -> Vec<Incident> {
+    let of =
+        |subject, ended_ms| Incident { subject, why: "words".into(), began_ms: 5, ended_ms, relapses: 1 };
+    vec![of(Subject::Writes, None), of(Subject::Standby(node("n2")), Some(9)), of(Subject::Proxies, None)]
 }
 
 fn steps() -> Vec<Step> {
@@ -420,6 +429,9 @@ fn asks() -> Vec<Ask> {
         Ask::Kill,
         Ask::Fault(Order::plain(Fault::FreezeAgent, 5)),
         Ask::Drill { runs: true },
+        Ask::WaitFor(WaitFor::Switchover),
+        Ask::WaitFor(WaitFor::Clients),
+        Ask::WaitFor(WaitFor::Nothing),
     ]
 }
 
@@ -429,6 +441,6 @@ fn told() -> Vec<Told> {
         vec![Answer::Done, Answer::Started(7), Answer::Status(status), Answer::Failed("why".into())];
     let mut all: Vec<Told> = answers.into_iter().map(|answer| Told::Numbered { number: 3, answer }).collect();
     all.push(Told::PostmasterEnded { pid: 7, how: "exited".into() });
-    all.push(Told::DeadlineFired);
+    all.extend([Told::DeadlineFired, Told::Stopping]);
     all
 }

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 
 use super::plans;
 use crate::command::{Command, Kind, Member, MemberState, Tags};
+use crate::incident::Incident;
 use crate::node::{MemberId, NodeId};
 use crate::plan::{Plan, Task};
 use crate::policy::Durability;
@@ -198,5 +199,14 @@ pub(super) fn raise(s: &mut ClusterState, c: &Command, level: u32) -> Result<(),
     }
     s.level = level;
     s.note(c, Reason::Raised { level });
+    Ok(())
+}
+
+/// Several agents may see the same incident, and a command may be repeated: it is recorded once.
+pub(super) fn record(s: &mut ClusterState, c: &Command, incident: &Incident) -> Result<(), Refused> {
+    if s.has_recorded(incident) {
+        return Err(Refused::NothingToDo("the history has that entry already".into()));
+    }
+    s.note(c, Reason::Incident(incident.clone()));
     Ok(())
 }

@@ -3,6 +3,7 @@
 mod address;
 mod clarifications;
 mod leases;
+mod operations;
 mod rds;
 mod reinit;
 mod restarts;

@@ -1,0 +1,45 @@
+//! Writes outages and lost standbys into the history. `failover`'s `Incidents` decides which.
+
+use std::sync::Arc;
+
+use api::status::proxy_problem;
+use cluster::NodeId;
+use cluster::command::{Change, Command};
+use failover::forecast::Scene;
+use failover::level::incidents::{Incidents, Observation};
+use store::Store;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::chores::ROUND;
+use crate::clock;
+use crate::run::SUBMIT_LIMIT;
+use crate::shared::Shared;
+
+/// Looks once a round, until the agent ends.
+pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<Shared>) {
+    let mut incidents = Incidents::default();
+    let mut submitting: Option<JoinHandle<()>> = None;
+    loop {
+        shared.chores.rest(ROUND).await;
+        let picture = shared.aged();
+        let proxy = picture.troubled_proxies.iter().find_map(proxy_problem);
+        let seen = Observation {
+            scene: Scene { state: &picture.state, reports: &picture.reports },
+            stalls: &picture.stalls,
+            proxy_trouble: proxy.as_ref().map(|problem| problem.what.as_str()),
+            now: clock::now(),
+            wall_ms: clock::unix_ms(),
+        };
+        let free = submitting.as_ref().is_none_or(JoinHandle::is_finished);
+        let Some(incident) = incidents.next(&me, seen).filter(|_| free) else { continue };
+        let command = Command { at_ms: seen.wall_ms, by: me.clone(), change: Change::Record(incident) };
+        let store = store.clone();
+        // In a task of its own: a store without a majority must not delay the next look.
+        submitting = Some(tokio::spawn(async move {
+            if let Ok(Err(why)) = timeout(SUBMIT_LIMIT, store.submit(command)).await {
+                tracing::debug!(%why, "an incident was not recorded");
+            }
+        }));
+    }
+}

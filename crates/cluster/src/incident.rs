@@ -1,0 +1,86 @@
+//! Faults that change nothing in the cluster state and still belong in its history: an outage
+//! without a new term, a lost standby, proxies that cannot serve their clients.
+
+use alloc::string::String;
+use core::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::NodeId;
+use crate::reason::Reason;
+use crate::state::ClusterState;
+
+/// The level from which incidents are recorded.
+pub const INCIDENT_LEVEL: u32 = 2;
+
+/// What is affected. Each subject has at most one open incident.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Subject {
+    /// The primary acknowledges no commits.
+    Writes,
+    /// This standby receives no WAL.
+    Standby(NodeId),
+    /// One or more proxies do not serve their clients.
+    Proxies,
+}
+
+/// The beginning or the end of an incident.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incident {
+    /// What is affected.
+    pub subject: Subject,
+    /// The cause, as first seen.
+    pub why: String,
+    /// When it began, Unix milliseconds. Its beginning and its end carry the same value.
+    pub began_ms: u64,
+    /// When it ended, Unix milliseconds; `None` in the entry for its beginning.
+    pub ended_ms: Option<u64>,
+    /// How often it seemed to be over and came back.
+    pub relapses: u32,
+}
+
+impl ClusterState {
+    /// The incidents in the history, newest first.
+    pub fn incidents(&self) -> impl Iterator<Item = &Incident> {
+        let reasons = self.history.iter().rev().map(|event| &event.reason);
+        reasons
+            .filter_map(|reason| if let Reason::Incident(incident) = reason { Some(incident) } else { None })
+    }
+
+    /// Whether `incident` repeats what the history says already.
+    #[must_use]
+    pub fn has_recorded(&self, incident: &Incident) -> bool {
+        self.incidents().find(|last| last.subject == incident.subject).is_some_and(|last| {
+            if last.ended_ms.is_some() {
+                last.began_ms == incident.began_ms
+            } else {
+                incident.ended_ms.is_none()
+            }
+        })
+    }
+}
+
+impl fmt::Display for Incident {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = &self.why;
+        let Some(ended_ms) = self.ended_ms else {
+            return match &self.subject {
+                Subject::Writes => write!(f, "outage: {why}"),
+                Subject::Standby(node) => write!(f, "standby {node} lost: {why}"),
+                Subject::Proxies => write!(f, "outage for clients: {why}"),
+            };
+        };
+        match &self.subject {
+            Subject::Writes => f.write_str("outage ended: writes resumed")?,
+            Subject::Standby(node) => write!(f, "standby {node} is back")?,
+            Subject::Proxies => f.write_str("outage for clients ended")?,
+        }
+        let seconds = ended_ms.saturating_sub(self.began_ms).div_ceil(1000);
+        write!(f, " after {seconds} s (cause: {why})")?;
+        if self.relapses > 0 {
+            write!(f, "; it failed {} times in that period", self.relapses.saturating_add(1))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! Decides which incidents are written into the history, and when.
+//!
+//! The primary's agent records them. While failover is paused nobody replaces a lost primary, so
+//! then the others record that outage.
+//!
+//! A flapping link must not flood the history. A fault is recorded once it has lasted for its
+//! onset time, and its end once it has stayed away for a quiet time. A fault that returns earlier
+//! belongs to the same incident. The quiet time doubles with each incident of the past day. It is
+//! derived from the history, so neither a restart nor a new primary resets it.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::time::Duration;
+
+use cluster::command::{Member, MemberState};
+use cluster::health::{Stalls, missing_acknowledgements, missing_wal};
+use cluster::incident::{INCIDENT_LEVEL, Incident, Subject};
+use cluster::report::{Report, ServerState};
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId, Term, Time};
+
+use crate::forecast::{ALIVE_MS, Scene};
+
+/// How long an outage must last to be recorded. A failover ends the term sooner.
+const OUTAGE_ONSET: Duration = Duration::from_secs(1);
+/// The same for a standby or a proxy, which need a moment to follow a new primary.
+const ONSET: Duration = Duration::from_secs(5);
+/// The quiet time of the first incidents of a day, and the longest.
+const QUIET: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(3600));
+/// This many incidents of one subject in a day do not lengthen the quiet time.
+const FREE_INCIDENTS: usize = 2;
+const DAY_MS: u64 = 86_400_000;
+/// Longest cause that is recorded, in characters: the history is part of every snapshot.
+const WHY_CHARS_MAX: usize = 300;
+
+/// What one agent knows at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    /// The cluster state and all reports.
+    pub scene: Scene<'a>,
+    /// Positions that do not move.
+    pub stalls: &'a Stalls,
+    /// Why a proxy does not serve its clients, if one does not.
+    pub proxy_trouble: Option<&'a str>,
+    /// Now, by this host's clock.
+    pub now: Time,
+    /// Now, Unix milliseconds.
+    pub wall_ms: u64,
+}
+
+/// The faults that one agent is following.
+#[derive(Debug, Default)]
+pub struct Incidents {
+    term: Term,
+    faults: BTreeMap<Subject, Fault>,
+}
+
+#[derive(Debug)]
+struct Fault {
+    incident: Incident,
+    began: Time,
+    /// Since when it has been gone.
+    gone: Option<Time>,
+}
+
+/// The condition of a subject. One that cannot be judged has no finding.
+enum Finding {
+    Well,
+    /// The cause, and how long it is known to have lasted already.
+    Faulty(String, Duration),
+}
+
+impl Incidents {
+    /// The entry that `me` should record now. It is returned again until the history has it, so an
+    /// incident during which the store had no majority is recorded afterwards, by its end.
+    pub fn next(&mut self, me: &NodeId, seen: Observation<'_>) -> Option<Incident> {
+        let state = seen.scene.state;
+        // A new term explains itself, and a primary that was cut off has seen faults that nobody else had.
+        if core::mem::replace(&mut self.term, state.ctl.term) != state.ctl.term {
+            self.faults.clear();
+        }
+        let mut findings = findings(me, seen);
+        self.faults.retain(|subject, _| findings.contains_key(subject));
+        let mut due = None;
+        while let Some((subject, finding)) = findings.pop_last() {
+            due = self.follow(subject, finding, seen).or(due);
+        }
+        due
+    }
+
+    fn follow(&mut self, subject: Subject, finding: Finding, seen: Observation<'_>) -> Option<Incident> {
+        let (state, now) = (seen.scene.state, seen.now);
+        let last = state.incidents().find(|i| i.subject == subject);
+        let open = last.filter(|i| i.ended_ms.is_none());
+        let is_closed = |f: &Fault| open.is_none() && last.is_some_and(|i| i.began_ms == f.incident.began_ms);
+        let known = self.faults.remove(&subject).filter(|f| !is_closed(f));
+        let mut fault = match (known, open, &finding) {
+            (Some(fault), ..) => fault,
+            (None, Some(open), _) => Fault { incident: open.clone(), began: now, gone: None },
+            (None, None, Finding::Well) => return None,
+            (None, None, Finding::Faulty(why, lasted)) => Fault::new(subject.clone(), why, *lasted, seen),
+        };
+        if let Some(open) = open {
+            fault.incident.began_ms = open.began_ms;
+        }
+        fault.update(&finding, seen);
+        let onset = if subject == Subject::Writes { OUTAGE_ONSET } else { ONSET };
+        let counts = open.is_some() || fault.gone.unwrap_or(now).since(fault.began) >= onset;
+        let due = match fault.gone {
+            Some(_) if !counts => return None,
+            Some(gone) => now.since(gone) >= quiet_time(state, &subject, seen.wall_ms),
+            None => counts && open.is_none(),
+        };
+        let incident = due.then(|| fault.incident.clone());
+        self.faults.insert(subject, fault);
+        incident
+    }
+}
+
+impl Fault {
+    fn new(subject: Subject, why: &str, lasted: Duration, seen: Observation<'_>) -> Fault {
+        let began_ms = seen.wall_ms.saturating_sub(u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX));
+        let why = why.chars().take(WHY_CHARS_MAX).collect();
+        let incident = Incident { subject, why, began_ms, ended_ms: None, relapses: 0 };
+        Fault { incident, began: seen.now - lasted, gone: None }
+    }
+
+    fn update(&mut self, finding: &Finding, seen: Observation<'_>) {
+        match (finding, self.gone) {
+            (Finding::Well, None) => {
+                (self.gone, self.incident.ended_ms) = (Some(seen.now), Some(seen.wall_ms))
+            }
+            (Finding::Faulty(..), Some(_)) => {
+                (self.gone, self.incident.ended_ms) = (None, None);
+                self.incident.relapses = self.incident.relapses.saturating_add(1);
+            }
+            (Finding::Well, Some(_)) | (Finding::Faulty(..), None) => {}
+        }
+    }
+}
+
+fn quiet_time(state: &ClusterState, subject: &Subject, wall_ms: u64) -> Duration {
+    let recent = |i: &&Incident| i.ended_ms.is_some_and(|ended| wall_ms.saturating_sub(ended) < DAY_MS);
+    let count = state.incidents().filter(|i| i.subject == *subject).filter(recent).count();
+    let doublings = count.saturating_sub(FREE_INCIDENTS).min(16);
+    (QUIET.0 * (1 << doublings)).min(QUIET.1)
+}
+
+fn report<'a>(scene: Scene<'a>, node: &NodeId) -> Option<&'a Report> {
+    scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS).map(|(report, _)| report)
+}
+
+fn faulty(why: impl ToString) -> Finding {
+    Finding::Faulty(why.to_string(), Duration::ZERO)
+}
+
+/// The subjects that `me` is responsible for and can judge.
+fn findings(me: &NodeId, seen: Observation<'_>) -> BTreeMap<Subject, Finding> {
+    let state = seen.scene.state;
+    if state.level < INCIDENT_LEVEL || state.ctl.phase != Phase::Open || state.rds.is_some() {
+        return BTreeMap::new();
+    }
+    if !state.is_led_by(me) {
+        return lost_primary(seen.scene).map(|finding| (Subject::Writes, finding)).into_iter().collect();
+    }
+    let standbys = state.members.iter().filter(|(_, m)| m.kind.keeps_wal() && m.has_seat());
+    let judge = |(node, m): (&NodeId, &Member)| {
+        let finding = if node == me { Finding::Well } else { standby(node, m, seen)? };
+        Some((Subject::Standby(node.clone()), finding))
+    };
+    let mut all: BTreeMap<Subject, Finding> = standbys.filter_map(judge).collect();
+    let writes = report(seen.scene, me).and_then(|own| writes(own, seen));
+    if matches!(writes, Some(Finding::Well)) {
+        all.insert(Subject::Proxies, seen.proxy_trouble.map_or(Finding::Well, faulty));
+    }
+    all.extend(writes.map(|finding| (Subject::Writes, finding)));
+    all
+}
+
+/// A majority misses the primary, and failover is paused.
+fn lost_primary(scene: Scene<'_>) -> Option<Finding> {
+    let ctl = &scene.state.ctl;
+    let leader = &ctl.leader.as_ref().filter(|_| ctl.paused)?.node;
+    let voters = || scene.state.members.iter().filter(|(_, m)| m.votes());
+    let misses = |n: &NodeId| report(scene, n).and_then(|r| r.misses).is_some_and(|m| m.term == ctl.term);
+    let missed = voters().filter(|(node, _)| misses(node)).count() * 2 > voters().count();
+    missed.then(|| faulty(format!("the primary {leader} is unreachable and failover is paused")))
+}
+
+fn writes(own: &Report, seen: Observation<'_>) -> Option<Finding> {
+    let state = seen.scene.state;
+    let Some(leading) = &own.leading else {
+        let down = own.server.as_ref()?.state == ServerState::Down && state.ctl.target.is_none();
+        return down.then(|| faulty(format!("PostgreSQL is not running on the primary {}", own.member.node)));
+    };
+    if leading.handing_over {
+        return None;
+    }
+    let stuck = |lasted| Finding::Faulty("the synchronous standbys acknowledge no commits".into(), lasted);
+    let fault = missing_acknowledgements(state, leading).map(faulty);
+    Some(fault.or_else(|| seen.stalls.of_commits().map(stuck)).unwrap_or(Finding::Well))
+}
+
+fn standby(node: &NodeId, member: &Member, seen: Observation<'_>) -> Option<Finding> {
+    let fault = match report(seen.scene, node) {
+        None => faulty("its agent is unreachable"),
+        Some(report) => {
+            let server = report.server.as_ref()?;
+            let Some(why) = missing_wal(seen.scene.state, report, seen.stalls) else {
+                return Some(Finding::Well);
+            };
+            let why = server.trouble.as_ref().map_or(why.into(), |trouble| format!("{why}: {trouble}"));
+            Finding::Faulty(why, seen.stalls.of_standby(node).unwrap_or_default())
+        }
+    };
+    // The history tells about these absences already.
+    let expected = member.state != MemberState::Voter
+        || member.maintenance
+        || member.leaving
+        || member.reinit
+        || member.restart.is_some();
+    (!expected).then_some(fault)
+}

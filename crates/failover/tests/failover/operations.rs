@@ -1,0 +1,221 @@
+//! A primary whose service is stopped, and the incidents that its agent records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster::command::{Change, Command};
+use cluster::health::Stalls;
+use cluster::incident::INCIDENT_LEVEL;
+use cluster::report::{Leading, Missing, Progress, Report, ServerReport, ServerState, StandbyProgress};
+use cluster::state::Phase;
+use cluster::{ClusterState, Lsn, NodeId, Term, Time};
+use failover::forecast::Scene;
+use failover::level::incidents::{Incidents, Observation};
+use failover::level::shutdown::{Shutdown, Step};
+
+use crate::clarifications::{self, id, node};
+
+/// n1 is the primary; n2 and n3 stream from it.
+struct Cluster {
+    state: ClusterState,
+    reports: BTreeMap<NodeId, (Report, u64)>,
+    shutdown: Shutdown,
+    incidents: Incidents,
+    seconds: u64,
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let mut state = clarifications::Scene::of("n1", 0).state;
+        state.level = INCIDENT_LEVEL;
+        state.history.clear();
+        let row = |name| StandbyProgress {
+            member: id(name),
+            streaming: true,
+            sent: Lsn::ZERO,
+            write: Lsn::ZERO,
+            flush: Lsn::ZERO,
+            replay: Lsn::ZERO,
+            reply_age_ms: 0,
+            replay_lag_ms: 0,
+        };
+        let (standby, streaming) = (ServerState::Standby, Some(state.ctl.term));
+        let report = |name| {
+            let server = Some(ServerReport { state: standby, streaming, ..ServerReport::default() });
+            let leading = Leading { standbys: vec![row("n2"), row("n3")], ..Leading::default() };
+            let leading = (name == "n1").then_some(leading);
+            (node(name), (Report { server, leading, ..Report::first(id(name)) }, 0))
+        };
+        let reports = ["n1", "n2", "n3"].map(report).into();
+        Cluster {
+            state,
+            reports,
+            shutdown: Shutdown::default(),
+            incidents: Incidents::default(),
+            seconds: 100,
+        }
+    }
+
+    fn report(&mut self, name: &str) -> &mut Report {
+        &mut self.reports.get_mut(&node(name)).expect("a member").0
+    }
+
+    fn set_reachable(&mut self, name: &str, reachable: bool) {
+        self.reports.get_mut(&node(name)).expect("a member").1 = if reachable { 0 } else { 60_000 };
+    }
+
+    fn apply(&mut self, change: Change) {
+        let command = Command { at_ms: self.seconds * 1000, by: node("n1"), change };
+        self.state = self.state.apply(&command).expect("it is accepted");
+    }
+
+    /// The step that `me` takes after `seconds`; its request is applied.
+    fn stop(&mut self, me: &str, seconds: u64) -> Step {
+        self.seconds += seconds;
+        let scene = Scene { state: &self.state, reports: &self.reports };
+        let now = Time(Duration::from_secs(self.seconds));
+        let step = self.shutdown.step(scene, &node(me), now, self.seconds * 1000);
+        match step.clone() {
+            Step::SwitchTo(to) => self.apply(Change::Switchover { to: Some(to), at_ms: None }),
+            Step::Cancel(why) => self.apply(Change::CancelSwitchover { why }),
+            Step::Wait | Step::Stop(_) => {}
+        }
+        step
+    }
+
+    /// `me` looks once a second, and records what is due if the store `accepts` it.
+    fn watch(&mut self, me: &str, seconds: u64, accepts: bool) {
+        for _ in 0..seconds {
+            self.seconds += 1;
+            let seen = Observation {
+                scene: Scene { state: &self.state, reports: &self.reports },
+                stalls: &Stalls::default(),
+                proxy_trouble: None,
+                now: Time(Duration::from_secs(self.seconds)),
+                wall_ms: self.seconds * 1000,
+            };
+            if let Some(incident) = self.incidents.next(&node(me), seen).filter(|_| accepts) {
+                self.apply(Change::Record(incident));
+            }
+        }
+    }
+
+    fn history(&self) -> Vec<String> {
+        self.state.history.iter().map(|e| e.reason.to_string()).collect()
+    }
+}
+
+#[test]
+fn a_stopping_primary_waits_for_a_checkpoint_and_a_recovery_that_advance() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.stop("n1", 0), Step::SwitchTo(node("n2")));
+    let work =
+        |percent| Some(Progress { what: "work".into(), percent: Some(percent), detail: String::new() });
+    for percent in 0..100 {
+        cluster.report("n1").progress = work(percent);
+        assert_eq!(cluster.stop("n1", 60), Step::Wait);
+    }
+    let ctl = &mut cluster.state.ctl;
+    (ctl.term, ctl.phase, ctl.leader, ctl.target) = (ctl.term.next(), Phase::Elected, Some(id("n2")), None);
+    for percent in 0..100 {
+        cluster.report("n2").progress = work(percent);
+        assert_eq!(cluster.stop("n1", 5), Step::Wait);
+    }
+    assert_eq!(cluster.stop("n1", 10), Step::Stop("the switchover makes no progress"));
+    cluster.state.ctl.phase = Phase::Open;
+    assert_eq!(cluster.stop("n1", 0), Step::Stop("another member is the primary now"));
+}
+
+#[test]
+fn a_stopping_primary_tries_each_successor_once() {
+    let mut cluster = Cluster::new();
+    cluster.apply(Change::Switchover { to: None, at_ms: Some(u64::MAX) });
+    assert!(matches!(cluster.stop("n1", 1), Step::Cancel(_)), "one that is scheduled for later gives way");
+    assert_eq!(cluster.stop("n1", 1), Step::SwitchTo(node("n2")));
+    cluster.set_reachable("n2", false);
+    assert_eq!(cluster.stop("n1", 1), Step::Cancel("n2 is not reachable".into()));
+    assert_eq!(cluster.stop("n1", 1), Step::SwitchTo(node("n3")));
+    let primary = std::mem::take(&mut cluster.shutdown);
+    assert_eq!(cluster.stop("n3", 0), Step::Cancel("n3 is being stopped".into()));
+    assert_eq!(cluster.stop("n3", 0), Step::Stop("this member is not the primary"));
+    cluster.shutdown = primary;
+    assert_eq!(cluster.stop("n1", 0), Step::Stop("no standby can take over"));
+}
+
+#[test]
+fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
+    let mut cluster = Cluster::new();
+    for seconds in [3, 60] {
+        cluster.set_reachable("n2", false);
+        cluster.watch("n1", seconds, true);
+        cluster.set_reachable("n2", true);
+        cluster.watch("n1", 30, true);
+    }
+    let back = "standby n2 is back after 60 s (cause: its agent is unreachable)";
+    assert_eq!(cluster.history(), ["standby n2 lost: its agent is unreachable", back]);
+}
+
+#[test]
+fn a_link_that_flaps_all_day_leaves_few_entries() {
+    for up_seconds in [3, 20, 600] {
+        let mut cluster = Cluster::new();
+        while cluster.seconds < 86_400 {
+            cluster.set_reachable("n2", false);
+            cluster.watch("n1", 10, true);
+            cluster.set_reachable("n2", true);
+            cluster.watch("n1", up_seconds, true);
+        }
+        cluster.watch("n1", 3700, true);
+        let history = cluster.history();
+        assert!(history.len() <= 30, "{history:#?}");
+        assert!(history.last().is_some_and(|last| last.ends_with("times in that period")), "{history:#?}");
+    }
+}
+
+#[test]
+fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began() {
+    for new_term in [false, true] {
+        let mut cluster = Cluster::new();
+        let leading = cluster.report("n1").leading.replace(Leading::default());
+        cluster.watch("n1", 20, false);
+        cluster.report("n1").leading = leading;
+        cluster.state.ctl.term = Term(cluster.state.ctl.term.0 + u64::from(new_term));
+        for name in ["n2", "n3"] {
+            cluster.report(name).server.get_or_insert_default().streaming = Some(cluster.state.ctl.term);
+        }
+        cluster.watch("n1", 20, true);
+        let history = cluster.history();
+        assert_eq!(history.len(), usize::from(!new_term), "{history:?}");
+        assert!(history.iter().all(|entry| entry.starts_with("outage ended: writes resumed after 20 s")));
+    }
+}
+
+#[test]
+fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
+    let mut cluster = Cluster::new();
+    cluster.state.ctl.paused = true;
+    let misses = Some(Missing { term: cluster.state.ctl.term, silent_ms: 600 });
+    cluster.report("n2").misses = misses;
+    cluster.watch("n2", 10, true);
+    assert!(cluster.history().is_empty(), "n2 alone may be the one that is cut off");
+    cluster.report("n3").misses = misses;
+    cluster.watch("n2", 10, true);
+    cluster.incidents = Incidents::default();
+    cluster.watch("n1", 10, true);
+    let history = cluster.history();
+    assert_eq!(history[0], "outage: the primary n1 is unreachable and failover is paused");
+    assert!(history.len() == 2 && history[1].starts_with("outage ended"), "{history:?}");
+}
+
+#[test]
+fn an_incident_is_refused_below_its_level_and_when_it_is_repeated() {
+    let mut cluster = Cluster::new();
+    cluster.set_reachable("n2", false);
+    let mut old = cluster.state.clone();
+    cluster.watch("n1", 10, true);
+    let change = Change::Record(cluster.state.incidents().next().expect("it was recorded").clone());
+    let again = Command { at_ms: 0, by: node("n3"), change };
+    assert!(cluster.state.apply(&again).is_err() && old.apply(&again).is_ok());
+    old.level = INCIDENT_LEVEL - 1;
+    assert!(old.apply(&again).is_err());
+}
