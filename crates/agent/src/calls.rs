@@ -4,8 +4,10 @@
 //! not know it says so, and does nothing.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
+use api::proxies::ProxyStatus;
 use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
@@ -34,6 +36,10 @@ pub enum Call {
     },
     /// Whether it is there: `true`.
     Here,
+    /// Whether its service is being stopped: `true` or `false`.
+    Stopping,
+    /// These proxies have told the caller that their clients are not served: `true`.
+    TroubledProxies(Vec<ProxyStatus>),
     /// What it shows and believes: an `api::certificates::HostCertificate`.
     Certificate,
     /// A certificate for whoever asks, PEM, if it has the key.
@@ -149,6 +155,11 @@ impl Callee {
         let yes = |()| Value::from(true);
         match call {
             Call::Here => Ok(yes(())),
+            Call::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
+            Call::TroubledProxies(proxies) => {
+                certificates.shared.proxy_troubles.set(from, proxies);
+                Ok(yes(()))
+            }
             Call::Certificate => {
                 let replaces_secrets = self.secrets.vault.known().other.is_some();
                 let told = HostCertificate { replaces_secrets, ..certificates.tell()? };

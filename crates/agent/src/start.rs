@@ -43,11 +43,12 @@ use crate::run::{Agent, Wires};
 use crate::seat;
 use crate::secrets::{Custody, Vault};
 use crate::shared::Shared;
+use crate::shutdown::Stopper;
 use crate::source::Source;
 use crate::traces;
 use crate::turn::Turn;
 use crate::wal_witness::WalHands;
-use crate::{listen, observer, standby, wal_house, watchers, welcome};
+use crate::{incidents, listen, observer, proxy_troubles, standby, wal_house, watchers, welcome};
 
 /// Why an agent can't start.
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +159,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     }
     mind_members(&config, &peers, (&store, &shared), &hands, &deeds);
     let [again, read, look] = std::array::from_fn(|_| Arc::new(Notify::new()));
-    tokio::spawn(watchers::hear_guard(news, again.clone()));
+    tokio::spawn(Stopper::new(&callee, &store).listen(news, again.clone()));
     tokio::spawn(watchers::read_store(store.clone(), read.clone(), events_tx.clone()));
     tokio::spawn(watchers::look_at_leader(source.clone(), look.clone(), events_tx.clone()));
     let disk = match config.kind {
@@ -247,6 +248,8 @@ fn mind_members(
     // It reads whom to ask from a disk that may hang.
     deeds.spawn(gone::mind_seat(config.clone(), peers.clone(), store.clone(), shared.clone()));
     tokio::spawn(follow_members(store.clone(), peers.clone(), hands.clone(), config.clone()));
+    tokio::spawn(proxy_troubles::share(config.name.clone(), peers.clone(), shared.clone()));
+    tokio::spawn(incidents::record(config.name.clone(), store.clone(), shared.clone()));
     if let Some(collector) = config.traces.clone() {
         tokio::spawn(traces::send(collector, config.name.clone(), store.clone()));
     }

@@ -16,6 +16,8 @@ pub mod address;
 mod apply;
 pub mod command;
 mod difference;
+pub mod health;
+pub mod incident;
 pub mod lineage;
 pub mod local;
 pub mod lsn;
