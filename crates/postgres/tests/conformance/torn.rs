@@ -27,8 +27,8 @@ use crate::stage::{
 
 /// Of the template.
 const SEGMENT: u64 = 1 << 20;
-/// A standby that has ended so many walreceivers gets no further.
-const TRIES_IN_VAIN: usize = 10;
+/// A standby that waits for its WAL reads a missing page once or twice; one that loops, this often.
+const ATTEMPTS_OF_A_LOOP: usize = 10;
 
 fn end_of(server: &Server) -> WalEnd {
     scan_end(&server.pgdata, ScanStart::Redo).unwrap()
@@ -94,13 +94,19 @@ fn a_standby_with_half_a_record_asks_for_what_does_not_exist() {
     }
 }
 
-/// When the leader has come so far, it streams from behind the hole, and acknowledges commits
-/// that it does not have, until its startup process reads on and the server ends (PANIC). Rarely it
-/// ends one walreceiver after the other instead. Started again, it asks from the switch on and is well.
-#[test]
-fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
-    let stage = Stage::new();
-    let (leader, mut standby, message, asked) = half_a_record(&stage);
+/// A standby that streams from behind the hole and has acknowledged a commit that it does not
+/// have. Its startup process has not read the new WAL yet, and the relay lets no more through.
+struct Hole {
+    leader: Server,
+    standby: Server,
+    /// Where the unfinished record begins.
+    message: Lsn,
+    relay: Relay,
+    startup: Frozen,
+}
+
+fn acknowledged_behind_a_hole(stage: &Stage) -> Hole {
+    let (leader, mut standby, message, asked) = half_a_record(stage);
     let (client, eye) = (Session::open(&leader), Session::open(&leader));
     while flushed(&leader) < asked {
         client.sql("select pg_logical_emit_message(true, 'x', repeat('y', 100000))");
@@ -117,22 +123,47 @@ fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
     let startup = Frozen::new(process::find(&standby, "startup").unwrap());
     relay.open();
     waiting.outcome().expect("acknowledged by a standby with a hole");
+    relay.close();
+    Hole { leader, standby, message, relay, startup }
+}
+
+/// When the leader has come so far, the standby streams from behind the hole and acknowledges
+/// commits that it does not have.
+///
+/// Its startup process then rejects the record and requests streaming from the record's start.
+/// `RequestXLogStreaming` resets `flushedUpto` only when the timeline changes, so the startup
+/// process believes that this WAL has arrived, and opens its segment without waiting for the new
+/// walreceiver. Here the file does not exist yet: PANIC. After a restart the standby is well.
+#[test]
+fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
+    let stage = Stage::new();
+    let Hole { leader, mut standby, message, relay, startup } = acknowledged_behind_a_hole(&stage);
     drop(startup);
-    let circles = |s: &Server| s.log().matches("terminating walreceiver process").count() >= TRIES_IN_VAIN;
-    wait_until("it to give up, or to go in circles", || standby.has_ended() || circles(&standby));
-    if standby.has_ended() {
-        assert!(standby.log().contains("PANIC:  could not open file \"pg_wal/00000002"));
-    } else {
-        standby.crash();
-    }
+    standby.wait_until_ended();
+    assert!(standby.log().contains("PANIC:  could not open file \"pg_wal/00000002"));
     assert_eq!(end_of(&standby).end, message, "this is all that it has");
 
-    wait_until("the row, after as many starts as it takes", || {
-        if standby.has_ended() {
-            standby.spawn();
-        }
-        standby.try_sql("select count(*) from t where v = 'acknowledged'").as_deref() == Ok("1")
-    });
+    relay.open();
+    standby.start();
+    wait_until_caught_up(&leader, &standby);
+    assert_eq!(Session::open(&standby).sql("select count(*) from t where v = 'acknowledged'"), "1");
+}
+
+/// The other outcome of that race: the walreceiver has created the segment and not yet filled it.
+/// The startup process reads zeros, stops the walreceiver, and repeats that without ever waiting.
+#[test]
+fn a_standby_with_half_a_record_loops_if_the_segment_exists_already() {
+    let stage = Stage::new();
+    let Hole { leader: _leader, mut standby, message, relay: _relay, startup } =
+        acknowledged_behind_a_hole(&stage);
+    let created = segment(&standby, 2, message.0 / SEGMENT);
+    fs::write(&created, vec![0; SEGMENT as usize]).unwrap();
+    RunAs::for_server().unwrap().own(&created).unwrap();
+    let attempts = |standby: &Server| standby.log().matches("invalid magic number 0000").count();
+    let before = attempts(&standby);
+    drop(startup);
+    wait_until("one attempt after the other", || attempts(&standby) >= before + ATTEMPTS_OF_A_LOOP);
+    assert!(!standby.has_ended());
 }
 
 /// (k): the file of a new timeline that was fetched only in part is preferred to the whole one
