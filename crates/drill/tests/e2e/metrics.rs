@@ -16,6 +16,8 @@ use crate::story::{Story, binary, sql_beside, told, wait_until, wait_until_async
 
 /// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+/// Scrapes in a row that a healthy server may be too late for, as when it has just been restarted.
+const INCOMPLETE_SCRAPES_MAX: usize = 2;
 
 fn scrape(node: &PlannedNode, accept: &str) -> String {
     let mut socket = TcpStream::connect((node.address.as_str(), node.api)).unwrap();
@@ -80,12 +82,9 @@ fn the_dashboard_asks_what_prometheus_understands() {
 /// Roles, streams and slots are the leader's and the standbys' own, on every page.
 async fn check_pages(story: &Story, leader: &PlannedNode) {
     for node in &story.stage.plan.nodes {
-        let mut page = String::new();
-        let whole = || {
-            page = scrape(node, "text/plain");
-            tells_of_its_server(&page)
-        };
-        wait_until(whole, "a scrape that the server was in time for").await;
+        let mut pages = (0..=INCOMPLETE_SCRAPES_MAX).map(|_| scrape(node, "text/plain"));
+        let page = pages.find(|page| tells_of_its_server(page));
+        let page = page.unwrap_or_else(|| panic!("{} keeps leaving its server out of a scrape", node.name));
         let leads = node.name == leader.name;
         for (series, there) in [
             ("role=\"leader\"} 1", leads),

@@ -180,7 +180,7 @@ async fn kill_in_the_middle(story: &Story, is_now: impl Fn(&Secrets) -> bool + S
 }
 
 #[test]
-fn soak_new_passwords_at_the_worst_moments_shut_nobody_out() {
+fn new_passwords_at_the_worst_moments_shut_nobody_out() {
     told(async {
         let story = begin("secrets-worst", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
         // Two ask at once, while the leader changes.

@@ -60,7 +60,7 @@ fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
 }
 
 #[test]
-fn soak_before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
+fn before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
     told(async {
         let story = Story::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
         tanist(&story, &["settings", "set", "wal_level=logical"]);

@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::client::ClientError;
 use api::verbs::{Done, SwitchoverBody};
 use checker::{Fate, History};
 use drill::Stage;
@@ -17,8 +18,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 /// Longest that any condition is waited for.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// Switchovers that may be called off in a row.
-const SWITCHOVER_TRIES: u32 = 4;
+/// The refusal of a switchover while every standby is still starting or catching up.
+const NO_STANDBY_READY: &str = "TAN0118";
 /// Two cores carry one cluster at a time.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
@@ -147,25 +148,23 @@ impl Story {
         self.wait_until("a term", |s| s.term > 0).await.term
     }
 
-    /// Switches over until somebody else leads: on a machine that is very slow
-    /// a switchover may be called off, which loses nothing either.
+    /// Does one switchover, which must succeed. It is requested again only while no standby is ready.
     pub async fn hand_over(&self) {
-        let from = self.leader().await;
-        for _ in 0..SWITCHOVER_TRIES {
-            let term = self.term().await;
-            let body = SwitchoverBody::default();
-            // Refused while a change is under way; asked again when all is quiet.
-            let asked: Result<Done, _> = self.stage.client().send("POST", "/v1/switchover", &body).await;
-            if asked.is_ok() {
-                let over = |s: &Status| s.writable && s.switchover.is_none() && s.term > term;
-                self.wait_until("the next term", over).await;
-            }
-            if self.leader().await.name != from.name {
-                return;
-            }
-            self.whole().await;
-        }
-        panic!("{SWITCHOVER_TRIES} switchovers left the leader where it was");
+        let (from, term) = (self.leader().await, self.term().await);
+        let (client, body) = (self.stage.client(), SwitchoverBody::default());
+        let accepted = async || match client.send("POST", "/v1/switchover", &body).await {
+            Ok(Done { .. }) => true,
+            Err(ClientError::Refused(problem)) if problem.code == NO_STANDBY_READY => false,
+            Err(why) => panic!("the switchover was refused: {why}"),
+        };
+        wait_until_async(accepted, "a standby that is ready for a switchover").await;
+        let over = |s: &Status| s.writable && s.switchover.is_none() && s.term > term;
+        let status = self.wait_until("the next term", over).await;
+        assert_ne!(
+            status.leader,
+            Some(from.name.to_string()),
+            "the switchover left the primary where it was"
+        );
     }
 
     /// Twenty more writes are acknowledged from now on.
