@@ -128,18 +128,19 @@ impl Cell {
     #[must_use]
     pub fn impossible(&self) -> Option<&'static str> {
         match (self.fault, self.role) {
-            (Fault::Process(Target::Walsender, _), Role::Standby) => {
-                Some("nobody streams from a standby: there is no cascading")
-            }
             (Fault::Process(Target::Walreceiver, _), Role::Leader) => Some("a leader receives no WAL"),
             (Fault::Process(Target::Startup, _), Role::Leader) => {
                 Some("the startup process ends when a server is promoted")
             }
-            (Fault::PortClosed, Role::Standby) => {
-                Some("no other node connects to a standby: there is no cascading")
-            }
             _ => None,
         }
+    }
+
+    /// Whether the fault affects a standby only if another standby streams from it.
+    #[must_use]
+    pub fn needs_cascade(&self) -> bool {
+        self.role == Role::Standby
+            && matches!(self.fault, Fault::Process(Target::Walsender, _) | Fault::PortClosed)
     }
 
     /// 0 short, 1 middling, 2 long.
@@ -196,7 +197,8 @@ mod tests {
         assert_eq!(ids.len(), cells.len(), "two cells of one name");
         // 9 processes x 4 blows x 2 roles, 5 cuts, 3 disks and 2 clocks x 2 roles, and power.
         assert_eq!(cells.len(), 2 * (9 * 4 * 2 + 10 * 2 + 1));
-        assert_eq!(cells.iter().filter(|c| c.impossible().is_some()).count(), 2 * (3 * 4 + 1));
+        assert_eq!(cells.iter().filter(|c| c.impossible().is_some()).count(), 2 * 2 * 4);
+        assert_eq!(cells.iter().filter(|c| c.needs_cascade()).count(), 2 * (4 + 1));
         assert!(cells.windows(2).all(|w| w[0].length() <= w[1].length()));
         assert!(ids.contains("quorum/leader/walsender/stop-10") && ids.contains("async/all/power"));
     }

@@ -192,8 +192,8 @@ mod tests {
         assert!(failed.contains("kill: 2 acknowledged rows lost"));
         add(&path, &line(Verdict::Pass, "b")).unwrap();
         let passed = table(&read(&path).unwrap());
-        assert!(passed.contains("1 passed, 0 failed, 26 impossible, 159 not run yet"), "{passed}");
-        assert!(passed.contains("| walsender/kill | standby | impossible: nobody streams"));
+        assert!(passed.contains("1 passed, 0 failed, 16 impossible, 169 not run yet"), "{passed}");
+        assert!(passed.contains("| walreceiver/kill | leader | impossible: a leader receives"));
         assert!(passed.contains("| power | all | not run |"));
     }
 }

@@ -139,6 +139,9 @@ async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Li
 async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), String> {
     let before = |e: StageError| format!("before the fault: {e}");
     let aim = blow::aim(scene, cell).await.map_err(before)?;
+    if cell.needs_cascade() {
+        scene.cascade_from(&aim.node).await.map_err(before)?;
+    }
     let status = scene.wait_whole().await.map_err(before)?;
     let loads = scene.load().await.map_err(before)?;
     let (struck, ended) = blow::strike(scene, cell, &aim).await?;
@@ -163,7 +166,7 @@ async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), S
     line.deeds = found.deeds;
     line.lost = found.lost;
     line.wrong.extend(found.wrong);
-    Ok(())
+    scene.end_cascade().await.map_err(|e| format!("after the fault: {e}"))
 }
 
 /// The term now, and what happened since `revision`.

@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::verbs::{Done, SwitchoverBody};
+use api::status::MemberStatus;
+use api::verbs::{Done, SwitchoverBody, TagsBody};
 use cluster::Durability;
 
 use super::run::Asked;
 use crate::fault::disk::{self, Disk};
+use crate::fault::process::{self, Target};
 use crate::keys::{self, Keys};
 use crate::layout::{NODES, Options, PlannedNode};
 use crate::load::{Load, Manner, prepare};
@@ -45,6 +47,8 @@ pub struct Scene {
     pub mode: Durability,
     /// Cells that it has seen.
     pub cells: u32,
+    /// The standby that is told to stream from the other one, which takes it out of the commit rule.
+    cascaded: Option<String>,
 }
 
 /// The load of one cell.
@@ -81,7 +85,7 @@ impl Scene {
             store: None,
         };
         let stage = Stage::up(&options).await?;
-        let scene = Scene { stage, disks, mode, cells: 0 };
+        let scene = Scene { stage, disks, mode, cells: 0, cascaded: None };
         let url = scene.url();
         let unhealthy = |why: String| scene.unhealthy(why);
         prepare(&url).await.map_err(unhealthy)?;
@@ -144,9 +148,59 @@ impl Scene {
     /// # Errors
     /// `Unhealthy`.
     pub async fn wait_whole(&self) -> Result<Status, StageError> {
-        self.stage.wait_whole(HEAL_LIMIT).await?;
+        self.wait_whole_once().await?;
         tokio::time::sleep(LOOK * 5).await;
-        self.stage.wait_whole(HEAL_LIMIT).await
+        self.wait_whole_once().await
+    }
+
+    /// A cascaded standby need not be in the commit rule, and may have fallen back to the primary.
+    async fn wait_whole_once(&self) -> Result<Status, StageError> {
+        if self.cascaded.is_none() {
+            return self.stage.wait_whole(HEAL_LIMIT).await;
+        }
+        let well = |m: &MemberStatus| m.standing == "voter" && ["running", "streaming"].contains(&&*m.state);
+        self.wait_until("a member does not stream", |s| s.writable && s.members.iter().all(well)).await
+    }
+
+    async fn wait_until(&self, or_else: &str, holds: impl Fn(&Status) -> bool) -> Result<Status, StageError> {
+        let began = Instant::now();
+        while began.elapsed() < HEAL_LIMIT {
+            if let Some(status) = self.stage.status().await.filter(&holds) {
+                return Ok(status);
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+        Err(self.unhealthy(or_else.into()))
+    }
+
+    /// Makes the other standby stream from `upstream`, and waits until it does.
+    ///
+    /// # Errors
+    /// `Unhealthy`.
+    pub async fn cascade_from(&mut self, upstream: &PlannedNode) -> Result<(), StageError> {
+        let other = self.roles().await?.1.into_iter().find(|n| n.name != upstream.name);
+        let other = other.ok_or_else(|| StageError::NoNode("second standby".into()))?.name;
+        self.tag_upstream(other.as_str(), upstream.name.as_str()).await?;
+        self.cascaded = Some(other.to_string());
+        let cascades = |_: &Status| !process::find(&self.stage, upstream, Target::Walsender).is_empty();
+        self.wait_until("no standby streams from the other", cascades).await.map(drop)
+    }
+
+    /// Makes every standby stream from the primary again.
+    ///
+    /// # Errors
+    /// `Unhealthy`.
+    pub async fn end_cascade(&mut self) -> Result<(), StageError> {
+        let Some(node) = self.cascaded.take() else { return Ok(()) };
+        self.tag_upstream(&node, "").await?;
+        self.wait_whole().await.map(drop)
+    }
+
+    async fn tag_upstream(&self, node: &str, upstream: &str) -> Result<(), StageError> {
+        let body = TagsBody { upstream: Some(upstream.into()), ..TagsBody::default() };
+        let path = format!("/v1/members/{node}/tags");
+        let done: Result<Done, _> = self.stage.client().send("POST", &path, &body).await;
+        done.map(drop).map_err(|why| self.unhealthy(why.to_string()))
     }
 
     /// The node that leads, and those that follow.
