@@ -13,6 +13,8 @@ kill n3
 wait 10s
 expect no leader for 5s
 start n1
+expect waiting "for n3 (TAN0671)" within 20s
+failover losing n3
 expect leader n1 within 20s
 start n3
 expect rule all within 60s

@@ -5,6 +5,9 @@ write w1
 kill n1
 kill n2
 expect no leader for 10s
-start n2
-expect leader n2|n3 within 5s
+start n2                        # C-29: after a reboot its disk may be an older copy
+expect no leader for 10s
+expect waiting "for n1 (TAN0671)"
+start n1
+expect leader n1|n2|n3 within 5s
 expect durable w1

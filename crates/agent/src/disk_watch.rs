@@ -4,6 +4,8 @@
 //! A disk that hangs keeps commits from being acknowledged, and is no reason for
 //! anybody else to miss the leader, whose agent and port answer as ever.
 
+pub(crate) mod stamp;
+
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

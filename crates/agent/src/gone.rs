@@ -16,6 +16,7 @@ use std::time::Duration;
 use api::HostConfig;
 use cluster::command::MemberState;
 use cluster::{ClusterState, NodeId, StoreId};
+use failover::forecast::HEARD_MS;
 use peers::Peers;
 use postgres::durable;
 use store::Store;
@@ -43,6 +44,15 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
     let mut before = false;
     loop {
         shared.chores.rest(LOOK).await;
+        if !in_etcd && has_diverged(&store, &shared).await {
+            tracing::error!(
+                "TAN0214: the cluster went on without entries of this node's store; it rejoins as a new member"
+            );
+            match Kept::begin_anew(&config, &store.state()) {
+                Ok(()) => std::process::exit(0),
+                Err(why) => tracing::error!(%why, "a store that has diverged can't be set aside"),
+            }
+        }
         let health = store.health();
         let known = is_gone(&store.watch().borrow(), &config.name, health.id);
         let lonely = health.leader == 0;
@@ -69,6 +79,22 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
             Err(why) => tracing::error!(%why, "the store of a seat that is gone can't be set aside"),
         }
     }
+}
+
+/// Whether another member is the primary of a term whose election a linearizable read here does
+/// not show. That happens when an operator accepted the loss of log entries which only we had,
+/// and the store did not notice it from the entries themselves.
+async fn has_diverged(store: &Store, shared: &Shared) -> bool {
+    let picture = shared.picture();
+    let fresh = picture.reports.values().filter(|(_, age_ms)| *age_ms < HEARD_MS);
+    let primaries = fresh.filter_map(|(r, _)| Some((r.leading.as_ref()?, &r.member)));
+    let newest = primaries.filter(|(l, _)| l.writable).map(|(l, member)| (l.term, member)).max();
+    let Some((term, primary)) = newest else { return false };
+    let lacks = |s: &ClusterState| {
+        let elected = s.election().is_some_and(|e| e.term == term && e.leader == *primary);
+        s.ctl.term < term || (s.ctl.term == term && s.standby().is_none() && !elected)
+    };
+    lacks(&store.state()) && store.read().await.is_ok_and(|state| lacks(&state))
 }
 
 async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64, store: StoreId) -> bool {

@@ -10,6 +10,7 @@ use store::embedded::{self, DiskError, Outgoing, Start, Wire};
 use store::{Store, etcd};
 
 use crate::build;
+use crate::disk_watch::stamp;
 use crate::seat::store_dir;
 use crate::start::random_number;
 
@@ -61,11 +62,12 @@ pub(crate) fn open(
             true => to.send_along(&m.to, Word::Raft, m.body),
             false => to.send(&m.to, Word::Raft, m.body),
         };
-        let (store, wire) = embedded::open(dir, &config.cluster, start, say, build::level())?;
+        let start = stamp::check_store(config, start);
+        let (store, wire) = embedded::open(dir, &config.cluster, &start, say, build::level())?;
         return Ok((store, Some(wire)));
     };
     let start = match start {
-        Start::Again => etcd::Start::Again,
+        Start::Again | Start::Restored => etcd::Start::Again,
         Start::Bootstrap => etcd::Start::Claim(random_number()),
         Start::Join(seat) => etcd::Start::Join(*seat, Box::new(told.unwrap_or_default())),
     };

@@ -84,6 +84,7 @@ mutants! {
     LeaseByOlder "lease-by-older" "While rules change, leases are given by the older one (C-21).",
     EndUnwaited "end-unwaited" "A rule is dropped while leases run that were given by it (C-21).",
     RebornTrusted "reborn-trusted" "The next life of a node is taken for the one before (C-10).",
+    RestoredTrusted "restored-trusted" "The position of WAL that may be an older copy counts like any other (C-29).",
 }
 
 #[cfg(feature = "mutants")]

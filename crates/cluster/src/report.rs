@@ -51,6 +51,9 @@ pub struct Report {
     pub vows: Vows,
     /// Answer to the current term's recruiting, once the ack path is cut.
     pub recruited: Option<Recruited>,
+    /// Whether the sender's WAL is known to hold every commit that it has acknowledged.
+    #[serde(default, skip_serializing_if = "WalTrust::is_verified")]
+    pub wal: WalTrust,
     /// The sender leads, and asks for read grants (C-19).
     pub asks: Option<GrantRound>,
     /// The newest round of read grants that the sender granted to the leader.
@@ -97,6 +100,7 @@ impl Report {
             leader_server_silent_ms: None,
             vows: Vows::default(),
             recruited: None,
+            wal: WalTrust::Verified,
             asks: None,
             grant: None,
             server: None,
@@ -134,6 +138,25 @@ pub struct Recruited {
     pub lineage: Lineage,
     /// How far the WAL has been replayed.
     pub replay: Lsn,
+}
+
+/// Whether a member's WAL may be an older copy of what it once had.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WalTrust {
+    /// It holds everything that the member has acknowledged.
+    #[default]
+    Verified,
+    /// A restore can't be ruled out, as after a reboot.
+    Unverified,
+    /// Its files were replaced.
+    Restored,
+}
+
+impl WalTrust {
+    fn is_verified(&self) -> bool {
+        *self == WalTrust::Verified
+    }
 }
 
 /// "May I say for `valid_ms` that nobody leads after me?", of a leader to everybody (C-19).

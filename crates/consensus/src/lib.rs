@@ -7,10 +7,11 @@
 //! parser.
 #![forbid(unsafe_code)]
 
+mod abstention;
 pub mod log;
 pub mod machine;
 pub mod message;
 
 pub use log::Log;
-pub use machine::{Committed, Machine, Rest, Tuning, Work};
+pub use machine::{Committed, Machine, ReadId, Rest, Tuning, Work};
 pub use message::{Entry, HardState, Message, Snapshot, Voters};

@@ -12,8 +12,14 @@ use raft::eraftpb::{self, ConfChange, ConfChangeType, EntryType, MessageType};
 use raft::{Config, RawNode, Ready, StateRole};
 use slog::{Discard, Logger, o};
 
+use crate::abstention::Abstention;
 use crate::log::Log;
 use crate::message::{Entry, HardState, Message, Snapshot, Voters};
+
+/// In `Message::held`, where no member has this id: an operator accepts the loss of committed entries.
+const LOSS_ACCEPTED: (u64, u64) = (0, 1);
+/// For how many ticks a member without a leader tells the others so.
+const LOSS_ACCEPTED_TICKS: usize = 30;
 
 /// How fast the group beats, in ticks.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +48,30 @@ pub struct Machine {
     forgot: bool,
     /// `Message::held`. Everybody passes it on, so it outlives leaders, and restarts of one member at a time.
     held: BTreeMap<u64, u64>,
+    /// Counts the calls of `read_index`.
+    read_attempts: u64,
+    /// Set from `abstain` until the group has a leader.
+    abstention: Option<Abstention>,
+    /// The ticks for which `LOSS_ACCEPTED` is still sent.
+    loss_accepted: usize,
+    /// The ticks for which `awaits_operator` still holds.
+    awaits_operator: usize,
+}
+
+/// Names one linearizable read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadId {
+    /// A random number of the process that reads, so that it never takes an answer meant for its predecessor.
+    pub boot: u64,
+    /// Counts the reads of that process.
+    pub number: u64,
+}
+
+impl ReadId {
+    fn from_context(context: &[u8]) -> Option<ReadId> {
+        let (boot, rest) = context.split_first_chunk()?;
+        Some(ReadId { boot: u64::from_le_bytes(*boot), number: u64::from_le_bytes(*rest.first_chunk()?) })
+    }
 }
 
 /// What must be done before `finish`.
@@ -58,7 +88,7 @@ pub struct Work {
     /// Committed already; to be applied after the snapshot.
     pub committed: Vec<Committed>,
     /// Reads that may be answered once this index is applied.
-    pub reads: Vec<(Vec<u8>, u64)>,
+    pub reads: Vec<(ReadId, u64)>,
 }
 
 /// What follows once the work is on disk.
@@ -105,12 +135,57 @@ impl Machine {
             ..Config::default()
         };
         let raw = RawNode::new(&config, log, &Logger::root(Discard, o!())).map_err(dropped)?;
-        Ok(Machine { raw, ready: None, tuning, ticks: 0, forgot: false, held: BTreeMap::new() })
+        Ok(Machine {
+            raw,
+            ready: None,
+            tuning,
+            ticks: 0,
+            forgot: false,
+            held: BTreeMap::new(),
+            read_attempts: 0,
+            abstention: None,
+            loss_accepted: 0,
+            awaits_operator: 0,
+        })
+    }
+
+    /// The log may be an older copy: help to elect nobody who could lack committed entries.
+    pub fn abstain(&mut self) {
+        self.abstention = Some(Abstention::default());
+    }
+
+    /// An operator accepts that committed entries may be lost: nobody abstains any longer.
+    pub fn accept_loss(&mut self) {
+        if self.leader() == 0 {
+            (self.abstention, self.loss_accepted) = (None, LOSS_ACCEPTED_TICKS);
+            self.awaits_operator = LOSS_ACCEPTED_TICKS;
+            self.campaign();
+        }
+    }
+
+    /// Whether a leader is being elected for an operator's command, on this member or another.
+    /// Other proposals should wait, or one that was pending would be applied before it.
+    #[must_use]
+    pub fn awaits_operator(&self) -> bool {
+        self.awaits_operator > 0
+    }
+
+    /// The entries of `message` if they contradict committed ones of ours, which only happens after
+    /// a majority has lost those; otherwise none. Even their terms may be the same then.
+    #[must_use]
+    pub fn contradicting<'a>(&self, message: &'a Message) -> &'a [Entry] {
+        let raft = &self.raw.raft;
+        let committed = || self.raw.store().entries.iter().filter(|own| own.index <= raft.raft_log.committed);
+        let differs = |e: &Entry| committed().any(|own| own.index == e.index && own != e);
+        let appends = message.kind == MessageType::MsgAppend as i32 && message.term >= raft.term;
+        if appends && message.entries.iter().any(differs) { &message.entries } else { &[] }
     }
 
     /// Time has passed.
     pub fn tick(&mut self) {
         self.raw.tick();
+        self.loss_accepted = self.loss_accepted.saturating_sub(1);
+        self.awaits_operator = self.awaits_operator.saturating_sub(1);
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(self.tuning.no_op) && self.leads() {
             // Dropped only in a hand-over, after which the new leader adds one.
@@ -147,13 +222,27 @@ impl Machine {
             self.forgot = true;
             return;
         }
-        let _ = self.raw.step(message);
+        let raft = &self.raw.raft;
+        let own = (raft.raft_log.last_term(), raft.raft_log.last_index());
+        let others = self.raw.store().voters.voters.iter().copied().filter(|id| *id != raft.id);
+        if self.abstention.as_mut().is_none_or(|abstention| abstention.admits(&message, own, others)) {
+            let _ = self.raw.step(message);
+        }
+        if self.leader() != 0 {
+            self.abstention = None;
+        }
     }
 
     /// No committed entry ever leaves a log, so ours can't end before one that we had.
     fn note_held(&mut self, message: &Message) {
         let raft = &self.raw.raft;
         let is_member = |id: u64| raft.prs().get(id).is_some();
+        if is_member(message.from) && message.held.contains(&LOSS_ACCEPTED) {
+            self.abstention = None;
+            if raft.leader_id == 0 {
+                self.awaits_operator = LOSS_ACCEPTED_TICKS;
+            }
+        }
         for (id, index) in message.held.iter().filter(|(id, _)| is_member(*id) && is_member(message.from)) {
             self.forgot |= *id == raft.id && *index > raft.raft_log.last_index();
             self.held.entry(*id).and_modify(|known| *known = *index.max(known)).or_insert(*index);
@@ -164,7 +253,8 @@ impl Machine {
         let raft = &self.raw.raft;
         self.held.insert(raft.id, raft.raft_log.committed.min(raft.raft_log.persisted));
         self.held.retain(|id, _| raft.prs().get(*id).is_some());
-        let held = || self.held.iter().map(|(id, index)| (*id, *index)).collect();
+        let accepted = (self.loss_accepted > 0).then_some(LOSS_ACCEPTED);
+        let held = || self.held.iter().map(|(id, index)| (*id, *index)).chain(accepted).collect();
         messages.iter().map(|m| Message::from_raft(m, held())).collect()
     }
 
@@ -183,9 +273,16 @@ impl Machine {
         self.raw.propose(Vec::new(), data).map_err(dropped)
     }
 
-    /// Asks how far one must have applied to read what is agreed now.
-    pub fn read_index(&mut self, context: Vec<u8>) {
-        self.raw.read_index(context);
+    /// Asks how far one must have applied to read what is agreed now. May be repeated for the
+    /// same read; the answer to any attempt will do.
+    ///
+    /// The library matches heartbeat responses to reads by their context alone, and one match
+    /// releases all earlier reads. If a context were used twice, a late response to its first use
+    /// would confirm newer reads on a deposed leader. So each attempt gets its own.
+    pub fn read_index(&mut self, read: ReadId) {
+        self.read_attempts += 1;
+        let context = [read.boot, read.number, self.raw.raft.id, self.read_attempts];
+        self.raw.read_index(context.into_iter().flat_map(u64::to_le_bytes).collect());
     }
 
     /// Lets `id` listen (`learner`) or vote, or takes it out (`None`).
@@ -228,7 +325,8 @@ impl Machine {
         }
         let mut ready = self.raw.ready();
         let snapshot = (!ready.snapshot().is_empty()).then(|| Snapshot::from_raft(ready.snapshot()));
-        let reads = ready.take_read_states().into_iter().map(|r| (r.request_ctx, r.index)).collect();
+        let reads = ready.take_read_states().into_iter();
+        let reads = reads.filter_map(|r| Some((ReadId::from_context(&r.request_ctx)?, r.index))).collect();
         let mut work = Work {
             now: self.outgoing(&ready.take_messages()),
             snapshot,

@@ -60,10 +60,10 @@ pub struct Message {
     pub to: u64,
     /// From whom.
     pub from: u64,
-    term: u64,
+    pub(crate) term: u64,
     log_term: u64,
     index: u64,
-    entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     commit: u64,
     commit_term: u64,
     snapshot: Option<Snapshot>,

@@ -1,4 +1,4 @@
-//! A member whose disk is an older copy finds out, whoever leads or led.
+//! A member whose disk is an older copy finds out, whoever leads or led, and elects nobody who lacks entries.
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
@@ -27,6 +27,31 @@ impl Group {
     fn start(&mut self, id: u64, disk: Log) {
         self.up.insert(id, Machine::new(id, disk.clone(), Tuning::default()).unwrap());
         self.disks.insert(id, disk);
+    }
+
+    /// Entry 7 is committed by 1 and 2 while 3 is away. Then 1 goes, 2 is restored, and 3 returns.
+    /// Gives the disk of 1.
+    fn with_an_entry_only_the_absent_has() -> (Group, Log) {
+        let mut group = Group::led_by(1);
+        let last_night = group.disks[&2].clone();
+        let away = group.stop(3);
+        group.up.get_mut(&1).unwrap().propose(vec![7]).unwrap();
+        group.run();
+        let absent = group.stop(1);
+        group.start(2, last_night);
+        group.up.get_mut(&2).unwrap().abstain();
+        group.start(3, away);
+        group.run();
+        (group, absent)
+    }
+
+    fn stop(&mut self, id: u64) -> Log {
+        self.up.remove(&id);
+        self.disks.remove(&id).unwrap()
+    }
+
+    fn leaders(&self) -> Vec<u64> {
+        self.up.iter().filter(|(_, machine)| machine.leads()).map(|(id, _)| *id).collect()
     }
 
     /// Long enough for an election, and for an empty entry to be proposed.
@@ -76,4 +101,35 @@ fn an_older_disk_is_noticed_though_nothing_was_agreed_since() {
     group.start(3, last_night);
     group.run();
     assert!(group.up[&3].has_forgotten());
+}
+
+#[test]
+fn a_restored_voter_elects_nobody_until_the_member_with_all_entries_is_back() {
+    let (mut group, absent) = Group::with_an_entry_only_the_absent_has();
+    assert_eq!(group.leaders(), []);
+    group.start(1, absent);
+    group.run();
+    assert_eq!(group.leaders(), [1]);
+    assert!(group.disks[&3].entries.iter().any(|entry| entry.data == [7]));
+}
+
+#[test]
+fn an_operator_ends_the_abstention_through_any_member() {
+    for asked in [2, 3] {
+        let (mut group, _) = Group::with_an_entry_only_the_absent_has();
+        group.up.get_mut(&asked).unwrap().accept_loss();
+        group.run();
+        assert_eq!(group.leaders().len(), 1, "through {asked}");
+    }
+}
+
+#[test]
+fn a_group_that_is_restored_as_a_whole_elects_a_leader() {
+    let mut group = Group::led_by(1);
+    for id in 1..=3 {
+        group.start(id, group.disks[&id].clone());
+        group.up.get_mut(&id).unwrap().abstain();
+    }
+    group.run();
+    assert_eq!(group.leaders().len(), 1);
 }

@@ -13,8 +13,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Change;
-use cluster::recruited::recruited;
-use cluster::report::{Leading, Progress, Recruited, Report, ServerReport};
+use cluster::report::{Leading, Progress, Recruited, Report, ServerReport, WalTrust};
 use cluster::standby::Look;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, NodeId, Term, Time, Vows};
@@ -35,6 +34,7 @@ use crate::switchover;
 use crate::upstream;
 use crate::view::{Heard, View};
 use crate::waiting::Waiting;
+use crate::wal_trust;
 
 /// A command that failed is not sent again before this has passed.
 pub const RESUBMIT: Duration = Duration::from_millis(100);
@@ -56,6 +56,8 @@ pub enum Event {
     Looked(Term, Box<Look>),
     /// What is on disk now.
     Vows(Box<Vows>),
+    /// The WAL directory was checked for a restore; `None` if it is unchanged since the last check.
+    WalChecked(Option<WalTrust>),
     /// The leader's PostgreSQL sent WAL or answered on its port, so long ago.
     LeaderAlive(Duration),
     /// Our postmaster answers nobody (true), or does again.
@@ -213,6 +215,7 @@ impl Controller {
             }
             Event::Looked(..) => {}
             Event::Vows(vows) => self.facts.vows = *vows,
+            Event::WalChecked(found) => self.facts.wal.on_checked(now, found),
             Event::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
             Event::Hung(true) => {
                 self.facts.hung_since.get_or_insert(now);
@@ -251,11 +254,12 @@ impl Controller {
         let term = self.state.ctl.term;
         let up = view.leader_is_up();
         let electable = self.state.ctl.phase == Phase::Revoking
-            && recruited(&self.state, term, &election::evidence(&view, term)).is_ok();
+            && wal_trust::needed_now(&view, &election::evidence(&view, term)).is_ok();
         let due = switchover::due(&view).map(|t| t.asked_ms);
         let severed = severed::is_severed(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
+        self.facts.wal = wal_trust::observe(&view);
         let w = &mut self.watch;
         w.upstream = upstream;
         w.severed = if severed { term } else { w.severed };
@@ -276,7 +280,8 @@ impl Controller {
     /// What of a verdict is not under way already.
     fn begin(&mut self, now: Time, verdict: Verdict) -> Effects {
         self.wants_out = verdict.wants_out;
-        (self.waiting, self.rule) = (verdict.waiting, verdict.rule);
+        let unexplained = wal_trust::explain(&self.view(now, 0), &verdict);
+        (self.waiting, self.rule) = (verdict.waiting.or(unexplained), verdict.rule);
         let mut effects = Effects { promise: verdict.promise, ..Effects::default() };
         if let Some(action) = verdict.action {
             let free = self.running.as_ref().is_none_or(|r| *r != action && preempts(&action, r));

@@ -12,14 +12,14 @@ use core::time::Duration;
 use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
 use cluster::local::Vows;
 use cluster::mutant::{Mutant, on};
-use cluster::recruited::{is_valid, recruited};
+use cluster::recruited::is_valid;
 use cluster::report::{Recruited, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, Position, Rule, Term, Timeline};
 
 use crate::view::View;
 use crate::waiting::Waiting;
-use crate::{lease, severed};
+use crate::{lease, severed, wal_trust};
 
 /// Once an election is safe, wait so long for the rest of those that live: a
 /// second standby in the new rule is worth more than these milliseconds.
@@ -83,7 +83,7 @@ pub(crate) fn evidence_of(member: &MemberId, vows: &Vows, said: Option<&Recruite
 pub fn ballot(view: &View<'_>) -> Result<Change, Waiting> {
     let term = view.term();
     let all = evidence(view, term);
-    let needed = recruited(view.state, term, &all).map_err(Waiting::Positions)?;
+    let needed = wal_trust::needed_now(view, &all)?;
     if !lease::is_over_for_lost(view) {
         return Err(Waiting::Reads);
     }

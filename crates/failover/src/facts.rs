@@ -13,6 +13,7 @@ use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 use crate::controller::Outcome;
 use crate::retry::{Failure, Setback, kind_of};
 use crate::standby::Tracking;
+use crate::wal_trust::OwnWal;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
 #[derive(Clone, Debug)]
@@ -33,6 +34,8 @@ pub struct Facts {
     pub server: Option<ServerReport>,
     /// Answer to the term that recruits.
     pub recruited: Option<Recruited>,
+    /// Whether our WAL may be an older copy.
+    pub wal: OwnWal,
     /// The newest round of read grants that we granted.
     pub granted: Option<Grant>,
     /// The newest rule whose barrier we proved, as leader.
@@ -93,6 +96,7 @@ impl Facts {
             vows,
             server: None,
             recruited: None,
+            wal: OwnWal::default(),
             granted: None,
             proof: None,
             leading: None,
@@ -126,6 +130,9 @@ impl Facts {
         let fed = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
         self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
         self.tracking.probed(now, server.replay);
+        if self.server.as_ref().is_some_and(|old| ![0, server.postmaster_pid].contains(&old.postmaster_pid)) {
+            self.wal.on_server_stopped();
+        }
         self.server = Some(server);
         self.leading = leading;
     }
@@ -195,6 +202,7 @@ impl Facts {
             }
             (Action::Rewind { term, .. } | Action::Clone { term, .. }, _) => {
                 self.rebuilt = term;
+                self.wal.on_rebuilt();
                 self.failures.remove("rewind");
                 self.failures.remove("follow");
             }

@@ -20,12 +20,13 @@ use core::fmt;
 
 use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
 use cluster::lineage::term_of;
-use cluster::recruited::{is_valid, recruited};
-use cluster::report::Report;
+use cluster::recruited::is_valid;
+use cluster::report::{Report, WalTrust};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Refused, Term, Timeline, Vows};
 
 use crate::election::{best, evidence_of, fit, opening_rule};
 use crate::salvage::short;
+use crate::wal_trust;
 pub use founding::{Founding, Gone, NewStore, Unfounded, founding};
 pub use loss::{Loss, Unknown};
 pub use reinit::{Needed, Remake, reinit};
@@ -243,6 +244,12 @@ impl Scene<'_> {
         said.is_some_and(|(_, age)| *age < HEARD_MS)
     }
 
+    /// The position that the next primary must reach; `None` if the election would have to wait.
+    fn needed(&self, after: &ClusterState, evidence: &[Evidence]) -> Option<Position> {
+        let trust = |node: &NodeId| self.reports.get(node).map_or(WalTrust::Unverified, |(r, _)| r.wal);
+        wal_trust::needed(after, after.ctl.term, evidence, trust).ok()
+    }
+
     /// What `member` will report for `term` if it answers as it must: promised,
     /// its ack path cut, and resigned from all that it ever led (C-22).
     fn answer(&self, report: &Report, term: Term) -> Evidence {
@@ -279,8 +286,8 @@ pub fn failover(scene: Scene<'_>, asked: &Asked) -> Result<Forecast, Unwise> {
     let heard = scene.reports.values().map(|(r, _)| r).filter(|r| scene.is_heard(&r.member));
     let answers = heard.filter(|r| !after.ctl.written_off.contains(&r.member));
     let evidence: Vec<Evidence> = answers.map(|r| scene.answer(r, asked.term)).collect();
-    let needed = recruited(&after, asked.term, &evidence);
-    let needed = needed.map_err(|_| Unwise::WouldLose(absent(scene, &after, &evidence)))?;
+    let needed = scene.needed(&after, &evidence);
+    let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, &after, &evidence)))?;
     let evidence = fast_forwarded(scene, &after, evidence, needed);
     let best = chosen(scene, &after, &evidence, needed)?;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());

@@ -42,6 +42,7 @@ pub mod switchover;
 pub mod upstream;
 pub mod view;
 pub mod waiting;
+mod wal_trust;
 
 pub use controller::{Controller, Effects, Event, Outcome};
 pub use decide::{Verdict, decide};

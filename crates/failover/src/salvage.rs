@@ -12,11 +12,12 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Evidence;
-use cluster::recruited::{is_valid, recruited};
+use cluster::recruited::is_valid;
 use cluster::{Action, ClusterState, MemberId, Position, Term};
 
 use crate::election::{ELECT_GRACE, best, candidate, evidence, fit, is_patient, is_settled, may_be_chosen};
 use crate::view::View;
+use crate::wal_trust;
 
 /// The best candidate gets so long; then every other one tries as well (C-14).
 pub const OTHERS_TRY: Duration = Duration::from_secs(5);
@@ -26,7 +27,7 @@ pub const OTHERS_TRY: Duration = Duration::from_secs(5);
 pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     let (term, me) = (view.term(), view.my_id()?);
     let all = evidence(view, term);
-    let needed = recruited(view.state, term, &all).ok()?;
+    let needed = wal_trust::needed_now(view, &all).ok()?;
     if candidate(view, &all, needed).is_some() || !is_settled(view, &all, ELECT_GRACE) {
         return None;
     }

@@ -60,6 +60,7 @@ impl Controller {
             vows: self.facts.vows.clone(),
             // Said once nothing that was granted runs any more.
             recruited: self.facts.recruited.clone().filter(|_| lease::is_outwaited(&view)),
+            wal: self.facts.wal.trust(),
             asks: self.desk.round(&view),
             grant: self.facts.granted,
             server: self.facts.server.clone(),
@@ -100,6 +101,7 @@ pub(crate) fn differs(old: &Report, new: &Report) -> bool {
     old.vows != new.vows
         || old.recruited != new.recruited
         || (new.asks.is_some() && old.asks != new.asks)
+        || old.wal != new.wal
         || old.grant != new.grant
         || old.misses.is_some() != new.misses.is_some()
         || old.wants_out != new.wants_out

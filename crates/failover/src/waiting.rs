@@ -5,7 +5,9 @@ use core::fmt;
 use cluster::reason::Missing;
 use cluster::{NodeId, Term};
 
+use alloc::collections::BTreeSet;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 /// Why nothing happens right now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +22,15 @@ pub enum Waiting {
     Operator(String),
     /// C-3 does not hold yet.
     Positions(Missing),
+    /// C-3 holds only by WAL that may be an older copy.
+    UnverifiedWal {
+        /// Members whose WAL directory was replaced.
+        restored: BTreeSet<NodeId>,
+        /// Members that have not caught up with a primary since their host started.
+        unverified: BTreeSet<NodeId>,
+        /// Members that may hold the commits which those lack.
+        awaited: BTreeSet<NodeId>,
+    },
     /// Nobody who reported can lead.
     Candidate,
     /// The elected leader is opening its server.
@@ -66,6 +77,16 @@ impl fmt::Display for Waiting {
             Waiting::Membership => f.write_str("for this node to be a member"),
             Waiting::Operator(why) => write!(f, "for an operator: {why}"),
             Waiting::Positions(missing) => write!(f, "for more reports: {missing}"),
+            Waiting::UnverifiedWal { restored, unverified, awaited } => {
+                let awaited = list(awaited);
+                write!(f, "for {awaited} (TAN0671): acknowledged commits may be missing, because ")?;
+                if restored.is_empty() {
+                    write!(f, "the WAL of {} has not been verified since a reboot", list(unverified))?;
+                } else {
+                    write!(f, "the WAL of {} was restored from a copy", list(restored))?;
+                }
+                write!(f, ". Bring {awaited} back, or run 'tanist failover --accept-loss {awaited}'")
+            }
             Waiting::Candidate => f.write_str("for a node that may lead"),
             Waiting::Opening(node) => write!(f, "for {node} to open its server"),
             Waiting::Retry { what, why } => write!(f, "to try '{what}' again: {why}"),
@@ -84,4 +105,8 @@ impl fmt::Display for Waiting {
             Waiting::OthersToMiss { leader } => write!(f, "for others to say whether they miss {leader} too"),
         }
     }
+}
+
+fn list(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(",")
 }

@@ -352,6 +352,8 @@ impl World {
         self.tell(at, life, Event::Hung(hung));
         let seen = self.seen(at);
         self.tell(at, life, seen);
+        let checked = self.hosts[at].check_stamp();
+        self.tell(at, life, checked);
     }
 
     fn is_moving(&self, at: At) -> bool {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use cluster::command::Kind;
-use cluster::report::{Recruited, ServerState};
+use cluster::report::{Recruited, ServerState, WalTrust};
 use cluster::{NodeId, Term, Time, Vows};
 use failover::facts::Facts;
 use failover::{Controller, Event};
@@ -98,6 +98,17 @@ pub struct Ghost {
     pub late_until: Time,
 }
 
+/// What `agent::disk_watch::stamp` keeps in the host's memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stamp {
+    /// How far the WAL is trusted.
+    pub trust: WalTrust,
+    /// The directory was replaced since the last check.
+    pub replaced: bool,
+    /// The life of the agent that checked last.
+    pub checked_by: u32,
+}
+
 /// A host.
 #[derive(Debug)]
 pub struct Host {
@@ -121,6 +132,10 @@ pub struct Host {
     pub guard: Guard,
     /// Its server.
     pub server: Server,
+    /// The copy that a restore puts in its place.
+    pub snapshot: Option<Server>,
+    /// What shows a restore.
+    pub stamp: Stamp,
     /// For the laws.
     pub ghost: Ghost,
 }
@@ -163,6 +178,8 @@ impl Host {
             agent,
             guard: Guard::default(),
             server: Server { state: ServerState::Empty, ..Server::default() },
+            snapshot: None,
+            stamp: Stamp::default(),
             ghost: Ghost::default(),
         }
     }
@@ -190,6 +207,19 @@ impl Host {
         self.agent.life += 1;
         self.guard.deadline = None;
         self.guard.stopped = false;
+    }
+
+    /// One check of the WAL directory (`agent::disk_watch::stamp`).
+    pub(crate) fn check_stamp(&mut self) -> Event {
+        let first = std::mem::replace(&mut self.stamp.checked_by, self.agent.life) != self.agent.life;
+        let replaced = std::mem::take(&mut self.stamp.replaced);
+        let own = self.agent.controller.view(Time::default(), 0).me.wal.trust();
+        if replaced {
+            self.stamp.trust = WalTrust::Restored;
+        } else if !first && own == WalTrust::Verified {
+            self.stamp.trust = own;
+        }
+        Event::WalChecked((first || replaced).then_some(self.stamp.trust))
     }
 
     /// Whether its agent can act now.

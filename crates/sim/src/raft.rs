@@ -13,7 +13,7 @@ use std::sync::Arc;
 use cluster::command::{Change, Command};
 use cluster::seats::{Change as Voting, next_change};
 use cluster::{ClusterState, Term};
-use consensus::{HardState, Log, Machine, Message, Snapshot, Tuning, Voters, Work};
+use consensus::{HardState, Log, Machine, Message, ReadId, Snapshot, Tuning, Voters, Work};
 use failover::Event;
 
 use crate::clock::{Us, ms};
@@ -316,7 +316,7 @@ impl World {
             Reading { began: now.max(1), at: None, until: now + READ_LIMIT, again: now + REPEAT },
         );
         if !self.raft_is_held(at) {
-            self.raft_with(at, |m| m.read_index(number.to_le_bytes().to_vec()));
+            self.raft_with(at, |m| m.read_index(ReadId { boot: own(at, life), number }));
             self.raft_work(at, life);
         }
     }
@@ -338,13 +338,13 @@ impl World {
         let mut reads = Vec::new();
         for (n, r) in seat.reading.iter_mut().filter(|(_, r)| r.at.is_none() && now >= r.again) {
             r.again = now + REPEAT;
-            reads.push(n.to_le_bytes().to_vec());
+            reads.push(ReadId { boot: own(at, life), number: *n });
         }
         for bytes in again {
             self.raft_with(at, |m| drop(m.propose(bytes)));
         }
-        for context in reads {
-            self.raft_with(at, |m| m.read_index(context));
+        for read in reads {
+            self.raft_with(at, |m| m.read_index(read));
         }
         for _ in 0..unanswered {
             let lost = Event::Submitted(Err("the store did not answer in time".into()));

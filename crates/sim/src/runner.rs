@@ -416,6 +416,12 @@ fn condition(line: &Line) -> Result<Check, String> {
         "refused" => {
             Box::new(move |w| w.refused.as_ref().is_some_and(|(c, why)| *c == word || why.contains(&word)))
         }
+        "waiting" => Box::new(move |w| {
+            let awake = w.hosts.iter().filter(|host| host.is_awake());
+            awake
+                .filter_map(|host| host.agent.controller.waiting())
+                .any(|why| why.to_string().contains(&word))
+        }),
         "restarted" => Box::new(|w| w.truth.next_restart().is_none()),
         "accepted" => Box::new(|w| w.refused.is_none()),
         "said" => Box::new(move |w| w.said.contains(&word)),

@@ -131,7 +131,8 @@ pub fn story(seed: u64) -> String {
     weather(&mut text, &mut rng, raft);
     past(&mut text, &mut rng, data.len());
     let _ = writeln!(text, "load {} {}ms", rng.range(3, 5), rng.range(100, 240));
-    let kinds: Vec<&Fault> = FAULTS.iter().filter(|f| f.name != "calm" && rng.chance(450)).collect();
+    let drawn = FAULTS.iter().filter(|f| !["calm", "restore"].contains(&f.name));
+    let kinds: Vec<&Fault> = drawn.filter(|_| rng.chance(450)).collect();
     // With one disk lost, nobody else gives a copy up.
     let kinds: Vec<&Fault> = kinds
         .into_iter()
@@ -155,6 +156,7 @@ pub fn story(seed: u64) -> String {
         changes.now_and_then(&mut text);
     }
     changes.take_back(&mut text);
+    let mut text = with_restores(text, seed, &scene);
     // Everybody is a member like any other again: here, and once more when there is a store that takes it.
     let back = |n: &String| format!("maybe maintenance {n} off\nmaybe tag {n} {NOTHING}\n");
     let back: String = scene.data.iter().map(back).collect();
@@ -167,6 +169,23 @@ pub fn story(seed: u64) -> String {
     rehearsals(&mut text, &mut rng, &scene, everybody);
     let _ = write!(text, "expect serving within {SERVE_WITHIN}\nwait 4s\nend\n");
     text
+}
+
+/// In half of the storms that may lose a disk, that disk is restored from snapshots instead.
+fn with_restores(text: String, seed: u64, scene: &Scene) -> String {
+    // A generator of its own, so that the other storms do not depend on it.
+    let mut rng = Rng::new(seed ^ 0x5AA9);
+    let Some(node) = scene.wiped.as_ref().filter(|_| rng.chance(500)) else { return text };
+    let mut story = String::new();
+    for line in text.replace("lose-disk", "roll-back").lines() {
+        let _ = writeln!(story, "{line}");
+        if line.starts_with("load") || (line.starts_with("wait") && rng.chance(100)) {
+            let _ = writeln!(story, "snapshot {node}");
+        } else if line.starts_with("wait") && rng.chance(300) {
+            let _ = writeln!(story, "roll-back {node}");
+        }
+    }
+    story
 }
 
 /// Then one thing at a time goes wrong, and stays so: that must not take long.

@@ -32,6 +32,8 @@ pub const FOLD_ENTRIES: usize = 1000;
 pub enum Start {
     /// It was in it before: everything is on disk.
     Again,
+    /// The same, but its directory was replaced, so the log may be an older copy.
+    Restored,
     /// It makes the group, alone at first.
     Bootstrap,
     /// It was given this number, and listens until it has caught up.
@@ -98,14 +100,19 @@ pub fn open(
     let identity = match (disk.identity()?, start) {
         (Some(identity), _) => identity,
         (None, Start::Join(raft_id)) => begin(&mut disk, cluster, *raft_id, None)?,
-        (None, Start::Bootstrap | Start::Again) => begin(&mut disk, cluster, 1, Some(first_snapshot()))?,
+        (None, Start::Bootstrap | Start::Again | Start::Restored) => {
+            begin(&mut disk, cluster, 1, Some(first_snapshot()))?
+        }
     };
     disk.check(&identity, cluster)?;
     let log = disk.load()?;
     // As of the snapshot; entries after it are applied again.
     let state = Arc::new(scribe.unfold(&log.snapshot.data)?);
     let machine = Machine::new(identity.raft_id, log, Tuning::default());
-    let machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
+    let mut machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
+    if *start == Start::Restored {
+        machine.abstain();
+    }
     let (asks, asks_rx) = mpsc::unbounded_channel();
     let (state_tx, state_rx) = watch::channel(state);
     let (health_tx, health) = watch::channel(Health { id: identity.raft_id, ..Health::default() });

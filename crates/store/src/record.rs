@@ -9,6 +9,7 @@
 //!   {"boot":7,"number":3,"level":1,"command":{"at_ms":0,"by":"n1","change":"Pause"}}
 //! ```
 
+use cluster::command::{Change, Trigger};
 use cluster::state::{FIRST_LEVEL, LEVEL};
 use cluster::{ClusterState, Command, Refused};
 use serde::{Deserialize, Serialize};
@@ -141,6 +142,16 @@ impl Scribe {
         Ok(Some((head, judged)))
     }
 
+    /// Whether `entry` is an operator's failover that accepts a loss.
+    pub(crate) fn accepts_loss(entry: &[u8]) -> bool {
+        let change =
+            serde_json::from_slice::<Proposal<Command>>(entry).map(|proposal| proposal.command.change);
+        matches!(
+            change,
+            Ok(Change::BeginTerm { trigger: Trigger::Operator { accept_loss, .. }, .. }) if !accept_loss.is_empty()
+        )
+    }
+
     fn take_part(self, agreed: u32) -> Result<(), Unfit> {
         if agreed > self.level { Err(Unfit::Outdated { agreed, own: self.level }) } else { Ok(()) }
     }
@@ -150,7 +161,6 @@ impl Scribe {
 mod tests {
     use super::*;
     use crate::conformance::{by, claim};
-    use cluster::command::Change;
 
     const NOW: Scribe = Scribe { level: LEVEL };
     const NEXT: Scribe = Scribe { level: LEVEL + 1 };

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::command::{Evidence, Kind, Member};
-use cluster::recruited::recruited;
 use cluster::{ClusterState, Lsn, NodeId, Refused, StoreId, Term};
 
 use super::{ALIVE_MS, Absent, Forecast, Scene, Unwise, absent, chosen, fast_forwarded, loss};
@@ -251,8 +250,8 @@ fn elected(
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
     let evidence: Vec<Evidence> =
         heard.filter(|r| data(&r.member.node)).map(|r| scene.answer(r, term)).collect();
-    let needed = recruited(after, term, &evidence);
-    let needed = needed.map_err(|_| Unwise::WouldLose(absent(scene, after, &evidence)))?;
+    let needed = scene.needed(after, &evidence);
+    let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, after, &evidence)))?;
     let evidence = fast_forwarded(scene, after, evidence, needed);
     let best = chosen(scene, after, &evidence, needed)?;
     let loss = loss::of(scene, after, &evidence, best, dead);

@@ -5,7 +5,6 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::command::Evidence;
-use cluster::recruited::recruited;
 use cluster::{ClusterState, NodeId};
 
 use super::Scene;
@@ -70,7 +69,7 @@ pub(super) fn of(
     let mut careful = after.clone();
     careful.ctl.written_off.clear();
     let base = best.position.unwrap_or_default();
-    if recruited(&careful, after.ctl.term, evidence).is_ok_and(|needed| base >= needed) {
+    if scene.needed(&careful, evidence).is_some_and(|needed| base >= needed) {
         return Loss::Nothing;
     }
     let data = |n: &&NodeId| scene.state.members.get(*n).is_some_and(|m| m.kind.keeps_wal());

@@ -54,6 +54,7 @@ pub(super) fn off(world: &mut World, at: usize) {
     }
     let host = &mut world.hosts[at];
     host.lose_processes();
+    (host.stamp.trust, host.stamp.replaced) = (cluster::report::WalTrust::Unverified, false);
     host.guard.timer += 1;
 }
 

@@ -22,6 +22,7 @@ mod port;
 mod power;
 mod process;
 mod replay;
+mod restore;
 mod rogue;
 mod store;
 mod tear;
@@ -91,7 +92,7 @@ impl Scene {
 }
 
 /// Every kind.
-pub const FAULTS: [Fault; 23] = [
+pub const FAULTS: [Fault; 24] = [
     host::FAULT,
     power::FAULT,
     process::FAULT,
@@ -110,6 +111,7 @@ pub const FAULTS: [Fault; 23] = [
     tear::FAULT,
     foreign::FAULT,
     wipe::FAULT,
+    restore::FAULT,
     user_promote::FAULT,
     store::FAULT,
     operator::FAULT,

@@ -28,7 +28,7 @@ pub(super) const FAULT: Fault = Fault {
 };
 
 /// Whether every data node is a voter, in the one rule there is, and streams.
-fn is_whole(world: &World) -> bool {
+pub(super) fn is_whole(world: &World) -> bool {
     let Some((_, leader)) = world.open_leader() else { return false };
     let data = world.hosts.iter().filter(|h| h.kind.keeps_wal()).count();
     let voters = world.truth.members.values().filter(|m| m.is_data_voter() && !m.reinit).count();

@@ -68,9 +68,10 @@ impl World {
             self.raft_tell(at);
         }
         self.raft_apply(at, life, &work.committed);
-        for (context, index) in work.reads {
-            let number = context.try_into().map(u64::from_le_bytes).unwrap_or_default();
-            if let Some(r) = self.seat(at).reading.get_mut(&number) {
+        for (read, index) in work.reads {
+            if let Some(r) =
+                self.seat(at).reading.get_mut(&read.number).filter(|_| read.boot == own(at, life))
+            {
                 r.at = Some(index);
             }
         }

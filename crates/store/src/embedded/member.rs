@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cluster::seats::{Change, next_change};
 use cluster::{ClusterState, Command, NodeId};
-use consensus::{Committed, Machine, Message};
+use consensus::{Committed, Machine, Message, ReadId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{FOLD_ENTRIES, Outgoing, TICK};
@@ -187,7 +187,7 @@ impl Member {
             }
             for input in idle.try_iter().chain(first).chain(inputs.try_iter()) {
                 heard = Instant::now();
-                self.take(input);
+                self.take(input)?;
             }
             self.tick(&mut ticked, TICKS_AT_ONCE);
             self.work()?;
@@ -221,11 +221,15 @@ impl Member {
         self.machine.leader() != 0 && self.waiting.is_empty() && self.reading.is_empty()
     }
 
-    fn take(&mut self, input: Input) {
+    fn take(&mut self, input: Input) -> Result<(), Unfit> {
         match input {
             Input::Message(from, message) => {
                 self.addresses.insert(message.from, from);
                 if message.to == self.identity.raft_id {
+                    // An operator gave up what only we had: our state is not the group's any more.
+                    if self.machine.contradicting(&message).iter().any(|e| Scribe::accepts_loss(&e.data)) {
+                        return Err(Unfit::Restored);
+                    }
                     self.machine.step(&message);
                 }
             }
@@ -234,14 +238,18 @@ impl Member {
             // Its files are written beside it (`found`), and it hears of news from the group.
             Input::Ask(Ask::Found(..) | Ask::Hear(_)) => {}
         }
+        Ok(())
     }
 
     fn submit(&mut self, command: Command, answer: Answer) {
         self.number += 1;
         let (number, now) = (self.number, Instant::now());
         let bytes = self.scribe.propose(self.boot, number, &command);
+        if Scribe::accepts_loss(&bytes) {
+            self.machine.accept_loss();
+        }
         // Without a leader it is dropped, and proposed again.
-        let _ = self.machine.propose(bytes.clone());
+        propose(&mut self.machine, &bytes);
         self.waiting
             .insert(number, Waiting { bytes, answer, until: now + SUBMIT_LIMIT, again: now + REPEAT });
     }
@@ -249,7 +257,7 @@ impl Member {
     fn read(&mut self, answer: oneshot::Sender<Arc<ClusterState>>) {
         self.number += 1;
         let now = Instant::now();
-        self.machine.read_index(self.number.to_le_bytes().to_vec());
+        self.machine.read_index(ReadId { boot: self.boot, number: self.number });
         let reading = Reading { answer, at: None, until: now + READ_LIMIT, again: now + REPEAT };
         self.reading.insert(self.number, reading);
     }
@@ -261,11 +269,11 @@ impl Member {
         self.reading.retain(|_, r| now < r.until);
         for w in self.waiting.values_mut().filter(|w| now >= w.again) {
             w.again = now + REPEAT;
-            let _ = self.machine.propose(w.bytes.clone());
+            propose(&mut self.machine, &w.bytes);
         }
         for (number, r) in self.reading.iter_mut().filter(|(_, r)| r.at.is_none() && now >= r.again) {
             r.again = now + REPEAT;
-            self.machine.read_index(number.to_le_bytes().to_vec());
+            self.machine.read_index(ReadId { boot: self.boot, number: *number });
         }
     }
 
@@ -315,9 +323,8 @@ impl Member {
                 self.state.send_replace(Arc::new(self.scribe.unfold(&snapshot.data)?));
             }
             self.apply(&work.committed)?;
-            for (context, index) in work.reads {
-                let number = context.try_into().map(u64::from_le_bytes).unwrap_or_default();
-                if let Some(r) = self.reading.get_mut(&number) {
+            for (read, index) in work.reads {
+                if let Some(r) = self.reading.get_mut(&read.number).filter(|_| read.boot == self.boot) {
                     r.at = Some(index);
                 }
             }
@@ -432,6 +439,12 @@ impl Member {
             (h.leader, h.term, h.applied, h.voters) = (leader, term, applied, voters);
             changed
         });
+    }
+}
+
+fn propose(machine: &mut Machine, entry: &[u8]) {
+    if !machine.awaits_operator() || Scribe::accepts_loss(entry) {
+        let _ = machine.propose(entry.to_vec());
     }
 }
 

@@ -1,0 +1,279 @@
+//! Tells an ordinary restart from a restore of the WAL or of the embedded store.
+//!
+//! An empty file in each directory, the stamp, is touched when the log there grows. Its inode number
+//! and change time are recorded in shared memory, which no snapshot of a disk includes. A restore
+//! by any means leaves a stamp that differs from the record, and a reboot leaves no record.
+//!
+//! Only reports what it finds: `failover` and `consensus` decide what follows from it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use api::HostConfig;
+use cluster::command::Kind;
+use cluster::report::{ServerState, WalTrust};
+use failover::Event;
+use postgres::RunAs;
+use postgres::perform::Hands;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use store::Store;
+use store::embedded::Start;
+use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+use tokio::time::sleep;
+
+use crate::calls::Callee;
+use crate::chores::ROUND;
+use crate::seat::store_dir;
+use crate::shared::Shared;
+
+type Events = mpsc::UnboundedSender<Event>;
+
+const SHARED_MEMORY: &str = "/dev/shm";
+const STAMP: &str = "tanist.stamp";
+/// The interval between checks while the WAL is not verified.
+const CHECK_SOON: Duration = Duration::from_millis(150);
+/// A finding shows in the agent's own report after at most this many reports.
+const REPORTS_BEHIND: u64 = 2;
+
+/// How the embedded store is to be opened, given what its stamp shows.
+pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
+    let mut stamp = Stamp::open(Files::of(config, &store_dir(config), RunAs::current()), false);
+    if *start != Start::Again {
+        stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+    } else if stamp.record.trust == WalTrust::Restored {
+        tracing::warn!(
+            "TAN0220: the store's directory was replaced; this node votes only once it has heard a Raft leader or all other voters"
+        );
+        return Start::Restored;
+    }
+    start.clone()
+}
+
+/// Keeps the stamps of the WAL and of the embedded store up to date until the agent ends.
+pub(crate) fn watch(
+    config: &HostConfig,
+    callee: &Callee,
+    (store, shared): (&Store, &Arc<Shared>),
+    events: &Events,
+) {
+    let known = (store.clone(), shared.clone());
+    callee.deeds.spawn(watch_wal(config.clone(), callee.hands.clone(), known, events.clone()));
+    if !store.is_elsewhere() {
+        callee
+            .deeds
+            .spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
+    }
+}
+
+/// Touches the store's stamp whenever the log has grown under a leader, who has every committed entry.
+async fn watch_store(files: Files, store: Store) {
+    let (mut stamp, mut health) = (block_in_place(|| Stamp::open(files, false)), store.watch_health());
+    loop {
+        if health.borrow_and_update().leader != 0 {
+            stamp.record.trust = WalTrust::Verified;
+            block_in_place(|| stamp.touch());
+        }
+        if health.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Checks the WAL's stamp once a round and whenever the cluster state changes.
+async fn watch_wal(
+    config: HostConfig,
+    hands: Arc<Hands>,
+    (store, shared): (Store, Arc<Shared>),
+    events: Events,
+) {
+    let wal = match config.kind {
+        Kind::Data => hands.site().dir.pgdata().join("pg_wal"),
+        Kind::WalWitness => config.data_dir.join("wal"),
+        Kind::Witness => return,
+    };
+    let files = Files::of(&config, &wal, hands.site().run_as);
+    let running = hands.site().guard.status().await.is_ok_and(|status| status.postmaster.is_some());
+    let mut stamp = block_in_place(|| Stamp::open(files, running));
+    let (mut found, mut found_at, mut touched) = (Some(stamp.record.trust), 0, None);
+    let mut state = store.watch();
+    while events.send(Event::WalChecked(found)).is_ok() {
+        let own = || shared.picture().reports.get(&config.name).map(|(report, _)| report.clone());
+        if found.is_some() {
+            found_at = own().map_or(0, |report| report.seq);
+        }
+        tokio::select! {
+            () = shared.chores.rest(ROUND) => {}
+            () = sleep(CHECK_SOON), if stamp.record.trust != WalTrust::Verified || touched.is_none() => {}
+            Ok(()) = state.changed() => {}
+        }
+        found = block_in_place(|| stamp.check());
+        let Some(own) = own().filter(|_| found.is_none()) else { continue };
+        if own.wal == WalTrust::Verified && own.seq > found_at + REPORTS_BEHIND {
+            stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+        }
+        // Never while the directory is being rebuilt.
+        let running = own.server.filter(|s| matches!(s.state, ServerState::Standby | ServerState::Primary));
+        let end = running.filter(|_| own.vows.rebuilding.is_none()).map(|server| server.end);
+        if end.is_some() && (end != touched || stamp.record.identity.is_none()) {
+            touched = end;
+            block_in_place(|| stamp.touch());
+        }
+    }
+}
+
+struct Files {
+    stamp: PathBuf,
+    record: PathBuf,
+    /// Who owns the stamp: `pg_rewind` needs the server's user to read everything in `pg_wal`.
+    owner: RunAs,
+}
+
+/// What is kept in shared memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    /// The stamp's inode number and change time (seconds, nanoseconds); `None` if it is missing.
+    identity: Option<(u64, i64, i64)>,
+    trust: WalTrust,
+}
+
+struct Stamp {
+    files: Files,
+    record: Record,
+}
+
+impl Stamp {
+    /// Continues from the record of the previous agent. `running`: the server is already up.
+    fn open(files: Files, running: bool) -> Stamp {
+        let identity = files.identity().ok().flatten();
+        // A server that runs without a stamp was started by a version that kept none.
+        let trust = if running && identity.is_none() { WalTrust::Verified } else { WalTrust::Unverified };
+        let record = files.read_record().unwrap_or(Record { identity, trust });
+        let mut stamp = Stamp { files, record };
+        stamp.check();
+        if let Err(why) = stamp.files.write_record(stamp.record) {
+            tracing::warn!(
+                %why,
+                "TAN0672: {SHARED_MEMORY} is not writable, so each restart of this agent counts as a reboot"
+            );
+        }
+        stamp
+    }
+
+    /// `Restored` if the stamp is not the one that was recorded; each change is reported once.
+    fn check(&mut self) -> Option<WalTrust> {
+        let identity = self.files.identity().ok().filter(|identity| *identity != self.record.identity)?;
+        tracing::info!(stamp = %self.files.stamp.display(), "the directory was replaced since the last check");
+        self.set(Record { identity, trust: WalTrust::Restored });
+        Some(WalTrust::Restored)
+    }
+
+    /// Makes every earlier copy of the directory recognisable.
+    fn touch(&mut self) {
+        if let Err(why) = self.try_touch() {
+            tracing::debug!(%why, stamp = %self.files.stamp.display(), "a stamp can't be updated");
+        }
+    }
+
+    fn try_touch(&mut self) -> io::Result<()> {
+        let file = OpenOptions::new().append(true).create(true).mode(0o640).open(&self.files.stamp)?;
+        let owned = match self.record.identity {
+            Some(_) => Ok(()),
+            None => self.files.owner.own(&self.files.stamp).map_err(io::Error::other),
+        };
+        let touched = file.set_modified(SystemTime::now());
+        self.set(Record { identity: Some(identity_of(&file.metadata()?)), ..self.record });
+        owned.and(touched)
+    }
+
+    fn set(&mut self, record: Record) {
+        if std::mem::replace(&mut self.record, record) != record && self.files.write_record(record).is_err() {
+            // Without a record the next agent trusts nothing, which is safe; with an outdated one it might.
+            let _ = fs::remove_file(&self.files.record);
+        }
+    }
+}
+
+impl Files {
+    fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> Files {
+        let key = Sha256::digest(format!("{} {} {}", config.cluster, config.name, dir.display()));
+        let name: String = key.iter().take(12).map(|byte| format!("{byte:02x}")).collect();
+        Files { stamp: dir.join(STAMP), record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(), owner }
+    }
+
+    fn identity(&self) -> io::Result<Option<(u64, i64, i64)>> {
+        match fs::metadata(&self.stamp) {
+            Ok(metadata) => Ok(Some(identity_of(&metadata))),
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Every user may create files in shared memory, so only our own is believed.
+    fn read_record(&self) -> Option<Record> {
+        let metadata = fs::symlink_metadata(&self.record).ok()?;
+        let ours = metadata.is_file() && metadata.uid() == RunAs::current().uid;
+        serde_json::from_slice(&ours.then(|| fs::read(&self.record))?.ok()?).ok()
+    }
+
+    fn write_record(&self, record: Record) -> io::Result<()> {
+        let new = self.record.with_extension("new");
+        let _ = fs::remove_file(&new);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+        file.write_all(&serde_json::to_vec(&record)?)?;
+        fs::rename(&new, &self.record)
+    }
+}
+
+fn identity_of(metadata: &fs::Metadata) -> (u64, i64, i64) {
+    (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(dir: &Path, running: bool) -> Stamp {
+        let files = Files { stamp: dir.join(STAMP), record: dir.join("record"), owner: RunAs::current() };
+        Stamp::open(files, running)
+    }
+
+    fn verified(dir: &Path) -> Stamp {
+        let mut stamp = open(dir, false);
+        stamp.touch();
+        stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+        stamp
+    }
+
+    #[test]
+    fn a_restart_keeps_the_trust_and_a_reboot_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(verified(dir.path()).check(), None);
+        assert_eq!(open(dir.path(), false).record.trust, WalTrust::Verified);
+        fs::remove_file(dir.path().join("record")).unwrap();
+        assert_eq!(open(dir.path(), false).record.trust, WalTrust::Unverified);
+        assert_eq!(open(dir.path(), true).record.trust, WalTrust::Unverified, "the agent alone restarted");
+    }
+
+    #[test]
+    fn a_copy_is_recognised_and_stays_so_across_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut stamp = verified(dir.path());
+        fs::copy(dir.path().join(STAMP), dir.path().join("copy")).unwrap();
+        fs::rename(dir.path().join("copy"), dir.path().join(STAMP)).unwrap();
+        assert_eq!([stamp.check(), stamp.check()], [Some(WalTrust::Restored), None]);
+        stamp.touch();
+        assert_eq!(open(dir.path(), true).record.trust, WalTrust::Restored);
+    }
+
+    #[test]
+    fn a_server_that_an_older_version_left_running_is_trusted() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(open(dir.path(), true).record.trust, WalTrust::Verified);
+    }
+}

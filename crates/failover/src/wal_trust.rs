@@ -1,0 +1,194 @@
+//! Keeps a disk that was restored from a snapshot from losing acknowledged commits.
+//!
+//! An election takes a member's WAL position as an upper bound of what that member has
+//! acknowledged (C-3). After a restore that is false, and after a reboot nobody can tell
+//! whether there was one. So the position is evidence only while the WAL is verified:
+//!
+//! ```text
+//!              the host reboots                            its files are replaced
+//!   Verified ──────────────────▶ Unverified       any ────────────────────────────▶ Restored
+//!      ▲                             │                                                 │
+//!      └──── it reaches the primary's flush position, is rebuilt, or opens a term ─────┘
+//! ```
+//!
+//! Only ever makes an election stricter than `ClusterState::apply` requires.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+use cluster::command::{Change, Evidence, MemberState, Trigger};
+use cluster::mutant::{Mutant, on};
+use cluster::recruited::{is_valid, recruited};
+use cluster::report::{ServerState, WalTrust};
+use cluster::state::Phase;
+use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Term, Time};
+
+use crate::decide::Verdict;
+use crate::view::View;
+use crate::waiting::Waiting;
+
+/// The primary reports the flush position of its last probe, which may be 750 ms old. A report
+/// that arrives this long after a restore covers all that we acknowledged before it. A reboot
+/// takes longer than that by itself.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
+
+/// How far this member's own WAL is trusted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OwnWal {
+    /// `None` until the files have been checked once.
+    trust: Option<WalTrust>,
+    /// The primary's reports that arrive from then on cover all that we have acknowledged.
+    reports_from: Time,
+    /// The primary's flush position that verifies our WAL once we reach it, and its term.
+    target: Option<(Term, Lsn)>,
+    /// The server has stopped since the last check, so its files may have been swapped.
+    unchecked: bool,
+    /// We rebuilt the directory since the last check, which will therefore find it replaced.
+    rebuilt: bool,
+}
+
+impl OwnWal {
+    /// What we report.
+    #[must_use]
+    pub fn trust(&self) -> WalTrust {
+        match self.trust {
+            Some(WalTrust::Verified) if self.unchecked => WalTrust::Unverified,
+            Some(trust) => trust,
+            None => WalTrust::Unverified,
+        }
+    }
+
+    /// Takes the result of a check of the files; `None` means that nothing has changed.
+    pub(crate) fn on_checked(&mut self, now: Time, found: Option<WalTrust>) {
+        let expected = core::mem::take(&mut self.rebuilt);
+        self.unchecked = false;
+        if found.is_some() && !expected {
+            // Every report that a new agent holds is from after the reboot.
+            let rebooted = self.trust.is_none() && found == Some(WalTrust::Unverified);
+            let from = if rebooted { Time::default() } else { now + REPORT_DELAY };
+            (self.trust, self.reports_from, self.target) = (found, from, None);
+        }
+    }
+
+    pub(crate) fn on_server_stopped(&mut self) {
+        self.unchecked = true;
+    }
+
+    /// A new copy counts only once its member is a voter again, which has its own proof (C-10).
+    pub(crate) fn on_rebuilt(&mut self) {
+        (self.trust, self.rebuilt) = (Some(WalTrust::Verified), true);
+    }
+}
+
+/// Our WAL's state one step later: verified once it holds everything that the primary had flushed.
+pub(crate) fn observe(view: &View<'_>) -> OwnWal {
+    let mut wal = view.me.wal;
+    let in_doubt = wal.trust.is_some_and(|trust| trust != WalTrust::Verified);
+    let Some(server) = view.server().filter(|_| in_doubt && view.phase() == Phase::Open) else { return wal };
+    let term = view.term();
+    let heard_at = view.other_leader().and_then(|l| view.peers.get(&l.node)).map(|heard| heard.at);
+    let recent = heard_at.is_some_and(|at| at >= wal.reports_from);
+    let primary = view.leader_leading().filter(|l| recent && l.writable && l.term == term);
+    // The first position is kept: under load a standby never reaches the newest one.
+    wal.target = wal.target.filter(|(t, _)| *t == term).or(primary.map(|l| (term, l.end)));
+    let on_timeline = view.state.election().is_some_and(|e| e.tli == server.lineage.timeline);
+    let reached =
+        server.state == ServerState::Standby && wal.target.is_some_and(|(_, end)| server.end >= end);
+    let leads = server.state == ServerState::Primary && view.i_lead();
+    if on_timeline && (reached || leads) {
+        wal.trust = Some(WalTrust::Verified);
+    }
+    wal
+}
+
+/// `needed`, by the reports that this agent has.
+pub(crate) fn needed_now(view: &View<'_>, evidence: &[Evidence]) -> Result<Position, Waiting> {
+    needed(view.state, view.term(), evidence, |node| match view.peers.get(node) {
+        Some(heard) if *node != view.me.node => heard.report.wal,
+        _ => view.me.wal.trust(),
+    })
+}
+
+/// The position that a candidate of `term` must reach so that no acknowledged commit is lost,
+/// given that WAL which is not verified may be an older copy.
+///
+/// # Errors
+/// What the election must wait for.
+pub(crate) fn needed(
+    state: &ClusterState,
+    term: Term,
+    evidence: &[Evidence],
+    trust: impl Fn(&NodeId) -> WalTrust,
+) -> Result<Position, Waiting> {
+    let plain = recruited(state, term, evidence).map_err(Waiting::Positions)?;
+    let with = |wanted: WalTrust| -> Vec<&MemberId> {
+        let positioned = evidence.iter().filter(|e| e.position.is_some()).map(|e| &e.member);
+        positioned.filter(|m| trust(&m.node) == wanted).collect()
+    };
+    let (unverified, restored) = (with(WalTrust::Unverified), with(WalTrust::Restored));
+    if (unverified.is_empty() && restored.is_empty()) || on(Mutant::RestoredTrusted) {
+        return Ok(plain);
+    }
+    let without = |ignored: &[&MemberId]| {
+        let mut rest = evidence.to_vec();
+        let ignores = |e: &&mut Evidence| ignored.contains(&&e.member) || restored.contains(&&e.member);
+        rest.iter_mut().filter(ignores).for_each(|e| e.position = None);
+        recruited(state, term, &rest).ok().map(|position| position.max(plain))
+    };
+    // After a power loss nobody is verified. The result must then hold whichever one was restored.
+    let without_any_one = || {
+        let each: Option<Vec<Position>> = unverified.iter().map(|m| without(&[m])).collect();
+        each?.into_iter().max()
+    };
+    if let Some(position) = without(&unverified).or_else(without_any_one) {
+        return Ok(position);
+    }
+    let awaited = awaited(state, term, evidence, without(&[]).is_none());
+    if awaited.is_empty() {
+        // Every copy there is has been seen, and the longest is the best.
+        let valid = evidence.iter().filter(|e| is_valid(state, term, e));
+        return Ok(valid.filter_map(|e| e.position).fold(plain, Position::max));
+    }
+    let nodes = |members: Vec<&MemberId>| members.into_iter().map(|m| m.node.clone()).collect();
+    Err(Waiting::UnverifiedWal { restored: nodes(restored), unverified: nodes(unverified), awaited })
+}
+
+/// Why no term begins although we ask for one: a restored member keeps the embedded store from
+/// electing a Raft leader while the primary's host is away.
+pub(crate) fn explain(view: &View<'_>, verdict: &Verdict) -> Option<Waiting> {
+    let Some(Change::BeginTerm { trigger: Trigger::Missed { .. }, .. }) = &verdict.command else {
+        return None;
+    };
+    let others = view.peers.iter().map(|(node, heard)| (node, heard.report.wal));
+    let all = others.chain([(&view.me.node, view.me.wal.trust())]);
+    let restored: BTreeSet<NodeId> =
+        all.filter(|(_, trust)| *trust == WalTrust::Restored).map(|(node, _)| node.clone()).collect();
+    let awaited = BTreeSet::from([view.other_leader()?.node.clone()]);
+    (!restored.is_empty()).then(|| Waiting::UnverifiedWal { restored, unverified: BTreeSet::new(), awaited })
+}
+
+/// The members that may hold commits which the others lack. One that has lost its copy is not
+/// worth waiting for, unless the election `rests_on_restored` WAL: then commits are probably
+/// lost, and only an operator may accept that.
+fn awaited(
+    state: &ClusterState,
+    term: Term,
+    evidence: &[Evidence],
+    rests_on_restored: bool,
+) -> BTreeSet<NodeId> {
+    let durable = state.rules.iter().filter(|r| r.mode != Durability::Async);
+    let holders = durable.flat_map(|r| r.rule.standbys().iter().chain([&r.leader]));
+    let is_awaited = |member: &&MemberId| {
+        let answer = evidence.iter().find(|e| e.member == **member && e.promise == term);
+        let has_copy = state
+            .member(member)
+            .is_some_and(|m| matches!(m.state, MemberState::Voter | MemberState::WrittenOff));
+        match answer {
+            _ if state.ctl.written_off.contains(*member) => false,
+            Some(e) => rests_on_restored && !is_valid(state, term, e),
+            None => rests_on_restored || has_copy,
+        }
+    };
+    holders.filter(is_awaited).map(|m| m.node.clone()).collect()
+}

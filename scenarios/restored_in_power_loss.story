@@ -1,0 +1,18 @@
+# C-29: after a power loss nobody is verified. Enough members to outvote one restored disk go on by themselves.
+cluster n1 n2 n3 n4 n5 durability quorum acks 2
+lead n1
+snapshot n2
+cut n1 n4
+cut n1 n5
+wait 100ms
+write w1                        # on n1, n2 and n3
+kill all
+restore n2
+heal
+start n2
+start n4
+start n5
+expect no leader for 20s
+start n3
+expect leader n3 within 20s
+expect durable w1
