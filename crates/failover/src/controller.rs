@@ -13,29 +13,20 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Change;
-use cluster::recruited::recruited;
-use cluster::report::{Leading, Progress, Recruited, Report, ServerReport};
+use cluster::report::{Leading, Progress, Recruited, Report, ServerReport, WalTrust};
 use cluster::standby::Look;
-use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, NodeId, Term, Time, Vows};
 
 use crate::decide::{Verdict, decide};
-use crate::election;
 use crate::facts::Facts;
 use crate::fencing;
 use crate::lease::{Desk, Lease, Ticket};
-use crate::level;
-use crate::rejoin;
-use crate::restart;
 use crate::retry::{self, Setback, preempts};
-use crate::rules;
-use crate::severed;
 use crate::speech;
-use crate::suspicion::{self, Watch};
-use crate::switchover;
-use crate::upstream;
+use crate::suspicion::Watch;
 use crate::view::{Heard, View};
 use crate::waiting::Waiting;
+use crate::wal_trust;
 
 /// A command that failed is not sent again before this has passed.
 pub const RESUBMIT: Duration = Duration::from_millis(100);
@@ -57,6 +48,8 @@ pub enum Event {
     Looked(Term, Box<Look>),
     /// What is on disk now.
     Vows(Box<Vows>),
+    /// The WAL directory was checked for a restore; `None` if it is unchanged since the last check.
+    WalChecked(Option<WalTrust>),
     /// The leader's PostgreSQL sent WAL or answered on its port, so long ago.
     LeaderAlive(Duration),
     /// Our postmaster answers nobody (true), or does again.
@@ -214,6 +207,7 @@ impl Controller {
             }
             Event::Looked(..) => {}
             Event::Vows(vows) => self.facts.vows = *vows,
+            Event::WalChecked(found) => self.facts.wal.on_checked(now, found),
             Event::LeaderAlive(ago) => self.facts.leader_lives(now, ago),
             Event::Hung(true) => {
                 self.facts.hung_since.get_or_insert(now);
@@ -242,45 +236,11 @@ impl Controller {
         self.facts.ended(now, action, outcome);
     }
 
-    /// What follows from the passing of time alone.
-    fn observe(&mut self, now: Time, wall_ms: u64) {
-        let view = self.view(now, wall_ms);
-        let missing = suspicion::missing(&view).is_some();
-        let grants = fencing::has_grants(&view);
-        let nowhere = rules::leads_nowhere(&view) || rules::opens_nowhere(&view);
-        let resigned = view.leader_resigned();
-        let term = self.state.ctl.term;
-        let up = view.leader_is_up();
-        let electable = self.state.ctl.phase == Phase::Revoking
-            && recruited(&self.state, term, &election::evidence(&view, term)).is_ok();
-        let (preparation, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
-        let severed = severed::is_severed(&view);
-        let (ready, turn) = (level::common(&view), restart::turn(&view));
-        let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
-        let w = &mut self.watch;
-        w.upstream = upstream;
-        w.severed = if severed { term } else { w.severed };
-        w.switchover = preparation;
-        w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
-        w.turn = turn;
-        w.failing_since = failing.then(|| w.failing_since.unwrap_or(now));
-        w.nowhere_since = nowhere.then(|| w.nowhere_since.unwrap_or(now));
-        w.leader_up_since = up.then(|| w.leader_up_since.unwrap_or(now));
-        w.missing_since = missing.then(|| w.missing_since.unwrap_or(now));
-        w.resigned_since = resigned.then(|| w.resigned_since.unwrap_or(now));
-        w.recruited_since = electable.then(|| w.recruited_since.unwrap_or(now));
-        if grants {
-            w.grants_at = now;
-        }
-        self.facts.stranded_by = stranded_by.or(self.facts.stranded_by.take());
-        let work = self.facts.work().cloned();
-        self.facts.estimate.observe(now, work.as_ref());
-    }
-
     /// What of a verdict is not under way already.
     fn begin(&mut self, now: Time, verdict: Verdict) -> Effects {
         self.wants_out = verdict.wants_out;
-        (self.waiting, self.rule) = (verdict.waiting, verdict.rule);
+        let unexplained = wal_trust::explain(&self.view(now, 0), &verdict);
+        (self.waiting, self.rule) = (verdict.waiting.or(unexplained), verdict.rule);
         let mut effects = Effects { promise: verdict.promise, ..Effects::default() };
         if let Some(action) = verdict.action {
             let interrupts = |r: &Action| {

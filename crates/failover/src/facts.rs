@@ -14,6 +14,7 @@ use crate::controller::Outcome;
 use crate::progress::Estimate;
 use crate::retry::{Failure, Setback, kind_of};
 use crate::standby::Tracking;
+use crate::wal_trust::OwnWal;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
 #[derive(Clone, Debug)]
@@ -34,6 +35,8 @@ pub struct Facts {
     pub server: Option<ServerReport>,
     /// Answer to the term that recruits.
     pub recruited: Option<Recruited>,
+    /// Whether our WAL may be an older copy.
+    pub wal: OwnWal,
     /// The newest round of read grants that we granted.
     pub granted: Option<Grant>,
     /// The newest rule whose barrier we proved, as leader.
@@ -106,6 +109,7 @@ impl Facts {
             vows,
             server: None,
             recruited: None,
+            wal: OwnWal::default(),
             granted: None,
             proof: None,
             leading: None,
@@ -158,6 +162,9 @@ impl Facts {
         self.note_recovery(&server);
         self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
         self.tracking.probed(now, server.replay);
+        if self.server.as_ref().is_some_and(|old| ![0, server.postmaster_pid].contains(&old.postmaster_pid)) {
+            self.wal.on_server_stopped();
+        }
         self.server = Some(server);
         self.leading = leading;
     }
@@ -248,6 +255,7 @@ impl Facts {
             (Action::Rewind { term, .. } | Action::Clone { term, .. }, _) => {
                 self.rebuilt = term;
                 (self.failed_recoveries, self.stranded_by) = (0, None);
+                self.wal.on_rebuilt();
                 self.failures.remove("rewind");
                 self.failures.remove("follow");
             }

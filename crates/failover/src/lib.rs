@@ -43,9 +43,11 @@ pub mod standby;
 mod stuck;
 pub mod suspicion;
 pub mod switchover;
+mod timers;
 pub mod upstream;
 pub mod view;
 pub mod waiting;
+mod wal_trust;
 
 pub use controller::{Controller, Effects, Event, Outcome};
 pub use decide::{Verdict, decide};

@@ -22,6 +22,7 @@ mod port;
 mod power;
 mod process;
 mod replay;
+mod restore;
 mod rogue;
 pub(crate) mod slow;
 mod store;
@@ -92,7 +93,7 @@ impl Scene {
 }
 
 /// Every kind.
-pub const FAULTS: [Fault; 23] = [
+pub const FAULTS: [Fault; 24] = [
     host::FAULT,
     power::FAULT,
     process::FAULT,
@@ -111,6 +112,7 @@ pub const FAULTS: [Fault; 23] = [
     tear::FAULT,
     foreign::FAULT,
     wipe::FAULT,
+    restore::FAULT,
     user_promote::FAULT,
     store::FAULT,
     operator::FAULT,
