@@ -89,6 +89,11 @@ pub enum HostError {
         /// Why not.
         why: String,
     },
+    /// Adoption would empty unlogged tables.
+    #[error(
+        "TAN0785: adoption would discard the rows of {0}. Nothing was changed. Run ALTER TABLE ... SET LOGGED on the tables to keep, or accept the loss with --discard-unlogged"
+    )]
+    Unlogged(String),
     /// It was on its way.
     #[error(
         "TAN0052: {why}. This host is a member, but its database is still in '{}': stop the server there, move that folder to '{}', and start Tanist", .pgdata.display(), .to.display()

@@ -22,6 +22,7 @@ pub mod roles;
 pub mod salvage;
 pub mod secrets;
 pub mod sql;
+pub mod unlogged;
 pub mod version;
 pub mod wal;
 pub mod witness;

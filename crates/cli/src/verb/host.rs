@@ -52,6 +52,9 @@ pub struct AdoptArgs {
     /// The running server's data directory; without it the only one of the distribution's.
     #[arg(long, value_name = "DIR")]
     pgdata: Option<PathBuf>,
+    /// Adopt even if unlogged tables have rows; they are emptied.
+    #[arg(long)]
+    discard_unlogged: bool,
     /// Only say what would happen.
     #[arg(long)]
     dry_run: bool,
@@ -301,6 +304,8 @@ pub async fn adopt(args: &AdoptArgs, yes: bool, json: bool) -> Result<ExitCode> 
     running.check(&place)?;
     let (first, left) = running.first_settings()?;
     let mut plan = plan(&running, &place);
+    let unlogged = running.unlogged_tables(args.discard_unlogged)?;
+    plan.extend(unlogged.map(|tables| format!("Adoption discards the rows of {tables}.")));
     let (settings, rules) = (first.parameters.len(), first.hba.len());
     plan.push(format!("{settings} of its settings and {rules} rules of pg_hba.conf become the cluster's."));
     plan.extend(left.iter().map(|what| format!("Left out: {what}")));
@@ -321,7 +326,9 @@ pub async fn adopt(args: &AdoptArgs, yes: bool, json: bool) -> Result<ExitCode> 
         confirm("It is restarted now")?;
     }
     // While somebody read that, another may have taken over.
-    let path = adopt::adopt(&Running::look(&pgdata)?, &place, &args.cluster, &args.name, &first)?;
+    let running = Running::look(&pgdata)?;
+    running.unlogged_tables(args.discard_unlogged)?;
+    let path = adopt::adopt(&running, &place, &args.cluster, &args.name, &first)?;
     drive(&path)?;
     let start = start(&path);
     let started = start.starts_with("systemctl") && run(&start) && takes_writes().await;

@@ -15,7 +15,7 @@ const IDLE_MS_MIN: u64 = 300_000;
 /// Work that would be a pity to do again.
 const BUSY_MS_MIN: u64 = 3_600_000;
 
-/// Tables that are empty after a failover.
+/// Tables that are empty after a failover or a restart.
 pub fn unlogged(facts: &Facts) -> Vec<Finding> {
     let Some(leader) = facts.leader() else { return Vec::new() };
     let finding = |d: &Database| {
@@ -25,7 +25,7 @@ pub fn unlogged(facts: &Facts) -> Vec<Finding> {
             "TAN0761",
             Level::Harm,
             format!("unlogged in database {}: {}", d.name, names(&d.unlogged)),
-            "Standbys have no rows of them: they are empty once another member leads.",
+            "They are emptied by every failover, switchover and restart of the primary, even a clean one.",
             "have them logged, which writes each anew under a lock, if what is in them can't be made again",
         )
         .run(leader.name, leader.sql(&d.name, &statements))

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use cluster::Settings;
 use postgres::RunAs;
+use postgres::config::quote::conninfo;
 use postgres::config::{hba, parameters};
+use postgres::unlogged::{self, Unlogged};
 use serde::Deserialize;
 
 use super::{no, run};
@@ -132,9 +134,35 @@ impl Running {
         Ok(Running { pgdata: place.pgdata, bin: place.bin, port, socket: place.socket, ..said })
     }
 
+    /// Describes the unlogged tables whose rows adoption would discard; `None` if there are none.
+    ///
+    /// # Errors
+    /// `Unlogged` if there are some and `discard` is not set; `NotToTake`.
+    pub fn unlogged_tables(&self, discard: bool) -> Result<Option<String>, HostError> {
+        if self.standby {
+            return Ok(None);
+        }
+        let unlisted = |why: String| no(&self.pgdata, format!("its databases can't be listed ({why})"));
+        let names = self.ask(unlogged::DATABASES).map_err(unlisted)?;
+        let names: Vec<String> = serde_json::from_str(&names).map_err(|e| unlisted(e.to_string()))?;
+        let mut found = Unlogged::default();
+        for database in names {
+            found.add(&database, self.ask_in(&database, unlogged::TABLES).ok().as_deref());
+        }
+        match found.describe() {
+            Some(tables) if !discard => Err(HostError::Unlogged(tables)),
+            tables => Ok(tables),
+        }
+    }
+
     pub(super) fn ask(&self, question: &str) -> Result<String, String> {
-        let port = self.port.to_string();
-        let place = ["-XqAt", "-U", "postgres", "-d", "postgres", "-p", &port, "-h", &self.socket];
+        self.ask_in("postgres", question)
+    }
+
+    fn ask_in(&self, database: &str, question: &str) -> Result<String, String> {
+        // As a connection string, because psql takes any name with '=' for one.
+        let (port, database) = (self.port.to_string(), conninfo(&[("dbname", database.to_string())]));
+        let place = ["-XqAtw", "-U", "postgres", "-d", &database, "-p", &port, "-h", &self.socket];
         run(&self.bin.join("psql"), &[place.as_slice(), &["-c", question]].concat())
     }
 
