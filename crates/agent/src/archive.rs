@@ -2,14 +2,27 @@
 //!
 //! Never lets a deed fail over the archive: a cluster must not depend on one.
 
+mod questions;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::replica::{self, Replica};
-use cluster::{Term, Timeline};
+use cluster::report::ServerState;
+use cluster::{Lsn, NodeId, Term, Timeline};
 use failover::Event;
-use postgres::perform::{CopyOrder, Means, Method};
+use failover::forecast::ALIVE_MS;
+use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
+use crate::calls::ask;
 use crate::executor::Tools;
+use crate::shared::{Picture, Shared};
+pub use questions::Question;
+
+/// Longest that a new primary waits for another member's archived position.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// A host's `[replica]`, as its hands take it.
 pub(crate) fn means(config: &Replica) -> Means {
@@ -21,10 +34,49 @@ pub(crate) fn means(config: &Replica) -> Means {
     };
     Means {
         methods: config.methods.iter().map(method).collect(),
-        limit: Duration::from_secs(config.limit_s),
+        limit: config.limit_s.map(Duration::from_secs),
         tablespaces: config.tablespaces.clone(),
         pgbackrest: config.pgbackrest.clone(),
         restore_command: config.restore_command.clone(),
+    }
+}
+
+/// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
+/// use to the cluster may go, and only while the primary and another standby have theirs.
+pub(crate) fn may_discard(picture: &Picture, node: &NodeId) -> bool {
+    let state = &picture.state;
+    let heard = |node: &NodeId| picture.reports.get(node).filter(|(_, age)| *age < ALIVE_MS);
+    let streams = |node: &NodeId| {
+        heard(node).is_some_and(|(r, _)| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
+    };
+    let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
+    let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
+    state.standby().is_none() && !is_needed && !streams(node) && has_other
+}
+
+/// Keeps this member's archived position current for as long as the agent runs.
+pub(crate) async fn keep_position(hands: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
+    loop {
+        shared.chores.rest(Duration::ZERO).await;
+        hands.refresh_archive_gaps();
+        if let Err(why) = update_position(&hands, &shared.picture(), &me).await {
+            tracing::debug!(%why, "the archived position was not updated");
+        }
+    }
+}
+
+async fn update_position(hands: &Hands, picture: &Picture, me: &NodeId) -> postgres::Result<()> {
+    let leader = picture.state.ctl.leader.as_ref().map(|leader| &leader.node);
+    let Some((report, _)) = leader.and_then(|node| picture.reports.get(node)) else { return Ok(()) };
+    let Some((server, leading)) = report.server.as_ref().zip(report.leading.as_ref()) else { return Ok(()) };
+    let timeline = server.lineage.timeline;
+    // A primary takes over the archiving before its first checkpoint; until then it reports no position.
+    if server.state != ServerState::Primary || !(leading.checkpointed || leading.archived.is_some()) {
+        Ok(())
+    } else if leader == Some(me) {
+        hands.track_archiving(timeline, server.end).await
+    } else {
+        hands.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
     }
 }
 
@@ -35,7 +87,8 @@ impl Tools {
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.source.me()).is_some_and(|me| state.is_needed(&me));
-        CopyOrder { address, timeline, sysid, rate_mb, is_needed, replica: &self.replica }
+        let may_discard = may_discard(&self.shared.picture(), &self.source.me());
+        CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
     }
 
     /// Where the archive does not help, the standby is stranded and copied anew, as without one.
@@ -51,18 +104,47 @@ impl Tools {
         }
     }
 
-    /// Beside the deeds of a new leader, which must not wait for an archive.
-    pub(crate) fn close_archive_gaps(&self) {
+    /// Queues what former primaries left unarchived. It must precede the first checkpoint, which could
+    /// remove those segments; whatever reads the archive runs in the background.
+    pub(crate) async fn close_archive_gaps(&self) -> postgres::Result<()> {
         let state = self.source.state();
-        let Some(timeline) = state.election().map(|e| e.tli) else { return };
+        let Some(timeline) = state.election().map(|e| e.tli) else { return Ok(()) };
+        let mut unarchived = None;
+        if self.hands.archives_as_primary().await? {
+            match self.inherit_archiving(timeline).await {
+                Ok(known) => unarchived = known,
+                Err(why) => self.hands.note_unknown_gap(timeline, &why),
+            }
+        } else {
+            self.hands.follow_archiving(None).await?;
+        }
         let (hands, replica, mut agreed) = (self.hands.clone(), self.replica.clone(), self.store.watch());
         self.runtime.spawn(async move {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}
-                closed = hands.close_archive_gaps(timeline, &replica) => if let Err(why) = closed {
+                closed = hands.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
                     tracing::warn!(%why, "whether the WAL archive has all from before the promotion is not known");
                 },
             }
         });
+        Ok(())
+    }
+
+    /// Asks every reachable member, because the former primary knows more than its last report said.
+    async fn inherit_archiving(&self, timeline: Timeline) -> postgres::Result<Option<Lsn>> {
+        let (picture, me, mut asked) = (self.shared.aged(), self.source.me(), JoinSet::new());
+        for (node, (report, age)) in &picture.reports {
+            let Some(member) = picture.state.members.get(node) else { continue };
+            if *node != me && report.server.is_some() && *age < ALIVE_MS {
+                let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
+                asked.spawn(async move {
+                    let call = Question::Archived.call();
+                    timeout(ASK_LIMIT, ask::<Option<Archived>>(&peers, &address, &call)).await.ok()?.ok()?
+                });
+            }
+        }
+        let mut reported: Vec<Archived> = asked.join_all().await.into_iter().flatten().collect();
+        reported.extend(self.hands.archived().await);
+        self.hands.inherit_archiving(timeline, &reported).await
     }
 }

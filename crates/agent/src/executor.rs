@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::address::Addresses;
+use crate::archive::keep_position;
 use crate::clock;
 use crate::disk_watch::DiskWatch;
 use crate::hooks::Hooks;
@@ -85,9 +86,10 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Nothing under way.
+    /// Nothing under way. Starts the task that tracks the WAL archive.
     #[must_use]
     pub fn new(tools: Tools) -> Executor {
+        tools.runtime.spawn(keep_position(tools.hands.clone(), tools.shared.clone(), tools.source.me()));
         Executor { tools, running: None }
     }
 
@@ -184,8 +186,8 @@ impl Tools {
                 // Whoever clones from us waits for the checkpoint, and needs role and slot.
                 self.hands.ensure_roles().await?;
                 self.hands.keep_slots(&self.source.slots()).await?;
+                self.close_archive_gaps().await?;
                 self.hands.checkpoint().await?;
-                self.close_archive_gaps();
             }
             Action::Stop => self.hands.stop().await?,
         }
@@ -291,6 +293,7 @@ impl Tools {
             }
             () = self.routing.drain(term) => {}
         }
+        let _paused = self.hands.pause_archiver();
         let end = self.hands.shut_down_for_handover(HAND_OVER_LIMIT).await?;
         self.addresses.wait_until_gone().await;
         self.vow(|v| {

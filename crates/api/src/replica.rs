@@ -42,8 +42,10 @@ pub struct Replica {
     /// As PostgreSQL's, with `%f` and `%p`; run by the agent.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub restore_command: String,
-    /// pgBackRest's restore, or the command, is killed after so many seconds.
-    pub limit_s: u64,
+    /// pgBackRest's restore, or the command, is killed after so many seconds even if it is advancing.
+    /// Without it, only a stalled one is killed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_s: Option<u64>,
     /// By name, the folders of tablespaces that lie elsewhere here than on the leader's host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tablespaces: BTreeMap<String, String>,
@@ -57,7 +59,7 @@ impl Default for Replica {
             command: Vec::new(),
             incremental_base: String::new(),
             restore_command: String::new(),
-            limit_s: 86_400,
+            limit_s: None,
             tablespaces: BTreeMap::new(),
         }
     }
@@ -107,7 +109,7 @@ impl Replica {
         if !restore.is_empty() && !["%f", "%p"].iter().all(|mark| restore.contains(mark)) {
             return Err("restore_command must have %f for the file's name and %p for where it goes".into());
         }
-        if !(1..=LIMIT_S_MAX).contains(&self.limit_s) {
+        if self.limit_s.is_some_and(|limit| !(1..=LIMIT_S_MAX).contains(&limit)) {
             return Err(format!("limit_s must be from 1 to {LIMIT_S_MAX}"));
         }
         Ok(())
@@ -130,6 +132,6 @@ mod tests {
         check(|r| r.methods.push(Method::Incremental), "needs the key incremental_base");
         check(|r| r.command.push("wal-g".into()), "absolute path");
         check(|r| r.restore_command.push_str("cp /a/%f ."), "%p");
-        check(|r| r.limit_s = 0, "limit_s");
+        check(|r| r.limit_s = Some(0), "limit_s");
     }
 }

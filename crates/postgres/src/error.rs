@@ -93,6 +93,24 @@ pub enum Error {
         /// What is in the way.
         path: PathBuf,
     },
+    /// A file system is too small for its part of a new copy.
+    #[error("TAN0461: a new copy needs {needed_mb} MB in {}, which has {free_mb} MB free. Free up space or enlarge the volume", path.display())]
+    NoRoom {
+        /// A directory on that file system.
+        path: PathBuf,
+        /// The size of the parts that go there.
+        needed_mb: u64,
+        /// The space available to the server's user.
+        free_mb: u64,
+    },
+    /// The data directory, `pg_wal` or a tablespace cannot receive a new copy.
+    #[error("TAN0462: a new copy cannot be stored in {}: {why}. Mount the volume or correct the path, and give it to the server's user", path.display())]
+    BadVolume {
+        /// Which directory.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
     /// The directory for unix sockets is too deep for the kernel's 107 bytes.
     #[error("TAN0408: the socket directory {} is too long: PostgreSQL's socket path may have {max} bytes", path.display())]
     SocketPathTooLong {
@@ -269,6 +287,8 @@ impl Error {
             Error::BadCopy(_) => "TAN0490",
             Error::Archive { .. } => "TAN0491",
             Error::TablespaceTaken { .. } => "TAN0492",
+            Error::NoRoom { .. } => "TAN0461",
+            Error::BadVolume { .. } => "TAN0462",
             Error::SocketPathTooLong { .. } => "TAN0408",
             Error::BadParameter { .. } => "TAN0409",
             Error::BadRule { .. } => "TAN0627",
@@ -317,6 +337,8 @@ impl Error {
             | Error::BadCopy(_)
             | Error::Archive { .. }
             | Error::TablespaceTaken { .. }
+            | Error::NoRoom { .. }
+            | Error::BadVolume { .. }
             | Error::SocketPathTooLong { .. }
             | Error::BadParameter { .. }
             | Error::BadRule { .. }
@@ -338,6 +360,12 @@ impl Error {
             | Error::BarrierStuck { .. }
             | Error::BarrierShort { .. } => false,
         }
+    }
+
+    /// Whether this host's storage cannot take a new copy. That is found before the old copy is touched.
+    #[must_use]
+    pub fn is_of_the_storage(&self) -> bool {
+        matches!(self, Error::NoRoom { .. } | Error::BadVolume { .. } | Error::TablespaceTaken { .. })
     }
 
     /// Wraps an I/O error with what was tried on which path.
@@ -420,66 +448,4 @@ const SURROUNDINGS: [&str; 13] = [
 const NOT_CONNECTED: [&str; 2] = ["connection to server at", "could not connect to server"];
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_copy_is_no_cure_for_a_full_disk_or_a_leader_out_of_reach() {
-        let start = |said: &str| Error::StartFailed(said.to_string());
-        let rewind = |why: &str| Error::ProgramFailed { program: "pg_rewind", why: why.to_string() };
-        assert!(start("PANIC:  could not locate a valid checkpoint record").is_of_the_data());
-        assert!(!start("FATAL:  could not write lock file: No space left on device").is_of_the_data());
-        assert!(rewind("could not find previous WAL record at 0/3000028").is_of_the_data());
-        assert!(rewind("could not fetch file: No space left on device").is_of_the_data(), "it had begun");
-        assert!(!rewind("could not connect to server: Connection refused").is_of_the_data());
-        assert!(!rewind("connection to server at \"10.0.0.1\", port 1 failed").is_of_the_data());
-        assert!(!Error::PortTaken { port: 1, said: String::new() }.is_of_the_data());
-    }
-
-    #[test]
-    fn a_copy_is_no_cure_for_a_host_that_will_not_read_or_write() {
-        let io = std::io::Error::from_raw_os_error;
-        let path = || PathBuf::from("/n1/pgdata/pg_wal/000000010000000000000001");
-        // EIO, EACCES, ENFILE, EMFILE, ENOSPC, EROFS, EDQUOT; then ENOENT, ENOTDIR.
-        for (number, of_the_data) in [
-            (5, false),
-            (13, false),
-            (23, false),
-            (24, false),
-            (28, false),
-            (30, false),
-            (122, false),
-            (2, true),
-            (20, true),
-        ] {
-            let all: [Error; 6] = [
-                WalError::Read { path: path(), source: io(number) }.into(),
-                WalError::Sync { path: path(), source: io(number) }.into(),
-                WalError::Write { deed: "blank", path: path(), source: io(number) }.into(),
-                WalError::Control(ControlError::Read { path: path(), source: io(number) }).into(),
-                ControlError::Read { path: path(), source: io(number) }.into(),
-                HistoryError::File { deed: "list", path: path(), source: io(number) }.into(),
-            ];
-            for error in all {
-                assert_eq!(error.is_of_the_data(), of_the_data, "{error}");
-            }
-        }
-        let not_durable = HistoryError::NotDurable(Error::file("fsync", path())(io(28)));
-        assert!(!Error::from(WalError::from(not_durable)).is_of_the_data());
-        assert!(Error::from(WalError::NoRecord(Lsn(8))).is_of_the_data());
-        assert!(Error::from(ControlError::Damaged("its checksum is wrong")).is_of_the_data());
-    }
-
-    /// As it comes up from a real directory, and not only by its name.
-    #[test]
-    fn a_control_file_that_can_not_be_read_is_no_bad_data() {
-        let dir = tempfile::tempdir().unwrap();
-        let read = || Error::from(crate::wal::scan_end(dir.path(), crate::wal::ScanStart::Redo).unwrap_err());
-        assert!(read().is_of_the_data(), "there is none");
-        // A link to itself: ELOOP, which root gets too.
-        std::fs::create_dir(dir.path().join("global")).unwrap();
-        std::os::unix::fs::symlink("pg_control", dir.path().join("global/pg_control")).unwrap();
-        assert!(!read().is_of_the_data(), "{}", read());
-        assert_eq!(read().code(), "TAN0401");
-    }
-}
+mod tests;

@@ -1,7 +1,7 @@
 //! Where things lie in a node's directory.
 //!
 //! ```text
-//! <dir>/pgdata    the data directory, 0700, exists only once it is complete
+//! <dir>/pgdata    the data directory, 0700; may be a link or a mount point
 //! <dir>/secrets   passwords and the credential of the current term, 0700
 //! <dir>/run       unix sockets (elsewhere if the path would be too long)
 //! <dir>/log       what the server writes to stderr
@@ -11,9 +11,11 @@
 //!
 //! Never holds state: it only names paths.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster::Term;
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use crate::durable;
 use crate::error::{Error, Result};
@@ -32,6 +34,10 @@ pub const UPSTREAM_CONF: &str = "tanist.upstream.conf";
 pub const SHARED_SLOT: &str = "tanist.shared";
 /// The file whose appearance promotes, where a version has that. Servers look for it in their data directory.
 pub const TRIGGER_FILE: &str = "tanist.promote";
+/// The directory in which a volume's part of a new copy is staged.
+pub(crate) const STAGING: &str = "tanist.new";
+/// The directory that some file systems keep at their root.
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Paths of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,10 +98,16 @@ impl NodeDir {
         self.pgdata.clone()
     }
 
-    /// Where `initdb` works until it is done.
+    /// Where `initdb` or a clone stages a new data directory: always on the file system of `pgdata`.
     #[must_use]
     pub fn pgdata_new(&self) -> PathBuf {
-        self.dir.join("pgdata.new")
+        if is_volume(&self.pgdata) { self.pgdata.join(STAGING) } else { self.dir.join("pgdata.new") }
+    }
+
+    /// Whether the data directory is missing or holds nothing but prepared volumes, such as a `pg_wal` link.
+    #[must_use]
+    pub fn is_vacant(&self) -> bool {
+        is_vacant(&self.pgdata)
     }
 
     /// This node, with the data directory that is still being made as its own.
@@ -152,6 +164,32 @@ impl NodeDir {
         all.map(|slot| slot.path())
             .filter(|slot| slot.extension().is_none() && slot.join(SHARED_SLOT).exists())
     }
+}
+
+/// As `NodeDir::is_vacant`, for the data directory `pgdata`.
+#[must_use]
+pub fn is_vacant(pgdata: &Path) -> bool {
+    let prepared = |entry: std::fs::DirEntry| {
+        let (name, path) = (entry.file_name(), entry.path());
+        name == LOST_AND_FOUND || name.as_encoded_bytes().starts_with(b"tanist.") || is_volume(&path)
+    };
+    match std::fs::read_dir(pgdata) {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(prepared)),
+        Err(e) => e.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Whether `path` is a symbolic link or a mount point, so that it must not be renamed or removed.
+pub(crate) fn is_volume(path: &Path) -> bool {
+    let (Ok(own), Some(Ok(parent))) = (path.symlink_metadata(), path.parent().map(Path::metadata)) else {
+        return false;
+    };
+    // A bind mount may be on its parent's device. Linux reports it from 5.8 on.
+    let is_mount_root = || {
+        statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
+            .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+    };
+    own.is_symlink() || (own.is_dir() && (own.dev() != parent.dev() || is_mount_root()))
 }
 
 fn passfile_name(term: Term) -> String {

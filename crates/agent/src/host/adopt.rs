@@ -111,6 +111,13 @@ impl Running {
                 "{name} runs here and would start or replace it: pause it and end it first"
             )));
         }
+        let destination = place.data_dir.join("pgdata");
+        if destination.symlink_metadata().is_ok() {
+            return Err(no(format!(
+                "its data can't be moved to '{}', which exists already",
+                destination.display()
+            )));
+        }
         can_move(&self.pgdata, &place.data_dir).map_err(|why| {
             let beside = self.pgdata.with_file_name("tanist");
             no(format!(

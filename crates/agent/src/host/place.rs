@@ -71,8 +71,10 @@ fn is_everywhere(host: &str) -> bool {
 impl Place {
     /// Refuses where anything of an earlier life is.
     pub(super) fn must_be_free(&self) -> Result<(), HostError> {
-        let left = [self.dir.join(CONFIG), self.data_dir.join("store"), self.data_dir.join("pgdata")];
-        let Some(found) = left.into_iter().find(|p| p.exists()) else { return Ok(()) };
+        let left = [self.dir.join(CONFIG), self.data_dir.join("store")];
+        // A volume may be mounted or linked there in advance.
+        let pgdata = Some(self.data_dir.join("pgdata")).filter(|path| !postgres::layout::is_vacant(path));
+        let Some(found) = left.into_iter().find(|p| p.exists()).or(pgdata) else { return Ok(()) };
         Err(HostError::Taken { found, dir: self.dir.clone(), data_dir: self.data_dir.clone() })
     }
 

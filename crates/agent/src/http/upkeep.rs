@@ -15,7 +15,7 @@ use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::forecast::{self, Order, Turns, Unwise};
 
-use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unwise};
+use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unlogged_rows, unwise};
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::judge;
@@ -50,14 +50,19 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
     }
-    let (falls, keeps_slot) =
-        tokio::join!(async { leader_first || a_limit_falls(&desk).await }, has_the_only_slot(&desk, &nodes));
+    let (falls, keeps_slot, unlogged) = tokio::join!(
+        async { leader_first || a_limit_falls(&desk).await },
+        has_the_only_slot(&desk, &nodes),
+        async { if dry_run { unlogged_rows(&desk).await } else { None } }
+    );
     let leader_first = falls || keeps_slot;
     let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
     let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
     let said = foretold(&picture.state, &turns);
     if dry_run {
-        return Ok(done(&picture.state, format!("it would restart {said}"), true));
+        let stops_primary = turns.order.iter().any(|node| picture.state.is_led_by(node));
+        let lost = would_be_lost(unlogged.filter(|_| stops_primary));
+        return Ok(done(&picture.state, format!("it would restart {said}{lost}"), true));
     }
     let state = submit(&desk, turns.change).await?;
     Ok(done(&state, format!("a restart is under way of {said}"), false))
@@ -88,6 +93,10 @@ async fn has_the_only_slot(desk: &Desk, nodes: &BTreeSet<NodeId>) -> bool {
     let others = picture.reports.iter().filter(|(node, _)| !nodes.contains(node));
     let lacks = others.filter_map(|(_, (report, _))| Some(report.server.as_ref()?.lacking_slot().is_some()));
     lacks.min() == Some(true)
+}
+
+fn would_be_lost(rows: Option<String>) -> String {
+    rows.map(|rows| format!("; it would discard {rows}")).unwrap_or_default()
 }
 
 fn foretold(state: &ClusterState, turns: &Turns) -> String {
@@ -168,7 +177,8 @@ pub(super) async fn maintenance(
         let first = if leads { "another would take over, and then " } else { "" };
         let word =
             if asked.on { "begin: no commit waits for it, and it does not come to lead" } else { "end" };
-        let said = format!("{first}maintenance of {node} would {word}");
+        let lost = would_be_lost(if leads { unlogged_rows(&desk).await } else { None });
+        let said = format!("{first}maintenance of {node} would {word}{lost}");
         return Ok(done(&desk.shared.picture().state, said, true));
     }
     ends(&desk, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;

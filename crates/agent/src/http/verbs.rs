@@ -4,6 +4,7 @@
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -12,20 +13,26 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cluster::command::{Addresses, Change, Command, MemberState};
+use cluster::command::{Addresses, Change, Command, Kind, MemberState};
 use cluster::rds::seen::Panel;
 use cluster::{ClusterState, NodeId, Term};
 use failover::forecast::{self, Asked, Scene, Unwise};
+use postgres::unlogged::Unlogged;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use store::SubmitError;
+use tokio::time::timeout;
 
 use api::host_config::check_address;
 use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
 
 use super::{Desk, origin, problem, session};
+use crate::archive::{Question, may_discard};
 use crate::clock;
 use crate::shared::Picture;
+
+/// Longest wait for another member's check; a client gives up on us after 5 s.
+const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 pub(super) type Answer = Result<Response, Response>;
 
@@ -136,7 +143,8 @@ pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, byt
     let asked: SwitchoverBody = body(&bytes)?;
     let whom = foresee_switchover(&desk, &asked).await?;
     if asked.dry_run {
-        let said = format!("It would go to {whom}: nothing acknowledged would be lost");
+        let except = unlogged_rows(&desk).await.map(|rows| format!(", except {rows}")).unwrap_or_default();
+        let said = format!("It would go to {whom}: nothing acknowledged would be lost{except}");
         return Ok(done(&desk.shared.picture().state, said, true));
     }
     let change = Change::Switchover { to: asked.to.clone(), at_ms: asked.at_ms };
@@ -207,8 +215,43 @@ pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(no
     has_seat(&desk)?;
     let foreseen =
         forecast::reinit(scene(&desk.shared.picture()), &desk.config.name, &node).map_err(unwise)?;
+    check_storage(&desk, &node).await?;
     let state = submit(&desk, Change::Reinit { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} {foreseen}"), false))
+}
+
+/// Refuses a re-clone that `node` could not store. A member that gives no answer is not refused: it
+/// repeats the check before it stops its server.
+async fn check_storage(desk: &Desk, node: &NodeId) -> Result<(), Response> {
+    let picture = desk.shared.aged();
+    let state = &picture.state;
+    let is_heard = picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS);
+    if !is_heard || state.members.get(node).is_none_or(|member| member.kind != Kind::Data) {
+        return Ok(());
+    }
+    let leader =
+        state.ctl.leader.as_ref().filter(|_| state.standby().is_none()).and_then(|l| state.member(l));
+    let primary = leader.map(|member| member.addresses.postgres.clone()).unwrap_or_default();
+    let call = Question::CheckCopy { primary, may_discard: may_discard(&picture, node) }.call();
+    let answer = timeout(CHECK_LIMIT, desk.callee.ask_member::<Option<String>>(state, node, &call)).await;
+    let Ok(Ok(Some(why))) = answer else { return Ok(()) };
+    let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
+    let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check its storage"));
+    let what = format!("{node} cannot be re-cloned: {what}");
+    Err(problem(StatusCode::CONFLICT, code, &what, &format!("{remedy}. Nothing was changed")))
+}
+
+/// The rows that the primary would lose by stopping, for a dry run; `None` if there are none.
+pub(super) async fn unlogged_rows(desk: &Desk) -> Option<String> {
+    let state = desk.shared.picture().state.clone();
+    let leader = state.ctl.leader.as_ref().filter(|_| state.standby().is_none())?;
+    let call = Question::UnloggedTables.call();
+    let asked = desk.callee.ask_member::<Unlogged>(&state, &leader.node, &call);
+    let tables = match timeout(CHECK_LIMIT, asked).await {
+        Ok(Ok(found)) => found.describe()?,
+        Ok(Err(_)) | Err(_) => format!("any unlogged tables, which {} did not list", leader.node),
+    };
+    Some(format!("the rows of {tables}"))
 }
 
 pub(super) async fn add_member(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {

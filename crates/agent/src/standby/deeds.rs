@@ -34,7 +34,11 @@ impl Tools {
                 let copy = self.hands.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
                 // Such a failure comes before the old directory is touched.
                 let harmless = |e: &Error| {
-                    matches!(e, Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. })
+                    e.is_of_the_storage()
+                        || matches!(
+                            e,
+                            Error::ProgramFailed { .. } | Error::BadCopy(_) | Error::Archive { .. }
+                        )
                 };
                 self.marked(Rebuild::Clone, copy, harmless).await
             }

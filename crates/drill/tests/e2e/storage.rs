@@ -1,1 +1,152 @@
-//! Re-cloning on the host's own storage layout.
+//! Re-cloning on hosts with separate volumes, and starts after a power loss.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use drill::fault;
+use drill::layout::PlannedNode;
+use postgres::RunAs;
+
+use crate::story::{Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
+
+/// Moves `path` to `volume` and leaves a link in its place.
+fn move_and_link(path: &Path, volume: &Path) {
+    fs::rename(path, volume).unwrap();
+    symlink(volume, path).unwrap();
+}
+
+fn server_directory(path: PathBuf) -> PathBuf {
+    postgres::durable::make_dir(&path, 0o700, RunAs::for_server().unwrap()).unwrap();
+    path
+}
+
+/// Runs `cause` and waits until `node` streams again with none of the files of its old copy.
+async fn is_recloned_by(story: &Story, node: &PlannedNode, cause: impl AsyncFnOnce()) {
+    let pgdata = story.stage.plan.node_dir(node).join("pgdata");
+    let old = [pgdata.join("base/old"), pgdata.join("pg_wal/old")];
+    old.iter().for_each(|file| fs::write(file, "").unwrap());
+    cause().await;
+    wait_until(|| !old.iter().any(|file| file.exists()), "the old copy to be replaced").await;
+    wait_until_streaming(story, node).await;
+}
+
+async fn wait_until_streaming(story: &Story, node: &PlannedNode) {
+    let streams = || sql_beside(story, node, "SELECT status FROM pg_stat_wal_receiver");
+    wait_until(|| streams().as_deref() == Ok("streaming"), "the new copy to stream").await;
+    story.whole().await;
+}
+
+#[test]
+fn a_reclone_keeps_linked_volumes_and_damaged_lock_files_block_no_start() {
+    told(async {
+        let story = Story::begin("volumes", 3).await;
+        let (primary, standby) = (story.leader().await, story.standby().await);
+        let (dir, name) = (story.stage.plan.node_dir(&standby), standby.name.as_str());
+        let (pgdata, data, wal) = (dir.join("pgdata"), dir.join("data-volume"), dir.join("wal-volume"));
+        let theirs = server_directory(story.stage.plan.node_dir(&primary).join("space"));
+        sql_beside(&story, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", theirs.display()))
+            .unwrap();
+        let has_space =
+            || sql_beside(&story, &standby, "SELECT count(*) FROM pg_tablespace").as_deref() == Ok("3");
+        wait_until(has_space, "the tablespace to be replayed").await;
+        // On one host the standby's copy would overwrite the primary's tablespace.
+        let refusal = try_tanist(&story, &["reinit", name]).unwrap_err();
+        assert!(refusal.contains("TAN0492") && refusal.contains("Nothing was changed"), "{refusal}");
+
+        fault::kill_node(&story.stage, &standby);
+        move_and_link(&pgdata.join("pg_wal"), &wal);
+        move_and_link(&pgdata, &data);
+        fs::write(pgdata.join("postmaster.pid"), b"\xff\xfe\0\0").unwrap();
+        fs::write(dir.join(format!("run/.s.PGSQL.{}.lock", standby.postgres)), "").unwrap();
+        let (ours, config) = (server_directory(dir.join("space")), dir.join("tanist.toml"));
+        let section = format!("\n[replica]\ntablespaces = {{ space = '{}' }}\n", ours.display());
+        fs::write(&config, fs::read_to_string(&config).unwrap() + &section).unwrap();
+        story.stage.start(&standby).unwrap();
+        wait_until(has_space, "a start despite the lock files").await;
+        story.whole().await;
+
+        let interrupted_reinit = async || {
+            tanist(&story, &["reinit", name]);
+            wait_until(|| wal.join("tanist.new").exists(), "a copy to begin").await;
+            fault::kill_node(&story.stage, &standby);
+            story.stage.start(&standby).unwrap();
+        };
+        is_recloned_by(&story, &standby, interrupted_reinit).await;
+        assert_eq!(fs::read_link(&pgdata).unwrap(), data);
+        assert_eq!(fs::read_link(pgdata.join("pg_wal")).unwrap(), wal);
+        let location = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'space'";
+        assert_eq!(sql_beside(&story, &standby, location).unwrap(), ours.display().to_string());
+        assert!([&data, &wal, &ours].iter().all(|volume| !volume.join("tanist.new").exists()));
+        story.end().await;
+    });
+}
+
+/// A file system of its own, unmounted when dropped.
+struct Mount(PathBuf);
+
+impl Mount {
+    fn new(at: PathBuf) -> Mount {
+        fs::create_dir_all(&at).unwrap();
+        let args = ["-t", "tmpfs", "-o", "size=256m,mode=755", "tmpfs"];
+        assert!(Command::new("mount").args(args).arg(&at).status().unwrap().success());
+        postgres::durable::make_dir(&at.join("lost+found"), 0o700, RunAs::current()).unwrap();
+        Mount(at)
+    }
+
+    /// Shrinks it so that `free_mb` remain.
+    fn leave_free(&self, free_mb: u64) {
+        let stat = nix::sys::statvfs::statvfs(&self.0).unwrap();
+        let size = (stat.blocks() - stat.blocks_free()) * stat.fragment_size() + (free_mb << 20);
+        let options = format!("remount,size={size}");
+        assert!(Command::new("mount").args(["-o", &options]).arg(&self.0).status().unwrap().success());
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[test]
+fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
+    if !may_be_root("a data directory that is a mount point") {
+        return;
+    }
+    told(async {
+        let story = Story::begin("mounted", 3).await;
+        let standby = story.standby().await;
+        let (dir, name) = (story.stage.plan.node_dir(&standby), standby.name.as_str());
+        story.stage.stop(&standby);
+        fs::remove_dir_all(dir.join("pgdata")).unwrap();
+        let mount = Mount::new(dir.join("pgdata"));
+        story.stage.start(&standby).unwrap();
+        wait_until_streaming(&story, &standby).await;
+        assert!(!mount.0.join("lost+found").exists(), "a base backup of this member would fail");
+
+        mount.leave_free(20);
+        let started = || sql_beside(&story, &standby, "SELECT pg_postmaster_start_time()").unwrap();
+        let before = started();
+        let refusal = try_tanist(&story, &["reinit", name]).unwrap_err();
+        assert!(refusal.contains("TAN0461") && refusal.contains("Free up space"), "{refusal}");
+        story.writes_flow().await;
+        story.whole().await;
+        assert_eq!(started(), before, "the refused reinit restarted the server");
+
+        // A copy that cannot be started gives way to the new one.
+        story.stage.stop(&standby);
+        fs::write(mount.0.join("PG_VERSION"), "9.6\n").unwrap();
+        story.stage.start(&standby).unwrap();
+        let unfit = |m: &api::status::MemberStatus| m.trouble.as_ref().is_some_and(|t| t.contains("TAN0404"));
+        story.wait_until("the refusal to start", |s| s.members.iter().any(unfit)).await;
+        is_recloned_by(&story, &standby, async || drop(tanist(&story, &["reinit", name]))).await;
+        assert_ne!(fs::metadata(&mount.0).unwrap().dev(), fs::metadata(&dir).unwrap().dev());
+        let top = dir.parent().unwrap().to_owned();
+        story.end().await;
+        drop(mount);
+        // The mount point kept the story from removing its directory.
+        let _ = fs::remove_dir_all(top);
+    });
+}

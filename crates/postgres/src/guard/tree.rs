@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::Read;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,18 @@ fn everybody() -> impl Iterator<Item = i32> {
 pub fn children() -> Vec<i32> {
     let me = i32::try_from(std::process::id()).unwrap_or_default();
     everybody().filter(|p| parent_of(*p) == Some(me) && !is_zombie(*p)).collect()
+}
+
+/// `root` and all its living descendants.
+pub(crate) fn family(root: i32) -> Vec<i32> {
+    let all: Vec<(i32, i32)> = everybody().filter_map(|pid| Some((pid, parent_of(pid)?))).collect();
+    let (mut family, mut next) = (vec![root], 0);
+    while let Some(&parent) = family.get(next).filter(|_| family.len() <= all.len()) {
+        family.extend(all.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| *pid));
+        next += 1;
+    }
+    family.retain(|pid| !is_zombie(*pid));
+    family
 }
 
 /// Whether `pid` is our own child, alive or not yet reaped.
@@ -126,13 +139,17 @@ pub fn kill_all(pgdata: &Path) -> bool {
 
 /// Removes the socket of a server that is dead, and its lock: PostgreSQL takes the
 /// lock for another's as long as anybody has the pid that it names, and its folder
-/// outlives a reboot. Only one that names this directory, with nothing alive there.
+/// outlives a reboot. Only with nothing alive in this data directory, and only a lock that names it, or
+/// one that a crash left empty or garbled and whose socket accepts no connections.
 pub fn remove_stale_socket(pgdata: &Path, sockets: &Path, port: u16) {
     let socket = sockets.join(format!(".s.PGSQL.{port}"));
     let lock = sockets.join(format!(".s.PGSQL.{port}.lock"));
-    let Ok(text) = fs::read_to_string(&lock) else { return };
-    let ours = text.lines().nth(1).is_some_and(|dir| names(pgdata).contains(&PathBuf::from(dir)));
-    if ours && !is_alive(pgdata) {
+    let Some(text) = read_lock(&lock) else { return };
+    let stale = match locked_directory(&text) {
+        Some(dir) => names(pgdata).iter().any(|name| name == dir),
+        None => UnixStream::connect(&socket).is_err(),
+    };
+    if stale && !is_alive(pgdata) {
         // If it can't be removed, PostgreSQL says why it does not start.
         let _ = fs::remove_file(socket);
         let _ = fs::remove_file(lock);
@@ -145,12 +162,24 @@ pub fn remove_stale_socket(pgdata: &Path, sockets: &Path, port: u16) {
 /// and nobody attached to the memory that the file names: else PostgreSQL judges.
 pub fn remove_stale_pid_file(pgdata: &Path) {
     let path = pgdata.join("postmaster.pid");
-    let Ok(text) = fs::read_to_string(&path) else { return };
+    let Some(text) = read_lock(&path) else { return };
     if !is_alive(pgdata) && !is_attached(&text, &fs::read_to_string("/proc/sysvipc/shm").unwrap_or_default())
     {
         // If it can't be removed, PostgreSQL says why it does not start.
         let _ = fs::remove_file(path);
     }
+}
+
+/// The text of a lock file, which after a power loss may hold any bytes.
+fn read_lock(path: &Path) -> Option<String> {
+    fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The data directory that a lock file names after its pid; `None` if the file is damaged or cut short.
+fn locked_directory(text: &str) -> Option<&Path> {
+    let (pid, rest) = text.split_once('\n')?;
+    let (dir, _) = rest.split_once('\n')?;
+    (pid.parse::<i32>().is_ok() && dir.starts_with('/')).then(|| Path::new(dir))
 }
 
 /// Whether somebody is attached to the segment of the pid file's seventh line
@@ -181,6 +210,23 @@ mod tests {
             remove_stale_socket(&pgdata, &sockets, 5501);
             assert_eq!(lock.exists(), stays, "{named}");
         }
+    }
+
+    #[test]
+    fn damaged_lock_files_are_removed_unless_the_socket_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let (lock, pid_file) = (dir.path().join(".s.PGSQL.5501.lock"), dir.path().join("postmaster.pid"));
+        for damaged in [&b""[..], &[0; 64], b"\xff\xfe\n\xfd\n", b"47", b"4711\n/var/li"] {
+            fs::write(&lock, damaged).unwrap();
+            fs::write(&pid_file, damaged).unwrap();
+            remove_stale_socket(dir.path(), dir.path(), 5501);
+            remove_stale_pid_file(dir.path());
+            assert!(!lock.exists() && !pid_file.exists(), "{damaged:?}");
+        }
+        let _listener = std::os::unix::net::UnixListener::bind(dir.path().join(".s.PGSQL.5501")).unwrap();
+        fs::write(&lock, "").unwrap();
+        remove_stale_socket(dir.path(), dir.path(), 5501);
+        assert!(lock.exists());
     }
 
     #[test]

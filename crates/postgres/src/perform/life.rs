@@ -53,10 +53,11 @@ impl Hands {
     /// `DirectoryExists`, `ProgramFailed`, `File`.
     pub async fn initdb(&self) -> Result<()> {
         let (making, pgdata) = (self.site.dir.being_made(), self.site.dir.pgdata());
-        if pgdata.exists() {
+        let volumes = self.settled_volumes().await?;
+        if !self.site.dir.is_vacant() {
             return Err(Error::DirectoryExists(pgdata));
         }
-        remove_tree(&making.pgdata())?;
+        volumes.clear_staging()?;
         let path = |p: &std::path::Path| p.display().to_string();
         let pwfile = self.site.dir.secrets().join(SUPERUSER_FILE);
         let mut args: Vec<String> =
@@ -67,11 +68,11 @@ impl Hands {
         args.extend(["--username=postgres".into(), "--wal-segsize=4".into()]);
         args.extend(self.site.programs.differences.initdb_quiet.then(|| "--no-instructions".into()));
         args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
+        args.extend(volumes.waldir_option());
         let program = self.site.programs.path("initdb");
         run("initdb", command(&program, &args, self.site.run_as, self.site.dir.dir())).await?;
         self.prepare_in(&making)?;
-        std::fs::rename(making.pgdata(), &pgdata).map_err(Error::file("rename", making.pgdata()))?;
-        durable::sync_dir(self.site.dir.dir())
+        volumes.install()
     }
 
     /// Writes everything that a start relies on: a standby, cut off, whose
@@ -83,6 +84,7 @@ impl Hands {
     fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
         let owner = self.site.run_as;
         upstream::make_standby(dir, self.site.programs.differences, owner)?;
+        super::replica::remove_empty_lost_and_found(&dir.pgdata());
         // One that a killed server never saw would open the next without a term.
         durable::remove(&dir.conf(TRIGGER_FILE))?;
         self.write_names(dir, None)?;

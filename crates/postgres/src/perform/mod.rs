@@ -48,7 +48,7 @@ pub use judge::{Judgement, Waits};
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
-pub use replica::{Access, CopyOrder, Means, Method, NOTICE};
+pub use replica::{Access, Archived, CopyOrder, Means, Method, NOTICE, PausedArchiver};
 pub use slot_copies::LogicalSlot;
 pub use slots::SlotNeed;
 
@@ -95,6 +95,8 @@ pub struct Hands {
     /// Held while the log of a server that is down is being cut, also by a deed that
     /// nobody waits for any more: until then nothing starts or replaces the directory.
     cutting: Arc<tokio::sync::Mutex<()>>,
+    /// How far the WAL has been archived.
+    archiving: replica::Archiving,
     /// Held while WAL from the archive is put into `pg_wal`.
     feeding: Mutex<()>,
     /// Held while configuration files are written, and from then until a start has read them.
@@ -135,6 +137,7 @@ impl Hands {
     #[must_use]
     pub fn new(site: Site, config: ServerConfig) -> Hands {
         Hands {
+            archiving: replica::Archiving::load(&site.dir),
             site,
             config: Mutex::new(config),
             me: Mutex::default(),

@@ -69,6 +69,7 @@ impl Hands {
     pub async fn probe(&self) -> Probe {
         let mut probe = self.look().await;
         self.recall_failure(&mut probe.server);
+        self.report_archiving(&mut probe);
         probe.server.installed = self.installed.version(&self.site.programs).await;
         probe
     }

@@ -3,19 +3,19 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use cluster::Lsn;
 use cluster::report::Progress;
 
-use crate::command::{command, run};
+use crate::command::command;
 use crate::config::quote::conninfo;
 use crate::config::{Transport, upstream};
 use crate::control_file::ControlFile;
 use crate::durable;
 use crate::error::{Error, Result};
 use crate::perform::life::remove_tree;
-use crate::perform::replica::{CopyOrder, tablespaces};
+use crate::perform::replica::watchdog::{STALL_LIMIT, Watchdog};
+use crate::perform::replica::{CopyOrder, watched};
 use crate::perform::{Hands, split_address};
 use crate::roles::REWIND;
 use crate::version::Differences;
@@ -25,10 +25,10 @@ use crate::wal::segment;
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;
 /// Most timelines of which diverged WAL is kept; the oldest goes first.
 pub const KEPT_TIMELINES_MAX: usize = 4;
-/// Longest that `pg_rewind` may take.
-pub const REWIND_LIMIT: Duration = Duration::from_secs(1800);
-/// A leader whose host vanished is given up after this.
-const TCP_USER_TIMEOUT_MS: u32 = 10_000;
+/// A host that vanished is given up after 40 s. The kernel of a peer that is merely stalled answers
+/// the probes, and six of them in a row are not lost even on a bad link.
+const KEEPALIVES: [(&str, &str); 3] =
+    [("keepalives_idle", "10"), ("keepalives_interval", "5"), ("keepalives_count", "6")];
 
 impl Hands {
     /// Rewinds our directory to the history of the leader at `address`, which
@@ -57,40 +57,31 @@ impl Hands {
         if self.site.programs.differences.rewind_recovers {
             args.push("--no-ensure-shutdown".to_string());
         }
-        let running = run("pg_rewind", command(&program, &args, self.site.run_as, self.site.dir.dir()));
-        let ended = tokio::time::timeout(REWIND_LIMIT, running).await;
-        ended.map_err(|_| Error::Hung { what: "be rewound", limit: REWIND_LIMIT })??;
+        args.push("--progress".to_string());
+        let command = command(&program, &args, self.site.run_as, self.site.dir.dir());
+        let takes = |line: &str| watched::progress_in("rewind", line).map(&tell).is_some();
+        watched::run("pg_rewind", command, &Watchdog::new(STALL_LIMIT), takes).await?;
         self.after_rebuild(&pgdata)
     }
 
-    /// Makes our directory anew. The old one stays until the new one is whole.
+    /// Re-clones the data directory. The server is stopped only after the storage checks have passed, and
+    /// the old copy stays until the new one is complete, unless `order.may_discard` had to be used.
     ///
     /// # Errors
-    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `File`.
+    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `File`.
     pub async fn copy_from(&self, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<u64> {
-        let fresh = self.site.dir.pgdata_new();
+        let plan = self.plan_copy(order, self.settled_volumes().await?).await?;
         self.stop().await?;
-        drop(self.cutting.lock().await);
-        self.make_copy(order, &tell).await?;
-        let places = self.site.run_as.with_its_rights(|| tablespaces::relink(&fresh))?;
+        self.prepare_copy(&plan).await?;
+        self.make_copy(order, &plan, &tell).await?;
         upstream::make_standby(
             &self.site.dir.being_made(),
             self.site.programs.differences,
             self.site.run_as,
         )?;
-        let pgdata = self.site.dir.pgdata();
-        let old = self.site.dir.dir().join("pgdata.old");
-        remove_tree(&old)?;
-        if pgdata.exists() {
-            fs::rename(&pgdata, &old).map_err(Error::file("rename", &pgdata))?;
-        }
-        fs::rename(&fresh, &pgdata).map_err(Error::file("rename", &fresh))?;
-        durable::sync_dir(self.site.dir.dir())?;
-        self.site
-            .run_as
-            .with_its_rights(|| places.iter().try_for_each(|place| tablespaces::move_up(place)))?;
-        remove_tree(&old)?;
-        self.after_rebuild(&pgdata)
+        tell(progress("clone", Some(100), "replacing the old data directory"));
+        self.install_copy(&plan).await?;
+        self.after_rebuild(&self.site.dir.pgdata())
     }
 
     /// How a program of PostgreSQL's reaches a leader: no secret in it.
@@ -101,7 +92,9 @@ impl Hands {
         let (host, port) = split_address(address)?;
         let passfile = self.site.dir.secrets().join(format!("{role}.passfile"));
         durable::replace_if_other(&passfile, credential.as_bytes(), self.site.run_as)?;
-        Ok(source(&host, port, role, &passfile, self.site.programs.differences, &self.site.transport))
+        let differences = self.site.programs.differences;
+        let source = source(&host, port, role, &passfile, differences, &self.site.transport);
+        Ok(format!("{source} {}", session_options(differences)))
     }
 
     /// A rebuilt directory has the leader's files: ours again, its slots gone.
@@ -169,14 +162,23 @@ pub(super) fn source(
         ("connect_timeout", "5".to_string()),
     ];
     // A program that only reads notices by nothing else that the host has vanished.
-    pairs.extend(upstream::keepalives());
+    pairs.extend(KEEPALIVES.map(|(name, value)| (name, value.to_string())));
     // The program's own libpq reads this, and may be as old as the server.
-    pairs.extend(upstream::of_libpq_12(differences, TCP_USER_TIMEOUT_MS));
+    pairs.extend(differences.settings_of_12.then(|| ("gssencmode", "disable".to_string())));
     if role == REWIND {
         pairs.push(("dbname", "postgres".to_string()));
     }
     pairs.extend(transport.pairs());
     conninfo(&pairs)
+}
+
+/// Keeps the primary's own timeouts, however short, from ending a copy whose disk or network stalls.
+fn session_options(differences: &Differences) -> String {
+    let mut options = "-c statement_timeout=0".to_string();
+    if differences.settings_of_12 {
+        options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());
+    }
+    conninfo(&[("options", options)])
 }
 
 pub(super) fn progress(what: &str, percent: Option<u8>, detail: &str) -> Progress {
@@ -194,12 +196,12 @@ mod tests {
         for row in &TABLE {
             for role in [REPLICATION, REWIND] {
                 let text = source("n1", 5432, role, Path::new("/n2/secrets/p"), row, &Transport::Plain);
-                let keepalives = "keepalives_idle='2' keepalives_interval='1' keepalives_count='3'";
+                let keepalives = "keepalives_idle='10' keepalives_interval='5' keepalives_count='6'";
                 assert!(
                     text.starts_with("host='n1' port='5432' user='") && text.contains(keepalives),
                     "{text}"
                 );
-                assert_eq!(text.contains("tcp_user_timeout='10000'"), row.major >= 12, "{text}");
+                assert!(!text.contains("tcp_user_timeout"), "{text}");
                 assert_eq!(text.contains("dbname='postgres'"), role == REWIND, "{text}");
                 assert!(!text.contains("password") && text.contains("sslmode='disable'"), "{text}");
             }

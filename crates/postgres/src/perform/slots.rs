@@ -22,6 +22,9 @@ const SLOTS: &str = "SELECT slot_name, active, restart_lsn, pg_is_in_recovery() 
     coalesce(xmin, catalog_xmin) IS NOT NULL AS has_feedback, age(xmin) AS xmin_age \
     FROM pg_replication_slots s WHERE slot_type = 'physical' AND slot_name LIKE 'tanist\\_%'";
 
+/// Retains the WAL that the primary has not archived yet, so that this server can archive it once promoted.
+const ARCHIVE_SLOT: &str = "tanist_archive";
+
 /// For so many transactions the feedback of a member that is away may hold up VACUUM on the leader.
 const XMIN_AGE_MAX: i64 = 10_000_000;
 
@@ -39,7 +42,7 @@ impl Hands {
             Some(sql) => sql,
             None => self.sql().await?,
         };
-        keep(&sql, wanted).await?;
+        keep(&sql, wanted, self.unarchived_from()).await?;
         *kept = Some(sql);
         Ok(())
     }
@@ -74,12 +77,20 @@ async fn make(sql: &Sql, name: &str) -> Result<()> {
     }
 }
 
-async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
+async fn keep(sql: &Sql, wanted: &SlotNeed, unarchived: Option<Lsn>) -> Result<()> {
     let rows = sql.rows("list its slots", SLOTS).await?;
-    let names: BTreeMap<String, Lsn> = wanted.iter().map(|(m, lsn)| (m.slot_name(), *lsn)).collect();
+    let mut names: BTreeMap<String, Lsn> = wanted.iter().map(|(m, lsn)| (m.slot_name(), *lsn)).collect();
     let there: Vec<&str> = rows.iter().filter_map(|r| text(r, "slot_name")).collect();
     for name in names.keys().filter(|n| !there.contains(&n.as_str())) {
         make(sql, name).await?;
+    }
+    if let Some(lsn) = unarchived {
+        names.insert(ARCHIVE_SLOT.to_string(), lsn);
+        if !there.contains(&ARCHIVE_SLOT)
+            && let Err(why) = make(sql, ARCHIVE_SLOT).await
+        {
+            tracing::debug!(%why, "unarchived WAL is not retained");
+        }
     }
     for row in &rows {
         let Some(name) = text(row, "slot_name") else { continue };
@@ -93,10 +104,12 @@ async fn keep(sql: &Sql, wanted: &SlotNeed) -> Result<()> {
             None => drop_it(sql, name).await?,
             Some(_) if is("lost") => {
                 // Nobody streams through a lost one ever again, also not once its member was made anew.
-                tracing::warn!(
-                    slot = name,
+                let loss = if name == ARCHIVE_SLOT {
+                    "lost WAL that the primary has not archived; a failover now would leave a gap in the archive"
+                } else {
                     "lost WAL that its member needs; it is made anew, and so will the member be unless an archive has that WAL"
-                );
+                };
+                tracing::warn!(slot = name, "{loss}");
                 drop_it(sql, name).await?;
                 make(sql, name).await?;
             }

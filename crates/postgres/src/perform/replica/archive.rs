@@ -27,8 +27,8 @@ use crate::perform::{Hands, WalEnd};
 use crate::wal::page::{self, Form};
 use crate::wal::segment;
 
-/// Longest that the archive may take for one file.
-const FETCH_LIMIT: Duration = Duration::from_secs(120);
+/// Longest that fetching a file from the archive may make no progress.
+const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
 /// So much is fetched, then replay is waited for: a week of WAL need not fit on the disk.
 const AHEAD_BYTES_MAX: u64 = 128 << 20;
 /// Replay that stands still for so long is not waited for.
@@ -149,7 +149,7 @@ impl Hands {
             None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),
         };
         let command = command(Path::new(program), &args, self.site.run_as, pgdata);
-        let why = match watched::run_within("its command", command, FETCH_LIMIT).await {
+        let why = match watched::run_quiet("its command", command, FETCH_STALL_LIMIT).await {
             Ok(()) if path.exists() => return Ok(path),
             Ok(()) => "its command succeeded, and wrote no file".to_string(),
             Err(why) => why.to_string(),

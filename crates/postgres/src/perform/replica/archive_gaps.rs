@@ -1,13 +1,13 @@
-//! Has a new leader archive what a promotion would leave out. A restore stops at either gap, silently:
+//! Has a new primary archive what `archiving` does not cover. A restore stops at either gap, silently:
 //!
-//! - Segments that the old leader had not archived when it ended. A standby takes all that it
-//!   streams for archived.
-//! - History files of the timelines that elections skip. Say a backup is of timeline 2 and the
-//!   leader on 4: PostgreSQL asks for the history of 3, and without it takes 2 for the latest.
+//! - History files. Say a backup is of timeline 2 and the primary is on 4, because elections skip
+//!   timelines: PostgreSQL asks for the history of 3, and without it takes 2 for the latest.
+//! - Segments of a former primary that did not report its archived position, such as one of an earlier
+//!   release. They can be found only where the archive can be read.
 //!
 //! Never writes to the archive: it marks files as ready, and the server's own archiver does the rest.
 
-use cluster::Timeline;
+use cluster::{Lsn, Timeline};
 
 use super::Means;
 use super::archive::file_name;
@@ -24,29 +24,42 @@ const FOUND_IN_A_ROW: u32 = 16;
 const PROBED: &str = "pg_wal/tanist.probed";
 
 impl Hands {
-    /// For the leader that has opened `timeline`. May be repeated.
+    /// For the primary that has opened `timeline`; `unarchived` is what `inherit_archiving` returned.
+    /// May be repeated.
     ///
     /// # Errors
     /// `File`, `Sql` and its kin.
-    pub async fn close_archive_gaps(&self, timeline: Timeline, replica: &Means) -> Result<()> {
+    pub async fn close_archive_gaps(
+        &self,
+        timeline: Timeline,
+        unarchived: Option<Lsn>,
+        replica: &Means,
+    ) -> Result<()> {
         if self.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
             return Ok(());
         }
         let pgdata = self.site.dir.pgdata();
         let pg_wal = pgdata.join("pg_wal");
-        if !replica.has_archive() {
-            // Many an archive_command fails for ever on a file that is there already. Only of this
-            // one it is known that it is not: no other election has that number below its own.
-            let name = history::file_name(Timeline(timeline.0.saturating_sub(1)));
-            let done = pg_wal.join(format!("archive_status/{name}.done")).exists();
-            return if done { Ok(()) } else { self.mark_ready(&name) };
-        }
         let (form, lineage) = (ControlFile::read(&pgdata)?.form()?, history::lineage(&pg_wal, timeline)?);
-        let switch = lineage.ancestors.last().map_or(0, |parent| form.segment_of(parent.end.0));
-        let segments = (0..switch).rev().map(|number| file_name(&lineage, &form, number));
-        self.offer(segments.take_while(|name| pg_wal.join(name).exists()).collect(), replica).await?;
-        let older = history::list(&pg_wal)?.into_iter().rev().filter(|t| *t < timeline);
-        self.offer(older.map(history::file_name).collect(), replica).await
+        if replica.has_archive() {
+            let switch = lineage.ancestors.last().filter(|_| unarchived.is_none());
+            let numbers = 0..switch.map_or(0, |parent| form.segment_of(parent.end.0));
+            let segments = numbers.rev().map(|number| file_name(&lineage, &form, number));
+            self.offer(segments.take_while(|name| pg_wal.join(name).exists()).collect(), replica).await?;
+            let older = history::list(&pg_wal)?.into_iter().rev().filter(|t| *t < timeline);
+            return self.offer(older.map(history::file_name).collect(), replica).await;
+        }
+        // The archiver takes history files first, so a timeline with an archived segment has its history
+        // archived. No other election has the number just below this one.
+        let recent =
+            lineage.ancestors.windows(2).filter(|pair| unarchived.is_some_and(|lsn| lsn <= pair[0].end));
+        let skipped = Timeline(timeline.0.saturating_sub(1));
+        for earlier in recent.map(|pair| pair[1].timeline).filter(|earlier| *earlier != skipped) {
+            self.mark_ready(&history::file_name(earlier))?;
+        }
+        let name = history::file_name(skipped);
+        let done = pg_wal.join(format!("archive_status/{name}.done")).exists();
+        if done { Ok(()) } else { self.mark_ready(&name) }
     }
 
     /// Marks those of `names`, newest first, that the archive does not give.
@@ -75,6 +88,8 @@ impl Hands {
         tracing::info!("the archive lacks {name}, which this server archives now");
         // In this order: the archiver may rename the one to the other at any moment.
         durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
-        durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.site.run_as)
+        durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.site.run_as)?;
+        self.wake_archiver();
+        Ok(())
     }
 }

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use cluster::report::Progress;
 
 use super::tablespaces::Tablespace;
-use super::{CopyOrder, watched};
+use super::watchdog::{STALL_LIMIT, Watchdog};
+use super::{CopyOrder, CopyPlan, watched};
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::perform::life::remove_tree;
@@ -19,10 +20,11 @@ impl Hands {
     pub(super) async fn full_backup(
         &self,
         order: CopyOrder<'_>,
-        spaces: &[Tablespace],
+        plan: &CopyPlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
-        let args = spaces.iter().map(|s| mapping(&s.theirs, &s.fresh())).collect();
+        let mappings = plan.spaces.iter().map(|s| mapping(&s.theirs, &s.fresh()));
+        let args = mappings.chain(plan.volumes.waldir_option()).collect();
         self.base_backup(order, &self.site.dir.pgdata_new(), args, tell).await
     }
 
@@ -46,11 +48,11 @@ impl Hands {
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
         args.push(format!("--output={}", self.site.dir.pgdata_new().display()));
         args.extend([base.to_string(), increment.display().to_string()]);
-        watched::run("pg_combinebackup", self.program("pg_combinebackup", &args), |_| false).await?;
+        watched::run_quiet("pg_combinebackup", self.program("pg_combinebackup", &args), STALL_LIMIT).await?;
         self.clear_increment(spaces)?;
         // Nothing above notices a file of the older backup that was damaged where it lay.
         let args = ["--no-parse-wal".to_string(), base.to_string()];
-        watched::run("pg_verifybackup", self.program("pg_verifybackup", &args), |_| false).await
+        watched::run_quiet("pg_verifybackup", self.program("pg_verifybackup", &args), STALL_LIMIT).await
     }
 
     pub(super) fn clear_increment(&self, spaces: &[Tablespace]) -> Result<()> {
@@ -63,7 +65,7 @@ impl Hands {
     }
 
     fn increment(&self) -> PathBuf {
-        self.site.dir.dir().join("pgdata.increment")
+        self.site.dir.pgdata_new().with_extension("increment")
     }
 
     async fn base_backup(
@@ -87,21 +89,21 @@ impl Hands {
         if order.rate_mb > 0 {
             args.push(format!("--max-rate={}M", order.rate_mb));
         }
-        let takes = |line: &str| progress_in(line).map(tell).is_some() || line == "waiting for checkpoint";
-        watched::run("pg_basebackup", self.program("pg_basebackup", &args), takes).await
+        let watchdog = Watchdog::new(STALL_LIMIT);
+        let takes = |line: &str| {
+            // The primary's checkpoint cannot be observed from here. Keepalives detect a lost host.
+            let waits = line == "waiting for checkpoint";
+            watchdog.set_waiting(waits);
+            if waits {
+                tell(progress("clone", Some(0), "waiting for a checkpoint on the primary"));
+            }
+            waits || watched::progress_in("clone", line).map(tell).is_some()
+        };
+        watched::run("pg_basebackup", self.program("pg_basebackup", &args), &watchdog, takes).await
     }
 }
 
 fn mapping(from: &Path, to: &Path) -> String {
     let escaped = |path: &Path| path.display().to_string().replace('=', "\\=");
     format!("--tablespace-mapping={}={}", escaped(from), escaped(to))
-}
-
-/// Of a line such as `10240/30720 kB (33%), 0/1 tablespace`.
-fn progress_in(line: &str) -> Option<Progress> {
-    let (sizes, rest) = line.split_once(" kB (")?;
-    let (done, all) = sizes.split_once('/')?;
-    let mb = |kb: &str| kb.parse::<u64>().ok().map(|kb| kb >> 10);
-    let percent = rest.split_once('%')?.0.parse().ok();
-    Some(progress("clone", percent, &format!("{} of {} MB copied", mb(done)?, mb(all)?)))
 }

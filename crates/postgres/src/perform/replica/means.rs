@@ -32,8 +32,8 @@ impl Method {
 pub struct Means {
     /// Tried in this order.
     pub methods: Vec<Method>,
-    /// Longest that a method may take which is not PostgreSQL's own.
-    pub limit: Duration,
+    /// The operator's deadline for pgBackRest's restore or the custom command, if there is one.
+    pub limit: Option<Duration>,
     /// By name, the folders of tablespaces that lie elsewhere here than on the leader's host.
     pub tablespaces: BTreeMap<String, String>,
     /// Path and options of the pgBackRest that reads the archive; or empty.

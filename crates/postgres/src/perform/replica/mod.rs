@@ -3,16 +3,24 @@
 //! A copy from a backup may be of another database, of a timeline that was given up, or older than
 //! any WAL that can be had. All that is found out here, while the next method can still be tried.
 //!
-//! Never touches the data directory that is there.
+//! The old data directory is not touched here, except by `prepare_copy` when both copies do not fit.
 
 mod archive;
 mod archive_gaps;
+mod archive_ledger;
+mod archive_retry;
+mod archive_status;
+mod archiving;
 mod base_backup;
 mod means;
+mod plan;
 mod remote;
 mod source;
-pub(super) mod tablespaces;
-mod watched;
+mod space;
+mod tablespaces;
+mod volumes;
+pub(super) mod watchdog;
+pub(super) mod watched;
 
 use std::path::Path;
 
@@ -24,12 +32,17 @@ use crate::control_file::ControlFile;
 use crate::durable::{self, off_loop};
 use crate::error::{Error, Result};
 use crate::perform::Hands;
-use crate::perform::life::remove_tree;
 use crate::perform::rebuild::progress;
 use crate::wal::{self, ScanStart};
+pub use archive_ledger::Archived;
+pub(super) use archiving::Archiving;
+pub use archiving::PausedArchiver;
 pub use means::{Means, Method};
+use plan::CopyPlan;
 pub use source::{Access, NOTICE};
 use tablespaces::Tablespace;
+pub(super) use volumes::remove_empty_lost_and_found;
+use watchdog::{STALL_LIMIT, Watchdog};
 
 /// What a backup tool may leave that would steer the server instead of us.
 const NOT_OURS: [&str; 3] = ["recovery.signal", "recovery.conf", "postmaster.pid"];
@@ -47,62 +60,62 @@ pub struct CopyOrder<'a> {
     pub rate_mb: u32,
     /// A commit rule counts on what we have: a backup, which lacks the last commits, must not replace it.
     pub is_needed: bool,
+    /// The old copy may be deleted first if there is no room for both.
+    pub may_discard: bool,
     /// What this host's configuration says.
     pub replica: &'a Means,
 }
 
 impl Hands {
     /// Fills `pgdata_new`; the error is that of the last method.
-    pub(super) async fn make_copy(&self, order: CopyOrder<'_>, tell: &impl Fn(Progress)) -> Result<()> {
-        let spaces = self.tablespaces(order).await?;
+    pub(super) async fn make_copy(
+        &self,
+        order: CopyOrder<'_>,
+        plan: &CopyPlan,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
         let mut made = Err(Error::BadCopy("no method is configured".to_string()));
-        self.clear_copy(&spaces)?;
         let from_leader = [Method::Basebackup];
         let methods =
             if order.is_needed && self.has_data() { &from_leader[..] } else { &order.replica.methods };
         for method in methods {
             tell(progress("clone", Some(0), &format!("{} begins", method.name())));
-            made = self.copy_by(method, order, &spaces, tell).await;
+            made = self.copy_by(method, order, plan, tell).await;
             let Err(why) = &made else {
                 tracing::info!("the copy was made by the method {}", method.name());
                 break;
             };
             tracing::warn!(%why, "the method {} made no copy", method.name());
-            self.clear_copy(&spaces)?;
+            self.clear_copy(plan)?;
         }
         made
-    }
-
-    fn clear_copy(&self, spaces: &[Tablespace]) -> Result<()> {
-        self.clear_increment(spaces)?;
-        spaces.iter().try_for_each(|space| remove_tree(&space.fresh()))?;
-        remove_tree(&self.site.dir.pgdata_new())
     }
 
     async fn copy_by(
         &self,
         method: &Method,
         order: CopyOrder<'_>,
-        spaces: &[Tablespace],
+        plan: &CopyPlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
-        let fresh = self.site.dir.pgdata_new();
+        let (fresh, spaces) = (self.site.dir.pgdata_new(), &plan.spaces);
         match method {
-            Method::Basebackup => self.full_backup(order, spaces, tell).await?,
+            Method::Basebackup => self.full_backup(order, plan, tell).await?,
             Method::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
             Method::Pgbackrest(words) => {
                 let mut words = words.clone();
                 words.extend([format!("--pg1-path={}", fresh.display()), "--type=standby".to_string()]);
                 words.extend(spaces.iter().map(|s| format!("--tablespace-map={}", s.by_oid())));
                 words.push("restore".to_string());
-                self.restore("pgbackrest", &words, order, spaces, tell).await?;
+                self.restore("pgbackrest", &words, order, plan, tell).await?;
             }
-            Method::Command(words) => self.restore("replica.command", words, order, spaces, tell).await?,
+            Method::Command(words) => self.restore("replica.command", words, order, plan, tell).await?,
         }
         let found = ControlFile::read(&fresh)?.sysid;
         if order.sysid != 0 && found != order.sysid {
             return Err(Error::WrongSystem { pgdata: fresh, found, expected: order.sysid });
         }
+        self.change_volumes(&plan.volumes, volumes::Volumes::relocate_wal).await?;
         match method {
             Method::Basebackup | Method::Incremental(_) => Ok(()),
             Method::Pgbackrest(_) | Method::Command(_) => self.complete(&fresh, order, tell).await,
@@ -115,13 +128,13 @@ impl Hands {
         name: &'static str,
         words: &[String],
         order: CopyOrder<'_>,
-        spaces: &[Tablespace],
+        plan: &CopyPlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         let (program, args) =
             words.split_first().ok_or_else(|| Error::BadCopy(format!("{name} is not configured")))?;
-        let fresh = self.site.dir.pgdata_new();
-        durable::make_dir(&fresh, 0o700, self.site.run_as)?;
+        let (fresh, spaces) = (self.site.dir.pgdata_new(), &plan.spaces);
+        plan.volumes.create_staging()?;
         let mut command = command(Path::new(program), args, self.site.run_as, self.site.dir.dir());
         command
             .env("PGDATA", &fresh)
@@ -129,9 +142,14 @@ impl Hands {
             .env("TANIST_SOURCE", self.replication_source(order.address)?)
             .env("TANIST_TABLESPACES", spaces.iter().map(Tablespace::by_oid).collect::<Vec<_>>().join("\n"));
         let folders = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
+        let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), order.replica.limit);
         tokio::select! {
-            ended = watched::run_within(name, command, order.replica.limit) => ended,
-            never = watched::tell_growth(name, folders, tell) => match never {},
+            ended = watched::run(name, command, &watchdog, |_| false) => ended,
+            () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
+                let why = format!("it was killed after {:?} (replica.limit_s)", limit.unwrap_or_default());
+                Err(Error::ProgramFailed { program: name, why })
+            }
+            never = watched::tell_growth(name, (folders, plan.bytes), &watchdog, tell) => match never {},
         }
     }
 
@@ -162,7 +180,7 @@ impl Hands {
         self.fetch_for_copy(fresh, from, &remote, order, tell).await?;
         // A program of the operator's need not have made anything durable.
         let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
-        watched::run("initdb", self.program("initdb", &args), |_| false).await
+        watched::run_quiet("initdb", self.program("initdb", &args), STALL_LIMIT).await
     }
 
     fn program(&self, name: &str, args: &[String]) -> std::process::Command {

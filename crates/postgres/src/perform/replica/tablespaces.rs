@@ -8,12 +8,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::CopyOrder;
+use super::space::nearest_existing;
+use super::volumes::require_writable;
 use crate::durable;
 use crate::error::{Error, Result};
+use crate::layout::STAGING;
 use crate::perform::life::remove_tree;
 use crate::perform::{Hands, split_address};
-
-const FRESH: &str = "tanist.new";
 
 /// With the folder that PostgreSQL makes in each (TABLESPACE_VERSION_DIRECTORY of relpath.h).
 const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname, pg_tablespace_location(oid), \
@@ -22,16 +23,18 @@ const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname
 
 /// One of the leader's.
 pub struct Tablespace {
-    oid: String,
+    pub oid: String,
     /// Where it lies on the leader's host.
     pub theirs: PathBuf,
     ours: PathBuf,
+    /// The directory of our old copy that it replaces.
+    pub old: Option<PathBuf>,
 }
 
 impl Tablespace {
     /// Where its copy is made.
     pub fn fresh(&self) -> PathBuf {
-        self.ours.join(FRESH)
+        self.ours.join(STAGING)
     }
 
     /// Where its part of an incremental backup goes.
@@ -59,7 +62,7 @@ impl Hands {
         };
         let host = split_address(order.address)?.0;
         let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        // The second is there when an agent died between two renames.
+        // An earlier release leaves the second behind when its agent dies between two renames.
         let had = [links(&self.site.dir.pgdata()), links(&self.site.dir.dir().join("pgdata.old"))].concat();
         let mut all = Vec::new();
         for (oid, name, theirs, version) in rows {
@@ -70,32 +73,36 @@ impl Hands {
             if !linked && ours.join(&version).exists() {
                 return Err(Error::TablespaceTaken { name, path: ours.join(version) });
             }
-            all.push(Tablespace { oid, theirs, ours });
+            require_writable(nearest_existing(&ours), self.site.run_as)?;
+            let old = linked.then(|| ours.join(version));
+            all.push(Tablespace { oid, theirs, ours, old });
         }
         Ok(all)
     }
 }
 
-/// Points the links of the new copy to where its tablespaces will be; gives these places.
-pub fn relink(fresh: &Path) -> Result<Vec<PathBuf>> {
-    let mut places = Vec::new();
+/// Moves each staged tablespace of the copy in `fresh` into place and points its link there. May be
+/// repeated after a crash.
+pub fn install(fresh: &Path) -> Result<()> {
     for (link, to) in links(fresh) {
-        let Some(place) = to.parent().filter(|_| to.ends_with(FRESH)) else { continue };
-        fs::remove_file(&link).map_err(Error::file("remove", &link))?;
-        std::os::unix::fs::symlink(place, &link).map_err(Error::file("create", &link))?;
-        places.push(place.to_owned());
-    }
-    if !places.is_empty() {
-        // By this file PostgreSQL would make the links anew, as they were on the leader's host.
+        let Some(place) = to.parent().filter(|_| to.ends_with(STAGING)) else { continue };
+        // From this file PostgreSQL would recreate the links as they are on the primary's host.
         durable::remove(&fresh.join("tablespace_map"))?;
+        if to.exists() {
+            move_up(place)?;
+        }
+        let new_link = fresh.join("tanist.link");
+        durable::remove(&new_link)?;
+        std::os::unix::fs::symlink(place, &new_link).map_err(Error::file("create", &new_link))?;
+        fs::rename(&new_link, &link).map_err(Error::file("rename to", &link))?;
         durable::sync_dir(&fresh.join("pg_tblspc"))?;
     }
-    Ok(places)
+    Ok(())
 }
 
 /// Replaces the tablespace at `place` by its new copy.
-pub fn move_up(place: &Path) -> Result<()> {
-    let fresh = place.join(FRESH);
+fn move_up(place: &Path) -> Result<()> {
+    let fresh = place.join(STAGING);
     for entry in fs::read_dir(&fresh).map_err(Error::file("list", &fresh))? {
         let entry = entry.map_err(Error::file("list", &fresh))?;
         let to = place.join(entry.file_name());
@@ -107,7 +114,7 @@ pub fn move_up(place: &Path) -> Result<()> {
 }
 
 /// The links in `pg_tblspc`, and where each leads.
-fn links(pgdata: &Path) -> Vec<(PathBuf, PathBuf)> {
+pub fn links(pgdata: &Path) -> Vec<(PathBuf, PathBuf)> {
     let entries = fs::read_dir(pgdata.join("pg_tblspc")).into_iter().flatten().flatten();
     entries.filter_map(|entry| Some((entry.path(), fs::read_link(entry.path()).ok()?))).collect()
 }

@@ -3,9 +3,8 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::fs;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -16,6 +15,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{sleep, timeout};
 
+use super::space::tree_bytes;
+use super::watchdog::Watchdog;
 use crate::command::Unfinished;
 use crate::durable::off_loop;
 use crate::error::{Error, Result};
@@ -31,8 +32,14 @@ const LAST_LINES_LIMIT: Duration = Duration::from_millis(200);
 /// Between two words about a copy's size.
 const TELL: Duration = Duration::from_secs(1);
 
-/// As `command::run`. `takes` sees each line, and says whether it was progress and no complaint.
-pub async fn run(name: &'static str, mut command: Command, takes: impl Fn(&str) -> bool) -> Result<()> {
+/// As `command::run`, but the program and its children are killed when `watchdog` finds them stalled.
+/// `takes` sees each line, and says whether it was progress and no complaint.
+pub async fn run(
+    name: &'static str,
+    mut command: Command,
+    watchdog: &Watchdog,
+    takes: impl Fn(&str) -> bool,
+) -> Result<()> {
     let failed = |e: std::io::Error| Error::ProgramFailed { program: name, why: e.to_string() };
     let (reader, writer) = std::io::pipe().map_err(failed)?;
     let mut reader = BufReader::new(Receiver::from_owned_fd(reader.into()).map_err(failed)?);
@@ -51,11 +58,20 @@ pub async fn run(name: &'static str, mut command: Command, takes: impl Fn(&str) 
             }
         }
     });
+    let ended = async {
+        tokio::select! {
+            () = &mut reading => child.wait().await,
+            status = child.wait() => {
+                let _ = timeout(LAST_LINES_LIMIT, &mut reading).await;
+                status
+            }
+        }
+    };
     let status = tokio::select! {
-        () = &mut reading => child.wait().await,
-        status = child.wait() => {
-            let _ = timeout(LAST_LINES_LIMIT, &mut reading).await;
-            status
+        status = ended => status,
+        () = watchdog.stalled(unfinished.0.map_or(0, Pid::as_raw)) => {
+            let why = format!("it made no progress for {:?} and was killed", watchdog.limit);
+            return Err(Error::ProgramFailed { program: name, why });
         }
     };
     drop(reading);
@@ -68,29 +84,67 @@ pub async fn run(name: &'static str, mut command: Command, takes: impl Fn(&str) 
     Err(Error::ProgramFailed { program: name, why })
 }
 
-/// The same; it is killed with all that it started after `limit`.
-pub async fn run_within(name: &'static str, command: Command, limit: Duration) -> Result<()> {
-    let late = |_| Error::ProgramFailed { program: name, why: format!("it was killed after {limit:?}") };
-    timeout(limit, run(name, command, |_| false)).await.map_err(late)?
+/// `run` for a program that prints no progress; it may stall for `stall_limit`.
+pub async fn run_quiet(name: &'static str, command: Command, stall_limit: Duration) -> Result<()> {
+    run(name, command, &Watchdog::new(stall_limit), |_| false).await
 }
 
-/// Progress of a program that tells none itself, for as long as it is waited for.
-pub async fn tell_growth(name: &str, folders: Vec<PathBuf>, tell: &impl Fn(Progress)) -> Infallible {
+/// Reports the size of `folders` as the progress of a copy of about `total` bytes (0: unknown).
+pub async fn tell_growth(
+    name: &str,
+    (folders, total): (Vec<PathBuf>, u64),
+    watchdog: &Watchdog,
+    tell: &impl Fn(Progress),
+) -> Infallible {
     loop {
         sleep(TELL).await;
         let folders = folders.clone();
         let bytes = off_loop(move || Ok(folders.iter().map(|f| tree_bytes(f)).sum::<u64>())).await;
-        tell(progress("clone", None, &format!("{} MB copied by {name}", bytes.unwrap_or(0) >> 20)));
+        let bytes = bytes.unwrap_or(0);
+        watchdog.set_output_bytes(bytes);
+        // A backup may be larger than the database is now.
+        let percent = (bytes * 100).checked_div(total).and_then(|p| u8::try_from(p.min(99)).ok());
+        tell(progress("clone", percent, &format!("{} MB copied by {name}", bytes >> 20)));
     }
 }
 
-/// Bytes of all files below, as far as they can be seen.
-fn tree_bytes(path: &Path) -> u64 {
-    let Ok(entries) = fs::read_dir(path) else { return 0 };
-    let size = |e: fs::DirEntry| match e.metadata() {
-        Ok(m) if m.is_dir() => tree_bytes(&e.path()),
-        Ok(m) => m.len(),
-        Err(_) => 0,
-    };
-    entries.flatten().map(size).sum()
+/// Parses a line of `pg_basebackup` or `pg_rewind` such as `10240/30720 kB (33%), 0/1 tablespace`.
+pub fn progress_in(what: &str, line: &str) -> Option<Progress> {
+    // PostgreSQL 11 separates its reports with carriage returns.
+    let (sizes, rest) = line.rsplit('\r').find_map(|report| report.split_once(" kB ("))?;
+    let (done, all) = sizes.split_once('/')?;
+    let mb = |kb: &str| kb.trim().parse::<u64>().ok().map(|kb| kb >> 10);
+    let percent = rest.split_once('%')?.0.parse().ok();
+    Some(progress(what, percent, &format!("{} of {} MB copied", mb(done)?, mb(all)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn shell(script: &str) -> Result<()> {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        run_quiet("sh", command, Duration::from_secs(1)).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_program_is_killed_only_when_it_stops_advancing() {
+        let advancing = "for i in $(seq 25); do head -c 100000 /dev/zero >/dev/null; sleep 0.1; done";
+        let (advancing, stalled) = tokio::join!(shell(advancing), shell("echo retrying; sleep 600"));
+        advancing.unwrap();
+        let why = stalled.unwrap_err().to_string();
+        assert!(why.contains("made no progress for 1s"), "{why}");
+    }
+
+    #[test]
+    fn progress_lines_give_a_percentage() {
+        for line in
+            ["10240/30720 kB (33%), 0/1 tablespace", "0/30720 kB (0%) copied\r 10240/30720 kB (33%) copied"]
+        {
+            let found = progress_in("rewind", line).unwrap();
+            assert_eq!((found.percent, found.detail.as_str()), (Some(33), "10 of 30 MB copied"));
+        }
+        assert_eq!(progress_in("rewind", "pg_rewind: connected to server"), None);
+    }
 }

@@ -1,0 +1,63 @@
+//! Which errors blame the data directory, and which blame the host.
+
+use super::*;
+
+#[test]
+fn a_copy_is_no_cure_for_a_full_disk_or_a_leader_out_of_reach() {
+    let start = |said: &str| Error::StartFailed(said.to_string());
+    let rewind = |why: &str| Error::ProgramFailed { program: "pg_rewind", why: why.to_string() };
+    assert!(start("PANIC:  could not locate a valid checkpoint record").is_of_the_data());
+    assert!(!start("FATAL:  could not write lock file: No space left on device").is_of_the_data());
+    assert!(rewind("could not find previous WAL record at 0/3000028").is_of_the_data());
+    assert!(rewind("could not fetch file: No space left on device").is_of_the_data(), "it had begun");
+    assert!(!rewind("could not connect to server: Connection refused").is_of_the_data());
+    assert!(!rewind("connection to server at \"10.0.0.1\", port 1 failed").is_of_the_data());
+    assert!(!Error::PortTaken { port: 1, said: String::new() }.is_of_the_data());
+}
+
+#[test]
+fn a_copy_is_no_cure_for_a_host_that_will_not_read_or_write() {
+    let io = std::io::Error::from_raw_os_error;
+    let path = || PathBuf::from("/n1/pgdata/pg_wal/000000010000000000000001");
+    // EIO, EACCES, ENFILE, EMFILE, ENOSPC, EROFS, EDQUOT; then ENOENT, ENOTDIR.
+    for (number, of_the_data) in [
+        (5, false),
+        (13, false),
+        (23, false),
+        (24, false),
+        (28, false),
+        (30, false),
+        (122, false),
+        (2, true),
+        (20, true),
+    ] {
+        let all: [Error; 6] = [
+            WalError::Read { path: path(), source: io(number) }.into(),
+            WalError::Sync { path: path(), source: io(number) }.into(),
+            WalError::Write { deed: "blank", path: path(), source: io(number) }.into(),
+            WalError::Control(ControlError::Read { path: path(), source: io(number) }).into(),
+            ControlError::Read { path: path(), source: io(number) }.into(),
+            HistoryError::File { deed: "list", path: path(), source: io(number) }.into(),
+        ];
+        for error in all {
+            assert_eq!(error.is_of_the_data(), of_the_data, "{error}");
+        }
+    }
+    let not_durable = HistoryError::NotDurable(Error::file("fsync", path())(io(28)));
+    assert!(!Error::from(WalError::from(not_durable)).is_of_the_data());
+    assert!(Error::from(WalError::NoRecord(Lsn(8))).is_of_the_data());
+    assert!(Error::from(ControlError::Damaged("its checksum is wrong")).is_of_the_data());
+}
+
+/// As it comes up from a real directory, and not only by its name.
+#[test]
+fn a_control_file_that_can_not_be_read_is_no_bad_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let read = || Error::from(crate::wal::scan_end(dir.path(), crate::wal::ScanStart::Redo).unwrap_err());
+    assert!(read().is_of_the_data(), "there is none");
+    // A link to itself: ELOOP, which root gets too.
+    std::fs::create_dir(dir.path().join("global")).unwrap();
+    std::os::unix::fs::symlink("pg_control", dir.path().join("global/pg_control")).unwrap();
+    assert!(!read().is_of_the_data(), "{}", read());
+    assert_eq!(read().code(), "TAN0401");
+}

@@ -1,0 +1,141 @@
+//! This member's durable record of how far the WAL has been archived, and of the gaps it has found.
+//!
+//! It lives in the node directory, not in the data directory, so it survives a rewind or a re-clone.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cluster::{Lineage, Lsn, Timeline};
+use serde::{Deserialize, Serialize};
+
+use crate::durable;
+use crate::error::{Error, Result};
+use crate::layout::NodeDir;
+use crate::os_user::RunAs;
+
+const LEDGER: &str = "archived.json";
+/// Holds one entry for each gap until the operator removes it.
+const GAPS: &str = "unarchived";
+/// At most this many refused segments are kept for the operator.
+const COPIES_MAX: usize = 16;
+/// At most this many gaps are named in the warning.
+const NAMED_MAX: usize = 3;
+
+/// All WAL before `lsn` in the history of `timeline` has been archived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Archived {
+    /// The timeline of the primary that said so.
+    pub timeline: Timeline,
+    /// The start of the first segment that may be missing from the archive.
+    pub lsn: Lsn,
+}
+
+impl Archived {
+    /// What this proves about `lineage`. WAL past a switch point belongs to another history.
+    pub(super) fn within(self, lineage: &Lineage) -> Option<Lsn> {
+        let end = if self.timeline == lineage.timeline { self.lsn } else { lineage.end_of(self.timeline)? };
+        Some(self.lsn.min(end))
+    }
+}
+
+/// What is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    pub archived: Archived,
+    /// Set if this server is, or last was, the primary of that timeline: the start of its first segment.
+    pub own_from: Option<Lsn>,
+    /// Inherited files on which `archive_command` failed and which the archiver skips for now.
+    pub deferred: BTreeMap<String, Deferred>,
+}
+
+/// An inherited file that is to be retried.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Deferred {
+    /// It is a segment that is not known to be in the archive.
+    pub is_needed: bool,
+    /// It is marked as ready again.
+    pub is_retried: bool,
+    /// How often it was retried after the archiver had succeeded with other files.
+    pub retries: u32,
+    /// `pg_stat_archiver.archived_count` when it was last deferred.
+    pub archived_count: u64,
+}
+
+impl Ledger {
+    /// Whether this server's own `archive_status` is the truth about `timeline`.
+    pub fn is_own(&self, timeline: Timeline) -> bool {
+        self.own_from.is_some() && self.archived.timeline == timeline
+    }
+
+    /// `None` if archiving is off or nothing is known.
+    pub fn load(dir: &NodeDir) -> Option<Ledger> {
+        serde_json::from_slice(&durable::read_if_there(&dir.dir().join(LEDGER)).ok()??).ok()
+    }
+
+    pub fn store(ledger: Option<&Ledger>, dir: &NodeDir, owner: RunAs) -> Result<()> {
+        let path = dir.dir().join(LEDGER);
+        let Some(ledger) = ledger else { return durable::remove(&path).map(drop) };
+        durable::replace(&path, &serde_json::to_vec(ledger).unwrap_or_default(), owner)
+    }
+}
+
+/// Records that the archive may lack `name`, a segment or a range of them. `segment` is kept as a copy.
+pub(super) fn record_gap(dir: &NodeDir, name: &str, segment: Option<&Path>, owner: RunAs) -> Result<()> {
+    tracing::error!("TAN0463: the WAL archive may lack {name}");
+    let gaps = gaps_dir(dir);
+    durable::make_dir(&gaps, 0o700, owner)?;
+    let copy = |segment| {
+        let to = gaps.join(name);
+        owner.with_its_rights(|| fs::copy(segment, &to).and_then(|_| fs::File::open(&to)?.sync_all()))
+    };
+    let kept = segment.filter(|_| gap_names(dir).len() < COPIES_MAX).is_some_and(|path| copy(path).is_ok());
+    if !kept {
+        durable::remove(&gaps.join(name))?;
+        let marker = gaps.join(format!("{name}.missing"));
+        owner.with_its_rights(|| fs::write(&marker, "")).map_err(Error::file("create", &marker))?;
+    }
+    durable::sync_dir(&gaps)?;
+    durable::sync_dir(dir.dir())
+}
+
+/// The warning about recorded gaps, if there are any.
+pub(super) fn gap_warning(dir: &NodeDir) -> Option<String> {
+    let names = gap_names(dir);
+    let more = if names.len() > NAMED_MAX { " and more" } else { "" };
+    let named = names.get(..names.len().min(NAMED_MAX)).filter(|named| !named.is_empty())?.join(", ");
+    Some(format!(
+        "TAN0463: the WAL archive may lack {named}{more}, which a former primary left unarchived. \
+         Complete the archive or take a new base backup, then remove {}.",
+        gaps_dir(dir).display()
+    ))
+}
+
+fn gap_names(dir: &NodeDir) -> Vec<String> {
+    let entries = fs::read_dir(gaps_dir(dir)).into_iter().flatten().flatten();
+    let name = |e: fs::DirEntry| e.file_name().to_string_lossy().trim_end_matches(".missing").to_string();
+    let mut names: Vec<String> = entries.map(name).collect();
+    names.sort();
+    names
+}
+
+fn gaps_dir(dir: &NodeDir) -> PathBuf {
+    dir.dir().join(GAPS)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::lineage::Branch;
+
+    use super::*;
+
+    #[test]
+    fn a_position_counts_only_up_to_where_the_history_left_its_timeline() {
+        let ancestors = vec![Branch { timeline: Timeline(2), end: Lsn(500) }];
+        let lineage = Lineage { ancestors, timeline: Timeline(6) };
+        let within =
+            |timeline, lsn| Archived { timeline: Timeline(timeline), lsn: Lsn(lsn) }.within(&lineage);
+        assert_eq!([within(2, 300), within(2, 900)], [Some(Lsn(300)), Some(Lsn(500))]);
+        assert_eq!([within(6, 900), within(4, 300)], [Some(Lsn(900)), None]);
+    }
+}

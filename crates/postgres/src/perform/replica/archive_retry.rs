@@ -1,0 +1,95 @@
+//! Keeps files inherited from a former primary from blocking the archiver.
+//!
+//! The former primary may have archived a file just before it died, and an `archive_command` such as
+//! `test ! -f ... && cp ...` then fails on it forever, while the WAL behind it fills the disk. Such a file
+//! is deferred so that the archiver moves on. If it still fails after other files have succeeded, it is
+//! recorded as a gap: nobody can tell whether the file in the archive is complete.
+
+use std::time::{Duration, Instant};
+
+use super::archive_ledger::{Deferred, Ledger, record_gap};
+use super::archive_status::WalDir;
+use crate::error::{Error, Result};
+use crate::history;
+use crate::perform::Hands;
+use crate::sql::{read, text};
+use crate::wal::segment::Segment;
+
+/// A deferred file is given up after failing this many retries while other files were archived.
+const RETRIES_MAX: u32 = 2;
+/// With nothing else to archive, deferred files are retried this often.
+const RETRY_IDLE: Duration = Duration::from_secs(60);
+
+const ARCHIVER: &str = "SELECT archived_count, failed_count, CASE WHEN last_failed_time > \
+    coalesce(last_archived_time, '-infinity') THEN last_failed_wal END AS failing FROM pg_stat_archiver";
+
+impl Hands {
+    /// Defers the inherited file on which the archiver is failing, or retries deferred ones.
+    pub(super) async fn unblock_archiver(&self, wal: &WalDir, ledger: Ledger) -> Result<()> {
+        let rows = self.sql().await?.rows("report on its archiver", ARCHIVER).await?;
+        let row = rows.first().ok_or_else(|| Error::BadAnswer("pg_stat_archiver is empty".to_string()))?;
+        let (archived_count, failed_count) =
+            (read(row, "archived_count").unwrap_or(0), read(row, "failed_count").unwrap_or(0));
+        let failing = text(row, "failing").filter(|name| wal.has_status(name, "ready"));
+        let (retried_at, failed_before) = {
+            let mut state = self.archiving.state();
+            state.failing = failing.map(str::to_string);
+            *state.retried.get_or_insert((Instant::now(), 0))
+        };
+        match failing {
+            // An unchanged count means that the retry has not been attempted yet.
+            Some(name) if wal.is_inherited(name) && failed_count != failed_before => {
+                self.defer(wal, ledger, name, archived_count)
+            }
+            Some(_) => Ok(()),
+            None => {
+                if self.retry(wal, ledger, archived_count, retried_at.elapsed() > RETRY_IDLE)? {
+                    self.archiving.state().retried = Some((Instant::now(), failed_count));
+                    self.wake_archiver();
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn defer(&self, wal: &WalDir, mut ledger: Ledger, name: &str, archived_count: u64) -> Result<()> {
+        let segment = Segment::from_file_name(name, wal.form.segment_bytes);
+        // History files go first. While ours is waiting, it is the archive itself that is down.
+        if segment.is_some() && wal.has_status(&history::file_name(wal.lineage.timeline), "ready") {
+            return Ok(());
+        }
+        let first_needed = wal.form.segment_of(ledger.archived.lsn.0);
+        let is_needed = segment.is_some_and(|s| s.number >= first_needed && wal.name(s.number) == name);
+        let retries = ledger.deferred.remove(name).map_or(0, |before| before.retries);
+        if retries < RETRIES_MAX {
+            tracing::warn!("archive_command fails on {name} of a former primary; it will be retried later");
+            let deferred = Deferred { is_needed, is_retried: false, retries, archived_count };
+            ledger.deferred.insert(name.to_string(), deferred);
+        } else if is_needed {
+            record_gap(&self.site.dir, name, Some(&wal.pg_wal.join(name)), self.site.run_as)?;
+        }
+        self.set_ledger(Some(ledger))?;
+        wal.mark(name, "ready", "done")?;
+        self.archiving.state().failing = None;
+        self.wake_archiver();
+        Ok(())
+    }
+
+    /// Returns whether any file was due.
+    fn retry(&self, wal: &WalDir, mut ledger: Ledger, archived_count: u64, is_overdue: bool) -> Result<bool> {
+        let is_due = |d: &Deferred| !d.is_retried && (is_overdue || d.archived_count != archived_count);
+        if !ledger.deferred.values().any(is_due) {
+            return Ok(false);
+        }
+        for (name, deferred) in ledger.deferred.iter_mut().filter(|(_, deferred)| is_due(deferred)) {
+            deferred.retries += u32::from(deferred.archived_count != archived_count);
+            deferred.is_retried = true;
+            if wal.pg_wal.join(name).exists() {
+                wal.mark_ready(name, self.site.run_as)?;
+            } else if deferred.is_needed {
+                record_gap(&self.site.dir, name, None, self.site.run_as)?;
+            }
+        }
+        self.set_ledger(Some(ledger)).map(|()| true)
+    }
+}

@@ -1,0 +1,252 @@
+//! Hands the archiver's backlog from one primary to the next.
+//!
+//! With `archive_mode = on` a standby marks every segment it receives as archived, so after a promotion
+//! nobody archives what the former primary had not. To close that gap:
+//!
+//! 1. The primary reports how far it has archived.
+//! 2. Each standby records that position and retains the WAL after it in a replication slot.
+//! 3. A new primary marks the segments from that position up to its switch point as ready.
+//!
+//! Nothing here writes to the archive: the server's own archiver does.
+
+use std::fs;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use cluster::{Lsn, Timeline};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::archive_ledger::{Archived, Ledger, gap_warning, record_gap};
+use super::archive_status::WalDir;
+use crate::durable;
+use crate::error::{Error, Result};
+use crate::layout::NodeDir;
+use crate::perform::{Hands, Probe};
+
+/// The archiving state of one member.
+pub struct Archiving {
+    /// Never held during I/O, because probes read it.
+    state: Mutex<State>,
+    /// Held by whoever changes the ledger or `archive_status`.
+    turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    ledger: Option<Ledger>,
+    gaps: Option<String>,
+    /// The file on which the archiver is failing.
+    pub failing: Option<String>,
+    /// When deferred segments were last retried, and `failed_count` at that time.
+    pub retried: Option<(Instant, u64)>,
+}
+
+impl Archiving {
+    /// Reads what the previous agent recorded.
+    pub fn load(dir: &NodeDir) -> Archiving {
+        let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
+        Archiving { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Resumes the archiver when dropped.
+pub struct PausedArchiver(Vec<i32>);
+
+impl Drop for PausedArchiver {
+    fn drop(&mut self) {
+        signal(&self.0, Signal::SIGCONT);
+    }
+}
+
+impl Hands {
+    /// Whether the server archives only while it is the primary.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn archives_as_primary(&self) -> Result<bool> {
+        Ok(self.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
+    }
+
+    /// How far the WAL is known to be archived. A former primary knows it exactly.
+    pub async fn archived(&self) -> Option<Archived> {
+        let _turn = self.archiving.turn.lock().await;
+        let mut ledger = self.ledger()?;
+        if ledger.own_from.is_some()
+            && let Ok(wal) = WalDir::of(&self.site.dir, ledger.archived.timeline)
+        {
+            wal.advance(&mut ledger, Lsn::ZERO);
+        }
+        Some(ledger.archived)
+    }
+
+    /// On a standby: records the primary's position, or forgets it if the primary does not archive.
+    ///
+    /// # Errors
+    /// `File`.
+    pub async fn follow_archiving(&self, archived: Option<Archived>) -> Result<()> {
+        let _turn = self.archiving.turn.lock().await;
+        let ledger = archived.map(|archived| Ledger { archived, own_from: None, deferred: [].into() });
+        if ledger == self.ledger() {
+            return Ok(());
+        }
+        self.set_ledger(ledger)?;
+        // A former primary or a rewound server would archive these again after its next promotion.
+        let Some(Archived { timeline, lsn }) = archived else { return Ok(()) };
+        let Ok(wal) = WalDir::of(&self.site.dir, timeline) else { return Ok(()) };
+        let stale = wal.ready().into_iter().filter(|(_, number)| *number < wal.form.segment_of(lsn.0));
+        stale.into_iter().try_for_each(|(name, _)| wal.mark(&name, "ready", "done"))
+    }
+
+    /// On the primary that has opened `timeline`: queues the segments that its predecessors left
+    /// unarchived, according to the `reported` positions. Returns the first
+    /// unarchived position, or `None` if no member knows it. May be repeated.
+    ///
+    /// # Errors
+    /// `File`, `BadAnswer`.
+    pub async fn inherit_archiving(&self, timeline: Timeline, reported: &[Archived]) -> Result<Option<Lsn>> {
+        let _turn = self.archiving.turn.lock().await;
+        let (wal, own) = (WalDir::of(&self.site.dir, timeline)?, self.ledger());
+        if let Some(own) = own.as_ref().filter(|own| own.is_own(timeline)) {
+            self.wake_archiver();
+            return Ok(Some(own.archived.lsn));
+        }
+        let known = reported.iter().filter_map(|archived| archived.within(&wal.lineage)).max();
+        let first_own = wal.first_own();
+        let mut first = known.map_or(first_own, |lsn| wal.form.segment_of(lsn.0).min(first_own));
+        let (present, missing): (Vec<u64>, Vec<u64>) = (first..first_own).partition(|n| wal.has(*n));
+        if let Some((from, to)) = missing.first().zip(missing.last()) {
+            let range =
+                if from == to { wal.name(*to) } else { format!("{}-{}", wal.name(*from), wal.name(*to)) };
+            record_gap(&self.site.dir, &range, None, self.site.run_as)?;
+            first = to + 1;
+        }
+        present.iter().try_for_each(|number| wal.mark_ready(&wal.name(*number), self.site.run_as))?;
+        durable::sync_dir(&wal.pg_wal.join("archive_status"))?;
+        if !present.is_empty() {
+            tracing::info!(segments = present.len(), "archiving the WAL that the former primary left behind");
+        }
+        if known.is_none() {
+            // An adopted server brings its own backlog.
+            first = wal.ready().into_iter().map(|(_, number)| number).fold(first, u64::min);
+        }
+        let archived = Archived { timeline, lsn: Lsn(wal.form.segment_start(first)) };
+        self.wake_archiver();
+        let own_from = Some(Lsn(wal.form.segment_start(first_own)));
+        self.set_ledger(Some(Ledger { archived, own_from, deferred: [].into() }))?;
+        Ok(known)
+    }
+
+    /// On the primary of `timeline`, whose WAL ends at `end`: advances the archived position and keeps
+    /// inherited files from blocking the archiver.
+    ///
+    /// # Errors
+    /// `File`, `Sql` and its kin.
+    pub async fn track_archiving(&self, timeline: Timeline, end: Lsn) -> Result<()> {
+        let _turn = self.archiving.turn.lock().await;
+        let Some(before) = self.ledger().filter(|l| l.is_own(timeline)) else {
+            return Ok(());
+        };
+        let (wal, mut ledger) = (WalDir::of(&self.site.dir, timeline)?, before.clone());
+        ledger.deferred.retain(|name, deferred| !deferred.is_retried || wal.has_status(name, "ready"));
+        wal.advance(&mut ledger, end);
+        let is_behind = wal.form.segment_of(ledger.archived.lsn.0) < wal.form.segment_of(end.0);
+        let is_stuck = is_behind && ledger == before;
+        if ledger != before {
+            self.set_ledger(Some(ledger.clone()))?;
+        }
+        if is_stuck || !ledger.deferred.is_empty() {
+            return self.unblock_archiver(&wal, ledger).await;
+        }
+        self.archiving.state().failing = None;
+        Ok(())
+    }
+
+    /// Raises the warning after `inherit_archiving` has failed on the primary of `timeline`.
+    pub fn note_unknown_gap(&self, timeline: Timeline, why: &Error) {
+        tracing::warn!(%why, "the former primary's unarchived WAL could not be queued");
+        let name = format!("segments before timeline {timeline}");
+        if let Err(why) = record_gap(&self.site.dir, &name, None, self.site.run_as) {
+            tracing::warn!(%why, "the gap could not be recorded");
+        }
+    }
+
+    /// Rereads the recorded gaps, which the operator acknowledges by removing them.
+    pub fn refresh_archive_gaps(&self) {
+        let gaps = gap_warning(&self.site.dir);
+        self.archiving.state().gaps = gaps;
+    }
+
+    /// Keeps the archiver from starting on another file. A shutdown completes a segment, and an
+    /// `archive_command` killed while copying it would leave a truncated file in the archive.
+    #[must_use]
+    pub fn pause_archiver(&self) -> PausedArchiver {
+        let pids = if self.ledger().is_some() { self.archivers() } else { Vec::new() };
+        signal(&pids, Signal::SIGSTOP);
+        PausedArchiver(pids)
+    }
+
+    /// The position from which this server must retain WAL that PostgreSQL takes for archived.
+    pub(in crate::perform) fn unarchived_from(&self) -> Option<Lsn> {
+        let ledger = self.ledger()?;
+        Some(ledger.archived.lsn).filter(|lsn| ledger.own_from.is_none_or(|own| *lsn < own))
+    }
+
+    /// Adds the archived position and the warnings to a probe.
+    pub(in crate::perform) fn report_archiving(&self, probe: &mut Probe) {
+        let state = self.archiving.state();
+        probe.server.warnings.extend(state.gaps.clone());
+        let timeline = probe.server.lineage.timeline;
+        let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
+        let Some((leading, own)) = probe.leading.as_mut().zip(own) else { return };
+        leading.archived = Some(own.archived.lsn);
+        let deferred = own.deferred.iter().find(|(_, deferred)| deferred.is_needed).map(|(name, _)| name);
+        if let Some(name) = deferred.or(state.failing.as_ref()) {
+            probe.server.warnings.push(format!(
+                "TAN0772: archive_command fails on {name}. Fix the cause shown in the PostgreSQL log."
+            ));
+        }
+    }
+
+    fn ledger(&self) -> Option<Ledger> {
+        self.archiving.state().ledger.clone()
+    }
+
+    /// The ledger in memory changes even if the disk is full.
+    pub(super) fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
+        self.archiving.state().ledger.clone_from(&ledger);
+        Ledger::store(ledger.as_ref(), &self.site.dir, self.site.run_as)
+    }
+
+    /// The archiver otherwise looks for new work only once a minute.
+    pub(super) fn wake_archiver(&self) {
+        let pids = self.archivers();
+        // An agent may have died while it had the archiver paused.
+        signal(&pids, Signal::SIGCONT);
+        signal(&pids, Signal::SIGUSR1);
+    }
+
+    fn archivers(&self) -> Vec<i32> {
+        let is_archiver = |pid: &i32| {
+            let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let title = String::from_utf8_lossy(&title).replace('\0', " ");
+            // "postgres: n1: archiver last was ...". A session of a user with that name names a host too.
+            let mut words = title.split_whitespace();
+            words.next() == Some("postgres:")
+                && words.nth(1) == Some("archiver")
+                && words.next().is_none_or(|word| ["archiving", "last", "failed"].contains(&word))
+        };
+        self.titled("archiver").into_iter().filter(is_archiver).collect()
+    }
+}
+
+fn signal(pids: &[i32], signal: Signal) {
+    for pid in pids {
+        // A process that has exited needs no signal.
+        let _ = kill(Pid::from_raw(*pid), signal);
+    }
+}

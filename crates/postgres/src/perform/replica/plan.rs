@@ -1,0 +1,136 @@
+//! Decides where each part of a new copy goes, and refuses a copy that cannot succeed before the server
+//! is stopped for it.
+
+use cluster::Timeline;
+
+use super::space::{self, Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
+use super::tablespaces::Tablespace;
+use super::volumes::Volumes;
+use super::{CopyOrder, Means};
+use crate::durable::off_loop;
+use crate::error::{Error, Result};
+use crate::perform::Hands;
+use crate::perform::life::remove_tree;
+
+/// Where a copy goes on this host.
+pub struct CopyPlan {
+    pub(super) volumes: Volumes,
+    pub(super) spaces: Vec<Tablespace>,
+    /// The size of the database; 0 if the primary could not be asked.
+    pub(super) bytes: u64,
+    fit: Fit,
+}
+
+impl Hands {
+    /// Why this host could not store a new copy of the primary at `address`. Touches neither the server
+    /// nor its data. An empty `address` limits the check to the layout of the data directory.
+    ///
+    /// # Errors
+    /// Why the check could not be made.
+    pub async fn copy_obstacle(
+        &self,
+        address: &str,
+        replica: &Means,
+        may_discard: bool,
+    ) -> Result<Option<Error>> {
+        let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);
+        let order = CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
+        let checked = match Volumes::of(&self.site.dir, self.site.run_as) {
+            Ok(volumes) if address.is_empty() || volumes.is_interrupted() => Ok(()),
+            Ok(volumes) => self.plan_copy(order, volumes).await.map(drop),
+            Err(why) => Err(why),
+        };
+        match checked {
+            Err(why) if why.is_of_the_storage() => Ok(Some(why)),
+            other => other.map(|()| None),
+        }
+    }
+
+    /// This host's volumes, after finishing an installation that a crash interrupted.
+    pub(in crate::perform) async fn settled_volumes(&self) -> Result<Volumes> {
+        drop(self.cutting.lock().await);
+        let volumes = Volumes::of(&self.site.dir, self.site.run_as)?;
+        if !volumes.is_interrupted() {
+            return Ok(volumes);
+        }
+        self.change_volumes(&volumes, Volumes::resume).await?;
+        Volumes::of(&self.site.dir, self.site.run_as)
+    }
+
+    pub(in crate::perform) async fn plan_copy(
+        &self,
+        order: CopyOrder<'_>,
+        volumes: Volumes,
+    ) -> Result<CopyPlan> {
+        let (spaces, sizes) =
+            tokio::join!(self.tablespaces(order), self.ask_remote::<Sizes>(order.address, SIZES));
+        let spaces = spaces?;
+        let sizes = match sizes {
+            Ok(sizes) => sizes,
+            // A backup can be restored without the primary.
+            Err(why) => {
+                tracing::warn!(%why, "free space is not checked: the size of the database is unknown");
+                return Ok(CopyPlan { volumes, spaces, bytes: 0, fit: Fit::Beside });
+            }
+        };
+        let (dir, size) = (&self.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
+        let mut data = Part { staging: dir.pgdata_new(), bytes: size(""), old: Some(dir.pgdata()) };
+        let of_space = |s: &Tablespace| Part { staging: s.fresh(), bytes: size(&s.oid), old: s.old.clone() };
+        let mut parts: Vec<Part> = spaces.iter().map(of_space).collect();
+        match volumes.wal_staging() {
+            Some(staging) => {
+                parts.push(Part { staging, bytes: WAL_BYTES_MIN, old: Some(dir.conf("pg_wal")) })
+            }
+            None => data.bytes += WAL_BYTES_MIN,
+        }
+        parts.insert(0, data);
+        let may_discard = order.may_discard;
+        let fit = off_loop(move || space::check(&parts, may_discard)).await?;
+        Ok(CopyPlan { volumes, spaces, bytes: sizes.values().sum(), fit })
+    }
+
+    /// Frees the space that the plan counts on. The server must be stopped.
+    pub(in crate::perform) async fn prepare_copy(&self, plan: &CopyPlan) -> Result<()> {
+        drop(self.cutting.lock().await);
+        self.clear_copy(plan)?;
+        if plan.fit == Fit::Beside {
+            return Ok(());
+        }
+        tracing::warn!("there is no room for two copies, so the old data directory is deleted first");
+        let (old, owner): (Vec<_>, _) =
+            (plan.spaces.iter().filter_map(|s| s.old.clone()).collect(), self.site.run_as);
+        let discard = move |volumes: &Volumes| {
+            volumes.discard_old()?;
+            owner.with_its_rights(|| old.iter().try_for_each(|path| remove_tree(path)))
+        };
+        self.change_volumes(&plan.volumes, discard).await
+    }
+
+    /// Replaces the old copy with the staged one.
+    pub(in crate::perform) async fn install_copy(&self, plan: &CopyPlan) -> Result<()> {
+        self.change_volumes(&plan.volumes, Volumes::install).await?;
+        // An earlier release may have left this behind.
+        remove_tree(&self.site.dir.dir().join("pgdata.old"))
+    }
+
+    /// Removes whatever an unfinished copy has staged.
+    pub(super) fn clear_copy(&self, plan: &CopyPlan) -> Result<()> {
+        plan.volumes.clear_staging()?;
+        self.clear_increment(&plan.spaces)?;
+        plan.spaces.iter().try_for_each(|space| remove_tree(&space.fresh()))
+    }
+
+    /// Runs `change` to its end even if the action is cancelled. Until then no server or other copy starts.
+    pub(super) async fn change_volumes(
+        &self,
+        volumes: &Volumes,
+        change: impl FnOnce(&Volumes) -> Result<()> + Send + 'static,
+    ) -> Result<()> {
+        let (held, volumes) = (self.cutting.clone().lock_owned().await, volumes.clone());
+        off_loop(move || {
+            let _held = held;
+            change(&volumes)
+        })
+        .await
+    }
+}

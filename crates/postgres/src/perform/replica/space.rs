@@ -1,0 +1,131 @@
+//! Checks that each file system has room for its part of a new copy.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::config::host::Host;
+use crate::error::{Error, Result};
+
+/// Room for the WAL that a copy starts with. The WAL written during the copy cannot be known in advance.
+pub const WAL_BYTES_MIN: u64 = 16 << 20;
+
+/// The bytes that a base backup would copy, by tablespace OID; the key "" is the data directory.
+pub type Sizes = BTreeMap<String, u64>;
+
+/// Returns `Sizes` with the privileges of `pg_rewind` alone. Temporary and unlogged relations are left
+/// out, as they are from a base backup. Compiling this query would take longer than running it.
+pub const SIZES: &str = "SET jit = off;
+    WITH RECURSIVE files(space, dir, name, size, isdir) AS (
+        SELECT * FROM (
+            SELECT '', '.', unnest(ARRAY['base', 'global', 'pg_xact', 'pg_multixact', 'pg_commit_ts']), 0::int8, true
+            UNION ALL
+            SELECT oid::text, 'pg_tblspc/' || oid, format('PG_%s_%s', current_setting('server_version_num')::int / 10000,
+                (pg_control_system()).catalog_version_no), 0, true
+            FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%') AS roots
+        UNION ALL
+        SELECT f.space, f.dir || '/' || f.name, entry, s.size, s.isdir
+        FROM files f, pg_ls_dir(f.dir || '/' || f.name, true, false) AS entry,
+            pg_stat_file(f.dir || '/' || f.name || '/' || entry, true) AS s
+        WHERE f.isdir AND entry <> 'pgsql_tmp'),
+    relations AS (
+        SELECT space, sum(size) AS bytes FROM files WHERE NOT isdir AND name !~ '^t[0-9]'
+        GROUP BY space, dir, substring(name FROM '^[^._]*') HAVING NOT bool_or(right(name, 5) = '_init'))
+    SELECT json_object_agg(space, bytes) FROM (SELECT space, sum(bytes)::int8 AS bytes FROM relations GROUP BY space) AS t";
+
+/// One part of a copy: the data directory, the WAL or a tablespace.
+pub struct Part {
+    /// Where it is staged. What is there from an earlier attempt is removed first.
+    pub staging: PathBuf,
+    /// How much it needs.
+    pub bytes: u64,
+    /// The directory of the old copy that it replaces.
+    pub old: Option<PathBuf>,
+}
+
+/// How a copy fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fit {
+    /// Next to the old copy.
+    Beside,
+    /// Only after the old copy has been deleted.
+    Instead,
+}
+
+/// Checks all `parts`; those on one file system share its free space.
+///
+/// # Errors
+/// `NoRoom`, `File`.
+pub fn check(parts: &[Part], may_discard: bool) -> Result<Fit> {
+    let mut by_device: BTreeMap<u64, (&Path, Vec<&Part>)> = BTreeMap::new();
+    for part in parts {
+        let path = part.staging.parent().map_or(Path::new("/"), nearest_existing);
+        let device = fs::metadata(path).map_err(Error::file("read", path))?.dev();
+        by_device.entry(device).or_insert((path, Vec::new())).1.push(part);
+    }
+    let mut fit = Fit::Beside;
+    for (path, parts) in by_device.into_values() {
+        // ZFS and Btrfs may compress, so file sizes do not say how much space the files take.
+        if Host::of(path).copy_on_write {
+            continue;
+        }
+        let stat = rustix::fs::statvfs(path).map_err(|e| Error::file("read", path)(e.into()))?;
+        // Some FUSE file systems report no sizes at all.
+        if stat.f_blocks > 0 {
+            fit = fit.max(fit_on(path, stat.f_bavail.saturating_mul(stat.f_frsize), &parts, may_discard)?);
+        }
+    }
+    Ok(fit)
+}
+
+/// `path` itself, or the closest directory above it that exists.
+pub fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|p| p.symlink_metadata().is_ok()).unwrap_or(path)
+}
+
+/// Bytes of the files below `path`, as far as they can be read. Links, other file systems and nested
+/// staging directories are not entered.
+pub fn tree_bytes(path: &Path) -> u64 {
+    let (Ok(top), Ok(entries)) = (fs::metadata(path), fs::read_dir(path)) else { return 0 };
+    let size = |e: fs::DirEntry| match e.metadata() {
+        Ok(m) if m.is_file() => m.len(),
+        Ok(m) if m.is_dir() && m.dev() == top.dev() && e.file_name() != crate::layout::STAGING => {
+            tree_bytes(&e.path())
+        }
+        Ok(_) | Err(_) => 0,
+    };
+    entries.flatten().map(size).sum()
+}
+
+fn fit_on(path: &Path, free: u64, parts: &[&Part], may_discard: bool) -> Result<Fit> {
+    let needed: u64 = parts.iter().map(|part| part.bytes).sum();
+    let free = free + parts.iter().map(|part| tree_bytes(&part.staging)).sum::<u64>();
+    if needed <= free {
+        return Ok(Fit::Beside);
+    }
+    let old = || parts.iter().filter_map(|part| part.old.as_deref()).map(tree_bytes).sum::<u64>();
+    if may_discard && needed <= free + old() {
+        return Ok(Fit::Instead);
+    }
+    Err(Error::NoRoom { path: path.to_owned(), needed_mb: needed.div_ceil(1 << 20), free_mb: free >> 20 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leftovers_count_as_free_and_the_old_copy_only_where_it_may_be_discarded() {
+        let dir = tempfile::tempdir().unwrap();
+        let (old, staging) = (dir.path().to_owned(), dir.path().join(crate::layout::STAGING));
+        fs::create_dir(&staging).unwrap();
+        fs::write(staging.join("leftover"), [0; 10]).unwrap();
+        fs::write(old.join("table"), [0; 50]).unwrap();
+        let part = Part { staging, bytes: 100, old: Some(old) };
+        let fit = |free, may_discard| fit_on(dir.path(), free, &[&part], may_discard).map_err(|e| e.code());
+        assert_eq!((fit(90, false), fit(89, false)), (Ok(Fit::Beside), Err("TAN0461")));
+        assert_eq!((fit(90, true), fit(40, true)), (Ok(Fit::Beside), Ok(Fit::Instead)));
+        assert_eq!(fit(39, true), Err("TAN0461"));
+    }
+}
