@@ -4,7 +4,9 @@ use cluster::Time;
 use cluster::state::Phase;
 
 use crate::controller::Controller;
-use crate::{election, fencing, level, rejoin, restart, rules, severed, suspicion, switchover, upstream, wal_trust};
+use crate::{
+    election, fencing, level, rejoin, restart, rules, severed, suspicion, switchover, upstream, wal_trust,
+};
 
 impl Controller {
     /// What follows from the passing of time alone.

@@ -23,6 +23,7 @@ pub mod salvage;
 pub mod secrets;
 pub mod sql;
 pub mod timelines;
+pub mod unlogged;
 pub mod version;
 pub mod wal;
 pub mod witness;

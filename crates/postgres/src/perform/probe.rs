@@ -70,6 +70,7 @@ impl Hands {
         let mut probe = self.look().await;
         self.note_work(&mut probe.server);
         self.recall_failure(&mut probe.server);
+        self.report_archiving(&mut probe);
         probe.server.installed = self.installed.version(&self.site.programs).await;
         probe
     }
