@@ -11,7 +11,7 @@ use cluster::NodeId;
 
 use crate::verb::change::current;
 
-/// Longest that a change of leaders is waited for.
+/// Longest that a change of leaders is waited for while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(50);
@@ -37,11 +37,14 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
     let (began, what) = (Instant::now(), verb.word());
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
-    let mut waited = None;
-    while began.elapsed() < limit {
+    let (mut waited, mut advanced) = (None, began);
+    while advanced.elapsed() < limit {
         tokio::time::sleep(LOOK).await;
         // While leaders change an agent may have nothing to say.
         let Ok(now) = current(client).await else { continue };
+        if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
+            advanced = Instant::now();
+        }
         // RDS takes minutes.
         if let Some(why) = now.waiting.as_ref().filter(|_| now.rds.is_some() && now.waiting != waited) {
             eprintln!("{:>6} s  waits {why}", began.elapsed().as_secs());

@@ -147,6 +147,9 @@ async fn restarted(client: &Client, mut seen: u64, json: bool) -> Result<Done> {
         // While leaders change an agent may have nothing to say.
         let Ok(now) = current(client).await else { continue };
         let Ok(told) = history::since(client, seen).await else { continue };
+        if now.members.iter().any(|m| m.progress.is_some()) {
+            news = Instant::now();
+        }
         asked.extend(now.restarts.iter().cloned());
         asked.extend(told.iter().filter_map(whose_restart));
         done.extend(told.iter().filter_map(whose_restart));
