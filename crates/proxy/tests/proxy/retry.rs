@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use crate::cluster::Cluster;
 use crate::stage::{Postgres, connect, free_port, run_proxy, said, told, wait_until_some};
 
 /// Logins that may be tried within the 2 s that clients wait: one for each of them, then 4 within 0.3 s, then 4 in a
@@ -39,6 +40,33 @@ fn one_that_refuses_is_not_asked_in_a_loop() {
         }
         let attempts = attempts.load(Ordering::Relaxed);
         assert!((2..=ATTEMPTS_MAX).contains(&attempts), "{attempts} logins were tried in 2 s");
+    });
+}
+
+#[test]
+fn the_one_retry_of_a_statement_is_not_spent_on_another_doomed_connection() {
+    told(async {
+        let cluster = Cluster::open("threads = 1", |_| {}).await;
+        let mut clients = Vec::new();
+        for _ in 0..CLIENTS {
+            let client = cluster.client(cluster.write).await;
+            client.batch_execute("BEGIN").await.unwrap();
+            clients.push(client);
+        }
+        // Every connection that the pool has now ends when it is next used, as on a server that is going down.
+        // An immutable function runs during planning, before anything of the answer is sent.
+        let doomed = "CREATE TABLE doomed AS SELECT pid FROM pg_stat_activity;
+                      CREATE FUNCTION die() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN
+                          PERFORM pg_terminate_backend(pid), pg_sleep(60) FROM doomed
+                          WHERE pid = pg_backend_pid();
+                          RETURN 1; END';
+                      CREATE VIEW fatal AS SELECT die()";
+        clients[0].batch_execute(doomed).await.unwrap();
+        for client in &clients {
+            client.batch_execute("COMMIT").await.unwrap();
+        }
+        clients[0].simple_query("SELECT * FROM fatal").await.unwrap();
+        assert_eq!(cluster.servers[0].log().matches("terminating connection").count(), 1);
     });
 }
 
