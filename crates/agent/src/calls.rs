@@ -82,6 +82,8 @@ pub enum Call {
     FailoverSlots,
     /// The names of its logical slots that are to outlive a change of leaders, or of its copies of them.
     SlotNames,
+    /// About the data that it stores.
+    Storage(crate::archive::Question),
 }
 
 /// What a called agent uses.
@@ -199,6 +201,7 @@ impl Callee {
                 self.hands.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
             Call::SlotNames => self.hands.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
+            Call::Storage(question) => question.clone().answer(self).await,
             Call::Settings(settings) => self.judge(settings).await,
             Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),
         }

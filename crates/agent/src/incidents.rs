@@ -6,7 +6,7 @@ use api::status::proxy_problem;
 use cluster::NodeId;
 use cluster::command::{Change, Command};
 use failover::forecast::Scene;
-use failover::level::incidents::{Incidents, Observation};
+use failover::incidents::{Incidents, Observation};
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, NodeId};
 use failover::forecast::Scene;
-use failover::level::shutdown::{Shutdown, Step};
+use failover::shutdown::{Shutdown, Step};
 use peers::Peers;
 use postgres::guard::client::Client as Guard;
 use postgres::guard::log::wait_until_written;

@@ -59,8 +59,6 @@ pub enum Ask {
         /// Also where it is there.
         renew: bool,
     },
-    /// About the data that a member stores.
-    Storage(crate::archive::Question),
 }
 
 /// Whether a link is whole.
@@ -107,7 +105,6 @@ pub(crate) async fn answer(callee: Callee, from: NodeId, asked: Ask) -> Result<V
     let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
     let text = |e: postgres::Error| e.to_string();
     match asked {
-        Ask::Storage(question) => question.answer(&callee).await,
         Ask::Lack => {
             let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
             let keep = Call::Standby(Ask::Keep(password(hands, source)?.reveal().to_string()));

@@ -7,7 +7,7 @@ use core::time::Duration;
 use cluster::command::{Kind, MemberState};
 use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
 use cluster::standby::Deed;
-use cluster::state::LEVEL;
+use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 
 use crate::controller::Outcome;
@@ -103,7 +103,7 @@ impl Facts {
         Facts {
             node,
             boot,
-            level: LEVEL,
+            level: FIRST_LEVEL,
             build: String::new(),
             kind,
             vows,

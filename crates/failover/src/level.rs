@@ -7,11 +7,6 @@
 //! A member that is away holds the level down: its build, when it comes back, might
 //! be the old one, and would then be shut out. Only what is new has to wait.
 
-#[path = "incidents.rs"]
-pub mod incidents;
-#[path = "shutdown.rs"]
-pub mod shutdown;
-
 use core::time::Duration;
 
 use cluster::command::{Change, MemberState};

@@ -281,5 +281,6 @@ pub fn kind_of(change: &Change) -> &'static str {
         Change::Raise { .. } => "raise",
         Change::Rds { .. } => "rds",
         Change::Contest { .. } => "contest",
+        Change::Record(_) => "record",
     }
 }

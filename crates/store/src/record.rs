@@ -170,7 +170,8 @@ mod tests {
     }
 
     fn claimed() -> ClusterState {
-        after(NOW, &ClusterState::default(), &NOW.propose(1, 1, &claim(&["n1", "n2"]))).unwrap()
+        let claim = NOW.propose(1, 1, &claim(&["n1", "n2"]));
+        ClusterState { level: LEVEL, ..after(NOW, &ClusterState::default(), &claim).unwrap() }
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub enum Question {
 impl Question {
     /// The call that carries this question.
     pub(crate) fn call(self) -> Call {
-        Call::Standby(crate::standby::Ask::Storage(self))
+        Call::Storage(self)
     }
 
     /// Answers on the runtime of the actions, where waiting for a disk delays no heartbeat.

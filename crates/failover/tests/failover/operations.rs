@@ -10,8 +10,8 @@ use cluster::report::{Leading, Missing, Progress, Report, ServerReport, ServerSt
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, NodeId, Term, Time};
 use failover::forecast::Scene;
-use failover::level::incidents::{Incidents, Observation};
-use failover::level::shutdown::{Shutdown, Step};
+use failover::incidents::{Incidents, Observation};
+use failover::shutdown::{Shutdown, Step};
 
 use crate::clarifications::{self, id, node};
 
