@@ -21,7 +21,8 @@ const END_CONFLICTS: &str = "SELECT pg_terminate_backend(c.pid) FROM pg_stat_act
     WHERE s.backend_type = 'startup' AND c.backend_type = 'client backend' \
     AND c.pid <> pg_backend_pid() AND c.xact_start IS NOT NULL AND c.application_name <> 'tanist' \
     AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%') \
-    AND (s.wait_event_type <> 'Lock' OR c.pid = ANY (pg_blocking_pids(s.pid)))";
+    AND (s.wait_event_type <> 'Lock' OR c.pid IN (SELECT h.pid FROM pg_locks h JOIN pg_locks w USING (database, relation) \
+        WHERE w.pid = s.pid AND NOT w.granted AND h.granted))";
 
 /// What successive probes have seen of a server that replays or shuts down.
 #[derive(Debug)]
