@@ -186,12 +186,6 @@ impl Controller {
         self.rule
     }
 
-    /// The deed under way.
-    #[must_use]
-    pub fn running(&self) -> Option<&Action> {
-        self.running.as_ref()
-    }
-
     fn take(&mut self, now: Time, event: Event) {
         match event {
             Event::Tick => {}

@@ -16,6 +16,8 @@ pub const WHOLE_WITHIN: &str = "150s";
 
 /// Storms whose store is the Raft group that ships, and no model of one, per mille.
 const RAFT: u64 = 300;
+/// Kinds of faults that a storm places itself.
+const NOT_DRAWN: [&str; 2] = ["calm", "restore"];
 /// Outages at the end of a storm.
 const REHEARSALS: usize = 2;
 
@@ -104,7 +106,7 @@ pub fn story(seed: u64) -> String {
     let (head, data, witnesses) = CLUSTERS[rng.below(CLUSTERS.len() as u64) as usize];
     let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
     let asynchronous = head.contains("async");
-    let scene = Scene {
+    let mut scene = Scene {
         data: owned(data),
         all: owned(data).into_iter().chain(owned(witnesses)).collect(),
         asynchronous,
@@ -114,7 +116,6 @@ pub fn story(seed: u64) -> String {
         promoted: (!asynchronous && data.len() > 2).then(|| (*rng.of(data)).to_string()),
         wiped: None,
     };
-    let mut scene = scene;
     // One disk of three may be lost, unless an operator gives up others.
     if !asynchronous && data.len() > 2 && !scene.losses && rng.chance(350) {
         scene.wiped = Some((*rng.of(data)).to_string());
@@ -131,8 +132,8 @@ pub fn story(seed: u64) -> String {
     weather(&mut text, &mut rng, raft);
     past(&mut text, &mut rng, data.len());
     let _ = writeln!(text, "load {} {}ms", rng.range(3, 5), rng.range(100, 240));
-    let drawn = FAULTS.iter().filter(|f| !["calm", "restore"].contains(&f.name));
-    let kinds: Vec<&Fault> = drawn.filter(|_| rng.chance(450)).collect();
+    let kinds: Vec<&Fault> =
+        FAULTS.iter().filter(|f| !NOT_DRAWN.contains(&f.name) && rng.chance(450)).collect();
     // With one disk lost, nobody else gives a copy up.
     let kinds: Vec<&Fault> = kinds
         .into_iter()
