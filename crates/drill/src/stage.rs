@@ -366,9 +366,13 @@ impl Stage {
         Client { urls, token }
     }
 
-    /// What the first agent that answers says.
+    /// What the first agent that answers says; if that sees no writable primary, what the best informed says.
     pub async fn status(&self) -> Option<Status> {
-        self.client().get("/v1/status").await.ok()
+        let first: Status = self.client().get("/v1/status").await.ok()?;
+        if first.writable {
+            return Some(first);
+        }
+        self.client().best("/v1/status", |s: &Status| (s.term, s.revision)).await.ok()
     }
 
     /// Waits until a leader takes writes and every member is a voter in its place.

@@ -93,7 +93,9 @@ impl Sql {
         let unusable =
             |e: &tokio_postgres::Error| e.code().is_some_and(|c| ROLE_UNUSABLE.contains(&c.code()));
         let connected = match as_role(SUPERUSER).await {
-            Err(e) if unusable(&e) => as_role(AGENT).await.map_err(|second| if unusable(&second) { e } else { second }),
+            Err(e) if unusable(&e) => {
+                as_role(AGENT).await.map_err(|second| if unusable(&second) { e } else { second })
+            }
             connected => connected,
         };
         let (client, connection) = connected.map_err(|e| refused("connect", &e))?;

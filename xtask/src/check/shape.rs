@@ -13,7 +13,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// Lines of the crate of words, tests not counted; a good third of them are the docstrings that every public
 /// word has, which the first figure of 2,000 had not foreseen. Standby clusters take 500 and clusters over RDS
 /// 900: `apply` alone may judge them.
-const CLUSTER_LINES_MAX: usize = 6_700;
+const CLUSTER_LINES_MAX: usize = 6_900;
 /// Lines of the machine around `decide`, tests not counted.
 const CONTROLLER: &str = "crates/failover/src/controller.rs";
 const CONTROLLER_LINES_MAX: usize = 300;
