@@ -157,18 +157,22 @@ pub fn story(seed: u64) -> String {
         changes.now_and_then(&mut text);
     }
     changes.take_back(&mut text);
-    let mut text = with_restores(text, seed, &scene);
+    with_ending(with_restores(text, seed, &scene), seed, &mut rng, &scene)
+}
+
+/// All faults end, and the cluster must heal, serve and come through further outages.
+fn with_ending(mut text: String, seed: u64, rng: &mut Rng, scene: &Scene) -> String {
     // Everybody is a member like any other again: here, and once more when there is a store that takes it.
     let back = |n: &String| format!("maybe maintenance {n} off\nmaybe tag {n} {NOTHING}\n");
     let back: String = scene.data.iter().map(back).collect();
-    let everybody = if asynchronous { "nobody" } else { "all" };
+    let everybody = if scene.asynchronous { "nobody" } else { "all" };
     let _ = write!(
         text,
         "calm\nwait 2s\nmaybe resume\nmaybe cancel\n{back}expect serving within {SERVE_WITHIN}\nmaybe resume\n{back}\
          expect rule {everybody} within {WHOLE_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
-    rehearsals(&mut text, &mut rng, &scene, everybody);
-    crate::fault::slow::epilogue(&mut text, seed, &scene, everybody);
+    rehearsals(&mut text, rng, scene, everybody);
+    crate::fault::slow::epilogue(&mut text, seed, scene, everybody);
     let _ = write!(text, "expect serving within {SERVE_WITHIN}\nwait 4s\nend\n");
     text
 }

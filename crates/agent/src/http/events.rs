@@ -271,7 +271,11 @@ fn without_figures(status: &Status) -> Status {
     }
     // Clients come and go; who is held is told at once, and until it is over.
     for p in plain.proxies.iter_mut().filter(|p| p.held == 0) {
-        *p = ProxyStatus { name: std::mem::take(&mut p.name), ..ProxyStatus::default() };
+        *p = ProxyStatus {
+            name: std::mem::take(&mut p.name),
+            trouble: p.trouble.take(),
+            ..ProxyStatus::default()
+        };
     }
     plain
 }
