@@ -81,18 +81,20 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
     }
 }
 
-/// Whether another member is the primary of a term whose election a linearizable read here does
+/// Whether another member is the primary of a term whose opening a linearizable read here does
 /// not show. That happens when an operator accepted the loss of log entries which only we had,
 /// and the store did not notice it from the entries themselves.
 async fn has_diverged(store: &Store, shared: &Shared) -> bool {
     let picture = shared.picture();
     let fresh = picture.reports.values().filter(|(_, age_ms)| *age_ms < HEARD_MS);
     let primaries = fresh.filter_map(|(r, _)| Some((r.leading.as_ref()?, &r.member)));
-    let newest = primaries.filter(|(l, _)| l.writable).map(|(l, member)| (l.term, member)).max();
+    // A primary takes its first checkpoint only after its term has opened.
+    let newest =
+        primaries.filter(|(l, _)| l.writable && l.checkpointed).map(|(l, member)| (l.term, member)).max();
     let Some((term, primary)) = newest else { return false };
     let lacks = |s: &ClusterState| {
-        let elected = s.election().is_some_and(|e| e.term == term && e.leader == *primary);
-        s.ctl.term < term || (s.ctl.term == term && s.standby().is_none() && !elected)
+        let opened = s.election().is_some_and(|e| e.leader == *primary && e.opened.is_some());
+        s.ctl.term < term || (s.ctl.term == term && s.standby().is_none() && !opened)
     };
     lacks(&store.state()) && store.read().await.is_ok_and(|state| lacks(&state))
 }
