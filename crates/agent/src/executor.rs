@@ -121,8 +121,11 @@ impl Tools {
         match &self.wal {
             Some(wal) => self.tell(Event::Probed(Box::new(wal.look().await.server), None)),
             None => {
-                let probe = self.source.name_upstream(self.hands.probe().await);
-                self.tell(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new)));
+                let deliver = |probe| {
+                    let probe = self.source.name_upstream(probe);
+                    self.tell(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new)));
+                };
+                self.hands.probe_in_order(deliver).await;
             }
         }
         self.tell(Event::Done(Box::new(action), outcome));

@@ -14,7 +14,6 @@ use store::embedded::Wire;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::calls::Callee;
-use crate::disk_watch::stamp;
 use crate::other_store::Doorkeeper;
 use crate::shared::Shared;
 use crate::start::shelf;
@@ -29,7 +28,6 @@ pub(crate) async fn to_peers(
     callee: Callee,
     events: mpsc::UnboundedSender<Event>,
 ) {
-    stamp::watch(&config, &callee, (&store, &shared), &events);
     let door = Doorkeeper::new(&config, store.clone(), callee.hands.site().guard.clone());
     let mut reports = Reports { door, events, unread: BTreeMap::new() };
     let config = Arc::new(config);

@@ -152,6 +152,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     let callee = callee(&config, (identity, vault), &hands, &peers, &shared, &deeds);
     callee.keep(&store, &shared);
     deeds.spawn(standby::watch(callee.clone(), store.clone(), events_tx.clone()));
+    crate::disk_watch::stamp::watch(&config, &callee, (&store, &shared), &events_tx);
     let (known, asked) = ((store.clone(), shared.clone()), callee.clone());
     tokio::spawn(listen::to_peers(incoming, wire, known, config.clone(), asked, events_tx.clone()));
     if let Some(guests) = peers.guests() {

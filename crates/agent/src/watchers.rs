@@ -11,7 +11,7 @@ use failover::replay::is_urgent;
 use postgres::guard::log::wait_until_written;
 use postgres::guard::protocol::Event as GuardEvent;
 use postgres::guard::tree;
-use postgres::perform::Hands;
+use postgres::perform::{Hands, Probe};
 use store::Store;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -53,7 +53,10 @@ pub async fn probe(
     again: Arc<Notify>,
 ) {
     loop {
-        let probe = source.name_upstream(hands.probe().await);
+        let Some(probe) = hands.probe_in_order(|probe| deliver(source.name_upstream(probe), &events)).await
+        else {
+            return;
+        };
         let urgent = is_urgent(&source.state(), &source.me(), &probe.server, clock::unix_ms());
         let moving = {
             let picture = shared.picture();
@@ -68,18 +71,21 @@ pub async fn probe(
             let switchover = picture.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
             (afoot || !voters || urgent || switchover) && picture.state.standby().is_none()
         };
-        if let Some(ms) = probe.wal_silent_ms {
-            let _ = events.send(Event::LeaderAlive(Duration::from_millis(ms)));
-        }
-        let _ = events.send(Event::Hung(probe.hung));
-        if events.send(Event::Probed(Box::new(probe.server), probe.leading.map(Box::new))).is_err() {
-            return;
-        }
         if urgent && let Ok(ended @ 1..) = hands.end_recovery_conflicts().await {
             tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
         }
         until_next_probe(&shared, moving, &again).await;
     }
+}
+
+/// Sends what a probe found to the loop; `None` once the loop has ended.
+fn deliver(probe: Probe, events: &Events) -> Option<Probe> {
+    if let Some(ms) = probe.wal_silent_ms {
+        events.send(Event::LeaderAlive(Duration::from_millis(ms))).ok()?;
+    }
+    events.send(Event::Hung(probe.hung)).ok()?;
+    events.send(Event::Probed(Box::new(probe.server.clone()), probe.leading.clone().map(Box::new))).ok()?;
+    Some(probe)
 }
 
 /// Waits as `PROBE` says, or until one is asked for.

@@ -33,6 +33,10 @@ use crate::waiting::Waiting;
 /// takes longer than that by itself.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
+/// After a power loss, members that have not returned by then are not waited for if the former
+/// primary has.
+const ABSENCE_LIMIT: Duration = Duration::from_secs(30);
+
 /// How far this member's own WAL is trusted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OwnWal {
@@ -104,10 +108,29 @@ pub(crate) fn observe(view: &View<'_>) -> OwnWal {
 
 /// `needed`, by the reports that this agent has.
 pub(crate) fn needed_now(view: &View<'_>, evidence: &[Evidence]) -> Result<Position, Waiting> {
-    needed(view.state, view.term(), evidence, |node| match view.peers.get(node) {
+    let trust = |node: &NodeId| match view.peers.get(node) {
         Some(heard) if *node != view.me.node => heard.report.wal,
         _ => view.me.wal.trust(),
+    };
+    let waited = view.now.since(view.watch.phase_since) >= ABSENCE_LIMIT;
+    let trusted = former_primary_after_power_loss(view.state, evidence, trust).filter(|_| waited);
+    needed(view.state, view.term(), evidence, |node| {
+        if Some(node) == trusted { WalTrust::Verified } else { trust(node) }
     })
+}
+
+/// The former primary, if every member that answered has rebooted and none has more WAL than it.
+/// A restore of its disk would go unnoticed only if the others had fallen behind that snapshot.
+fn former_primary_after_power_loss<'a>(
+    state: &ClusterState,
+    evidence: &'a [Evidence],
+    trust: impl Fn(&NodeId) -> WalTrust,
+) -> Option<&'a NodeId> {
+    let positioned = || evidence.iter().filter(|e| e.position.is_some());
+    let primary = positioned().find(|e| state.ctl.leader.as_ref() == Some(&e.member))?;
+    let agrees =
+        |e: &Evidence| trust(&e.member.node) == WalTrust::Unverified && e.position <= primary.position;
+    (positioned().count() > 1 && positioned().all(agrees)).then_some(&primary.member.node)
 }
 
 /// The position that a candidate of `term` must reach so that no acknowledged commit is lost,

@@ -103,6 +103,10 @@ pub struct Hands {
     /// Conversations that are kept: the probe's, and that about slots. Not one for both, as
     /// a server that is slow to make a slot would seem to hang.
     probing: tokio::sync::Mutex<Option<Sql>>,
+    /// Held from the start of a probe until its result is delivered.
+    probe_order: tokio::sync::Mutex<()>,
+    /// A running server has been probed before.
+    has_probed: AtomicBool,
     /// Pid of the postmaster that answered the last probe, or 0.
     answered: AtomicI32,
     keeping: tokio::sync::Mutex<Option<Sql>>,
@@ -151,6 +155,8 @@ impl Hands {
             failure: Mutex::default(),
             reload_owed: AtomicBool::new(true),
             in_force: Mutex::default(),
+            probe_order: tokio::sync::Mutex::default(),
+            has_probed: AtomicBool::new(false),
             answered: AtomicI32::new(0),
             probing: tokio::sync::Mutex::default(),
             keeping: tokio::sync::Mutex::default(),

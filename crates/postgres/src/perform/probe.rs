@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
@@ -33,6 +33,10 @@ pub struct Probe {
     /// Host and port of the server that WAL comes from.
     pub upstream: Option<(String, u16)>,
 }
+
+/// A new agent extends the guard's deadline only after its first probe, so that one does not wait
+/// for a login that a catalog lock blocks.
+const FIRST_PROBE_LIMIT: Duration = Duration::from_millis(500);
 
 const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
     (SELECT system_identifier FROM pg_control_system()) AS sysid, \
@@ -75,6 +79,13 @@ impl Hands {
         probe
     }
 
+    /// Probes the server and passes the result on before the next probe begins. A report from before
+    /// a promotion that arrived after it would get the new primary killed.
+    pub async fn probe_in_order<T>(&self, deliver: impl FnOnce(Probe) -> T) -> T {
+        let _turn = self.probe_order.lock().await;
+        deliver(self.probe().await)
+    }
+
     async fn look(&self) -> Probe {
         // A question to the guard wakes three threads. None is needed while the postmaster that answered last
         // sleeps, as one that is well does nearly always.
@@ -91,7 +102,12 @@ impl Hands {
         let Some(pid) = postmaster else { return self.probe_still().await };
         let mut kept = self.probing.lock().await;
         let was_connected = kept.is_some();
-        let mut asked = self.ask(&mut kept).await;
+        let mut asked = if self.has_probed.swap(true, Ordering::Relaxed) {
+            self.ask(&mut kept).await
+        } else {
+            let late = Error::Hung { what: "connect", limit: FIRST_PROBE_LIMIT };
+            tokio::time::timeout(FIRST_PROBE_LIMIT, self.ask(&mut kept)).await.unwrap_or(Err(late))
+        };
         if was_connected && asked.as_ref().is_err_and(is_disconnect) {
             // Only a new login tells a terminated session from a server that is going down.
             *kept = None;
