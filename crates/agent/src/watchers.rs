@@ -194,6 +194,7 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
 
 /// Slots on every member, and our roles on the primary.
 pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) {
+    let mut last_failure = None;
     loop {
         // Whoever is being cloned waits for its slot.
         let clones = |m: &cluster::command::Member| m.state == MemberState::Clone;
@@ -214,7 +215,10 @@ pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) 
             && source.leads()
             && let Err(why) = hands.repair_objects().await
         {
-            tracing::debug!(%why, "Tanist's roles could not be checked");
+            let why = why.to_string();
+            if last_failure.replace(why.clone()) != Some(why.clone()) {
+                tracing::warn!(why, "Tanist's roles and database could not be checked or restored");
+            }
         }
         let flushed = |n: &NodeId| Some(picture.reports.get(n)?.0.server.as_ref()?.end);
         let mut wanted = source.slots();

@@ -189,6 +189,16 @@ fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
         let (leader, term) = (story.leader().await, story.term().await);
         story.load.take().unwrap().finish().await;
         let admin = try_connect(&story, &leader, "template1").await.unwrap();
+        admin
+            .batch_execute("ALTER DATABASE postgres ALLOW_CONNECTIONS false CONNECTION LIMIT 0")
+            .await
+            .unwrap();
+        let open = "SELECT datconnlimit FROM pg_database WHERE datname = 'postgres'";
+        wait_until_async(
+            async || sql_beside(&story, &leader, open).as_deref() == Ok("-1"),
+            "the database to open",
+        )
+        .await;
         for statement in [
             "ALTER ROLE tanist_replication NOLOGIN NOREPLICATION PASSWORD 'other' VALID UNTIL '2001-01-01'",
             "ALTER DATABASE postgres ALLOW_CONNECTIONS false",

@@ -17,6 +17,7 @@
 //! `postmaster.pid`. Where drills are allowed it also does what `fault` says.
 //! Never decides whether the server should run.
 
+pub(crate) mod activity;
 pub mod address;
 mod agent;
 pub mod cgroup;
@@ -397,7 +398,7 @@ impl Guard {
         self.line.hang_up();
         let _ = self.server.signal(if hurry { Signal::SIGQUIT } else { Signal::SIGINT });
         self.draining = None;
-        self.ending.get_or_insert_with(|| ServerStop::new(Instant::now()));
+        self.ending.get_or_insert_with(ServerStop::new);
     }
 
     fn is_over(&mut self) -> bool {
@@ -409,7 +410,7 @@ impl Guard {
             if shutdown::is_closed(&self.pgdata, &pids) {
                 self.deadline_ms = None;
             }
-            if !stop.has_stalled(Instant::now(), &pids) {
+            if !stop.has_stalled(&self.pgdata) {
                 return false;
             }
             say!("PostgreSQL's shutdown makes no progress: killing it");

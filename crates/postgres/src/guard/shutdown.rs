@@ -10,6 +10,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use super::activity::{self, Activity, Worker};
 use super::protocol::WaitFor;
 
 /// How long the agent's last answer is valid, and how long its first answer may take.
@@ -20,8 +21,6 @@ const REPEAT: Duration = Duration::from_millis(500);
 const DRAIN_LIMIT: Duration = Duration::from_secs(35);
 /// PostgreSQL is killed when its shutdown has made no progress for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(10);
-/// The same while the checkpointer waits for the disk: one fsync of a large file shows no progress.
-const DISK_WAIT_LIMIT: Duration = Duration::from_secs(600);
 
 /// The stages before PostgreSQL is stopped: switchover and drain.
 pub(super) struct Drain {
@@ -77,34 +76,16 @@ impl Drain {
 }
 
 /// Watches PostgreSQL's fast shutdown, whose checkpoint grows with `shared_buffers`.
-pub(super) struct ServerStop {
-    advanced: Instant,
-    waited_for_disk: Instant,
-    written: u64,
-}
+pub(super) struct ServerStop(Activity);
 
 impl ServerStop {
-    pub fn new(now: Instant) -> ServerStop {
-        ServerStop { advanced: now, waited_for_disk: now, written: 0 }
+    pub fn new() -> ServerStop {
+        ServerStop(Activity::of(Worker::Checkpointer))
     }
 
-    /// Whether the shutdown has stopped advancing. `pids` are the server's processes.
-    pub fn has_stalled(&mut self, now: Instant, pids: &[i32]) -> bool {
-        let checkpointer = pids.iter().find(|pid| title(**pid).is_some_and(|t| t == "checkpointer"));
-        let in_disk_wait = checkpointer.is_some_and(|pid| super::tree::state_of(*pid) == Some('D'));
-        self.judge(now, checkpointer.and_then(|pid| bytes_written(*pid)), in_disk_wait)
-    }
-
-    fn judge(&mut self, now: Instant, written: Option<u64>, in_disk_wait: bool) -> bool {
-        // A checkpointer that has just exited has advanced too.
-        let written = written.unwrap_or(0);
-        if std::mem::replace(&mut self.written, written) != written {
-            self.advanced = now;
-        }
-        if in_disk_wait && now - self.advanced < DISK_WAIT_LIMIT {
-            self.waited_for_disk = now;
-        }
-        now - self.advanced.max(self.waited_for_disk) > STALL_LIMIT
+    /// Whether the shutdown of the server in `pgdata` has stopped advancing.
+    pub fn has_stalled(&mut self, pgdata: &Path) -> bool {
+        self.0.idle_time(pgdata) > STALL_LIMIT
     }
 }
 
@@ -127,14 +108,7 @@ fn may_acknowledge(title: &str) -> bool {
 
 /// The process title without `postgres: ` and the cluster name.
 fn title(pid: i32) -> Option<String> {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let text = String::from_utf8_lossy(&bytes).replace('\0', " ");
-    Some(text.rsplit(": ").next()?.trim().to_string())
-}
-
-fn bytes_written(pid: i32) -> Option<u64> {
-    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    io.lines().find_map(|line| line.strip_prefix("wchar: "))?.parse().ok()
+    Some(activity::title(pid)?.rsplit(": ").next()?.trim().to_string())
 }
 
 #[cfg(test)]
@@ -172,18 +146,6 @@ mod tests {
         assert_eq!(drain.next(at(8), true, true), Step::SignalProxy);
         drain.record_answer(WaitFor::Nothing, at(9));
         assert_eq!(drain.next(at(9), true, true), Step::StopServer);
-    }
-
-    #[test]
-    fn a_shutdown_is_killed_only_when_its_checkpoint_has_stalled() {
-        let at = clock();
-        let mut stop = ServerStop::new(at(0));
-        assert!((1..=1000).all(|second| !stop.judge(at(second), Some(second * 8192), false)));
-        let written = Some(1000 * 8192);
-        assert!((1001..=1100).all(|second| !stop.judge(at(second), written, true)), "a long fsync");
-        assert!(!stop.judge(at(1105), written, false));
-        assert!(stop.judge(at(1111), written, false));
-        assert!(stop.judge(at(1700), written, true), "the disk hangs");
     }
 
     #[test]

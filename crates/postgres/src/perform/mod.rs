@@ -3,7 +3,6 @@
 //! `Hands` is what an agent acts with. Every deed may be repeated, and one that
 //! was broken off leaves a state from which the next can go on.
 
-mod activity;
 mod configure;
 mod failover_slots;
 mod failure;

@@ -11,7 +11,7 @@ use cluster::{Lsn, Rule, Timeline};
 use crate::config::{include, upstream};
 use crate::control_file::{ControlFile, DbState};
 use crate::error::{Error, Result};
-use crate::perform::activity::{Activity, Worker};
+use crate::guard::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
 use crate::perform::replay::PROGRESS_EXPIRES;
 use crate::perform::{Hands, WalEnd};

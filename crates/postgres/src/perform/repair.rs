@@ -15,6 +15,10 @@ use crate::sql::{DATABASE, Sql};
 const NO_SUCH_DATABASE: &str = "3D000";
 /// `object_not_in_prerequisite_state`: the database has `ALLOW_CONNECTIONS false`.
 const DATABASE_CLOSED: &str = "55000";
+/// The statements that are needed to let new sessions in; existing ones do not notice the need.
+const REOPEN_DATABASE: &str = "SELECT 'ALTER DATABASE postgres ' || fix FROM pg_database, \
+    LATERAL (VALUES (NOT datallowconn, 'ALLOW_CONNECTIONS true'), (datconnlimit = 0, 'CONNECTION LIMIT -1')) AS f (needed, fix) \
+    WHERE datname = 'postgres' AND needed";
 
 impl Hands {
     /// Restores Tanist's objects if they differ from what was last written. Only for a primary.
@@ -27,6 +31,12 @@ impl Hands {
             Some(sql) => sql,
             None => self.connect_or_restore_database().await?,
         };
+        for statement in
+            sql.rows("describe its database", REOPEN_DATABASE).await?.iter().filter_map(|row| row.get(0))
+        {
+            tracing::warn!(statement, "the database that Tanist connects to refuses connections; opening it");
+            sql.rows("open the database postgres", statement).await?;
+        }
         let found = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
         *kept = Some(sql);
         drop(kept);

@@ -8,8 +8,8 @@ use cluster::report::{Progress, ServerReport, ServerState};
 
 use crate::control_file::{ControlFile, DbState};
 use crate::error::Result;
+use crate::guard::activity::{Activity, Worker};
 use crate::perform::Hands;
-use crate::perform::activity::{Activity, Worker};
 
 /// Work that has not advanced for this long is no longer reported as under way.
 pub(super) const PROGRESS_EXPIRES: Duration = Duration::from_secs(3);
@@ -93,7 +93,7 @@ impl Hands {
 
     /// Whether the title of a walreceiver says that it has received WAL.
     pub(super) fn is_receiving(&self) -> bool {
-        let titles = self.walreceivers().into_iter().filter_map(super::activity::title);
+        let titles = self.walreceivers().into_iter().filter_map(crate::guard::activity::title);
         titles.into_iter().any(|title| title.contains(" streaming "))
     }
 }

@@ -10,7 +10,7 @@ use cluster::{Lsn, MemberId, Rule};
 use tokio::time::timeout;
 
 use crate::error::{Error, Result};
-use crate::perform::activity::{Activity, Worker};
+use crate::guard::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
 use crate::perform::{Hands, replay};
 use crate::sql::{Sql, read, text};

@@ -88,7 +88,7 @@ impl Hands {
 
     /// Processes of our server with that word in their title.
     pub(super) fn titled(&self, word: &str) -> Vec<i32> {
-        let title = |pid: &i32| super::activity::title(*pid).is_some_and(|title| title.contains(word));
+        let title = |pid: &i32| crate::guard::activity::title(*pid).is_some_and(|title| title.contains(word));
         tree::pids(&self.site.dir.pgdata()).into_iter().filter(title).collect()
     }
 

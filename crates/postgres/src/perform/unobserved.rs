@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::config::upstream;
-use crate::durable::off_loop;
+use crate::durable::{self, off_loop};
 use crate::error::Error;
 use crate::guard::tree;
 use crate::perform::{Hands, Probe};
@@ -57,7 +57,12 @@ impl Hands {
             return Probe { server: self.starting(postmaster_pid), ..Probe::default() };
         }
         let last = last.unwrap_or_default();
-        let promoted = upstream::is_promoted(&self.site.dir, self.site.programs.differences);
+        let differences = self.site.programs.differences;
+        // Without a file descriptor the file tells nothing, and only a promotion puts a rule in force.
+        let unreadable =
+            durable::read_if_there(&self.site.dir.conf(upstream::standby_file(differences))).is_err();
+        let promoted =
+            upstream::is_promoted(&self.site.dir, differences) || (unreadable && self.in_force().is_some());
         let mut server = if last.state == ServerState::Primary {
             last
         } else if promoted {

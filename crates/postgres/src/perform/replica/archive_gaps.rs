@@ -57,9 +57,14 @@ impl Hands {
         for earlier in recent.map(|pair| pair[1].timeline).filter(|earlier| *earlier != skipped) {
             self.mark_ready(&history::file_name(earlier))?;
         }
-        let name = history::file_name(skipped);
-        let done = pg_wal.join(format!("archive_status/{name}.done")).exists();
-        if done { Ok(()) } else { self.mark_ready(&name) }
+        if pg_wal.join(format!("archive_status/{}.done", history::file_name(skipped))).exists() {
+            return Ok(());
+        }
+        // Elections that were aborted have skipped further numbers. If one of their histories did reach
+        // the archive and `archive_command` refuses the duplicate, the file is deferred.
+        let parent = lineage.ancestors.last().map_or(skipped, |parent| parent.timeline);
+        let first = parent.0.saturating_add(1).min(skipped.0);
+        (first..timeline.0).try_for_each(|number| self.mark_ready(&history::file_name(Timeline(number))))
     }
 
     /// Marks those of `names`, newest first, that the archive does not give.

@@ -86,6 +86,10 @@ impl Hands {
         parts.insert(0, data);
         let may_discard = order.may_discard;
         let fit = off_loop(move || space::check(&parts, may_discard)).await?;
+        if fit != Fit::Beside {
+            // Whatever keeps this member from streaming may keep it from being copied as well.
+            self.try_replication(order.address).await?;
+        }
         Ok(CopyPlan { volumes, spaces, bytes: sizes.values().sum(), fit })
     }
 

@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::history;
 use crate::os_user::RunAs;
 use crate::perform::Hands;
-use crate::roles::REWIND;
+use crate::roles::{REPLICATION, REWIND};
 use crate::wal::page::Form;
 use crate::wal::segment::Segment;
 
@@ -43,7 +43,7 @@ pub struct RemoteWal {
     pub oldest: u64,
     /// No segment beyond this one had been written.
     pub newest: u64,
-    /// Highest first, so that a server finds all or none (`history::lay_placeholders`).
+    /// Highest first, so that a server finds all or none.
     histories: Vec<(Timeline, String)>,
 }
 
@@ -125,6 +125,17 @@ impl Hands {
         let failed = |why: String| Error::ProgramFailed { program: "psql", why };
         let output = asked.map_err(|_| failed(format!("{address} did not answer in {ANSWER_LIMIT:?}")))??;
         serde_json::from_slice(&output.stdout).map_err(|e| failed(e.to_string()))
+    }
+
+    /// Fails unless the server at `address` admits a replication connection, as a base backup needs one.
+    pub(super) async fn try_replication(&self, address: &str) -> Result<()> {
+        let credential = self.site.secrets.shown().replication.passfile_line(REPLICATION);
+        let source = format!("{} replication=true", self.source(address, REPLICATION, &credential)?);
+        let args = ["-XqAtw", "-d", &source, "-c", "IDENTIFY_SYSTEM"].map(String::from);
+        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.program("psql", &args))).await;
+        asked
+            .map_err(|_| Error::Hung { what: "accept a replication connection", limit: ANSWER_LIMIT })?
+            .map(drop)
     }
 }
 

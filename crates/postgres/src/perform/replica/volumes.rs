@@ -197,12 +197,18 @@ impl Volumes {
         })
     }
 
-    /// Directories that PostgreSQL did not make stay: the link may point at the root of a shared volume.
+    /// Whatever PostgreSQL and Tanist did not make stays: the link may point at the root of a shared volume.
     fn delete_old_wal(&self) -> Result<()> {
         let Some(wal) = &self.wal else { return Ok(()) };
         self.owner.with_its_rights(|| {
             for entry in entries(wal)? {
-                if !entry.is_dir() || ["archive_status", "summaries"].contains(&name_of(&entry)) {
+                let name = name_of(&entry);
+                let stem = name.split('.').next().unwrap_or_default();
+                let is_wal = [8, 24].contains(&stem.len()) && stem.bytes().all(|b| b.is_ascii_hexdigit());
+                let is_temporary = ["xlogtemp", "tanist", "RECOVERYXLOG", "RECOVERYHISTORY"].contains(&stem);
+                if (!entry.is_dir() && (is_wal || is_temporary))
+                    || ["archive_status", "summaries"].contains(&name)
+                {
                     remove_entry(&entry)?;
                 }
             }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::guard::tree;
+use super::tree;
 
 /// Shortest time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,10 +16,13 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// process that only polls for WAL uses about a tenth of that.
 const BUSY_TICKS: u64 = 3;
 const CPU_WINDOW: Duration = Duration::from_secs(1);
+/// One wait for the disk counts as progress for this long: the fsync of a large file shows nothing
+/// else, but neither does a disk that hangs.
+const DISK_WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// The processes that do work in proportion to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Worker {
+pub(crate) enum Worker {
     /// Replays WAL.
     Startup,
     /// Writes checkpoints and restartpoints, including that of a shutdown.
@@ -28,7 +31,7 @@ pub(super) enum Worker {
 
 /// Watches one process.
 #[derive(Debug)]
-pub(super) struct Activity {
+pub(crate) struct Activity {
     worker: Worker,
     pid: Option<i32>,
     began: Instant,
@@ -36,6 +39,8 @@ pub(super) struct Activity {
     advanced_at: Option<Instant>,
     /// Clock ticks used at the start of the current window.
     cpu: Option<(u64, Instant)>,
+    /// The count of voluntary context switches, and since when it has stood there.
+    switches: Option<(u64, Instant)>,
     /// The I/O counter at the first and at the latest sample.
     io: Option<(u64, u64)>,
     /// The highest WAL segment named in the process title, as the two halves of its file name.
@@ -44,7 +49,7 @@ pub(super) struct Activity {
 
 impl Activity {
     /// Takes no sample yet, so work that ends within `SAMPLE_INTERVAL` costs nothing.
-    pub(super) fn of(worker: Worker) -> Activity {
+    pub(crate) fn of(worker: Worker) -> Activity {
         let now = Instant::now();
         Activity {
             worker,
@@ -53,13 +58,14 @@ impl Activity {
             sampled_at: now,
             advanced_at: None,
             cpu: None,
+            switches: None,
             io: None,
             segment: None,
         }
     }
 
     /// Samples the process and returns how long it has not advanced.
-    pub(super) fn idle_time(&mut self, pgdata: &Path) -> Duration {
+    pub(crate) fn idle_time(&mut self, pgdata: &Path) -> Duration {
         if self.sampled_at.elapsed() >= SAMPLE_INTERVAL {
             self.sampled_at = Instant::now();
             if self.sample(pgdata) == Some(true) {
@@ -70,22 +76,22 @@ impl Activity {
     }
 
     /// Samples the process and returns whether it was seen to advance within `span`.
-    pub(super) fn advanced_within(&mut self, pgdata: &Path, span: Duration) -> bool {
+    pub(crate) fn advanced_within(&mut self, pgdata: &Path, span: Duration) -> bool {
         self.idle_time(pgdata) < span && self.advanced_at.is_some()
     }
 
     /// Records progress that the caller saw by other means.
-    pub(super) fn note_progress(&mut self) {
+    pub(crate) fn note_progress(&mut self) {
         self.advanced_at = Some(Instant::now());
     }
 
     /// The start of the WAL segment that the startup process has reached, in bytes.
-    pub(super) fn segment_start(&self, segment_bytes: u32) -> Option<u64> {
+    pub(crate) fn segment_start(&self, segment_bytes: u32) -> Option<u64> {
         self.segment.map(|(high, low)| (u64::from(high) << 32) + u64::from(low) * u64::from(segment_bytes))
     }
 
     /// Bytes that the checkpointer has written since it was first sampled.
-    pub(super) fn bytes_written(&self) -> u64 {
+    pub(crate) fn bytes_written(&self) -> u64 {
         self.io.map_or(0, |(first, latest)| latest.saturating_sub(first))
     }
 
@@ -96,7 +102,7 @@ impl Activity {
         let (pid, title) =
             self.pid.and_then(titled).or_else(|| tree::pids(pgdata).into_iter().find_map(titled))?;
         if self.pid.replace(pid) != Some(pid) {
-            (self.cpu, self.io, self.segment) = (None, None, None);
+            (self.cpu, self.switches, self.io, self.segment) = (None, None, None, None);
         }
         let (waits_for_disk, ticks) = parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
         let (ticks_before, window) = *self.cpu.get_or_insert((ticks, self.sampled_at));
@@ -104,6 +110,10 @@ impl Activity {
         if computes || window.elapsed() >= CPU_WINDOW {
             self.cpu = Some((ticks, self.sampled_at));
         }
+        let switches = counter(pid, "status", "voluntary_ctxt_switches:").unwrap_or(0);
+        self.switches.take_if(|(before, _)| *before != switches);
+        let (_, waiting_since) = *self.switches.get_or_insert((switches, self.sampled_at));
+        let waits_for_disk = waits_for_disk && waiting_since.elapsed() < DISK_WAIT_LIMIT;
         let io = io_counter(pid, worker).unwrap_or(0);
         let (first, latest) = self.io.unwrap_or((io, io));
         self.io = Some((first, io));
@@ -115,7 +125,7 @@ impl Activity {
 }
 
 /// The title of a process, as `ps` shows it.
-pub(super) fn title(pid: i32) -> Option<String> {
+pub(crate) fn title(pid: i32) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     Some(String::from_utf8_lossy(&line).replace('\0', " "))
 }
@@ -146,12 +156,15 @@ fn parse_stat(stat: &str) -> Option<(bool, u64)> {
 /// An idle startup process rereads the last WAL page and writes to the log, so only its reads from
 /// the disk count.
 fn io_counter(pid: i32, worker: Worker) -> Option<u64> {
-    let counter = match worker {
-        Worker::Startup => "read_bytes: ",
-        Worker::Checkpointer => "wchar: ",
-    };
-    let all = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    all.lines().find_map(|line| line.strip_prefix(counter))?.parse().ok()
+    match worker {
+        Worker::Startup => counter(pid, "io", "read_bytes:"),
+        Worker::Checkpointer => counter(pid, "io", "wchar:"),
+    }
+}
+
+fn counter(pid: i32, file: &str, name: &str) -> Option<u64> {
+    let all = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    all.lines().find_map(|line| line.strip_prefix(name))?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -164,6 +177,10 @@ mod tests {
         assert!(is_title_of(Worker::Startup, replaying) && !is_title_of(Worker::Checkpointer, replaying));
         assert!(!is_title_of(Worker::Startup, "postgres: n1: startup shop 10.0.0.4(51234) idle "));
         assert!(!is_title_of(Worker::Startup, "postgres: n1: startup shop [local] idle "));
+        assert!(is_title_of(
+            Worker::Checkpointer,
+            "postgres: n1: checkpointer performing shutdown checkpoint "
+        ));
         assert_eq!(segment_in(replaying), Some((0xA, 0x1F)));
         assert_eq!(segment_in("postgres: n1: startup "), None);
     }
