@@ -315,12 +315,16 @@ mod tests {
     /// A host whose data directory, WAL, log and tablespace are links, with a new copy staged.
     fn staged(top: &Path) -> NodeDir {
         let dir = NodeDir::new(top.join("node")).unwrap();
-        for old in
-            ["data/PG_VERSION", "data/base/old", "wal/old", "wal/archive_status/old", "space/PG_15/old"]
-        {
+        for old in [
+            "data/PG_VERSION",
+            "data/base/old",
+            "wal/000000010000000000000001",
+            "wal/archive_status/old",
+            "space/PG_15/old",
+        ] {
             write(&top.join(old), "old");
         }
-        for foreign in ["wal/other/file", "logs/file"] {
+        for foreign in ["wal/dump.sql", "wal/other/file", "logs/file"] {
             write(&top.join(foreign), "foreign");
         }
         fs::create_dir(dir.dir()).unwrap();
@@ -357,7 +361,7 @@ mod tests {
         all
     }
 
-    const INSTALLED: [&str; 11] = [
+    const INSTALLED: [&str; 12] = [
         "data/PG_VERSION: new",
         "data/base/new: new",
         "data/log -> logs",
@@ -367,6 +371,7 @@ mod tests {
         "node/pgdata -> data",
         "space/PG_15/new: new",
         "wal/archive_status/new: new",
+        "wal/dump.sql: foreign",
         "wal/new: new",
         "wal/other/file: foreign",
     ];
@@ -403,7 +408,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let dir = staged(top.path());
         volumes(&dir).discard_old().unwrap();
-        assert!(!dir.conf("base").exists() && !top.path().join("wal/old").exists());
+        assert!(!dir.conf("base").exists() && !top.path().join("wal/000000010000000000000001").exists());
         volumes(&dir).install().unwrap();
         assert_eq!(listing(top.path(), top.path()), INSTALLED);
     }
