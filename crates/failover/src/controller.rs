@@ -241,10 +241,8 @@ impl Controller {
                 preempts(&action, r) || retry::interrupts_checkpoint(&action, r, &self.facts.failures)
             };
             if self.running.as_ref().is_none_or(|r| *r != action && interrupts(r)) {
-                if let Action::Fence { term } = action {
-                    let why = fencing::reason_to_kill(&self.view(now, 0));
-                    self.facts.killed = why.map(|why| (term, why)).or(self.facts.killed);
-                }
+                let kills = fencing::kill_by(&self.view(now, 0), &action);
+                self.facts.killed = kills.or(self.facts.killed);
                 self.facts.progress = None;
                 // A deed that moves the server makes older knowledge of it void.
                 if !retry::leaves_following(&action) {

@@ -103,12 +103,23 @@ pub fn ballot(view: &View<'_>) -> Result<Change, Waiting> {
 
 pub(crate) fn candidate<'a>(view: &View<'_>, all: &'a [Evidence], needed: Position) -> Option<&'a Evidence> {
     let fits = fit(view.state, view.term(), all, needed, |m| may_be_chosen(view, m));
-    let replayed = |member: &MemberId| {
-        let own = view.me.recruited.as_ref().filter(|_| member.node == view.me.node);
-        own.or_else(|| view.peers.get(&member.node)?.report.recruited.as_ref())
-            .map_or(Lsn::ZERO, |r| r.replay)
+    let readiness = |member: &MemberId| {
+        let (recruited, server) = match view.peers.get(&member.node).filter(|_| member.node != view.me.node) {
+            Some(heard) => (&heard.report.recruited, &heard.report.server),
+            None => (&view.me.recruited, &view.me.server),
+        };
+        let replayed = recruited.as_ref().map_or(Lsn::ZERO, |r| r.replay);
+        Readiness { replayed, lacks_a_slot: server.as_ref().is_some_and(|s| s.lacking_slot().is_some()) }
     };
-    best_by_replay(view.state, view.state.ctl.leader.as_ref(), &fits, is_patient(view), replayed)
+    readiest(view.state, view.state.ctl.leader.as_ref(), &fits, is_patient(view), readiness)
+}
+
+/// What decides between candidates with the same WAL position.
+#[derive(Clone, Copy, Default)]
+struct Readiness {
+    replayed: Lsn,
+    /// Its promotion would lose a logical slot.
+    lacks_a_slot: bool,
 }
 
 /// The member that an operator named: for this term, or for a switchover whose shutdown was not clean.
@@ -164,17 +175,17 @@ pub(crate) fn best<'a>(
     fits: &[&'a Evidence],
     patient: bool,
 ) -> Option<&'a Evidence> {
-    best_by_replay(state, old, fits, patient, |_| Lsn::ZERO)
+    readiest(state, old, fits, patient, |_| Readiness::default())
 }
 
 /// As `best`. Among equal positions the one that has replayed most opens soonest; a difference that
-/// is replayed in a moment counts only after priority.
-fn best_by_replay<'a>(
+/// is replayed in a moment counts only after logical slots and priority.
+fn readiest<'a>(
     state: &ClusterState,
     old: Option<&MemberId>,
     fits: &[&'a Evidence],
     patient: bool,
-    replayed: impl Fn(&MemberId) -> Lsn,
+    readiness: impl Fn(&MemberId) -> Readiness,
 ) -> Option<&'a Evidence> {
     let ctl = &state.ctl;
     let preferred = named(state);
@@ -190,8 +201,9 @@ fn best_by_replay<'a>(
     let allowed = fits.iter().filter(|e| !only_old || old == Some(&e.member));
     let key = |e: &&&Evidence| {
         let tags = state.member(&e.member).map(|m| m.tags.priority).unwrap_or_default();
-        let backlog = e.position.map_or(0, |p| p.lsn.bytes_past(replayed(&e.member)));
-        let replay = (Reverse(backlog / BRIEF_REPLAY_BYTES), tags, Reverse(backlog));
+        let Readiness { replayed, lacks_a_slot } = readiness(&e.member);
+        let backlog = e.position.map_or(0, |p| p.lsn.bytes_past(replayed));
+        let replay = (Reverse(backlog / BRIEF_REPLAY_BYTES), !lacks_a_slot, tags, Reverse(backlog));
         (Reverse(old == Some(&e.member)), e.position, replay, Reverse(e.member.clone()))
     };
     allowed.max_by_key(key).copied()

@@ -144,7 +144,8 @@ impl Facts {
 
     /// Why we killed our server in `term`, if we did.
     pub(crate) fn killed_because(&self, term: Term) -> Option<String> {
-        self.killed.filter(|(killed_in, _)| *killed_in == term).map(|(_, why)| why.into())
+        let unclean = self.vows.resigned >= term && !self.vows.resigned_clean;
+        self.killed.filter(|(killed_in, _)| *killed_in == term && unclean).map(|(_, why)| why.into())
     }
 
     /// The long work under way: that of an action, or else of the server itself.
@@ -212,6 +213,9 @@ impl Facts {
     /// Takes note of how a deed ended.
     pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
         let kind = kind_of(&action);
+        if matches!(action, Action::HandOver { .. }) && outcome.is_err() {
+            self.killed = None;
+        }
         self.started = action == Action::StartCut && outcome.is_ok();
         match outcome {
             Ok(outcome) => {

@@ -56,8 +56,19 @@ fn fence_leader(view: &View<'_>) -> Option<Action> {
     (crashed || reason_to_kill(view).is_some()).then_some(Action::Fence { term })
 }
 
+/// The term in which `action` kills our server, and why. A handover does so only if its shutdown stalls.
+pub(crate) fn kill_by(view: &View<'_>, action: &Action) -> Option<(Term, &'static str)> {
+    const STALLED: &str = "its shutdown for the switchover made no progress; a logical replication client \
+        that does not read is a common cause";
+    if let Action::HandOver { term } = action {
+        return Some((*term, STALLED));
+    }
+    let Action::Fence { term } = action else { return None };
+    Some((*term, reason_to_kill(view)?))
+}
+
 /// Why the running server of the term that we lead must be killed, in words for the history.
-pub(crate) fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
+fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     let server = view.server().filter(|_| view.i_lead())?;
     let promoted = view.me.vows.promoting.is_some_and(|p| p.term == view.term());
     // A timeline that could not be read is not a wrong one.

@@ -27,7 +27,10 @@ pub fn switchover(scene: Scene<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<
     let leader = scene.state.ctl.leader.as_ref().filter(|_| scene.state.ctl.phase == Phase::Open);
     let said = leader.filter(|l| scene.is_heard(l)).and_then(|l| scene.reports.get(&l.node));
     let Some(leading) = said.and_then(|(r, _)| r.leading.as_ref()) else {
-        let why = "the leader is not heard by this agent, so nobody can hand over";
+        let why = match said.and_then(|(r, _)| r.server.as_ref()?.trouble.as_ref()) {
+            Some(trouble) => alloc::format!("the primary cannot be queried ({trouble})"),
+            None => "the leader is not heard by this agent, so nobody can hand over".into(),
+        };
         return Err(Refused::NoCandidate(why.into()));
     };
     let field = Field { state: scene.state, leading: Some(leading) };

@@ -32,7 +32,10 @@ impl Hands {
         let telling = |l: &&str| {
             ["FATAL", "PANIC", "could not bind", "Address already in use"].iter().any(|w| l.contains(w))
         };
-        let lines: Vec<&str> = tail.lines().filter(telling).collect();
+        let mut lines: Vec<&str> =
+            tail.lines().filter(telling).filter(|line| !is_of_a_session(line)).collect();
+        // Each attempt repeats the message of the one before.
+        lines.dedup_by_key(|line| line.rsplit(":  ").next());
         let said = lines[lines.len().saturating_sub(3)..].join("; ");
         if said.contains("Address already in use") {
             return Error::PortTaken { port: self.port(), said };
@@ -125,10 +128,13 @@ fn recovery_failure_in(tail: &str) -> Option<String> {
         return None;
     }
     let message = |line| ["PANIC:", "FATAL:"].iter().find_map(|level| str::split_once(line, level));
-    let of_a_session =
-        |said: &&str| ["the database system is", "terminating"].iter().any(|w| said.starts_with(w));
-    let mut messages = before.lines().rev().filter_map(message).map(|(_, said)| said.trim());
-    messages.find(|said| !of_a_session(said)).map(str::to_string)
+    let mut messages = before.lines().rev().filter(|line| !is_of_a_session(line)).filter_map(message);
+    messages.next().map(|(_, said)| said.trim().to_string())
+}
+
+/// Sessions that are refused or ended say so whatever the cause.
+fn is_of_a_session(line: &str) -> bool {
+    ["FATAL:  the database system is", "FATAL:  terminating"].iter().any(|words| line.contains(words))
 }
 
 fn last_run(tail: &str) -> &str {

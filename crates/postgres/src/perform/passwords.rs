@@ -63,7 +63,7 @@ impl Hands {
 
     /// What is in use is read here, in our turn: whoever changes that has its own turn afterwards, so
     /// nothing old is written over it.
-    async fn write_roles(&self, sql: &Sql) -> Result<()> {
+    pub(super) async fn write_roles(&self, sql: &Sql) -> Result<()> {
         let (used, other) = self.site.secrets.both();
         let renews_superuser = match other.filter(|o| o.superuser != used.superuser) {
             Some(other) => made(other.superuser, verifier(sql, SUPERUSER).await?).await?,

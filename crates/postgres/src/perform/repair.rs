@@ -38,16 +38,17 @@ impl Hands {
             sql.rows("open the database postgres", statement).await?;
         }
         let found = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
-        *kept = Some(sql);
-        drop(kept);
         let written = self.roles_written.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if written.as_ref() == Some(&found) {
-            return Ok(());
+        if written.as_ref() != Some(&found) {
+            if written.is_some() {
+                tracing::warn!("Tanist's roles or their privileges were changed; restoring them");
+            }
+            // Through this session, because the change may be what keeps a new one out.
+            let _turn = self.minding_roles.lock().await;
+            self.write_roles(&sql).await?;
         }
-        if written.is_some() {
-            tracing::warn!("Tanist's roles or their privileges were changed; restoring them");
-        }
-        self.ensure_roles().await
+        *kept = Some(sql);
+        Ok(())
     }
 
     /// Records the roles as they were just written.

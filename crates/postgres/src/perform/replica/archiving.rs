@@ -205,11 +205,17 @@ impl Hands {
         let Some((leading, own)) = probe.leading.as_mut().zip(own) else { return };
         leading.archived = Some(own.archived.lsn);
         let deferred = own.deferred.iter().find(|(_, deferred)| deferred.is_needed).map(|(name, _)| name);
-        if let Some(name) = deferred.or(state.failing.as_ref()) {
-            probe.server.warnings.push(format!(
-                "TAN0772: archive_command fails on {name}. Fix the cause shown in the PostgreSQL log."
-            ));
-        }
+        let inherited = deferred.map(|name| {
+            format!(
+                "TAN0772: archive_command refuses {name}, which the former primary may have archived already. \
+                 If the archive has that file, make the command succeed for identical files; otherwise fix the \
+                 cause shown in the PostgreSQL log."
+            )
+        });
+        let failing = state.failing.as_ref().map(|name| {
+            format!("TAN0772: archive_command fails on {name}. Fix the cause shown in the PostgreSQL log.")
+        });
+        probe.server.warnings.extend(inherited.or(failing));
     }
 
     fn ledger(&self) -> Option<Ledger> {
