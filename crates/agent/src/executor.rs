@@ -13,7 +13,7 @@ use std::time::Duration;
 use cluster::local::{Promoting, Rebuild};
 use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
-use cluster::{Action, Lsn, MemberId, Position, Rule, Term};
+use cluster::{Action, ClusterState, Lsn, MemberId, Position, Rule, Term, Time};
 use failover::{Event, Outcome, Setback};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -42,6 +42,10 @@ pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
 pub const ROLES_AFTER: Duration = Duration::from_secs(1);
 /// Longest that a switchover's shutdown may stand still before the tree is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
+
+/// Attempts at the read that validates a promotion, and the pause between two.
+const STORE_READS_MAX: u32 = 4;
+const STORE_READ_AGAIN: Duration = Duration::from_millis(200);
 
 /// Between two questions to a hook that refuses, on the only host that could lead.
 const HOOK_AGAIN: Duration = Duration::from_secs(5);
@@ -333,8 +337,7 @@ impl Tools {
             keeper
                 .vow(|v| v.promoting = Some(Promoting { term, next_xid }))
                 .map_err(|e| called_off(&e.to_string()))?;
-            let began = clock::now();
-            let state = store.read().await.map_err(|e| called_off(&e.to_string()))?;
+            let (began, state) = read_patiently(&store).await?;
             let mine = state.is_led_by(&me);
             if state.ctl.term != term || state.ctl.phase != Phase::Elected || !mine {
                 return Err(called_off("another term has begun"));
@@ -413,6 +416,21 @@ impl Tools {
             v.sysid = sysid;
         })?;
         Ok(())
+    }
+}
+
+/// A linearizable read, and when it began. Giving up costs an election, so a lossy network gets
+/// several attempts.
+async fn read_patiently(store: &Store) -> Result<(Time, Arc<ClusterState>), HandsError> {
+    let mut attempt = 1;
+    loop {
+        let began = clock::now();
+        match store.read().await {
+            Ok(state) => return Ok((began, state)),
+            Err(why) if attempt == STORE_READS_MAX => return Err(called_off(&why.to_string())),
+            Err(_) => attempt += 1,
+        }
+        sleep(STORE_READ_AGAIN).await;
     }
 }
 

@@ -64,7 +64,10 @@ pub(crate) fn kill_by(view: &View<'_>, action: &Action) -> Option<(Term, &'stati
         return Some((*term, STALLED));
     }
     let Action::Fence { term } = action else { return None };
-    Some((*term, reason_to_kill(view)?))
+    // The guard kills the server at the deadline that the agent gave it.
+    let expired = view.i_lead() && guard_deadline(view).is_some_and(|deadline| deadline <= view.now);
+    let isolated = expired.then_some("it had lost contact with the other members for too long");
+    Some((*term, reason_to_kill(view).or(isolated)?))
 }
 
 /// Why the running server of the term that we lead must be killed, in words for the history.
