@@ -161,7 +161,8 @@ fn diverged(server: &ServerReport, leader: &Lineage) -> bool {
 
 /// The leader, if our server runs and has long got no WAL from it although it answers us. A new copy
 /// is no cure for a network that is down.
-pub(crate) fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
+#[must_use]
+pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let reached = view.me.leader_alive.is_some_and(|t| view.now.since(t) < view.patience());
     let observed = view.leader_leading().is_some();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, FOLLOW_LIMIT));

@@ -115,12 +115,15 @@ fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
     leader.leading =
         Some(Leading { term: Term(1), writable: true, checkpointed: true, ..Leading::default() });
     scene.me.not_streaming_since = Some(at(0));
-    let mut follows = |leader_up_ms| {
+    let mut follows = |leader_up_ms, answered_ms| {
         scene.watch.leader_up_since = Some(at(leader_up_ms));
+        scene.me.leader_alive = Some(at(answered_ms));
+        scene.me.stranded_by = failover::rejoin::stranded_by(&scene.view()).cloned();
         matches!(rejoin(&scene.view()).action, Some(Action::Follow { .. }))
     };
-    assert!(follows(599_900), "its walreceiver has not even tried yet");
-    assert!(!follows(500_000), "it had time enough");
+    assert!(follows(599_900, 599_950), "its walreceiver has not even tried yet");
+    assert!(follows(500_000, 500_000), "a new copy is no cure for a primary that it cannot reach");
+    assert!(!follows(500_000, 599_950), "it had time enough");
 }
 
 #[test]

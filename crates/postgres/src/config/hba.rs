@@ -126,7 +126,7 @@ pub fn objection(kind: &str, databases: &[String], users: &[String], method: &st
 pub fn map(local_users: &[String], lines: &[String]) -> String {
     let mut text = String::from("# Written by Tanist: edits are lost.\n");
     for user in local_users {
-        text.push_str(&format!("{MAP}  \"{user}\"  {SUPERUSER}\n{MAP}  \"{user}\"  {AGENT}\n"));
+        text.push_str(&format!("{MAP}  \"{user}\"  {AGENT}\n{MAP}  \"{user}\"  {SUPERUSER}\n"));
     }
     for line in lines {
         text.push_str(line);
