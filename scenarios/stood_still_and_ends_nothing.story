@@ -4,7 +4,9 @@ lead n1
 write w1
 when promote:6 n2 freeze n3 walreceiver for 2600ms
 kill n1
-wait 1700ms
+wait 1400ms
+mute n2 for 300ms
+wait 300ms
 pause-host n3 for 800ms
 expect term 2 leader n2 within 10s
 expect term 2 for 3s

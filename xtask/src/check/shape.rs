@@ -135,7 +135,7 @@ mod tests {
         let many: Vec<String> = (0..20).map(|i| format!("crates/cluster/src/{i}.rs")).collect();
         let text = lines(CLUSTER_LINES_MAX / many.len() + 1);
         let files: Vec<(&str, &str)> = many.iter().map(|p| (p.as_str(), text.as_str())).collect();
-        expect(check, &files, "crates/cluster/src/:1: 6620 lines");
+        expect(check, &files, &format!("crates/cluster/src/:1: {} lines", CLUSTER_LINES_MAX + many.len()));
     }
 
     #[test]

@@ -1,0 +1,15 @@
+# C-17: the first transaction id of a term is read after the backlog has been replayed, or commits in doubt would be called lost.
+cluster n1 n2 n3 durability quorum
+lead n1
+load 3 20ms
+wait 200ms
+pause-replay n2
+pause-replay n3
+mute n2
+mute n3
+wait 50ms
+kill n1
+heal
+expect term 2 leader n2|n3 within 10s
+wait 5s
+end
