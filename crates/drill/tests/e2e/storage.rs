@@ -25,7 +25,8 @@ fn server_directory(path: PathBuf) -> PathBuf {
 /// Runs `cause` and waits until `node` streams again with none of the files of its old copy.
 async fn is_recloned_by(story: &Story, node: &PlannedNode, cause: impl AsyncFnOnce()) {
     let pgdata = story.stage.plan.node_dir(node).join("pgdata");
-    let old = [pgdata.join("base/old"), pgdata.join("pg_wal/old")];
+    // A file directly in a linked `pg_wal` that PostgreSQL did not name is the user's, and is kept.
+    let old = [pgdata.join("base/old"), pgdata.join("pg_wal/archive_status/old")];
     old.iter().for_each(|file| fs::write(file, "").unwrap());
     cause().await;
     wait_until(|| !old.iter().any(|file| file.exists()), "the old copy to be replaced").await;
@@ -141,7 +142,13 @@ fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
         story.stage.start(&standby).unwrap();
         let unfit = |m: &api::status::MemberStatus| m.trouble.as_ref().is_some_and(|t| t.contains("TAN0404"));
         story.wait_until("the refusal to start", |s| s.members.iter().any(unfit)).await;
-        is_recloned_by(&story, &standby, async || drop(tanist(&story, &["reinit", name]))).await;
+        // Until the member has left the synchronous set, its old copy may not be deleted to make room.
+        let is_accepted = || {
+            let answer = try_tanist(&story, &["reinit", name]);
+            answer.inspect_err(|refusal| assert!(refusal.contains("TAN0461"), "{refusal}")).is_ok()
+        };
+        let reinit = async || wait_until(is_accepted, "reinit to be accepted").await;
+        is_recloned_by(&story, &standby, reinit).await;
         assert_ne!(fs::metadata(&mount.0).unwrap().dev(), fs::metadata(&dir).unwrap().dev());
         let top = dir.parent().unwrap().to_owned();
         story.end().await;
