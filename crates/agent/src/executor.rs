@@ -40,7 +40,7 @@ use store::Store;
 pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
 /// A barrier that took so long has our roles put right; mostly it takes milliseconds.
 pub const ROLES_AFTER: Duration = Duration::from_secs(1);
-/// Longest that a switchover's shutdown may stand still before the tree is killed.
+/// Longest that a switchover's shutdown may stall before the tree is killed.
 pub const HAND_OVER_LIMIT: Duration = Duration::from_secs(3);
 
 /// Attempts at the read that validates a promotion, and the pause between two.

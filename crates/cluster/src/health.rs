@@ -36,7 +36,7 @@ impl Stalls {
             reports.get(n).filter(|(_, age)| *age < state.settings.timing.shrink_ms).map(|(r, _)| r)
         };
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
-        // The figures of a primary that cannot be observed stand still as well.
+        // The figures of a primary that cannot be observed are frozen as well.
         let observed = |r: &&Report| r.server.as_ref().is_none_or(|s| s.trouble.is_none());
         let leading = leader.and_then(|l| fresh(&l.node)).filter(observed).and_then(|r| r.leading.as_ref());
         let since =

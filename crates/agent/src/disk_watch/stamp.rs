@@ -214,7 +214,7 @@ impl Files {
         }
     }
 
-    /// Every user may create files in shared memory, so only our own is believed.
+    /// Every user may create files in shared memory, so only our own is trusted.
     fn read_record(&self) -> Option<Record> {
         let metadata = fs::symlink_metadata(&self.record).ok()?;
         let ours = metadata.is_file() && metadata.uid() == RunAs::current().uid;

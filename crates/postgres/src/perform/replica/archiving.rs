@@ -28,7 +28,7 @@ use crate::perform::{Hands, Probe};
 pub struct Archiving {
     /// Never held during I/O, because probes read it.
     state: Mutex<State>,
-    /// Held by whoever changes the ledger or `archive_status`.
+    /// Held while changing the ledger or `archive_status`.
     turn: tokio::sync::Mutex<()>,
 }
 
