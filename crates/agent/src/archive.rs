@@ -11,7 +11,7 @@ use api::replica::{self, Replica};
 use cluster::report::ServerState;
 use cluster::{Lsn, NodeId, Term, Timeline};
 use failover::Event;
-use failover::forecast::ALIVE_MS;
+use failover::forecast::may_discard;
 use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -39,19 +39,6 @@ pub(crate) fn means(config: &Replica) -> Means {
         pgbackrest: config.pgbackrest.clone(),
         restore_command: config.restore_command.clone(),
     }
-}
-
-/// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
-/// use to the cluster may go, and only while the primary and another standby have theirs.
-pub(crate) fn may_discard(picture: &Picture, node: &NodeId) -> bool {
-    let state = &picture.state;
-    let heard = |node: &NodeId| picture.reports.get(node).filter(|(_, age)| *age < ALIVE_MS);
-    let streams = |node: &NodeId| {
-        heard(node).is_some_and(|(r, _)| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
-    };
-    let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
-    let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
-    state.standby().is_none() && !is_needed && !streams(node) && has_other
 }
 
 /// Keeps this member's archived position current for as long as the agent runs.
@@ -87,7 +74,7 @@ impl Tools {
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
         let is_needed = state.member_id(&self.source.me()).is_some_and(|me| state.is_needed(&me));
-        let may_discard = may_discard(&self.shared.picture(), &self.source.me());
+        let may_discard = may_discard(self.shared.aged().scene(), &self.source.me());
         CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
     }
 
@@ -133,9 +120,8 @@ impl Tools {
     /// Asks every reachable member, because the former primary knows more than its last report said.
     async fn inherit_archiving(&self, timeline: Timeline) -> postgres::Result<Option<Lsn>> {
         let (picture, me, mut asked) = (self.shared.aged(), self.source.me(), JoinSet::new());
-        for (node, (report, age)) in &picture.reports {
-            let Some(member) = picture.state.members.get(node) else { continue };
-            if *node != me && report.server.is_some() && *age < ALIVE_MS {
+        for (node, member) in &picture.state.members {
+            if *node != me && picture.scene().alive(node).is_some_and(|report| report.server.is_some()) {
                 let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
                 asked.spawn(async move {
                     let call = Question::Archived.call();

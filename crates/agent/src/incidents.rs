@@ -5,7 +5,6 @@ use std::sync::Arc;
 use api::status::proxy_problem;
 use cluster::NodeId;
 use cluster::command::{Change, Command};
-use failover::forecast::Scene;
 use failover::incidents::{Incidents, Observation};
 use store::Store;
 use tokio::task::JoinHandle;
@@ -25,7 +24,7 @@ pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<Shared>) {
         let picture = shared.aged();
         let proxy = picture.troubled_proxies.iter().find_map(proxy_problem);
         let seen = Observation {
-            scene: Scene { state: &picture.state, reports: &picture.reports },
+            scene: picture.scene(),
             stalls: &picture.stalls,
             proxy_trouble: proxy.as_ref().map(|problem| problem.what.as_str()),
             now: clock::now(),

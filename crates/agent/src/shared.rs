@@ -1,5 +1,7 @@
 //! What the agent's loop lets others read: the HTTP API above all.
 
+mod troubled_proxies;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -13,6 +15,7 @@ use cluster::rds::seen::Observation;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
+use failover::forecast::Scene;
 use failover::rds::Ages;
 use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
@@ -20,7 +23,8 @@ use tokio::sync::watch;
 
 use crate::chores::Chores;
 use crate::clock;
-use crate::proxy_troubles::ProxyTroubles;
+pub(crate) use troubled_proxies::PROXIES_MAX;
+use troubled_proxies::ProxyTroubles;
 
 /// An agent whose loop has not turned for longer stands still.
 pub const STILL_MS: u64 = 3_000;
@@ -54,6 +58,12 @@ pub struct Picture {
 }
 
 impl Picture {
+    /// The input of the forecasts.
+    #[must_use]
+    pub fn scene(&self) -> Scene<'_> {
+        Scene { state: &self.state, reports: &self.reports }
+    }
+
     /// `/v1/status` without the list of proxies.
     #[must_use]
     pub fn status(&self) -> Status {

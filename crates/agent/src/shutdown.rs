@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, NodeId};
-use failover::forecast::Scene;
 use failover::shutdown::{Shutdown, Step};
 use peers::Peers;
 use postgres::guard::client::Client as Guard;
@@ -93,7 +92,7 @@ impl Stopper {
         let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
         loop {
             let picture = self.shared.aged();
-            let scene = Scene { state: &picture.state, reports: &picture.reports };
+            let scene = picture.scene();
             let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
             let status = picture.status();
             if status.writable || status.source.is_some() || !matches!(step, Step::Stop(_)) {

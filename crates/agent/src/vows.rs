@@ -42,7 +42,7 @@ pub enum VowsError {
     },
     /// Both slots are damaged.
     #[error(
-        "TAN0602: the promises in '{0}' are damaged. This node can't know what it has promised: remove its store directory so that it joins anew"
+        "TAN0602: the promises in '{0}' are damaged. This node can't know what it has promised: remove its store directory so that it joins the cluster again"
     )]
     Damaged(PathBuf),
     /// They are whole, and this build does not understand them.

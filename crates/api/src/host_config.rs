@@ -10,6 +10,7 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub use crate::address::check_address;
 use crate::replica::Replica;
 use crate::store_config::{self, Store};
 use crate::virtual_ip::VirtualIp;
@@ -368,24 +369,6 @@ pub fn each(addresses: &str) -> impl Iterator<Item = &str> {
 #[must_use]
 pub fn host_port(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
-/// Whether `address` is a `host:port`; IPv6 addresses stand in brackets.
-///
-/// # Errors
-/// What is wrong with it, in words.
-pub fn check_address(address: &str) -> Result<(), &'static str> {
-    let (host, port) = address.rsplit_once(':').ok_or("it is no host:port")?;
-    let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    match bracketed {
-        Some(v6) if v6.parse::<std::net::Ipv6Addr>().is_err() => {
-            return Err("no IPv6 address is in the brackets");
-        }
-        None if host.is_empty() || !host.chars().all(plain) => return Err("it is no host:port"),
-        Some(_) | None => {}
-    }
-    port.parse::<u16>().map(|_| ()).map_err(|_| "its port is no number from 0 to 65535")
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The JSON of `/v1`, once, and its client; and the file that describes a host.
 #![forbid(unsafe_code)]
 
+mod address;
 pub mod address_book;
 pub mod certificates;
 pub mod checkup;

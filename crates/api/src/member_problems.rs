@@ -47,7 +47,7 @@ pub(crate) fn of_member(state: &ClusterState, m: &MemberStatus, no_wal: Option<&
         "written-off" => problem(
             MEMBER,
             format!("{name} was declared dead"),
-            "if its host comes back it joins anew by itself; else 'tanist member remove NODE'",
+            "if its host comes back it rejoins by itself; else 'tanist member remove NODE'",
         ),
         _ => {
             let why = m.trouble.as_ref().map_or(String::new(), |t| format!(" ({t})"));

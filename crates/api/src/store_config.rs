@@ -114,7 +114,7 @@ impl Store {
         for url in &self.endpoints {
             let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
             let checked = address.ok_or("it begins with neither http:// nor https://");
-            let checked = checked.and_then(crate::host_config::check_address);
+            let checked = checked.and_then(crate::address::check_address);
             checked.map_err(|why| format!("endpoint \"{url}\": {why}"))?;
         }
         Ok(())

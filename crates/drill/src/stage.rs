@@ -171,6 +171,14 @@ fn must_listen(options: &Options) -> Result<(), StageError> {
 }
 
 impl Stage {
+    /// The superuser's connection URL for one node's server.
+    #[must_use]
+    pub fn url_of(&self, node: &PlannedNode) -> String {
+        let password = self.plan.superuser_password();
+        let (address, port, tls) = (&node.address, node.postgres, self.plan.tls());
+        format!("postgresql://postgres:{password}@{address}:{port}/postgres?connect_timeout=2{tls}")
+    }
+
     /// The cluster in `dir`.
     ///
     /// # Errors

@@ -7,7 +7,6 @@ use checker::law::{ack_durable, no_resurrect};
 use checker::{Fate, History};
 
 use crate::load::read_back;
-use crate::matrix::url_of;
 use crate::stage::Stage;
 
 /// Longest that a member may take to hold all that was acknowledged.
@@ -66,7 +65,7 @@ pub async fn examine(stage: &Stage, history: &History) -> Result<Findings, Strin
         ..Findings::default()
     };
     for node in stage.plan.data_nodes() {
-        let url = url_of(stage, node);
+        let url = stage.url_of(node);
         let began = Instant::now();
         let (lost, back) = loop {
             let found = read_back(&url).await;

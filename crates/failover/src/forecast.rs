@@ -29,7 +29,7 @@ use crate::salvage::short;
 use crate::wal_trust;
 pub use founding::{Founding, Gone, NewStore, Unfounded, founding};
 pub use loss::{Loss, Unknown};
-pub use reinit::{Needed, Remake, reinit};
+pub use reinit::{Needed, Remake, may_discard, reinit};
 pub use restart::{Order, Turns, maintenance, restart};
 pub use switchover::{LAG_BYTES_MAX, switchover};
 
@@ -233,7 +233,13 @@ impl From<Refused> for Unwise {
     }
 }
 
-impl Scene<'_> {
+impl<'a> Scene<'a> {
+    /// The last report of `node`, if it is younger than [`ALIVE_MS`].
+    #[must_use]
+    pub fn alive(&self, node: &NodeId) -> Option<&'a Report> {
+        self.reports.get(node).filter(|(_, age)| *age < ALIVE_MS).map(|(report, _)| report)
+    }
+
     /// When `node`'s agent was last heard.
     fn age(&self, node: &NodeId) -> Option<u64> {
         self.reports.get(node).map(|(_, age)| *age)

@@ -20,7 +20,7 @@ use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term, Time};
 
-use crate::forecast::{ALIVE_MS, Scene};
+use crate::forecast::Scene;
 
 /// How long an outage must last to be recorded. A failover ends the term sooner.
 const OUTAGE_ONSET: Duration = Duration::from_secs(1);
@@ -147,10 +147,6 @@ fn quiet_time(state: &ClusterState, subject: &Subject, wall_ms: u64) -> Duration
     (QUIET.0 * (1 << doublings)).min(QUIET.1)
 }
 
-fn report<'a>(scene: Scene<'a>, node: &NodeId) -> Option<&'a Report> {
-    scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS).map(|(report, _)| report)
-}
-
 fn faulty(why: impl ToString) -> Finding {
     Finding::Faulty(why.to_string(), Duration::ZERO)
 }
@@ -170,7 +166,7 @@ fn findings(me: &NodeId, seen: Observation<'_>) -> BTreeMap<Subject, Finding> {
         Some((Subject::Standby(node.clone()), finding))
     };
     let mut all: BTreeMap<Subject, Finding> = standbys.filter_map(judge).collect();
-    let writes = report(seen.scene, me).and_then(|own| writes(own, seen));
+    let writes = seen.scene.alive(me).and_then(|own| writes(own, seen));
     if matches!(writes, Some(Finding::Well)) {
         all.insert(Subject::Proxies, seen.proxy_trouble.map_or(Finding::Well, faulty));
     }
@@ -183,7 +179,7 @@ fn lost_primary(scene: Scene<'_>) -> Option<Finding> {
     let ctl = &scene.state.ctl;
     let leader = &ctl.leader.as_ref().filter(|_| ctl.paused)?.node;
     let voters = || scene.state.members.iter().filter(|(_, m)| m.votes());
-    let misses = |n: &NodeId| report(scene, n).and_then(|r| r.misses).is_some_and(|m| m.term == ctl.term);
+    let misses = |n: &NodeId| scene.alive(n).and_then(|r| r.misses).is_some_and(|m| m.term == ctl.term);
     let missed = voters().filter(|(node, _)| misses(node)).count() * 2 > voters().count();
     missed.then(|| faulty(format!("the primary {leader} is unreachable and failover is paused")))
 }
@@ -203,7 +199,7 @@ fn writes(own: &Report, seen: Observation<'_>) -> Option<Finding> {
 }
 
 fn standby(node: &NodeId, member: &Member, seen: Observation<'_>) -> Option<Finding> {
-    let fault = match report(seen.scene, node) {
+    let fault = match seen.scene.alive(node) {
         None => faulty("its agent is unreachable"),
         Some(report) => {
             let server = report.server.as_ref()?;

@@ -154,7 +154,7 @@ impl ServerConfig {
     #[must_use]
     pub fn sections(&self, dir: &NodeDir, differences: &Differences, host: Host) -> [Section; 3] {
         let mut owned = parameters::owned(self, dir, differences);
-        owned.extend(self.notice.clone().map(|notice| (crate::perform::NOTICE.to_string(), notice)));
+        owned.extend(self.notice.clone().map(|notice| (parameters::NOTICE.to_string(), notice)));
         let clusters = self.parameters.clone().into_iter().collect();
         [
             ("defaults", parameters::defaults(self, differences, host)),

@@ -21,7 +21,6 @@ pub mod plan;
 pub mod prepared;
 pub mod read_after;
 pub mod routes;
-mod routes_over_rds;
 pub mod session;
 pub mod settings;
 pub mod sql;

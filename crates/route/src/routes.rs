@@ -6,6 +6,8 @@
 //!
 //! Never an opinion: what is agreed, and what members said of themselves.
 
+mod over_rds;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -211,7 +213,7 @@ pub fn routes(
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
     };
     if let Some(panel) = Panel::of(state, reports) {
-        crate::routes_over_rds::complete(&mut routes, &panel);
+        over_rds::complete(&mut routes, &panel);
     }
     routes
 }

@@ -93,7 +93,7 @@ pub fn is_well(world: &World, line: &Line) -> bool {
     let asked = line.word(1) == "switchover";
     let Some((_, leader)) = world.open_leader() else { return false };
     let planned = || about(world, line).is_ok_and(|at| at == leader) && was_handed_over(world);
-    crate::runner::is_serving(world) && (!asked || planned())
+    world.is_serving() && (!asked || planned())
 }
 
 /// Whether the present term began as planned, and not as after a crash.

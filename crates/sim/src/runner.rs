@@ -19,12 +19,10 @@ use crate::operator;
 use crate::point::Armed;
 use crate::rehearsal;
 use crate::story::{Line, parse, span};
-use crate::world::World;
+use crate::world::{RECENT, World};
 
 /// Longest that anything is waited for in a story that says nothing else.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// An acknowledgement is news for so long.
-const RECENT: Duration = Duration::from_secs(1);
 
 /// How a story failed.
 #[derive(Clone, Debug)]
@@ -355,14 +353,6 @@ impl Teller {
     }
 }
 
-/// Whether the open leader has acknowledged a write just now.
-#[must_use]
-pub fn is_serving(w: &World) -> bool {
-    let last = w.witnessed.acked.last().map(|x| &w.writes[*x as usize]);
-    let recent = last.is_some_and(|x| x.acked_at + us(RECENT) > w.now);
-    recent && w.open_leader().is_some_and(|(term, _)| last.is_some_and(|x| x.term == term))
-}
-
 /// Whether the leader's agent tells others that it takes writes: who waits for that waits
 /// for ever where it has not proven its rule.
 fn says_so(w: &World) -> bool {
@@ -396,7 +386,7 @@ fn condition(line: &Line) -> Result<Check, String> {
         }),
         "acked" => Box::new(move |w| fate(w, &word) == Some(Fate::Acked)),
         "unacked" => Box::new(move |w| fate(w, &word).is_some_and(|f| f != Fate::Acked)),
-        "serving" => Box::new(|w| is_serving(w) && says_so(w)),
+        "serving" => Box::new(|w| w.is_serving() && says_so(w)),
         "rule" => rule_is(line),
         "voter" => {
             let node = line.node(2)?;

@@ -35,6 +35,9 @@ use crate::stream::Stream;
 use crate::trace::Trace;
 use crate::wal::Record;
 
+/// How long an acknowledged write shows that the cluster is serving.
+pub const RECENT: Duration = Duration::from_secs(1);
+
 /// Something that is due.
 #[derive(Debug)]
 pub enum What {
@@ -437,6 +440,14 @@ impl World {
     #[must_use]
     pub fn seen_by(&self, at: At) -> &ClusterState {
         self.hosts[at].agent.controller.view(cluster::Time::default(), 0).state
+    }
+
+    /// Whether the open leader has acknowledged a write within [`RECENT`].
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        let last = self.witnessed.acked.last().map(|x| &self.writes[*x as usize]);
+        let recent = last.is_some_and(|x| x.acked_at + us(RECENT) > self.now);
+        recent && self.open_leader().is_some_and(|(term, _)| last.is_some_and(|x| x.term == term))
     }
 
     /// The leader of the current term, once it takes writes.

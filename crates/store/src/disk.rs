@@ -31,7 +31,7 @@ pub struct Identity {
 pub enum DiskError {
     /// The file can't be opened or read.
     #[error(
-        "TAN0203: the store's file '{path}' can't be used: {why}. Check the disk; a file that is damaged may be removed, and this node then joins anew"
+        "TAN0203: the store's file '{path}' can't be used: {why}. Check the disk; a file that is damaged may be removed, and this node then joins the cluster again"
     )]
     Unusable {
         /// Which file.

@@ -45,7 +45,7 @@ const REPORTS_BEHIND: u64 = 2;
 pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
     let mut stamp = Stamp::open(Files::of(config, &store_dir(config), RunAs::current()), false);
     if *start != Start::Again {
-        stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+        stamp.mark_verified();
     } else if stamp.record.trust == WalTrust::Restored {
         tracing::warn!(
             "TAN0220: the store's directory was replaced; this node votes only once it has heard a Raft leader or all other voters"
@@ -115,7 +115,7 @@ async fn watch_wal(
         found = block_in_place(|| stamp.check());
         let Some(own) = own().filter(|_| found.is_none()) else { continue };
         if own.wal == WalTrust::Verified && own.seq > found_at + REPORTS_BEHIND {
-            stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+            stamp.mark_verified();
         }
         // Never while the directory is being rebuilt.
         let running = own.server.filter(|s| matches!(s.state, ServerState::Standby | ServerState::Primary));
@@ -191,6 +191,10 @@ impl Stamp {
         owned.and(touched)
     }
 
+    fn mark_verified(&mut self) {
+        self.set(Record { trust: WalTrust::Verified, ..self.record });
+    }
+
     fn set(&mut self, record: Record) {
         if std::mem::replace(&mut self.record, record) != record && self.files.write_record(record).is_err() {
             // Without a record the next agent trusts nothing, which is safe; with an outdated one it might.
@@ -246,7 +250,7 @@ mod tests {
     fn verified(dir: &Path) -> Stamp {
         let mut stamp = open(dir, false);
         stamp.touch();
-        stamp.set(Record { trust: WalTrust::Verified, ..stamp.record });
+        stamp.mark_verified();
         stamp
     }
 

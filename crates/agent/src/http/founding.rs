@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode};
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, Unfounded};
 
-use super::verbs::{Answer, authorise, body, done, scene};
+use super::verbs::{Answer, authorise, body, done};
 use super::{Desk, problem};
 use crate::shared::Picture;
 use crate::start::random_number;
@@ -30,7 +30,7 @@ pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: B
     let voters = desk.store.health().voters;
     let asked_for =
         forecast::NewStore { by: &desk.config.name, at_ms: clock::unix_ms(), id: random_number() };
-    let foretold = forecast::founding(scene(&picture), &asked_for, &voters, named);
+    let foretold = forecast::founding(picture.scene(), &asked_for, &voters, named);
     let refused = |e: Unfounded| {
         // The client then asks the next agent by itself.
         let newer = matches!(e, Unfounded::Newer { .. });

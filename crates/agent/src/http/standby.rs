@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::verbs::{Answer, authorise, body, done, scene, submit};
+use super::verbs::{Answer, authorise, body, done, submit};
 use super::{Desk, problem};
 use crate::calls::Call;
 use crate::standby::{self, Ask};
@@ -146,7 +146,7 @@ pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     let look = look(&desk, state, source, &link.password).await?;
     let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
     let cost = match look {
-        Ok(sight) => forecast::follow(scene(&picture), source, &sight, rewind, force).map_err(objected)?,
+        Ok(sight) => forecast::follow(picture.scene(), source, &sight, rewind, force).map_err(objected)?,
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
             let what = format!("'{}' can't be asked: {why}", source.cluster);
@@ -181,7 +181,7 @@ pub(super) async fn promote(State(desk): State<Desk>, headers: HeaderMap, bytes:
         None => Err(String::new()),
     };
     let (order, loss) =
-        forecast::promote(scene(&desk.shared.aged()), &look, asked.force).map_err(objected)?;
+        forecast::promote(desk.shared.aged().scene(), &look, asked.force).map_err(objected)?;
     if asked.dry_run {
         return Ok(done(&state, format!("It would be promoted: {loss}"), true));
     }

@@ -15,7 +15,7 @@ use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::forecast::{self, Order, Turns, Unwise};
 
-use super::verbs::{Answer, authorise, body, done, parse_node, scene, submit, unlogged_rows, unwise};
+use super::verbs::{Answer, authorise, body, done, parse_node, submit, unlogged_rows, unwise};
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::judge;
@@ -57,7 +57,7 @@ pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes:
     );
     let leader_first = falls || keeps_slot;
     let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
-    let turns = forecast::restart(scene(&picture), &desk.config.name, &order).map_err(unwise)?;
+    let turns = forecast::restart(picture.scene(), &desk.config.name, &order).map_err(unwise)?;
     let said = foretold(&picture.state, &turns);
     if dry_run {
         let stops_primary = turns.order.iter().any(|node| picture.state.is_led_by(node));
@@ -75,9 +75,7 @@ async fn a_limit_falls(desk: &Desk) -> bool {
     let picture = desk.shared.aged();
     // One that is not heard is not restarted, and would be waited for until the client gives up.
     let mut heard = picture.state.as_ref().clone();
-    heard
-        .members
-        .retain(|node, _| picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
+    heard.members.retain(|node, _| picture.scene().alive(node).is_some());
     let waits = judge(&desk.callee, &heard.into(), &picture.state.settings).await.restart;
     leader_goes_first(waits.iter().filter_map(|(name, (from, to))| way_of_limit(name, from, to)))
 }
@@ -199,9 +197,9 @@ pub(super) async fn maintenance(
 async fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
     let picture = desk.shared.aged();
     let me = &desk.config.name;
-    if on && forecast::maintenance(scene(&picture), node)? {
+    if on && forecast::maintenance(picture.scene(), node)? {
         let picture = with_lacking(&desk.callee, &desk.shared).await;
-        forecast::switchover(scene(&picture), me, None)?;
+        forecast::switchover(picture.scene(), me, None)?;
         return Ok(true);
     }
     let change = Change::Maintain { node: node.clone(), on };

@@ -16,7 +16,7 @@ use base64::prelude::BASE64_STANDARD;
 use cluster::command::{Addresses, Change, Command, Kind, MemberState};
 use cluster::rds::seen::Panel;
 use cluster::{ClusterState, NodeId, Term};
-use failover::forecast::{self, Asked, Scene, Unwise};
+use failover::forecast::{self, Asked, Unwise};
 use postgres::unlogged::Unlogged;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -27,9 +27,8 @@ use api::host_config::check_address;
 use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
 
 use super::{Desk, origin, problem, session};
-use crate::archive::{Question, may_discard};
+use crate::archive::Question;
 use crate::clock;
-use crate::shared::Picture;
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
@@ -165,7 +164,7 @@ async fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<Strin
         judged.map(|_| asked.to.as_ref().map_or("the best standby then".to_string(), ToString::to_string))
     } else {
         let picture = crate::slot_copies::with_lacking(&desk.callee, &desk.shared).await;
-        forecast::switchover(scene(&picture), me, asked.to.as_ref()).map(|n| n.to_string())
+        forecast::switchover(picture.scene(), me, asked.to.as_ref()).map(|n| n.to_string())
     };
     let advice = "Nothing was changed; 'tanist status' shows how things are";
     judged.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))
@@ -173,10 +172,6 @@ async fn foresee_switchover(desk: &Desk, asked: &SwitchoverBody) -> Result<Strin
 
 pub(super) fn unwise(e: Unwise) -> Response {
     problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
-}
-
-pub(super) fn scene(picture: &Picture) -> Scene<'_> {
-    Scene { state: &picture.state, reports: &picture.reports }
 }
 
 pub(super) async fn cancel(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
@@ -201,7 +196,7 @@ pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes
         to: asked.to,
         accept_loss: asked.accept_loss.into_iter().collect(),
     };
-    let forecast = forecast::failover(scene(&picture), &asked_for).map_err(unwise)?;
+    let forecast = forecast::failover(picture.scene(), &asked_for).map_err(unwise)?;
     if asked.dry_run {
         return Ok(done(&picture.state, format!("It would be done: {forecast}"), true));
     }
@@ -214,7 +209,7 @@ pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(no
     let node = parse_node(&node)?;
     has_seat(&desk)?;
     let foreseen =
-        forecast::reinit(scene(&desk.shared.picture()), &desk.config.name, &node).map_err(unwise)?;
+        forecast::reinit(desk.shared.picture().scene(), &desk.config.name, &node).map_err(unwise)?;
     check_storage(&desk, &node).await?;
     let state = submit(&desk, Change::Reinit { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} {foreseen}"), false))
@@ -225,14 +220,15 @@ pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(no
 async fn check_storage(desk: &Desk, node: &NodeId) -> Result<(), Response> {
     let picture = desk.shared.aged();
     let state = &picture.state;
-    let is_heard = picture.reports.get(node).is_some_and(|(_, age)| *age < forecast::ALIVE_MS);
+    let is_heard = picture.scene().alive(node).is_some();
     if !is_heard || state.members.get(node).is_none_or(|member| member.kind != Kind::Data) {
         return Ok(());
     }
     let leader =
         state.ctl.leader.as_ref().filter(|_| state.standby().is_none()).and_then(|l| state.member(l));
     let primary = leader.map(|member| member.addresses.postgres.clone()).unwrap_or_default();
-    let call = Question::CheckCopy { primary, may_discard: may_discard(&picture, node) }.call();
+    let call =
+        Question::CheckCopy { primary, may_discard: forecast::may_discard(picture.scene(), node) }.call();
     let answer = timeout(CHECK_LIMIT, desk.callee.ask_member::<Option<String>>(state, node, &call)).await;
     let Ok(Ok(Some(why))) = answer else { return Ok(()) };
     let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
@@ -295,9 +291,8 @@ pub(super) fn must_leave_a_majority(desk: &Desk, node: &NodeId) -> Result<(), Re
     has_seat(desk)?;
     let picture = desk.shared.aged();
     let votes = picture.state.members.iter().filter(|(n, m)| *n != node && m.votes());
-    let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) = votes
-        .map(|(n, _)| n)
-        .partition(|n| picture.reports.get(*n).is_some_and(|(_, age)| *age < forecast::ALIVE_MS));
+    let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) =
+        votes.map(|(n, _)| n).partition(|n| picture.scene().alive(n).is_some());
     if silent.is_empty() || there.len() > silent.len() {
         return Ok(());
     }

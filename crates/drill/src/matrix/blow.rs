@@ -163,7 +163,7 @@ impl Aim {
 
 /// An idle session on a standby.
 async fn reader(scene: &Scene, node: &PlannedNode) -> Option<tokio_postgres::Client> {
-    crate::server::Server::new(&super::judge::url_of(&scene.stage, node)).ok()?.connect().await
+    crate::server::Server::new(&scene.stage.url_of(node)).ok()?.connect().await
 }
 
 /// Much log, so that a full disk is full for it. A server that ends of it does not answer.

@@ -10,9 +10,7 @@ use cluster::Durability;
 use cluster::policy::Timing;
 
 use super::scene::{Loads, Scene};
-use crate::layout::PlannedNode;
 use crate::load::read_back_of;
-use crate::stage::Stage;
 use crate::verdict::CATCH_UP_LIMIT;
 
 /// In async a standby is never further behind than this while all is well.
@@ -37,14 +35,6 @@ pub struct Findings {
     pub away: Duration,
     /// What must not be, in words.
     pub wrong: Vec<String>,
-}
-
-/// Where one node's server is.
-#[must_use]
-pub fn url_of(stage: &Stage, node: &PlannedNode) -> String {
-    let password = stage.plan.superuser_password();
-    let (address, port, tls) = (&node.address, node.postgres, stage.plan.tls());
-    format!("postgresql://postgres:{password}@{address}:{port}/postgres?connect_timeout=2{tls}")
 }
 
 /// Stops the load and judges it. The fault began at `struck`; `told` is the
@@ -115,7 +105,7 @@ async fn members_differ(
 ) -> Result<Vec<String>, String> {
     let mut wrong = Vec::new();
     for node in scene.stage.plan.data_nodes() {
-        let (url, began) = (url_of(&scene.stage, node), Instant::now());
+        let (url, began) = (scene.stage.url_of(node), Instant::now());
         loop {
             let late = began.elapsed() > CATCH_UP_LIMIT;
             match read_back_of(&url, scene.clients()).await {

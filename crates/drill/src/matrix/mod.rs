@@ -20,5 +20,4 @@ pub mod ledger;
 mod run;
 mod scene;
 
-pub use judge::url_of;
 pub use run::{Asked, run};

@@ -141,6 +141,19 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
     Err(Unwise::Needed(Needed { node: node.clone(), acknowledges, rule: newest.rule.clone(), paused, away }))
 }
 
+/// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
+/// use to the cluster may go, and only while the primary and another standby have theirs.
+#[must_use]
+pub fn may_discard(scene: Scene<'_>, node: &NodeId) -> bool {
+    let state = scene.state;
+    let streams = |node: &NodeId| {
+        scene.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
+    };
+    let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
+    let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
+    state.standby().is_none() && !is_needed && !streams(node) && has_other
+}
+
 /// Keeps WAL, and is here to stay.
 fn stays(member: &Member) -> bool {
     member.kind.keeps_wal() && member.has_seat() && !member.leaving

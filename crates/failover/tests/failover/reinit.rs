@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::report::{Leading, Report, StandbyProgress};
+use cluster::report::{Leading, Report, ServerReport, StandbyProgress};
 use cluster::state::{Control, Phase};
 use cluster::{ActiveRule, ClusterState, Durability, Lsn, Rule, Settings, Term, Vows};
 use failover::forecast::{self, Remake, Scene, Unwise};
@@ -83,4 +83,17 @@ fn what_is_possible_is_said_as_it_is() {
     let mut leader = two;
     leader.ctl.leader = Some(id("n2"));
     assert!(matches!(foreseen(&leader, &[]), Err(Unwise::Refused(_))), "a leader stays");
+}
+
+#[test]
+fn an_old_copy_is_discarded_only_while_another_standby_is_known_to_stream() {
+    let state = state(&["n1", "n2", "n3"], &["n3"], Durability::Quorum);
+    let may_discard = |name: &str, age_ms: u64| {
+        let server = Some(ServerReport { streaming: Some(Term(1)), ..ServerReport::default() });
+        let reports = BTreeMap::from([(node("n3"), (Report { server, ..Report::first(id("n3")) }, age_ms))]);
+        forecast::may_discard(Scene { state: &state, reports: &reports }, &node(name))
+    };
+    assert!(may_discard("n2", 100));
+    assert!(!may_discard("n2", forecast::ALIVE_MS), "the report of n3 is outdated");
+    assert!(!may_discard("n3", 100), "n3 is the synchronous standby");
 }

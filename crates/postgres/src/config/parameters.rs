@@ -12,6 +12,9 @@ use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::version::Differences;
 
+/// The setting in which the servers of a standby cluster show a `cluster::standby::Notice`, as JSON.
+pub(crate) const NOTICE: &str = "tanist.follows";
+
 /// What a standby must have at least, as the primary's WAL says (its control
 /// file holds it): below it, recovery pauses (14 and newer) or stops. 0: unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -239,7 +242,7 @@ const RESERVED: [&str; 35] = [
     "synchronized_standby_slots",
     "synchronous_standby_names",
     "unix_socket_directories",
-    crate::perform::NOTICE,
+    NOTICE,
 ];
 
 /// Whether only Tanist may set `name`.

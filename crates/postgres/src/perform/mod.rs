@@ -53,7 +53,7 @@ pub use log_end::WalEnd;
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;
-pub use replica::{Access, Archived, CopyOrder, Means, Method, NOTICE, PausedArchiver};
+pub use replica::{Access, Archived, CopyOrder, Means, Method, PausedArchiver};
 pub use slot_copies::LogicalSlot;
 pub use slots::SlotNeed;
 

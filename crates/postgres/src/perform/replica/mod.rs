@@ -39,7 +39,7 @@ pub(super) use archiving::Archiving;
 pub use archiving::PausedArchiver;
 pub use means::{Means, Method};
 use plan::CopyPlan;
-pub use source::{Access, NOTICE};
+pub use source::Access;
 use tablespaces::Tablespace;
 pub(super) use volumes::remove_empty_lost_and_found;
 use watchdog::{STALL_LIMIT, Watchdog};

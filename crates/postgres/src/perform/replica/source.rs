@@ -15,14 +15,13 @@ use cluster::{Lsn, Timeline};
 use super::remote::{FILES, Files, RemoteWal};
 use crate::command::run;
 use crate::config::Transport;
+use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
 use crate::perform::{Hands, rebuild, split_address};
 use crate::secrets::Password;
 use crate::wal::page::Form;
 use crate::{durable, roles};
 
-/// The setting in which the servers of a standby cluster show a `cluster::standby::Notice`, as JSON.
-pub const NOTICE: &str = "tanist.follows";
 /// Longest that a look may take: a proxy with no leader holds it for longer, and an operator waits for it.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
 

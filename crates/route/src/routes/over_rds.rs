@@ -5,7 +5,7 @@ use alloc::string::String;
 use cluster::rds::seen::Panel;
 use cluster::state::Phase;
 
-use crate::routes::{Role, RouteMember, Routes};
+use super::{Role, RouteMember, Routes};
 
 /// Adds the instances to `routes`, which has the observers.
 pub(crate) fn complete(routes: &mut Routes, panel: &Panel<'_>) {
