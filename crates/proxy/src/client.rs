@@ -30,6 +30,7 @@ mod lost;
 mod orders;
 pub(crate) mod serving;
 mod sure;
+mod terminated;
 
 /// Longest that last words may take to be sent.
 const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
@@ -65,6 +66,8 @@ pub struct Client {
     turn: u64,
     /// Which server it lost and when, until it has the connection on which its statement is run again.
     lost: Option<Box<(Rc<str>, Instant)>>,
+    /// Its server has sent a FATAL error; neither side is read until the cause is known.
+    termination: Option<Box<terminated::Termination>>,
 }
 
 impl Drop for Client {
@@ -110,13 +113,14 @@ impl Client {
             listening: false,
             turn: 0,
             lost: None,
+            termination: None,
         }
     }
 
     /// Gives the server back if nothing of this client's is in it; else it is closed. What runs there is stopped,
     /// unless the client has said good-bye behind it: then PostgreSQL would finish it as well.
     fn leave(&mut self) {
-        let Some(server) = self.server.take() else { return };
+        let Some(server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
         if self.session.is_between() && self.session.pins().is_empty() && server.cancels.get() == 0 {
             let pool = Rc::clone(&server.place.pool);
             if self.session.mode() == Mode::Session {
@@ -151,6 +155,7 @@ impl Client {
         if let Poll::Ready(Err(_)) = self.line.poll_drain(cx) {
             return Err(End);
         }
+        moved |= self.termination.is_some() && self.poll_termination(cx)?;
         moved |= self.settled(cx)?;
         moved |= self.linked(cx)?;
         moved |= self.hear_server(cx)?;
@@ -215,7 +220,9 @@ impl Client {
     }
 
     fn hear_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let Some(server) = self.server.as_mut() else { return Ok(false) };
+        let Some(server) = self.server.as_mut().filter(|_| self.termination.is_none()) else {
+            return Ok(false);
+        };
         if let Poll::Ready(Err(_)) = server.line.poll_drain(cx) {
             // It may have said why before it went.
             let heard = self.read_server(cx)?;
@@ -265,7 +272,7 @@ impl Client {
         // A client that waited for the server's word may go on.
         self.unread |= !self.line.input.filled().is_empty();
         match heard {
-            Heard::Fatal(_) => self.lose(cx, Loss::Ended, last_words.as_deref()),
+            Heard::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
             Heard::Broken => {
                 self.server = None;
                 self.last_words(
@@ -296,6 +303,7 @@ impl Client {
         let idle =
             |s: &Server| s.line.is_drained() && s.line.input.filled().is_empty() && s.cancels.get() == 0;
         if !self.fresh
+            && self.termination.is_none()
             && self.server.as_deref().is_some_and(idle)
             && self.session.is_free()
             && let Some(server) = self.server.take()
@@ -314,7 +322,8 @@ impl Client {
     }
 
     fn hear_client(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
-        if self.settling.is_some() || self.waiting.is_some() || !self.line.is_drained() {
+        let awaits = self.settling.is_some() || self.waiting.is_some() || self.termination.is_some();
+        if awaits || self.session.is_inspecting() || !self.line.is_drained() {
             return Ok(false);
         }
         if self.is_held() {

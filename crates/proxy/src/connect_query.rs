@@ -27,19 +27,18 @@ impl Config {
 pub async fn run(config: &Config, server: &mut Server) -> Result<(), Refusal> {
     let Some(text) = config.connect_query(&server.facts.key().database) else { return Ok(()) };
     let base = set_by(text, server).await.map_err(|why| refusal(server, &why))?;
+    server.backend.initialized = true;
     server.backend.base = (!base.is_empty()).then(|| Arc::new(base));
     Ok(())
 }
 
 async fn set_by(text: &str, server: &mut Server) -> io::Result<Settings> {
     server.ask(text).await?;
-    let own: Vec<String> =
-        route::sql::own_settings(text.as_bytes()).map(|b| String::from_utf8_lossy(b).into_owned()).collect();
-    let question = route::settings::question(own.iter());
+    let question = route::settings::question(route::sql::own_settings(text.as_bytes()).iter());
     let rows = server.ask(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {
         let mut values = row.into_iter();
-        Some((values.next()??, values.next()??))
+        Some((values.next()??, route::settings::decode(values.next()??.as_bytes())?))
     });
     Ok(pairs.collect())
 }

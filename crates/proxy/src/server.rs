@@ -189,10 +189,9 @@ impl Server {
     /// # Errors
     /// As `ask`.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
-        if let Some(change) =
-            route::settings::change(&self.backend.settings, settings, self.backend.base.as_deref())
-        {
-            self.ask(&String::from_utf8_lossy(&change)).await?;
+        if self.backend.settings != *settings {
+            let query = route::settings::replace(settings, self.backend.base.as_deref(), false);
+            self.ask(&String::from_utf8_lossy(&query)).await?;
             self.backend.settings = settings.clone();
         }
         Ok(())
@@ -222,8 +221,7 @@ impl Server {
     /// As `ask`.
     pub async fn wash(&mut self) -> io::Result<()> {
         self.ask("DISCARD ALL").await?;
-        self.backend.forget_prepared();
-        self.backend.settings = Arc::default();
+        self.backend.discarded();
         Ok(())
     }
 

@@ -8,11 +8,39 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
+use crate::prepared::Statement;
 use crate::routes::RanIn;
 use crate::settings::Settings;
 
 /// Statements that a server keeps prepared unless its pool says otherwise.
 pub const PREPARED_MAX: usize = 200;
+
+/// A server's copy of a statement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prepared {
+    /// When it was last used, by the connection's own clock.
+    used: u64,
+    /// When it was prepared, by `Shelf::tick`.
+    pub parsed: u64,
+    /// The hash of its `Shape`, once that is known.
+    pub shape: Option<u64>,
+    /// `Statement::parsed` of the only statement that it may stand for. It was used under other settings than its
+    /// name implies, and PostgreSQL may have analyzed it again under those.
+    pub only_for: Option<u64>,
+}
+
+/// What clients may have left in a connection that the proxy does not track.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Residue {
+    /// Identifies the client that last ran code here, and that run; 0 if nothing was run since the last reset.
+    pub mark: u64,
+    /// The results of `lastval` and `currval` may be those of another client.
+    pub foreign_sequences: bool,
+    /// The database has a sequence with CACHE above 1, whose unused values DISCARD SEQUENCES would waste.
+    pub cached_sequences: bool,
+    /// How often it was reset; wraps around.
+    pub resets: u8,
+}
 
 /// One connection to a server.
 #[derive(Clone, Debug)]
@@ -31,9 +59,14 @@ pub struct Backend {
     pub base: Option<Arc<Settings>>,
     /// Whether it can be given to somebody else: false once something was left behind in it.
     pub clean: bool,
+    /// Whether a `connect_query` has run in it, whose temporary objects belong to no client.
+    pub initialized: bool,
+    pub(crate) residue: Residue,
+    /// Its `search_path` when nothing is set, once that is known.
+    pub(crate) default_search_path: Option<Vec<u8>>,
     /// The unnamed statement that it holds: the address of the client's, as no two live ones share it.
     pub(crate) unnamed: usize,
-    prepared: BTreeMap<u64, u64>,
+    prepared: BTreeMap<u64, Prepared>,
     prepared_max: usize,
     /// Prepared there and unknown here: to be closed before the next is prepared.
     stale: Vec<u64>,
@@ -52,6 +85,9 @@ impl Backend {
             settings: Arc::default(),
             base: None,
             clean: true,
+            initialized: false,
+            residue: Residue::default(),
+            default_search_path: None,
             unnamed: 0,
             prepared: BTreeMap::new(),
             prepared_max: prepared_max.max(1),
@@ -66,26 +102,46 @@ impl Backend {
         RanIn { term: self.term, timeline: self.timeline }
     }
 
-    /// Whether statement `id` is prepared; marks it as just used.
-    pub fn has(&mut self, id: u64) -> bool {
-        self.clock += 1;
-        let used = self.prepared.get_mut(&id);
-        used.map(|used| *used = self.clock).is_some()
+    /// Its copy of statement `id`.
+    pub(crate) fn copy_of(&mut self, id: u64) -> Option<&mut Prepared> {
+        self.prepared.get_mut(&id)
     }
 
-    /// Statement `id` is about to be prepared. Gives those that must be closed before:
-    /// what is there and can't be used any more, and, when it is full, the longest unused.
-    pub fn make_room(&mut self, id: u64) -> Vec<u64> {
+    /// Its copy of a statement, if that means what the statement does; marks it as just used. That is the copy
+    /// made by the statement's own Parse, or a later one of the same shape.
+    pub(crate) fn usable(&mut self, statement: &Statement) -> Option<&mut Prepared> {
+        self.clock += 1;
+        let copy = self.prepared.get_mut(&statement.id)?;
+        copy.used = self.clock;
+        let same_shape = match &statement.shape {
+            Some(shape) => copy.shape == Some(shape.hash),
+            None => !statement.is_analyzed(),
+        };
+        let fits = copy.parsed == statement.parsed || copy.parsed > statement.parsed && same_shape;
+        (fits && copy.only_for.is_none_or(|owner| owner == statement.parsed)).then_some(copy)
+    }
+
+    /// Statement `id` is about to be prepared at the time `parsed`. Gives those that must be closed before: an
+    /// older copy, what can't be used any more, and, when it is full, the longest unused.
+    pub(crate) fn make_room(&mut self, id: u64, parsed: u64) -> Vec<u64> {
         self.clock += 1;
         let mut close = core::mem::take(&mut self.stale);
+        close.extend(self.prepared.remove(&id).map(|_| id));
         let full = self.prepared.len() >= self.prepared_max;
-        let oldest = || self.prepared.iter().min_by_key(|(_, used)| **used).map(|(id, _)| *id);
+        let oldest = || self.prepared.iter().min_by_key(|(_, copy)| copy.used).map(|(id, _)| *id);
         if let Some(oldest) = if full { oldest() } else { None } {
             self.prepared.remove(&oldest);
             close.push(oldest);
         }
-        self.prepared.insert(id, self.clock);
+        self.prepared.insert(id, Prepared { used: self.clock, parsed, shape: None, only_for: None });
         close
+    }
+
+    /// DISCARD ALL has run in it.
+    pub fn discarded(&mut self) {
+        self.forget_prepared();
+        self.settings = Arc::default();
+        self.residue = Residue { mark: 0, foreign_sequences: false, ..self.residue };
     }
 
     /// Statement `id` is there, and can't be used any more.

@@ -64,8 +64,14 @@ pub enum Asker {
     Apply,
     /// We: what the client has set.
     Ask,
-    /// We: whether anything temporary of the client's is left.
-    Temporary,
+    /// We: whether a function has changed the role or `search_path`, or made something temporary.
+    Probe,
+    /// We: which reasons for a pin still hold.
+    Pins,
+    /// We: the startup values of settings that the client has reset.
+    Restore,
+    /// We: DISCARD SEQUENCES before a statement that reads them.
+    Sequences,
     /// We: a commit of our own that proves that all before it has reached the standbys.
     Prove,
 }
@@ -81,7 +87,10 @@ impl Asker {
             | Asker::Commit
             | Asker::Apply
             | Asker::Ask
-            | Asker::Temporary
+            | Asker::Probe
+            | Asker::Pins
+            | Asker::Restore
+            | Asker::Sequences
             | Asker::Prove => false,
         }
     }
@@ -108,6 +117,19 @@ impl Undo {
     }
 }
 
+/// A Describe of the proxy's own, sent behind a Parse.
+#[derive(Clone, Debug)]
+pub struct Describing {
+    /// The statement, with its shape if that is to be checked and not learned.
+    pub(crate) statement: Arc<Statement>,
+    /// The client's name for it, where it is known.
+    pub(crate) name: Box<[u8]>,
+    /// When the server's copy was prepared.
+    pub(crate) parsed: u64,
+    /// The body of ParameterDescription, once it has come.
+    pub(crate) parameters: Box<[u8]>,
+}
+
 /// One answer that is owed.
 #[derive(Clone, Debug)]
 pub enum Expect {
@@ -132,6 +154,8 @@ pub enum Expect {
         /// The statement of ours; 0 for another.
         id: u64,
     },
+    /// To a Describe of ours.
+    Shape(Box<Describing>),
     /// To Execute.
     Execute {
         /// What it does to the transaction.
@@ -177,7 +201,7 @@ impl Expect {
             Expect::Bind { .. } | Expect::Describe { .. } | Expect::Execute { .. } | Expect::Refused(_) => {
                 true
             }
-            Expect::CopyEnd | Expect::Said { .. } => false,
+            Expect::CopyEnd | Expect::Said { .. } | Expect::Shape(_) => false,
         }
     }
 
@@ -191,6 +215,7 @@ impl Expect {
             | Expect::Describe { .. }
             | Expect::Execute { .. }
             | Expect::Close { .. }
+            | Expect::Shape(_)
             | Expect::CopyEnd
             | Expect::Said { .. }
             | Expect::Refused(_) => false,

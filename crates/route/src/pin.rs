@@ -79,6 +79,12 @@ impl Pins {
         self.0 &= !pin.bit();
     }
 
+    /// Whether `pin` is one of the reasons.
+    #[must_use]
+    pub fn has(self, pin: Pin) -> bool {
+        self.0 & pin.bit() != 0
+    }
+
     /// Takes all away that DISCARD ALL undoes.
     pub fn discard(&mut self) {
         let kept = Pin::Replication.bit() | Pin::Loaded.bit();
@@ -93,6 +99,6 @@ impl Pins {
 
     /// The reasons.
     pub fn iter(self) -> impl Iterator<Item = Pin> {
-        Pin::ALL.into_iter().filter(move |pin| self.0 & pin.bit() != 0)
+        Pin::ALL.into_iter().filter(move |pin| self.has(*pin))
     }
 }

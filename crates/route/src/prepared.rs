@@ -1,16 +1,15 @@
-//! Statements that clients have prepared, by what they say and not by who prepared them.
+//! Statements that clients have prepared, and the names that they have on servers.
 //!
-//! Two clients that prepare the same text with the same types share one
-//! statement, and a server prepares it once, under a name of ours. So clients
-//! may change servers between transactions, and a server that has replaced
-//! another is given what it lacks when it is needed.
+//! Clients that prepare the same text with the same types and settings share one name, so that a server
+//! holds one copy for all of them. Each Parse is still a [`Statement`] of its own: it records when it was
+//! sent and how the server described it, which decides whether a server's copy may stand in for it.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::sql::{self, Traits};
+use crate::sql::{self, Dependence, Traits, Verb};
 
 /// Longest Parse that is kept to be said again, in bytes; a client with a longer one keeps its server.
 pub const PARSE_BYTES_MAX: usize = 1 << 20;
@@ -21,22 +20,81 @@ const SHELF_MIN: usize = 1_000;
 /// What names of ours begin with.
 pub const NAME_PREFIX: &[u8] = b"tanist_";
 
-/// One statement.
-#[derive(Debug)]
+/// One Parse of one client.
+#[derive(Clone, Debug, Default)]
 pub struct Statement {
-    /// Its number; 0 for one that only has the unnamed place.
+    /// The number in its name on servers; 0 for an unnamed one.
     pub id: u64,
     /// Text, zero byte and types, as Parse carries them.
-    pub tail: Box<[u8]>,
+    pub tail: Arc<[u8]>,
     /// What is known of the text.
     pub traits: Traits,
+    /// When the client prepared it, by [`Shelf::tick`].
+    pub(crate) parsed: u64,
+    /// The hash of the settings under which it was prepared, if it is shared and depends on them.
+    pub(crate) context: Option<u64>,
+    /// The hash of the settings that decided how its text was read, if any did.
+    pub(crate) syntax: Option<u64>,
+    /// How the server described it when the client prepared it.
+    pub(crate) shape: Option<Shape>,
+}
+
+/// The parameter and result types of a statement, which stay fixed for as long as it is prepared.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// The body of ParameterDescription, which is also how Parse gives types.
+    pub(crate) parameters: Box<[u8]>,
+    /// The hash of the names and types of the result columns; `None` if it returns no rows.
+    pub(crate) columns: Option<u64>,
+    /// The hash of both.
+    pub(crate) hash: u64,
+}
+
+impl Shape {
+    /// From the bodies of ParameterDescription and RowDescription.
+    pub(crate) fn new(parameters: Box<[u8]>, rows: Option<&[u8]>) -> Shape {
+        let columns = rows.map(|rows| {
+            let mut rest = rows.get(2..).unwrap_or_default();
+            let columns = core::iter::from_fn(|| {
+                let (name, behind) = wire::frame::cstr(rest)?;
+                let (fields, next) = behind.split_at_checked(COLUMN_BYTES)?;
+                rest = next;
+                // Other names vary with `client_encoding`.
+                Some([if name.is_ascii() { name } else { b"" }, &fields[COLUMN_TYPE]])
+            });
+            hash(columns.flatten())
+        });
+        let hash = hash([&*parameters, &columns.unwrap_or(0).to_be_bytes()]);
+        Shape { parameters, columns, hash }
+    }
+}
+
+/// Bytes after the name of a column in RowDescription, and those of them that give its type and modifier.
+const COLUMN_BYTES: usize = 18;
+const COLUMN_TYPE: core::ops::Range<usize> = 6..16;
+
+/// FNV-1a of byte strings, each followed by a zero byte.
+pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
+    let bytes = parts.into_iter().flat_map(|part| part.iter().chain(&[0]));
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 impl Statement {
     /// One that has no name on any server.
     #[must_use]
     pub fn unnamed(tail: &[u8], text: &[u8]) -> Arc<Statement> {
-        Arc::new(Statement { id: 0, tail: tail.into(), traits: sql::look(text) })
+        Arc::new(Statement { tail: tail.into(), traits: sql::look(text), ..Statement::default() })
+    }
+
+    /// Whether PostgreSQL analyzes it at Parse. Utility statements are analyzed when they are executed.
+    pub(crate) fn is_analyzed(&self) -> bool {
+        match self.traits.verb {
+            Verb::Select | Verb::With | Verb::Write => true,
+            // CALL, EXPLAIN, CREATE TABLE AS or a query in parentheses may have parameters.
+            Verb::Other => self.text().contains(&b'$') || self.text().trim_ascii_start().starts_with(b"("),
+            Verb::Empty | Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Copy => false,
+            Verb::Deallocate | Verb::Discard => false,
+        }
     }
 
     /// Its name on servers.
@@ -78,10 +136,28 @@ pub fn name_of(id: u64) -> Vec<u8> {
     name
 }
 
-/// All statements with a number. One for all clients that share servers.
+/// A name that clients share.
+#[derive(Debug)]
+pub struct Shared {
+    /// What each Parse of it starts from.
+    pub statement: Statement,
+    dependence: Dependence,
+}
+
+impl Shared {
+    /// How many statements of clients use it.
+    #[must_use]
+    pub fn users(&self) -> usize {
+        // The shelf holds it twice: in the key and in the value.
+        Arc::strong_count(&self.statement.tail).saturating_sub(2)
+    }
+}
+
+/// All shared names. One for all clients of a thread.
 #[derive(Debug)]
 pub struct Shelf {
-    statements: BTreeMap<Box<[u8]>, Arc<Statement>>,
+    /// By the hash of the settings, and text with types.
+    statements: BTreeMap<(u64, Arc<[u8]>), Shared>,
     next: u64,
     /// Between the numbers given out here: several shelves that share servers begin at different ones.
     step: u64,
@@ -95,20 +171,36 @@ impl Shelf {
         Shelf { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: SHELF_MIN }
     }
 
-    /// The statement whose text and types are `tail`.
-    pub fn get(&mut self, tail: &[u8], text: &[u8]) -> Arc<Statement> {
-        if let Some(found) = self.statements.get(tail) {
-            return found.clone();
-        }
-        self.tidy();
-        let statement = Arc::new(Statement { id: self.next, tail: tail.into(), traits: sql::look(text) });
+    /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0.
+    pub(crate) fn tick(&mut self) -> u64 {
         self.next += self.step;
-        self.statements.insert(tail.into(), statement.clone());
-        statement
+        self.next - self.step
+    }
+
+    /// The number of the shared name for a Parse under the settings `context`; 0 if there is none yet.
+    pub(crate) fn find(&self, context: u64, tail: &[u8]) -> u64 {
+        self.statements.get(&(context, tail.into())).map_or(0, |shared| shared.statement.id)
+    }
+
+    /// The statement for a Parse under the settings `context`. If those may have changed since they were last
+    /// read (`certain` is false), a statement that depends on them gets a name of its own.
+    pub(crate) fn parse(&mut self, tail: &[u8], text: &[u8], context: u64, certain: bool) -> Statement {
+        self.tidy();
+        let (parsed, tail) = (self.tick(), Arc::<[u8]>::from(tail));
+        let shared = self.statements.entry((context, tail.clone())).or_insert_with(|| Shared {
+            statement: Statement { id: parsed, tail, traits: sql::look(text), ..Statement::default() },
+            dependence: sql::dependence(text),
+        });
+        let statement = Statement { parsed, ..shared.statement.clone() };
+        match shared.dependence {
+            Dependence::None => statement,
+            Dependence::Settings if certain => Statement { context: Some(context), ..statement },
+            Dependence::Settings | Dependence::Time => Statement { id: self.tick(), ..statement },
+        }
     }
 
     /// All that are kept.
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<Statement>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Shared> {
         self.statements.values()
     }
 
@@ -129,7 +221,7 @@ impl Shelf {
         if self.statements.len() < self.tidy_at {
             return;
         }
-        self.statements.retain(|_, s| Arc::strong_count(s) > 1);
+        self.statements.retain(|_, shared| shared.users() > 0);
         self.tidy_at = (2 * self.statements.len()).max(SHELF_MIN);
     }
 }

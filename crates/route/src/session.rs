@@ -17,16 +17,21 @@
 mod again;
 mod back;
 mod by_name;
+mod carry;
 mod complete;
 mod doubt;
+mod effects;
 mod extended;
+mod failure;
 mod fallen;
 mod front;
+mod handover;
+mod inspect;
 mod loss;
 mod ready;
 mod rows;
+mod statements;
 mod tell;
-mod temporary;
 mod texts;
 mod wrap;
 
@@ -50,9 +55,10 @@ use again::Again;
 
 pub use again::AGAIN_BYTES_MAX;
 pub use back::{Heard, WHOLE_BYTES};
+pub use carry::is_spent;
 pub use front::{Step, Taken};
 pub use loss::{Fate, Loss, Outcome};
-pub use ready::{BARRIER, is_spent};
+pub use ready::BARRIER;
 pub use wrap::XID_FUNCTION;
 
 /// How long a client keeps its server.
@@ -184,7 +190,29 @@ pub struct Session {
     /// What the client knows of the server (ParameterStatus).
     told: Arc<BTreeMap<String, String>>,
     pins: Pins,
-    temporary: temporary::Left,
+    inspection: inspect::Inspection,
+    /// The user that it logged in as, while SET SESSION AUTHORIZATION is in force.
+    login_user: Option<Box<str>>,
+    /// The server holds an unnamed statement that is too long to be sent again.
+    long_unnamed: bool,
+    /// How much of `set_config` ends what was scanned of a long text.
+    matched: u8,
+    /// The rest of the message that is passing is such a text.
+    scanning: bool,
+    /// The hash of the settings that affect parsing.
+    context: u64,
+    /// Its settings need the privileges of its role.
+    role_first: bool,
+    /// Settings with a startup value that the last request resets, and whether only for the transaction.
+    restores: Vec<(String, bool)>,
+    /// `Residue::mark` of the server on which it last ran code.
+    mark: u64,
+    reset: handover::Reset,
+    /// The description of a statement that was prepared again is awaited.
+    verifying: bool,
+    /// The statement that was just bound must not run.
+    changed: Option<statements::Changed>,
+    snapshot: wrap::Snapshot,
     batch: Batch,
     /// The number of the transaction that is about to commit, once it is known;
     /// `Some(None)`: it has none, for it has written nothing.
@@ -217,8 +245,7 @@ pub struct Session {
     proving: bool,
     /// How often it was asked for.
     proofs: u32,
-    /// A statement was sent that sets something if it succeeds.
-    sets: bool,
+    effects: effects::Effects,
     /// It has set something in the transaction that is open.
     asks: bool,
     /// It has set something for good, and what is not known yet.
@@ -256,33 +283,15 @@ impl Session {
     /// One that has just logged in, with the settings of its startup message, and that was told `reported`.
     #[must_use]
     pub fn new(rules: Rules, settings: Arc<Settings>, reported: Arc<BTreeMap<String, String>>) -> Session {
-        Session { rules, startup: settings.clone(), settings, told: reported, ..Session::default() }
+        let context = carry::context_of(&settings);
+        Session { rules, context, startup: settings.clone(), settings, told: reported, ..Session::default() }
     }
 
-    /// It has got a server. Says what must go to either side before the client's next message;
-    /// until then `front` answers `Step::Wait`.
-    pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
+    /// Sends a simple query of ours, which destroys the server's unnamed statement.
+    fn send_own(&mut self, asker: Asker, query: &[u8], backend: &mut Backend, out: &mut Out) {
         backend.unnamed = 0;
-        self.on_standby = backend.on_standby();
-        let same = settings::share(&mut backend.settings, &mut self.settings);
-        if same || !self.apply(backend, out) {
-            self.tell_reported(backend, out);
-        }
-    }
-
-    /// Sets the server up as the client wants it; nothing of the client's goes out before the answer.
-    /// Whether anything was to be changed.
-    fn apply(&mut self, backend: &mut Backend, out: &mut Out) -> bool {
-        let Some(change) = settings::change(&backend.settings, &self.settings, backend.base.as_deref())
-        else {
-            return false;
-        };
-        out.to_server.make(|to| wire::front::query(to, &change));
-        self.owed.push_back(Expect::Query(crate::expect::Asker::Apply));
-        self.applying = true;
-        // Until the answer has come nobody else may believe anything of it.
-        backend.clean = false;
-        true
+        out.to_server.make(|to| wire::front::query(to, query));
+        self.owed.push_back(Expect::Query(asker));
     }
 
     /// How long it keeps its server.
@@ -300,7 +309,8 @@ impl Session {
     /// Whether it is between two requests, with no transaction open.
     #[must_use]
     pub fn is_between(&self) -> bool {
-        let whole = self.from_client.left == 0 && self.from_server.left == 0;
+        let whole =
+            self.from_client.left == 0 && self.from_server.left == 0 && self.reset != handover::Reset::Sent;
         self.transaction == Transaction::Idle && self.owed.is_empty() && whole && !self.batch.open
     }
 

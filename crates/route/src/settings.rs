@@ -4,6 +4,9 @@
 //! did it (`ASK`): savepoints, functions and rollbacks are then right without
 //! being understood here. `set_config` sets them on another server: unlike SET it
 //! takes lists such as search_path as pg_settings shows them.
+//!
+//! Values are kept in the server's encoding and travel as ASCII escapes, so that
+//! `client_encoding` never changes them.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -15,6 +18,16 @@ pub type Settings = BTreeMap<String, String>;
 
 /// Most settings that one client may have.
 pub const SETTINGS_MAX: usize = 256;
+
+/// Begins each of the proxy's own queries, so that a client's default isolation level cannot make it wait or fail.
+pub(crate) const OWN_TRANSACTION: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ";
+
+/// The current role. It decides which other settings may be changed.
+pub(crate) const ROLE: &str = "role";
+
+/// Settings whose value is a list of identifiers, which SET quotes one by one.
+const IDENTIFIER_LISTS: [&str; 4] =
+    ["search_path", "temp_tablespaces", "session_preload_libraries", "local_preload_libraries"];
 
 /// Whether two have the same. Where they do they share it from now on, so that it is compared once and
 /// not for every transaction: both take the one at the lower address, so in the end all share one.
@@ -33,26 +46,81 @@ pub fn share(a: &mut Arc<Settings>, b: &mut Arc<Settings>) -> bool {
     true
 }
 
-/// The statement that turns a server set up as `from` into one set up as `to`; `None` if nothing differs. What is
-/// gone is as in `base` again, or as the server has it by itself.
+/// The query that gives a server exactly the settings `to` on top of `base`, whatever was set in it before.
+///
+/// RESET needs no privilege, so the previous client's role cannot make it fail. The role is set last, unless
+/// `role_first` says that the other settings need its privileges.
+#[must_use]
+pub fn replace(to: &Settings, base: Option<&Settings>, role_first: bool) -> Vec<u8> {
+    let mut out = [OWN_TRANSACTION, "RESET ROLE; RESET ALL"].concat().into_bytes();
+    let inherited = base.into_iter().flatten().filter(|(name, _)| !to.contains_key(*name));
+    let mut all: Vec<_> =
+        inherited.chain(to).map(|(name, value)| (name.as_str(), Some(value.as_str()))).collect();
+    all.sort_by_key(|(name, _)| (*name == ROLE) != role_first);
+    if !all.is_empty() {
+        out.extend_from_slice(b"; ");
+        set_config(&mut out, &all);
+    }
+    out
+}
+
+/// The query that changes a client's own server from `from` to `to`, and leaves untracked settings alone; `None` if
+/// nothing differs. A setting that `to` lacks returns to its value in `base`, or to the server's default.
 #[must_use]
 pub fn change(from: &Settings, to: &Settings, base: Option<&Settings>) -> Option<Vec<u8>> {
-    let before = |name: &String| base.and_then(|base| base.get(name));
-    let gone = from.keys().filter(|name| !to.contains_key(*name)).map(|name| (name, before(name)));
-    let new = to.iter().filter(|(name, value)| from.get(*name) != Some(value)).map(|(n, v)| (n, Some(v)));
-    let mut out = Vec::new();
-    for (name, value) in gone.chain(new) {
-        out.extend_from_slice(if out.is_empty() { b"SELECT " } else { b", " });
+    let wanted = |name: &str| to.get(name).or_else(|| base?.get(name)).map(String::as_str);
+    let gone = from.keys().filter(|name| !to.contains_key(*name));
+    let new = to.iter().filter(|(name, value)| from.get(*name) != Some(value)).map(|(name, _)| name);
+    let mut changes: Vec<_> = gone.chain(new).map(|name| (name.as_str(), wanted(name))).collect();
+    if changes.is_empty() {
+        return None;
+    }
+    if from.contains_key(ROLE) || to.contains_key(ROLE) {
+        changes.retain(|(name, _)| *name != ROLE);
+        changes.insert(0, (ROLE, None));
+        changes.push((ROLE, wanted(ROLE)));
+    }
+    let mut out = OWN_TRANSACTION.as_bytes().to_vec();
+    set_config(&mut out, &changes);
+    Some(out)
+}
+
+fn set_config(out: &mut Vec<u8>, changes: &[(&str, Option<&str>)]) {
+    for (index, (name, value)) in changes.iter().enumerate() {
+        out.extend_from_slice(if index == 0 { b"SELECT " } else { b", " });
         out.extend_from_slice(b"pg_catalog.set_config(");
-        literal(&mut out, name);
+        literal(out, name);
         out.extend_from_slice(b", ");
         match value {
-            Some(value) => literal(&mut out, value),
+            Some(value) => literal(out, value),
             None => out.extend_from_slice(b"NULL"),
         }
         out.extend_from_slice(b", false)");
     }
-    (!out.is_empty()).then_some(out)
+}
+
+/// Appends a SET statement. Unlike `set_config`, it does not take the snapshot of an open transaction.
+pub(crate) fn set(out: &mut Vec<u8>, name: &str, value: &str, local: bool) {
+    let scope = if local { "LOCAL" } else { "SESSION" };
+    out.extend(alloc::format!("SET {scope} \"{}\" TO ", name.replace('"', "\"\"")).bytes());
+    if IDENTIFIER_LISTS.contains(&name) {
+        let mut quoted = false;
+        let is_separator = |c: char| {
+            quoted ^= c == '"';
+            c == ',' && !quoted
+        };
+        for (index, item) in value.split(is_separator).map(str::trim).enumerate() {
+            out.extend_from_slice(if index == 0 { b"" } else { b", " });
+            let unquoted = item.strip_prefix('"').and_then(|item| item.strip_suffix('"'));
+            literal(
+                out,
+                &unquoted.map_or_else(|| item.to_ascii_lowercase(), |item| item.replace("\"\"", "\"")),
+            );
+        }
+    } else {
+        literal(out, value);
+    }
+    out.extend_from_slice(b"; ");
 }
 
 /// Takes out of what a session has set what it has not set itself, as it was in `base` before. Gives the names of
@@ -69,11 +137,11 @@ pub fn without_base(all: &mut Settings, base: &Settings) -> Vec<String> {
     reset
 }
 
-/// The question for all that this session has set; `own` are names with a dot, which pg_settings does not list.
-/// Names and values come in two columns.
+/// The query for all that this session has set; `own` are names with a dot, which pg_settings does not list.
+/// Names and values come in two columns; [`decode`] reads a value.
 #[must_use]
 pub fn question<'a>(own: impl Iterator<Item = &'a String>) -> Vec<u8> {
-    let mut out = ASK.as_bytes().to_vec();
+    let mut out = [OWN_TRANSACTION, ASK].concat().into_bytes();
     for name in own {
         out.extend_from_slice(b" UNION ALL SELECT ");
         literal(&mut out, name);
@@ -81,22 +149,47 @@ pub fn question<'a>(own: impl Iterator<Item = &'a String>) -> Vec<u8> {
         literal(&mut out, name);
         out.extend_from_slice(b", true)");
     }
+    out.extend_from_slice(b") AS s");
     out
 }
 
-/// Settings with the source 'session' are those of SET and `set_config`; the role is in no list.
-const ASK: &str = "SELECT name, setting FROM pg_catalog.pg_settings WHERE source = 'session' \
+/// Settings with the source 'session' are those of SET and `set_config`; the role is in no list. The
+/// characteristics of a transaction keep that source after it has ended, although they no longer apply.
+const ASK: &str = "SELECT name, \
+    pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'escape') \
+    FROM (SELECT name, setting FROM pg_catalog.pg_settings WHERE source = 'session' \
+    AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable') \
     UNION ALL SELECT 'role', pg_catalog.current_setting('role') \
     WHERE pg_catalog.current_setting('role') <> 'none'";
 
-/// A string in quotes, whatever `standard_conforming_strings` is.
+/// A value in the answer to [`question`]; `None` if it is not UTF-8.
+#[must_use]
+pub fn decode(mut escaped: &[u8]) -> Option<String> {
+    let mut bytes = Vec::with_capacity(escaped.len());
+    loop {
+        let (byte, rest) = match escaped {
+            [] => return String::from_utf8(bytes).ok(),
+            [b'\\', b'\\', rest @ ..] => (b'\\', rest),
+            [b'\\', rest @ ..] => {
+                let (octal, rest) = rest.split_at_checked(3)?;
+                (u8::from_str_radix(core::str::from_utf8(octal).ok()?, 8).ok()?, rest)
+            }
+            [byte, rest @ ..] => (*byte, rest),
+        };
+        bytes.push(byte);
+        escaped = rest;
+    }
+}
+
+/// A string constant that means the same whatever `standard_conforming_strings` and `client_encoding` are.
 fn literal(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(b"E'");
     for b in text.bytes() {
-        if matches!(b, b'\'' | b'\\') {
-            out.push(b);
+        match b {
+            b'\'' | b'\\' => out.extend([b, b]),
+            0x80.. => out.extend(alloc::format!("\\{b:o}").bytes()),
+            _ => out.push(b),
         }
-        out.push(b);
     }
     out.push(b'\'');
 }
@@ -117,10 +210,20 @@ mod tests {
         assert_eq!(change(&a, &a, None), None);
         let text = String::from_utf8(change(&a, &b, None).unwrap()).unwrap();
         assert_eq!(
-            text,
+            text.strip_prefix(OWN_TRANSACTION).unwrap(),
             "SELECT pg_catalog.set_config(E'search_path', NULL, false), pg_catalog.set_config(E'app.x', E'it''s \\\\', false)"
         );
     }
+
+    #[test]
+    fn values_are_ascii_on_the_way() {
+        let mut out = Vec::new();
+        set(&mut out, "search_path", "A, \"b, \"\"é\"", true);
+        assert_eq!(out, b"SET LOCAL \"search_path\" TO E'a', E'b, \"\\303\\251'; ");
+        assert_eq!(decode(b"\\303\\251\\\\").as_deref(), Some("é\\"));
+        assert_eq!(decode(b"\\351"), None);
+    }
+
     #[test]
     fn what_was_there_before_is_nobodys_and_comes_back() {
         let base = settings(&[("work_mem", "64"), ("app.x", "1"), ("jit", "off")]);

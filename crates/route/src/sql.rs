@@ -5,6 +5,7 @@
 //! statement is sent (is it a COMMIT?), or what no tag tells (a temporary
 //! table, a session lock). A lexer is enough for that, and it costs nanoseconds.
 
+mod dependence;
 mod follow;
 mod on_commit;
 mod ours;
@@ -12,7 +13,8 @@ mod plain;
 mod reads;
 mod tokens;
 
-pub use follow::can_follow;
+pub use dependence::{Dependence, dependence, depends_on_syntax};
+pub use follow::{Assignment, assignments, can_follow, own_settings};
 use on_commit::OnCommit;
 pub use ours::{LSN_QUESTION, asks_lsn, sets_read_after};
 pub use reads::only_reads;
@@ -67,6 +69,28 @@ pub struct Traits {
     pub ends: bool,
     /// One of its statements may commit by itself outside of a block (CALL, VACUUM), or is not known.
     pub loose: bool,
+    /// It may run code that changes the session unseen: a function, a trigger or a column default.
+    pub opaque: bool,
+    /// It calls a procedure, or a function that is not known to be harmless, by name.
+    pub calls: bool,
+    /// It has a DO block.
+    pub block: bool,
+    /// It has a SET LOCAL.
+    pub sets_local: bool,
+    /// It releases an advisory lock.
+    pub unlocks: bool,
+    /// It calls `lastval` or `currval`.
+    pub reads_sequence: bool,
+    /// It has a string with a backslash, whose end depends on the session's settings.
+    pub backslash: bool,
+}
+
+impl Traits {
+    /// What must be assumed of a text that was not read completely or reliably.
+    #[must_use]
+    pub fn unread(self) -> Traits {
+        Traits { opaque: true, calls: true, block: true, sets_local: true, reads_sequence: true, ..self }
+    }
 }
 
 /// Longest word that means something here.
@@ -81,7 +105,11 @@ pub fn look(text: &[u8]) -> Traits {
 fn read(text: &[u8]) -> Traits {
     let mut traits = Traits::default();
     let mut sentence = Sentence::default();
+    let mut calls = reads::Calls::default();
     for token in Tokens::of(text) {
+        if sentence.queries && calls.is_unknown_call(&token) {
+            (traits.calls, traits.opaque) = (true, true);
+        }
         match token {
             Token::Symbol(b';') => {
                 sentence = Sentence { ended: sentence.ended || sentence.words > 0, ..Sentence::default() };
@@ -94,13 +122,14 @@ fn read(text: &[u8]) -> Traits {
             Token::Quoted(name) => {
                 sentence.on_commit.symbol(b'"');
                 sentence.other(&mut traits);
-                traits.quoted(name.strip_prefix(b"\"").and_then(|n| n.strip_suffix(b"\"")).unwrap_or(name));
+                traits.name(name.strip_prefix(b"\"").and_then(|n| n.strip_suffix(b"\"")).unwrap_or(name));
             }
             Token::Symbol(symbol) => {
                 sentence.on_commit.symbol(symbol);
                 sentence.other(&mut traits);
             }
             Token::Literal(text) => {
+                traits.backslash |= text.contains(&b'\\');
                 sentence.on_commit.literal(text);
                 sentence.other(&mut traits);
             }
@@ -110,8 +139,8 @@ fn read(text: &[u8]) -> Traits {
 }
 
 impl Traits {
-    /// A name in double quotes calls and names as well as one without.
-    fn quoted(&mut self, name: &[u8]) {
+    /// Notes a name of a function or schema, which may have been in double quotes.
+    fn name(&mut self, name: &[u8]) {
         match name {
             b"set_config" => self.sets = true,
             b"pg_temp" => self.temporary = true,
@@ -119,6 +148,10 @@ impl Traits {
             | b"pg_advisory_lock_shared"
             | b"pg_try_advisory_lock"
             | b"pg_try_advisory_lock_shared" => self.locks = true,
+            b"pg_advisory_unlock" | b"pg_advisory_unlock_all" | b"pg_advisory_unlock_shared" => {
+                self.unlocks = true
+            }
+            b"currval" | b"lastval" => self.reads_sequence = true,
             _ => {}
         }
     }
@@ -130,6 +163,8 @@ struct Sentence {
     /// One came before it.
     ended: bool,
     words: u32,
+    /// It is a query, in which a name before a parenthesis is a function.
+    queries: bool,
     creates: bool,
     declares: bool,
     into: bool,
@@ -154,7 +189,7 @@ impl Sentence {
 
     fn other(&mut self, traits: &mut Traits) {
         if self.begin(traits) {
-            traits.loose = true;
+            (traits.loose, traits.opaque, self.queries) = (true, true, true);
             if !self.ended && traits.verb == Verb::Empty {
                 traits.verb = Verb::Other;
             }
@@ -180,6 +215,10 @@ impl Sentence {
             self.could_end = traits.ends;
             traits.ends |= matches!(word, b"commit" | b"end" | b"rollback" | b"abort");
             traits.loose |= !is_atomic(verb, word);
+            traits.opaque |= !runs_no_code(verb, word);
+            traits.calls |= matches!(word, b"call" | b"do" | b"execute");
+            traits.block |= word == b"do";
+            self.queries = matches!(verb, Verb::Select | Verb::With);
             self.prepares = word == b"prepare";
             self.rolls = word == b"rollback" || word == b"abort" || word == b"commit";
             self.creates = word == b"create";
@@ -200,20 +239,18 @@ impl Sentence {
             b"into" => self.into = true,
             b"temp" | b"temporary" if self.creates && self.words <= 3 => self.on_commit.made(traits),
             b"temp" | b"temporary" => traits.temporary |= self.creates && self.words <= 5 || self.into,
-            b"pg_temp" => traits.temporary = true,
             b"hold" => traits.holds |= self.declares,
-            b"set_config" => traits.sets = true,
             // An UPDATE of this view is a SET.
             b"pg_settings" => traits.sets |= traits.verb == Verb::Write,
             // For the transaction only.
             b"local" | b"transaction" | b"constraints" if self.sets_first && self.words == 2 => {
-                traits.sets = self.set_before
+                traits.sets = self.set_before;
+                traits.sets_local |= word == b"local";
             }
-            b"pg_advisory_lock"
-            | b"pg_advisory_lock_shared"
-            | b"pg_try_advisory_lock"
-            | b"pg_try_advisory_lock_shared" => traits.locks = true,
-            _ => self.into &= ends || matches!(word, b"local" | b"global"),
+            _ => {
+                traits.name(word);
+                self.into &= ends || matches!(word, b"local" | b"global");
+            }
         }
     }
 }
@@ -222,12 +259,17 @@ impl Sentence {
 const MEANINGS: &[&[u8]] = &[
     b"chain",
     b"constraints",
+    b"currval",
     b"hold",
     b"into",
+    b"lastval",
     b"local",
     b"no",
     b"pg_advisory_lock",
     b"pg_advisory_lock_shared",
+    b"pg_advisory_unlock",
+    b"pg_advisory_unlock_all",
+    b"pg_advisory_unlock_shared",
     b"pg_settings",
     b"pg_temp",
     b"pg_try_advisory_lock",
@@ -269,6 +311,17 @@ fn is_atomic(verb: Verb, word: &[u8]) -> bool {
         Verb::Write | Verb::Select | Verb::With | Verb::Copy => true,
         Verb::Other => matches!(word, b"fetch" | b"show"),
         Verb::Empty | Verb::Deallocate | Verb::Discard => false,
+    }
+}
+
+/// Whether a statement with this first word runs no code other than the functions that it names.
+fn runs_no_code(verb: Verb, word: &[u8]) -> bool {
+    match verb {
+        Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Select | Verb::Deallocate | Verb::Discard => true,
+        Verb::Other => {
+            matches!(word, b"set" | b"reset" | b"show" | b"savepoint" | b"release" | b"lock" | b"close")
+        }
+        Verb::Empty | Verb::Write | Verb::With | Verb::Copy => false,
     }
 }
 
@@ -321,14 +374,6 @@ pub fn prepared_name(text: &[u8]) -> Option<core::ops::Range<usize>> {
     None
 }
 
-/// Names of settings with a dot (an application's own) that a text sets: no list of PostgreSQL's shows those.
-pub fn own_settings(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split(|b| !b.is_ascii_alphanumeric() && *b != b'_' && *b != b'.').filter(|word| {
-        let first = word.first().is_some_and(|b| b.is_ascii_alphabetic() || *b == b'_');
-        first && word.contains(&b'.') && word.last() != Some(&b'.') && word.len() < 2 * WORD_BYTES_MAX
-    })
-}
-
 fn lowercase<'a>(word: &[u8], room: &'a mut [u8; WORD_BYTES_MAX]) -> &'a [u8] {
     let Some(room) = room.get_mut(..word.len()) else { return b"" };
     room.copy_from_slice(word);
@@ -337,145 +382,4 @@ fn lowercase<'a>(word: &[u8], room: &'a mut [u8; WORD_BYTES_MAX]) -> &'a [u8] {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn verb_of(text: &str) -> (Verb, bool) {
-        let t = look(text.as_bytes());
-        (t.verb, t.many)
-    }
-
-    #[test]
-    fn verbs() {
-        for (text, verb, many) in [
-            ("", Verb::Empty, false),
-            (" ; -- nothing\n ;", Verb::Empty, false),
-            ("BEGIN", Verb::Begin, false),
-            ("start transaction isolation level serializable;", Verb::Begin, false),
-            ("/* c /* nested */ ; */ commit ;", Verb::Commit, false),
-            ("END", Verb::Commit, false),
-            ("COMMIT PREPARED 'x'", Verb::Other, false),
-            ("rollback to savepoint a", Verb::Other, false),
-            ("ROLLBACK WORK TO a", Verb::Other, false),
-            ("abort", Verb::Rollback, false),
-            ("insert into t values (';')", Verb::Write, false),
-            ("insert into t values ($$;$$); commit", Verb::Write, true),
-            ("select $a$ ; $b$ ; $a$, 'it''s;', E'\\';', \"a;b\", $1", Verb::Select, false),
-            ("select 1; select 2", Verb::Select, true),
-            ("; select 1", Verb::Select, false),
-            ("(select 1)", Verb::Other, false),
-        ] {
-            assert_eq!(verb_of(text), (verb, many), "{text}");
-        }
-    }
-
-    #[test]
-    fn what_outlives_a_transaction() {
-        assert!(look(b"CREATE TEMP TABLE x ()").temporary);
-        assert!(look(b"create or replace temporary view v as select 1").temporary);
-        assert!(look(b"select 1 into temp x").temporary);
-        assert!(look(b"select 1 into local temp x").temporary);
-        assert!(!look(b"select temp from weather").temporary);
-        assert!(!look(b"create table x (a int, b int, c int, temp int)").temporary);
-        assert!(look(b"select 1; select pg_advisory_lock(1)").locks);
-        assert!(!look(b"select pg_advisory_xact_lock(1)").locks);
-        assert!(look(b"declare c cursor with hold for select 1").holds);
-        assert!(look(b"set search_path to a").sets);
-        assert!(look(b"select set_config('a.b', '1', false)").sets);
-        assert!(!look(b"update t set a = 1").sets);
-        assert!(look(b"commit and chain").chains);
-        assert!(!look(b"commit and no chain").chains);
-    }
-
-    #[test]
-    fn a_plain_select_is_what_reading_it_says() {
-        let words = [
-            "a",
-            "1",
-            "$1",
-            "*",
-            "=",
-            "(",
-            ")",
-            ",",
-            ";",
-            "'",
-            "\"",
-            "-",
-            "/",
-            "--",
-            "/*",
-            "*/",
-            "$$",
-            "$a$",
-            "e'",
-            "into",
-            "temp",
-            "LOCAL",
-            "set_config",
-            "pg_temp",
-            "commit",
-            "pg_advisory_lock",
-            "$$$$set_config",
-            "for",
-            "update",
-            "\n",
-            "x",
-        ];
-        for (a, b, c) in words.iter().flat_map(|a| words.iter().flat_map(move |b| words.map(|c| (*a, *b, c))))
-        {
-            for text in [alloc::format!("SELECT {a} {b} {c};"), alloc::format!("select{a}{b} {c}")] {
-                assert_eq!(look(text.as_bytes()), read(text.as_bytes()), "{text}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_plain_select_says_nothing_that_has_a_meaning() {
-        for word in MEANINGS.iter().map(|word| core::str::from_utf8(word).unwrap_or_default()) {
-            for blank in [" ", "(", "\n", "."] {
-                let text = alloc::format!("select x{blank}{word}{blank}y");
-                assert!(!plain::is_plain_select(text.as_bytes()), "{text}");
-                let text = alloc::format!("select x_{word}{blank}y{word}");
-                assert!(plain::is_plain_select(text.as_bytes()), "{text}");
-            }
-        }
-    }
-
-    #[test]
-    fn words_that_mean_something_are_not_passed_over() {
-        for word in MEANINGS {
-            assert!(may_mean(word) && may_mean(&word.to_ascii_uppercase()));
-        }
-        let sees = |text: &str, what: fn(Traits) -> bool| assert!(what(look(text.as_bytes())), "{text}");
-        sees("update PG_SETTINGS set setting = 1", |t| t.sets);
-        sees("select PG_TEMP.f()", |t| t.temporary);
-        sees("prepare TRANSACTION 'x'", |t| t.ends);
-        sees("rollback work TO x", |t| !t.ends);
-        sees("set LOCAL a = 1", |t| !t.sets);
-        sees("set CONSTRAINTS all deferred", |t| !t.sets);
-    }
-
-    #[test]
-    fn names_of_prepared_statements() {
-        let found = |text: &'static str| prepared_name(text.as_bytes()).map(|r| &text[r]);
-        assert_eq!(found("DEALLOCATE _pg3_0"), Some("_pg3_0"));
-        assert_eq!(found("/* whose */ -- why\nEXECUTE x"), Some("x"));
-        assert_eq!(found("; EXECUTE x"), Some("x"));
-        assert_eq!(found("analyze; deallocate x"), None);
-        assert_eq!(found("explain analyze; execute x"), None);
-        assert_eq!(found(" deallocate prepare \"a b\";"), Some("a b"));
-        assert_eq!(found("EXECUTE x(1, 2)"), Some("x"));
-        assert_eq!(found("explain (costs off) execute x"), Some("x"));
-        assert_eq!(found("DEALLOCATE ALL"), None);
-        assert_eq!(found("delete from t"), None);
-        assert_eq!(found("explain select 1"), None);
-    }
-
-    #[test]
-    fn settings_of_an_application() {
-        let found = |text: &'static str| own_settings(text.as_bytes()).collect::<alloc::vec::Vec<_>>();
-        assert_eq!(found("SET app.user_id = '7.5'"), [b"app.user_id".as_slice()]);
-        assert_eq!(found("select set_config('a.b','x',false)"), [b"a.b".as_slice()]);
-    }
-}
+mod tests;

@@ -386,11 +386,12 @@ pub fn pin_words(pins: route::Pins) -> String {
 
 fn prepared(reactor: &Reactor) -> Vec<Row> {
     let shelf = reactor.shelf.borrow();
-    let row = |s: &std::sync::Arc<route::prepared::Statement>| {
+    let row = |shared: &route::prepared::Shared| {
+        let s = &shared.statement;
         vec![
             s.id.into(),
             String::from_utf8_lossy(&s.name()).into_owned().into(),
-            std::sync::Arc::strong_count(s).saturating_sub(1).into(),
+            shared.users().into(),
             s.tail.len().into(),
             String::from_utf8_lossy(s.text()).into_owned().into(),
         ]

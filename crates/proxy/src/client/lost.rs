@@ -32,6 +32,9 @@ impl Client {
         loss: Loss,
         last_words: Option<&[u8]>,
     ) -> Result<(), End> {
+        let termination = self.termination.take();
+        let (loss, last_words) =
+            termination.as_ref().map_or((loss, last_words), |t| (Loss::Ended, Some(&t.last_words[..])));
         let Some(server) = self.server.take() else { return Ok(()) };
         // Whatever waited for a lease at that server is answered otherwise.
         self.unsure = None;

@@ -11,6 +11,7 @@ mod forced;
 mod leader;
 mod limits;
 mod live;
+mod meaning;
 mod metrics;
 mod proofs;
 mod reads;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::cluster::Cluster;
-use crate::stage::{Postgres, connect, free_port, run_proxy, said, told, wait_until_some};
+use crate::stage::{Postgres, as_server, connect, free_port, run_proxy, said, told, wait_until_some};
 
 /// Logins that may be tried within the 2 s that clients wait: one for each of them, then 4 within 0.3 s, then 4 in a
 /// second; twice that, as clients may begin to wait one after the other.
@@ -46,7 +46,7 @@ fn one_that_refuses_is_not_asked_in_a_loop() {
 #[test]
 fn the_one_retry_of_a_statement_is_not_spent_on_another_doomed_connection() {
     told(async {
-        let cluster = Cluster::open("threads = 1", |_| {}).await;
+        let mut cluster = Cluster::open("threads = 1", |_| {}).await;
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
             let client = cluster.client(cluster.write).await;
@@ -65,7 +65,23 @@ fn the_one_retry_of_a_statement_is_not_spent_on_another_doomed_connection() {
         for client in &clients {
             client.batch_execute("COMMIT").await.unwrap();
         }
-        clients[0].simple_query("SELECT * FROM fatal").await.unwrap();
+        let pg_ctl = |args: &[&str], server: &Postgres| {
+            let mut command = as_server("pg_ctl");
+            let done = command.args(args).arg("-D").arg(server.dir.path().join("pgdata")).output().unwrap();
+            assert!(done.status.success(), "{done:?}");
+        };
+        // From now on it refuses logins, and shuts down once the pool has closed its connections.
+        pg_ctl(&["stop", "-m", "smart", "--no-wait"], &cluster.servers[0]);
+        let logged = async |text: &str| {
+            wait_until_some(text, async || cluster.servers[0].log().contains(text).then_some(())).await;
+        };
+        logged("received smart shutdown request").await;
+        let client = clients.remove(0);
+        let select = tokio::spawn(async move { client.simple_query("SELECT * FROM fatal").await });
+        logged("database system is shut down").await;
+        pg_ctl(&["promote"], &cluster.servers[1]);
+        cluster.say(5, 1, |_| {});
+        select.await.unwrap().unwrap();
         assert_eq!(cluster.servers[0].log().matches("terminating connection").count(), 1);
     });
 }

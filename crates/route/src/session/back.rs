@@ -7,15 +7,16 @@
 use alloc::sync::Arc;
 
 use wire::back::{self, Transaction};
-use wire::frame::{HEADER_BYTES, Header, int32};
+use wire::frame::{Header, int32};
 
 use super::Session;
 use super::front::Message;
+use super::handover::Reset;
+use super::wrap::Snapshot;
 use crate::backend::Backend;
-use crate::expect::{Asker, Expect, Undo};
+use crate::expect::{Asker, Expect};
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::prepared::Statement;
 
 /// Messages up to so long are shown whole; of longer ones the parts go as they come.
 pub const WHOLE_BYTES: u64 = 16 << 10;
@@ -76,7 +77,8 @@ impl Session {
             if message.body().is_none() && header.bytes() <= WHOLE_BYTES {
                 return (at, Heard::Whole(usize::try_from(header.bytes()).unwrap_or(usize::MAX)));
             }
-            if is_answer(header.tag) {
+            let answers = is_answer(header.tag) && self.reset != Reset::Sent;
+            if answers {
                 self.say_ours(out);
             }
             let shown = match self.reply(&message, backend, out) {
@@ -109,7 +111,7 @@ impl Session {
             // What belongs to the next request need not be said before its server says something, unless the client
             // asks for it.
             let next = header.tag == back::READY && !self.batch.flushed;
-            if !next && is_answer(header.tag) {
+            if !next && (answers || header.tag == back::READY) {
                 self.say_ours(out);
             }
         }
@@ -133,7 +135,13 @@ impl Session {
 
     fn reply(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
         match message.header.tag {
-            back::DATA_ROW => self.row(message),
+            _ if self.reset == Reset::Sent => self.reset_reply(message, backend, out),
+            back::DATA_ROW => self.row(message, backend),
+            back::PARAMETER_DESCRIPTION | back::ROW_DESCRIPTION | back::NO_DATA
+                if matches!(self.owed.front(), Some(Expect::Shape(_))) =>
+            {
+                self.described(message, backend)
+            }
             back::COPY_DATA | back::COPY_DONE | back::PARAMETER_DESCRIPTION => {
                 Session::show_if(self.is_for_client())
             }
@@ -159,7 +167,7 @@ impl Session {
             back::ERROR => self.error(message, backend, out),
             back::NOTICE => self.notice(message),
             back::PARAMETER_STATUS => self.parameter(message, backend),
-            back::NOTIFICATION => Session::show_if(self.pins.iter().any(|p| p == Pin::Listen)),
+            back::NOTIFICATION => Session::show_if(self.pins.has(Pin::Listen)),
             _ => Reply::Stop(Heard::Broken),
         }
     }
@@ -225,6 +233,7 @@ impl Session {
 
     fn function_result(&mut self, message: &Message<'_>) -> Reply {
         if !matches!(self.owed.front(), Some(Expect::Query(Asker::Xid))) {
+            self.snapshot = Snapshot::Taken;
             return Session::show_if(self.is_for_client());
         }
         let body = message.body().unwrap_or_default();
@@ -238,183 +247,6 @@ impl Session {
             self.xid = Some(xid);
         }
         Reply::Swallow
-    }
-
-    fn error(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
-        let body = message.body().unwrap_or(&message.bytes[HEADER_BYTES..message.there()]);
-        if back::is_fatal(body) {
-            return Reply::Stop(Heard::Fatal(message.there()));
-        }
-        self.say_ours(out);
-        self.copying = false;
-        self.part.failed |=
-            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)));
-        if matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)))) && self.tells_unasked(body, out)
-        {
-            return Reply::Swallow;
-        }
-        match self.owed.front() {
-            Some(Expect::Query(Asker::Apply)) => self.unapplied = message.bytes[..message.there()].to_vec(),
-            // Cancelled: it is asked for again.
-            Some(Expect::Query(Asker::Prove)) if back::field(body, b'C') == Some(b"57014") => {
-                self.tainted = true
-            }
-            Some(Expect::Query(Asker::Ask | Asker::Prove)) => backend.clean = false,
-            // The block had failed before, and its client knows.
-            Some(Expect::Query(Asker::Xid)) if back::field(body, b'C') == Some(b"25P02") => {}
-            // Ours failed, and the transaction with it: its client is told so, instead of a success.
-            Some(Expect::Query(Asker::Xid | Asker::Begin)) => {
-                self.unbegun |= matches!(self.owed.front(), Some(Expect::Query(Asker::Begin)));
-                self.unasked = message.bytes[..message.there()].to_vec();
-            }
-            // Deferred constraints fail at COMMIT: the client is told that, and nothing that was held.
-            Some(Expect::Query(Asker::Commit)) => {
-                self.held.truncate(self.completion_at);
-                return Reply::Show;
-            }
-            Some(Expect::Query(_) | Expect::Sync { .. } | Expect::Said { .. } | Expect::CopyEnd) | None => {}
-            Some(Expect::Refused(bytes)) => {
-                let bytes = bytes.clone();
-                if self.wrapped && !self.batch.answered {
-                    self.held.extend_from_slice(&bytes);
-                } else {
-                    self.batch.answered = true;
-                    out.to_client.make(|to| to.extend_from_slice(&bytes));
-                }
-                self.batch_failed(backend);
-                return Reply::Swallow;
-            }
-            Some(Expect::Bind { id } | Expect::Describe { id, .. }) => {
-                // 'cached plan must not change result type', or it is gone: prepared anew the next time.
-                if matches!(back::field(body, b'C'), Some(b"0A000" | b"26000")) {
-                    backend.spoil(*id);
-                }
-                self.batch_failed(backend);
-                return Reply::Show;
-            }
-            Some(Expect::Parse { shown: false, .. })
-                if matches!(self.owed.get(1), Some(Expect::Sync { shown: false })) =>
-            {
-                // Before a query that names it, which fails as well.
-                self.batch_failed(backend);
-                return Reply::Swallow;
-            }
-            Some(expect @ (Expect::Parse { .. } | Expect::Execute { .. } | Expect::Close { .. })) => {
-                // It is there under our name, though we did not know: closed before it is prepared again.
-                let taken = match expect {
-                    Expect::Parse { undo, .. } if back::field(body, b'C') == Some(b"42P05") => ours(undo),
-                    _ => None,
-                };
-                return self.step_failed(taken, body, backend, out);
-            }
-        }
-        Session::show_if(self.is_for_client())
-    }
-
-    fn step_failed(
-        &mut self,
-        taken: Option<u64>,
-        body: &[u8],
-        backend: &mut Backend,
-        out: &mut Out,
-    ) -> Reply {
-        self.part.failed = true;
-        let told = self.tells_unasked(body, out);
-        self.batch_failed(backend);
-        if let Some(id) = taken {
-            backend.spoil(id);
-        }
-        Session::show_if(!told)
-    }
-
-    /// The server reads over everything up to Sync, so none of it is answered or done.
-    fn batch_failed(&mut self, backend: &mut Backend) {
-        let sync = self.owed.iter().position(|e| matches!(e, Expect::Sync { .. }));
-        // The client has not sent it yet. What it sends before is read over here as well.
-        self.skipping |= sync.is_none();
-        self.batch.open |= sync.is_none();
-        let end = sync.unwrap_or(self.owed.len());
-        // A Parse that fails takes the unnamed statement with it.
-        let took_unnamed = match self.owed.front() {
-            Some(Expect::Parse { shown: true, undo }) => {
-                matches!(undo.as_slice(), [Undo::Name(name, _)] if name.is_empty())
-            }
-            _ => false,
-        };
-        let given_up: alloc::vec::Vec<Expect> = self.owed.drain(..end).collect();
-        let queries = given_up.iter().filter(|e| e.is_clients() && e.ends_ready()).count();
-        for expect in given_up.into_iter().rev() {
-            self.take_back(expect, Some(backend));
-        }
-        self.batch.over = self.batch.over.wrapping_add(u32::try_from(queries).unwrap_or(u32::MAX));
-        (0..queries).for_each(|_| self.batch.again.over());
-        if took_unnamed {
-            self.restore_unnamed(None);
-        }
-    }
-
-    /// The unnamed statement is what it was before the batch that is given up; a later batch may have
-    /// replaced it, and falls back on that.
-    fn restore_unnamed(&mut self, old: Option<Arc<Statement>>) {
-        if self.unnamed_changed.is_none_or(|batch| batch == self.batch.over) {
-            self.unnamed = old;
-            return;
-        }
-        // A query takes it away, whatever it was.
-        let until_query = self.owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Asker::Client(_))));
-        let later = until_query.filter_map(|expect| match expect {
-            Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
-            Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
-            _ => None,
-        });
-        let later = later.into_iter().next();
-        if let Some(later) = later {
-            *later = old;
-        }
-    }
-
-    /// Takes back what would be so now if the server had answered to it.
-    pub(super) fn take_back(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
-        let mut one = |undo: Undo| match undo {
-            Undo::Name(name, old) if name.is_empty() => {
-                self.restore_unnamed(old);
-                if let Some(backend) = backend.as_deref_mut() {
-                    backend.unnamed = 0;
-                }
-            }
-            Undo::Name(name, old) => {
-                self.batch.again.found(&name, old.as_ref());
-                self.stands_for(name, old);
-            }
-            Undo::Prepared(id) => {
-                if let Some(backend) = backend.as_deref_mut() {
-                    backend.remove(id);
-                }
-            }
-            Undo::Unnamed => {
-                if let Some(backend) = backend.as_deref_mut() {
-                    backend.unnamed = 0;
-                }
-            }
-        };
-        match expect {
-            Expect::Parse { undo, .. } => undo.into_iter().rev().for_each(one),
-            Expect::Said { undo: Some(undo), .. } | Expect::Execute { undo: Some(undo), .. } => one(undo),
-            Expect::Close { shown: false, id } => {
-                if let Some(backend) = backend {
-                    backend.spoil(id);
-                }
-            }
-            Expect::Query(_)
-            | Expect::Bind { .. }
-            | Expect::Describe { .. }
-            | Expect::Execute { undo: None, .. }
-            | Expect::Close { .. }
-            | Expect::Sync { .. }
-            | Expect::CopyEnd
-            | Expect::Said { undo: None, .. }
-            | Expect::Refused(_) => {}
-        }
     }
 
     fn notice(&mut self, message: &Message<'_>) -> Reply {
@@ -436,19 +268,36 @@ impl Session {
         backend.report(name, value);
         // Promoted, if it was a standby.
         self.on_standby &= backend.on_standby();
-        // In no list of settings, so it can't be followed.
-        let user = name == b"session_authorization";
-        let known = core::str::from_utf8(name).ok().and_then(|name| self.told.get(name));
-        let news = known.is_none_or(|known| known.as_bytes() != value);
-        if self.applying {
+        let name = core::str::from_utf8(name).unwrap_or_default();
+        let known = self.told.get(name).map(|known| known.as_str());
+        let restoring = matches!(self.owed.front(), Some(Expect::Query(Asker::Restore)));
+        if self.applying || restoring || self.restores.iter().any(|(reset, _)| reset == name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
         }
-        if user && news {
-            self.pins.add(Pin::Authorization);
+        if known.is_some_and(|known| known.as_bytes() == value) {
+            return Reply::Swallow;
         }
-        self.told = Arc::clone(&backend.reported);
-        Session::show_if(news)
+        match name {
+            // In no list of settings, so it can't be followed.
+            "session_authorization" => {
+                let login = self.login_user.take().unwrap_or_else(|| known.unwrap_or_default().into());
+                self.login_user = Some(login).filter(|login| login.as_bytes() != value);
+                if self.login_user.is_some() {
+                    self.pins.add(Pin::Authorization)
+                } else {
+                    self.pins.remove(Pin::Authorization)
+                }
+            }
+            // A promotion changes these.
+            "in_hot_standby" | "default_transaction_read_only" => {}
+            // A function may have set it.
+            _ => self.asks |= self.effects.opaque && !self.effects.sets_local,
+        }
+        if let Some(value) = backend.reported.get(name) {
+            Arc::make_mut(&mut self.told).insert(name.into(), value.clone());
+        }
+        Reply::Show
     }
 
     /// State of the transaction after a message of type `READY`.
@@ -460,12 +309,4 @@ impl Session {
 /// Whether a message answers something: the others come at any time, and an error may end the connection.
 fn is_answer(tag: u8) -> bool {
     !matches!(tag, back::NOTICE | back::PARAMETER_STATUS | back::NOTIFICATION | back::ERROR)
-}
-
-/// The statement of ours that a Parse was to prepare.
-fn ours(undo: &[Undo]) -> Option<u64> {
-    undo.iter().find_map(|undo| match undo {
-        Undo::Prepared(id) => Some(*id),
-        _ => None,
-    })
 }

@@ -53,6 +53,7 @@ impl Session {
     pub(super) fn with_its_name(
         &mut self,
         statement: Arc<Statement>,
+        own_name: &[u8],
         portal: Option<&[u8]>,
         turn: &mut Turn<'_>,
     ) -> Arc<Statement> {
@@ -62,10 +63,13 @@ impl Session {
         let text = statement.text();
         let named = if !any && may_name(&statement.traits) { self.with_our_name(text) } else { None };
         let Some(Named { name, statement: other, new: mut tail }) = named else {
-            self.ensure(&statement, turn);
+            self.ensure(&statement, own_name, turn);
             return statement;
         };
-        self.ensure(&other, turn);
+        self.ensure_for_sql(&other, takes, turn);
+        if !takes && portal.is_some() {
+            self.marks(other.text(), &other.traits, turn);
+        }
         tail.extend_from_slice(&statement.tail[text.len()..]);
         turn.backend.unnamed = 0;
         self.unnamed_changed = Some(self.batch.number);
@@ -77,7 +81,20 @@ impl Session {
         // Where it runs the other, what that does is what counts; how it ends a block is not looked into.
         let mut traits = if takes { statement.traits } else { other.traits };
         traits.many |= traits.ends;
-        Arc::new(Statement { id: 0, tail: tail.into(), traits })
+        Arc::new(Statement { tail: tail.into(), traits, ..Statement::default() })
+    }
+
+    /// Lets the server prepare a statement that EXECUTE or DEALLOCATE names, unless it has a copy that will do.
+    /// Whether it was sent.
+    fn ensure_for_sql(&mut self, statement: &Statement, deallocates: bool, turn: &mut Turn<'_>) -> bool {
+        let copy =
+            if deallocates { turn.backend.copy_of(statement.id) } else { turn.backend.usable(statement) };
+        let lacks = copy.is_none();
+        if lacks {
+            self.prepare(statement, turn.shelf.tick(), None, turn);
+        }
+        self.reserve_copy(statement, turn.backend);
+        lacks
     }
 
     /// A portal was bound to a DEALLOCATE.
@@ -129,17 +146,16 @@ impl Session {
         in_batch: bool,
         turn: &mut Turn<'_>,
     ) {
-        if !turn.backend.has(statement.id) {
-            self.prepare(statement, None, turn);
-            if !in_batch {
-                self.owed.push_back(Expect::Sync { shown: false });
-                turn.out.to_server.make(front::sync);
-                self.batch.number = self.batch.number.wrapping_add(1);
-            }
+        let deallocates = traits.verb == Verb::Deallocate;
+        if self.ensure_for_sql(statement, deallocates, turn) && !in_batch {
+            self.owed.push_back(Expect::Sync { shown: false });
+            turn.out.to_server.make(front::sync);
+            self.batch.number = self.batch.number.wrapping_add(1);
         }
-        self.marks(&statement.traits);
-        if traits.verb == Verb::Deallocate {
+        if deallocates {
             let _ = self.take_away(name, turn);
+        } else {
+            self.marks(statement.text(), &statement.traits, turn);
         }
         // Other statements of the same text may end it as well.
         let ends = if statement.traits.ends || traits.ends { Ends::Maybe } else { Ends::No };

@@ -5,7 +5,7 @@ use wire::back;
 use super::Session;
 use super::back::Reply;
 use super::front::Message;
-use super::temporary;
+use super::wrap::Snapshot;
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
 use crate::pin::Pin;
@@ -14,11 +14,12 @@ use crate::plan::Out;
 impl Session {
     pub(super) fn complete(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
         let shown = self.is_for_client();
-        if message.header.tag == back::COMMAND_COMPLETE {
+        if message.header.tag == back::COMMAND_COMPLETE && shown {
             self.tag(message.body().unwrap_or_default(), backend);
         }
         if message.header.tag == back::PORTAL_SUSPENDED {
-            self.asks |= self.sets;
+            self.asks |= self.effects.sets;
+            self.snapshot = Snapshot::Taken;
         }
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let ends = match self.owed.front() {
@@ -53,16 +54,22 @@ impl Session {
 
     /// What a statement has left behind, by its tag.
     fn tag(&mut self, tag: &[u8], backend: &mut Backend) {
-        self.asks |= self.sets && self.is_for_client();
-        match tag.strip_suffix(b"\0").unwrap_or(tag) {
-            b"RESET" if self.is_for_client() => self.asks = true,
+        let tag = tag.strip_suffix(b"\0").unwrap_or(tag);
+        self.asks |= self.effects.sets;
+        self.snapshot = self.snapshot.after(tag);
+        if !self.pins.is_empty() {
+            self.doubt_pins_after(tag);
+        }
+        match tag {
+            // Which setting it was is not known.
+            b"SET" | b"RESET" | b"DO" if self.effects.unread => self.pins.add(Pin::Settings),
+            b"RESET" => self.asks = true,
             b"LISTEN" => self.pins.add(Pin::Listen),
             b"PREPARE" => self.pins.add(Pin::SqlPrepared),
             b"LOAD" => self.pins.add(Pin::Loaded),
             b"DEALLOCATE ALL" => {
                 backend.forget_prepared();
                 self.names.clear();
-                self.pins.remove(Pin::SqlPrepared);
             }
             b"DISCARD ALL" => {
                 backend.forget_prepared();
@@ -70,7 +77,6 @@ impl Session {
                 self.discarded();
                 self.asks = true;
             }
-            tag if !self.pins.is_empty() => self.temporary.may_be_gone(temporary::ends_some(tag)),
             _ => {}
         }
     }

@@ -1,7 +1,7 @@
 //! Parse, Bind, Describe, Execute and Close: a client's names become ours on the way.
 //!
-//! A statement with a name is prepared on a server under a name of ours, once
-//! for all clients. The unnamed one stays unnamed: it is only said again where
+//! A statement with a name is prepared on a server under a name of ours, which
+//! clients share (`statements`). The unnamed one stays unnamed: it is only said again where
 //! the server is another than the one that parsed it.
 
 use alloc::boxed::Box;
@@ -18,14 +18,12 @@ use super::{Change, Session};
 use crate::expect::{Asker, Ends, Expect, Undo};
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::prepared::{self, NAMES_MAX, PARSE_BYTES_MAX, Shelf, Statement};
+use crate::prepared::{NAMES_MAX, PARSE_BYTES_MAX, Shelf, Statement};
 use crate::read_after;
 use crate::sql;
 
 /// Names in Bind that are not whole after so much are no names of anybody's.
 const NAMES_BYTES_MAX: u64 = 8 << 10;
-/// What is prepared under this name is closed at once.
-const PROBE: &[u8] = b"tanist_probe";
 /// What is described to make a server fail.
 pub(super) const NO_STATEMENT: &[u8] = b"tanist_no_such_statement";
 
@@ -69,7 +67,7 @@ impl Session {
     }
 
     /// Whether what this message means hangs on a batch before this one that is not over.
-    fn hangs(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, shelf: &mut Shelf) -> bool {
+    fn hangs(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, shelf: &Shelf) -> bool {
         while self.changes.front().is_some_and(|change| self.is_over(change.batch)) {
             self.changes.pop_front();
         }
@@ -79,7 +77,7 @@ impl Session {
         let body = message.body();
         let (name, mut id) = match message.header.tag {
             front::PARSE => match body.and_then(Parse::read).filter(|parse| !parse.name.is_empty()) {
-                Some(parse) => (parse.name, shelf.get(parse.tail, parse.text).id),
+                Some(parse) => (parse.name, shelf.find(self.context, parse.tail)),
                 None => return false,
             },
             front::BIND => match names {
@@ -137,13 +135,17 @@ impl Session {
     }
 
     fn parse(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
-        let Some(parse) = message.body().and_then(Parse::read) else {
+        let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
+        let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
             // Too long to keep, or none: the server knows better, under the client's own name.
             self.pins.add(Pin::LongStatement);
             if message.beginning().first() == Some(&0) {
                 self.unnamed = None;
+                self.long_unnamed = true;
                 turn.backend.unnamed = 0;
             }
+            self.marks_unread(message.beginning(), turn);
+            self.scanning = message.body().is_none();
             self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
             return passed(message, &mut turn.out.to_server);
         };
@@ -170,27 +172,13 @@ impl Session {
                 .hint("close those that are not needed any more");
             return self.cause_error(message, words, turn.out);
         }
-        let statement = turn.shelf.get(parse.tail, parse.text);
-        self.notes(parse.text, &statement.traits);
+        let statement = self.new_statement(&parse, turn.shelf);
         self.counts.parses = self.counts.parses.wrapping_add(1);
         let name: Box<[u8]> = parse.name.into();
         self.names.insert(name.clone(), statement.clone());
         self.batch.again.renames(&name, None);
         self.changes(statement.id, &name);
-        let undo = Undo::Name(name, None);
-        if !turn.backend.has(statement.id) {
-            self.prepare(&statement, Some(undo), turn);
-        } else if self.transaction == Transaction::Failed || self.batch.over != self.batch.number {
-            // Refused if the transaction has failed, and only the server knows. It is parsed once more to see.
-            turn.out.to_server.make(|to| {
-                front::parse(to, PROBE, parse.tail);
-                front::of_statement(to, front::CLOSE, PROBE);
-            });
-            self.owed.push_back(Expect::Parse { shown: true, undo: alloc::vec![undo] });
-            self.owed.push_back(Expect::Close { shown: false, id: 0 });
-        } else {
-            self.say(back::PARSE_COMPLETE, Some(undo));
-        }
+        self.prepare_first(&statement, &name, turn);
         dropped(message)
     }
 
@@ -202,7 +190,7 @@ impl Session {
         turn: &mut Turn<'_>,
     ) -> Next {
         let statement = Statement::unnamed(parse.tail, parse.text);
-        self.notes(parse.text, &statement.traits);
+        self.long_unnamed_replaced();
         self.takes_unnamed_place(statement, turn);
         if is_ours {
             turn.out.to_server.make(|to| front::parse(to, b"", parse.tail));
@@ -220,19 +208,11 @@ impl Session {
         self.owed.push_back(Expect::Parse { shown: true, undo });
     }
 
-    /// Lets the server prepare a statement under our name; the client sees the answer if `name` is its own.
-    pub(super) fn prepare(&mut self, statement: &Statement, name: Option<Undo>, turn: &mut Turn<'_>) {
-        for id in turn.backend.make_room(statement.id) {
-            self.changes(id, b"");
-            self.owed.push_back(Expect::Close { shown: false, id });
-            turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &prepared::name_of(id)));
+    /// The unnamed statement is about to be replaced, which may end the pin for a long one.
+    pub(super) fn long_unnamed_replaced(&mut self) {
+        if core::mem::take(&mut self.long_unnamed) {
+            self.doubt_pin(Pin::LongStatement);
         }
-        turn.out.to_server.make(|to| front::parse(to, &statement.name(), &statement.tail));
-        let shown = name.is_some();
-        self.changes(statement.id, b"");
-        self.counts.server_parses = self.counts.server_parses.wrapping_add(1);
-        let undo = name.into_iter().chain([Undo::Prepared(statement.id)]).collect();
-        self.owed.push_back(Expect::Parse { shown, undo });
     }
 
     /// Says a message of ours when its turn has come: before the next of the server's, or when the client asks
@@ -250,9 +230,13 @@ impl Session {
     }
 
     fn cause(&mut self, message: &Message<'_>, error: Vec<u8>, out: &mut Out) -> Next {
+        self.fail_batch(error, out);
+        dropped(message)
+    }
+
+    pub(super) fn fail_batch(&mut self, error: Vec<u8>, out: &mut Out) {
         out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, NO_STATEMENT));
         self.owed.push_back(Expect::Refused(error.into()));
-        dropped(message)
     }
 
     fn bind(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, turn: &mut Turn<'_>) -> Next {
@@ -265,14 +249,18 @@ impl Session {
             return self.no_unnamed(message, turn.out);
         }
         self.takes_no_more(names.portal);
-        let statement = statement.map(|statement| self.with_its_name(statement, Some(names.portal), turn));
+        match &statement {
+            Some(statement) => self.marks(statement.text(), &statement.traits, turn),
+            None if self.pins.has(Pin::LongStatement) => self.marks_unread(b"", turn),
+            None => {}
+        }
+        let statement = statement.map(|s| self.with_its_name(s, names.statement, Some(names.portal), turn));
         let traits = statement.as_ref().map_or_else(Default::default, |s| s.traits);
         if names.portal.is_empty() {
             self.portal = traits;
         } else {
             self.named_ends |= traits.ends;
         }
-        self.marks(&traits);
         self.counts.binds = self.counts.binds.wrapping_add(1);
         self.owed.push_back(Expect::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
         let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.server_name()) else {
@@ -287,7 +275,7 @@ impl Session {
 
     /// Whether a client means its unnamed statement and has none. The server may have one of somebody else's.
     fn is_nobodys(&self, name: &[u8], known: bool) -> bool {
-        name.is_empty() && !known && !self.pins.iter().any(|pin| pin == Pin::LongStatement)
+        name.is_empty() && !known && !self.long_unnamed
     }
 
     fn no_unnamed(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
@@ -301,23 +289,6 @@ impl Session {
 
     fn named(&self, name: &[u8]) -> Option<&Arc<Statement>> {
         if name.is_empty() { self.unnamed.as_ref() } else { self.names.get(name) }
-    }
-
-    /// Lets the server prepare a statement that it lacks.
-    pub(super) fn ensure(&mut self, statement: &Arc<Statement>, turn: &mut Turn<'_>) {
-        if statement.id != 0 {
-            if !turn.backend.has(statement.id) {
-                self.prepare(statement, None, turn);
-            }
-            return;
-        }
-        let address = Arc::as_ptr(statement) as usize;
-        if turn.backend.unnamed != address {
-            turn.backend.unnamed = address;
-            self.unnamed_changed = Some(self.batch.number);
-            turn.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
-            self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
-        }
     }
 
     fn execute(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
@@ -343,8 +314,12 @@ impl Session {
             Some(Object::Statement(name)) => Some(name),
             Some(Object::Portal(_)) | None => None,
         };
-        let under_its_own_name = |name: &[u8]| {
-            !self.names.contains_key(name) && self.pins.iter().any(|pin| pin == Pin::LongStatement)
+        let under_its_own_name = |name: &[u8]| match name {
+            b"" => self.long_unnamed,
+            name => {
+                !self.names.contains_key(name)
+                    && (self.pins.has(Pin::LongStatement) || self.pins.has(Pin::SqlPrepared))
+            }
         };
         if let Some(name) = named.filter(|name| closes && !under_its_own_name(name)) {
             self.changes(0, name);
@@ -357,11 +332,18 @@ impl Session {
             self.say(back::CLOSE_COMPLETE, Some(undo));
             return dropped(message);
         }
+        match named.filter(|_| closes) {
+            Some(_) => self.doubt_pins(),
+            None if closes => self.doubt_pin(Pin::HeldCursor),
+            None => {}
+        }
         let statement = named.and_then(|name| self.statement(name));
         if named.is_some_and(|name| self.is_nobodys(name, statement.is_some())) {
             return self.no_unnamed(message, turn.out);
         }
-        let statement = statement.map(|statement| self.with_its_name(statement, None, turn));
+        let statement =
+            statement.map(|statement| self.with_its_name(statement, named.unwrap_or_default(), None, turn));
+        self.long_unnamed &= !closes || named != Some(b"");
         self.owed.push_back(if closes {
             Expect::Close { shown: true, id: 0 }
         } else {

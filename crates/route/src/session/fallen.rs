@@ -22,7 +22,7 @@ const ABORTED: &str = "current transaction is aborted, commands ignored until en
 impl Session {
     /// Answers a message while the transaction is gone.
     pub(super) fn fallen_message(&mut self, message: &Message<'_>, shelf: &mut Shelf, out: &mut Out) -> Next {
-        let small = message.header.bytes() <= super::front::QUERY_LOOK_BYTES;
+        let small = message.header.bytes() <= super::front::WHOLE_BYTES_MAX;
         if small && message.body().is_none() {
             return message.whole();
         }
@@ -98,7 +98,7 @@ impl Session {
         if parse.name.is_empty() {
             self.unnamed = Some(Statement::unnamed(parse.tail, parse.text));
         } else {
-            self.names.insert(parse.name.into(), shelf.get(parse.tail, parse.text));
+            self.names.insert(parse.name.into(), self.new_statement(&parse, shelf));
         }
         out.to_client.make(|to| back::bare(to, back::PARSE_COMPLETE));
     }

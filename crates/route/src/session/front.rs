@@ -1,6 +1,5 @@
 //! What a client says, and what of it goes to its server.
 
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -8,23 +7,21 @@ use wire::back::{self, Transaction, Words};
 use wire::frame::Header;
 use wire::front::{self, Object};
 
+use super::handover::Reset;
 use super::{Mode, Session, by_name};
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect, OWED_MAX};
 use crate::pin::Pin;
 use crate::plan::{Out, Plan};
-use crate::prepared::{Shelf, Statement};
+use crate::prepared::{PARSE_BYTES_MAX, Shelf, Statement};
 use crate::read_after;
 use crate::sql::{self, Traits, Verb};
-
-/// A simple query up to so long is waited for; of a longer one the beginning is looked at.
-pub const QUERY_LOOK_BYTES: u64 = 16 << 10;
 
 /// `set_config()` (`pg_proc.dat`), for those who call it by its number.
 const SET_CONFIG_FUNCTION: i32 = 2078;
 
 /// Longest message that is waited for before a server is asked for, in bytes.
-const WHOLE_BYTES_MAX: u64 = 16 << 10;
+pub(super) const WHOLE_BYTES_MAX: u64 = 16 << 10;
 
 /// What is needed before more can be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +128,10 @@ impl Session {
                 if self.from_client.shown {
                     out.to_server.pass(at..at + n);
                 }
+                if self.scanning {
+                    self.scan_unread(&buf[at..at + n]);
+                    self.scanning = self.from_client.left > 0;
+                }
                 at += n;
                 if self.from_client.left > 0 {
                     return Taken { bytes: at, step: Step::More };
@@ -181,6 +182,9 @@ impl Session {
         backend: Option<&mut Backend>,
         out: &mut Out,
     ) -> Next {
+        if self.is_inspecting() && self.owed.len() == 1 {
+            return Next::Stop(Step::Wait);
+        }
         if message.header.tag == front::TERMINATE {
             return Next::Stop(Step::End);
         }
@@ -196,6 +200,12 @@ impl Session {
         let Some(backend) = backend else { return self.unlinked(message, out) };
         if self.must_wait(message.header.tag) {
             return Next::Stop(Step::Wait);
+        }
+        if self.reset == Reset::Due {
+            self.send_reset(backend, out);
+        }
+        if let Some(changed) = self.changed.take() {
+            self.fail_batch(changed.error(), out);
         }
         let turn = &mut Turn { shelf, backend, out };
         match message.header.tag {
@@ -235,7 +245,8 @@ impl Session {
         let barred = self.barrier && !self.batch.open;
         // What a COPY needs is part of what is under way.
         let goes_on = matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        self.applying || self.proving || self.uncommitted || self.owed.len() >= OWED_MAX || barred && !goes_on
+        let awaits = self.applying || self.proving || self.uncommitted || self.verifying;
+        awaits || self.owed.len() >= OWED_MAX || barred && !goes_on
     }
 
     /// Answers a request with the refusal that waits for it.
@@ -288,9 +299,7 @@ impl Session {
 
     /// A request begins: one that begins when nothing is owed may be run again.
     pub(super) fn begins(&mut self) {
-        let ours = || matches!(self.owed.front(), Some(Expect::Query(Asker::Ask | Asker::Temporary)));
-        let clear = self.owed.is_empty() || self.owed.len() == 1 && ours();
-        if clear && !self.batch.open {
+        if self.owed.is_empty() && !self.batch.open {
             self.batch.requests = 0;
             self.batch.answered = false;
             self.batch.flushed = false;
@@ -326,7 +335,7 @@ impl Session {
 
     fn query(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
         let whole = message.body();
-        if whole.is_none() && message.header.bytes() <= QUERY_LOOK_BYTES {
+        if whole.is_none() && message.header.bytes() <= PARSE_BYTES_MAX as u64 {
             return message.whole();
         }
         let text = match whole.unwrap_or(message.beginning()) {
@@ -358,8 +367,11 @@ impl Session {
         self.no_more_unnamed();
         self.is_request();
         turn.backend.unnamed = 0;
-        self.notes(text, &traits);
-        self.marks(&traits);
+        self.marks(text, &traits, turn);
+        if whole.is_none() {
+            self.marks_unread(text, turn);
+            self.scanning = true;
+        }
         if let Some(named) = named {
             self.query_by_name(&named, &traits, in_batch, turn);
             return dropped(message);
@@ -386,6 +398,7 @@ impl Session {
 
     /// A simple query destroys it.
     fn no_more_unnamed(&mut self) {
+        self.long_unnamed_replaced();
         if let Some(old) = self.unnamed.take() {
             self.batch.again.renames(b"", Some(old));
         }
@@ -422,51 +435,13 @@ impl Session {
         Next::Stop(Step::End)
     }
 
-    /// The names of settings that a text may set.
-    #[inline]
-    pub(super) fn notes(&mut self, text: &[u8], traits: &Traits) {
-        if traits.sets {
-            self.notes_settings(text);
-        }
-    }
-
-    fn notes_settings(&mut self, text: &[u8]) {
-        if !sql::can_follow(text) {
-            self.pins.add(Pin::Settings);
-        }
-        let own = sql::own_settings(text).filter_map(|name| core::str::from_utf8(name).ok());
-        let room = crate::settings::SETTINGS_MAX.saturating_sub(self.own.len());
-        self.own.extend(own.take(room).map(String::from));
-    }
-
-    /// What a statement that is about to run will leave behind in its session.
-    pub(super) fn marks(&mut self, traits: &Traits) {
-        self.sets |= traits.sets;
-        // The first of many words says nothing of the others.
-        self.wrote |=
-            traits.many || matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other);
-        self.barrier |= matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many;
-        // RESET goes back to the startup message's values, which are set again before anything else runs.
-        self.barrier |= traits.sets && !self.startup.is_empty();
-        let pins = [
-            (traits.temporary, Pin::Temporary),
-            (traits.holds, Pin::HeldCursor),
-            (traits.locks, Pin::AdvisoryLock),
-        ];
-        for (_, pin) in pins.into_iter().filter(|(there, _)| *there) {
-            self.pins.add(pin);
-        }
-        if traits.temporary {
-            self.temporary.made();
-        }
-    }
-
     fn call(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
         self.begins();
         self.keep(message);
         self.is_request();
         // Large objects are written so.
         self.wrote = true;
+        self.runs_code(false, turn);
         let function = wire::frame::int32(message.beginning()).map(|(oid, _)| oid);
         if function == Some(SET_CONFIG_FUNCTION) {
             self.pins.add(Pin::Settings);

@@ -1,100 +1,182 @@
-//! Whether anything temporary is left of a client that has made some: its server is asked, not its words.
+//! Asks the server what a client has left in its session, where the text of a statement cannot tell.
 //!
-//! ```text
-//!   CREATE TEMP TABLE ▶ pinned ─ ROLLBACK, DROP, DISCARD, an error ▶ asked once nothing is open
-//!                         ▲            it made another meanwhile, or something is left │ nothing is left
-//!                         └─────────────────────────────────────────────┘ ▶ free
-//! ```
-//! A table goes with its transaction, a savepoint, its schema, or a table that it hangs on: only the
-//! catalog knows. Costs nothing for those who have made none, and a question for those who may have none left.
+//! Both queries run between two transactions, and the client's next request waits for their answer.
+//!
+//! - The *probe* follows a transaction that called a function. It is cheap, and shows whether the role or
+//!   `search_path` has changed or a temporary schema exists.
+//! - The *pin check* follows whatever may have ended the reason for a pin, or made one unseen.
+
+use alloc::string::String;
+use alloc::vec::Vec;
 
 use wire::back::{self, Transaction};
-use wire::front;
 
 use super::Session;
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect};
-use crate::pin::Pin;
+use crate::pin::{Pin, Pins};
 use crate::plan::Out;
+use crate::settings::{OWN_TRANSACTION, ROLE};
 
-/// Every object in a schema depends on it (`pg_depend`); without a temporary schema its number is 0, on which none
-/// does.
-pub(super) const QUESTION: &str = "SELECT NOT EXISTS (SELECT 1 FROM pg_catalog.pg_depend \
-    WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
-    AND refobjid = pg_catalog.pg_my_temp_schema())";
+const PROBE: &str = "SELECT pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), \
+    pg_catalog.pg_my_temp_schema() <> 0";
+/// Added to the probe once for each connection.
+const DEFAULT_SEARCH_PATH: &str =
+    ", (SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'search_path')";
 
-/// What is known of what is left.
+/// For each pin that the server can confirm, the rows that are its reason. Every object in a schema depends on
+/// that schema; without a temporary schema its OID is 0, on which nothing depends.
+const REASONS: [(Pin, &str); 6] = [
+    (Pin::Listen, "pg_catalog.pg_listening_channels()"),
+    (
+        Pin::Temporary,
+        "pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
+         AND refobjid = pg_catalog.pg_my_temp_schema()",
+    ),
+    (Pin::HeldCursor, "pg_catalog.pg_cursors WHERE is_holdable"),
+    (
+        Pin::AdvisoryLock,
+        "pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()",
+    ),
+    (Pin::SqlPrepared, "pg_catalog.pg_prepared_statements WHERE from_sql"),
+    (
+        Pin::LongStatement,
+        "pg_catalog.pg_prepared_statements WHERE NOT from_sql AND name !~ '^tanist_[0-9]+$'",
+    ),
+];
+
+/// What is to be asked.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Left {
-    /// Something has happened that may have been the end of it.
-    doubted: bool,
-    /// The question is under way, and nothing was made since it was sent.
-    asked: bool,
-    /// The answer was that there is none.
-    none: bool,
+pub(super) struct Inspection {
+    /// The probe is due.
+    pub probe: bool,
+    /// The pins to check, whether the client has them or not.
+    pub pins: Pins,
+    /// The query that is under way has returned its row.
+    answered: bool,
 }
 
-impl Left {
-    /// Something is about to be made.
-    pub fn made(&mut self) {
-        self.asked = false;
+impl Inspection {
+    pub fn is_due(self) -> bool {
+        self.probe || !self.pins.is_empty()
     }
 
-    /// Whether the server is to be asked.
-    pub fn is_doubted(self) -> bool {
-        self.doubted
+    /// Anything may have been left in the session.
+    pub fn check_all(&mut self) {
+        REASONS.iter().for_each(|(pin, _)| self.pins.add(*pin));
     }
-
-    /// Something has happened that may have been the end of it, if `so`.
-    pub fn may_be_gone(&mut self, so: bool) {
-        self.doubted |= so;
-    }
-}
-
-/// Whether what has that tag may end what is temporary.
-pub(super) fn ends_some(tag: &[u8]) -> bool {
-    matches!(tag, b"ROLLBACK" | b"DISCARD TEMP") || tag.starts_with(b"DROP ")
 }
 
 impl Session {
-    /// Asks what is left, once nothing is open.
-    pub(super) fn ask_temporary(&mut self, backend: &mut Backend, out: &mut Out) {
-        if !self.temporary.doubted || self.transaction != Transaction::Idle {
-            return;
-        }
-        if !self.owed.is_empty() || self.batch.open {
-            return;
-        }
-        self.temporary = Left::default();
-        if !self.pins.iter().any(|pin| pin == Pin::Temporary) {
-            return;
-        }
-        self.temporary.asked = true;
-        // A simple query destroys it.
-        backend.unnamed = 0;
-        out.to_server.make(|to| front::query(to, QUESTION.as_bytes()));
-        self.owed.push_back(Expect::Query(Asker::Temporary));
+    /// Whether the server is being asked about the session. The client should not be read meanwhile, so that the
+    /// server goes back to its pool before the next request, or the end of the connection, is seen.
+    #[must_use]
+    pub fn is_inspecting(&self) -> bool {
+        matches!(
+            self.owed.front(),
+            Some(Expect::Query(Asker::Ask | Asker::Probe | Asker::Pins | Asker::Restore))
+        )
     }
 
-    /// One row of the answer.
-    pub(super) fn temporary_row(&mut self, body: &[u8]) {
-        self.temporary.none = back::values(body).next() == Some(Some(b"t".as_slice()));
+    /// The reason for a pin may have ended.
+    pub(super) fn doubt_pin(&mut self, pin: Pin) {
+        if self.pins.has(pin) {
+            self.inspection.pins.add(pin);
+        }
     }
 
-    /// The answer is whole.
-    pub(super) fn temporary_told(&mut self) {
-        if self.temporary.asked && self.temporary.none {
-            self.pins.remove(Pin::Temporary);
+    /// An error or a rollback undoes, or prevents, whatever a statement was pinned for.
+    pub(super) fn doubt_pins(&mut self) {
+        if !self.pins.is_empty() {
+            REASONS.iter().for_each(|(pin, _)| self.doubt_pin(*pin));
         }
-        self.temporary.asked = false;
-        self.temporary.none = false;
+    }
+
+    /// Notes a statement that may have ended a reason, by its tag.
+    pub(super) fn doubt_pins_after(&mut self, tag: &[u8]) {
+        match tag {
+            b"ROLLBACK" | b"DISCARD ALL" | b"DEALLOCATE" | b"DEALLOCATE ALL" | b"CALL" => self.doubt_pins(),
+            b"UNLISTEN" => self.doubt_pin(Pin::Listen),
+            b"CLOSE CURSOR" | b"CLOSE CURSOR ALL" => self.doubt_pin(Pin::HeldCursor),
+            _ if tag == b"DISCARD TEMP" || tag.starts_with(b"DROP ") => self.doubt_pin(Pin::Temporary),
+            _ => {}
+        }
+    }
+
+    /// Sends the query that is due, if the session is between two transactions.
+    pub(super) fn inspect(&mut self, backend: &mut Backend, out: &mut Out) {
+        let idle = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
+        // A simple query would destroy an unnamed statement that cannot be sent again.
+        if !self.inspection.is_due() || !idle || self.long_unnamed {
+            return;
+        }
+        let mut text = String::from(OWN_TRANSACTION);
+        let asker = if core::mem::take(&mut self.inspection.probe) {
+            text.extend([
+                PROBE,
+                if backend.default_search_path.is_none() { DEFAULT_SEARCH_PATH } else { "" },
+            ]);
+            Asker::Probe
+        } else {
+            let asked = REASONS.iter().filter(|(pin, _)| self.inspection.pins.has(*pin));
+            let columns: Vec<String> =
+                asked.map(|(_, rows)| alloc::format!("EXISTS (SELECT FROM {rows})")).collect();
+            text.extend(["SELECT ", &columns.join(", ")]);
+            Asker::Pins
+        };
+        self.send_own(asker, text.as_bytes(), backend, out);
+    }
+
+    /// The answer to the probe.
+    pub(super) fn probe_row(&mut self, body: &[u8], backend: &mut Backend) {
+        let mut values = back::values(body).flatten();
+        let (Some(role), Some(path), Some(temporary)) = (values.next(), values.next(), values.next()) else {
+            return;
+        };
+        self.inspection.answered = true;
+        if let Some(default) = values.next() {
+            backend.default_search_path = Some(default.to_vec());
+        }
+        let tracked = |name: &str| self.settings.get(name).or_else(|| backend.base.as_ref()?.get(name));
+        let same_role = tracked(ROLE).map_or("none", String::as_str).as_bytes() == role;
+        let expected =
+            tracked("search_path").map(String::as_bytes).or(backend.default_search_path.as_deref());
+        if !same_role || expected != Some(path) {
+            self.due = true;
+            // A reload of the server's configuration may have changed it.
+            backend.default_search_path = None;
+        }
+        if temporary == b"t" && !backend.initialized && !self.pins.has(Pin::Temporary) {
+            self.inspection.pins.add(Pin::Temporary);
+        }
+    }
+
+    /// The answer to the pin check.
+    pub(super) fn pins_row(&mut self, body: &[u8]) {
+        self.inspection.answered = true;
+        let asked = self.inspection.pins;
+        for ((pin, _), value) in REASONS.iter().filter(|(pin, _)| asked.has(*pin)).zip(back::values(body)) {
+            if value == Some(b"f") { self.pins.remove(*pin) } else { self.pins.add(*pin) }
+        }
+    }
+
+    /// One of the two queries is over. What it failed to rule out is assumed.
+    pub(super) fn inspected(&mut self, asker: Asker) {
+        let answered = core::mem::take(&mut self.inspection.answered);
+        if asker == Asker::Probe {
+            self.due |= !answered;
+            return;
+        }
+        for pin in core::mem::take(&mut self.inspection.pins).iter().filter(|_| !answered) {
+            self.pins.add(pin);
+        }
     }
 
     /// DISCARD ALL is done. What was sent behind it in the same batch may have left something again; should that
     /// fail, what was temporary is there again on a PostgreSQL before 15.
     pub(super) fn discarded(&mut self) {
-        self.temporary.may_be_gone(true);
-        let temporary = self.pins.iter().any(|pin| pin == Pin::Temporary);
+        self.doubt_pins();
+        let temporary = self.pins.has(Pin::Temporary);
         let behind = self.owed.iter().skip(1).any(|expect| !matches!(expect, Expect::Sync { .. }));
         if !behind {
             self.pins.discard();

@@ -85,12 +85,29 @@ pub(super) struct Request {
 }
 
 impl Session {
+    /// Whether a FATAL error with this body may have ended only this connection, on purpose. If the server still
+    /// accepts logins it has, and the client must get that error instead of a second try. `pg_terminate_backend`
+    /// and a fast shutdown send the same error.
+    #[must_use]
+    pub fn may_be_deliberate(&self, last_words: &[u8]) -> bool {
+        let severity = back::field(last_words, b'V').or_else(|| back::field(last_words, b'S'));
+        let excluded = match back::field(last_words, b'C').unwrap_or_default() {
+            // A crash, and timeouts that end a session in which nothing runs.
+            b"57P02" | b"57P05" | b"25P03" => true,
+            b"25P04" => !self.is_busy(),
+            _ => false,
+        };
+        self.rules.rides && severity == Some(b"FATAL") && !excluded
+    }
+
     /// Its server is lost. `last_words` is the body of the FATAL error that it sent, if it did.
     pub fn lost(&mut self, loss: Loss, last_words: Option<&[u8]>, out: &mut Out) -> Outcome {
         let cut_short = self.from_server.left > 0 && self.from_server.shown;
         self.from_server = Rest::default();
         // The rest of a message that was on its way to the server goes nowhere.
         self.from_client.shown = false;
+        self.scanning = false;
+        self.reset = super::handover::Reset::None;
         if cut_short {
             return Outcome::End;
         }
@@ -269,9 +286,12 @@ impl Session {
         self.unbegun = false;
         self.unasked.clear();
         self.part = Part::default();
-        self.sets = false;
+        self.effects = super::effects::Effects::default();
         self.asks = false;
-        self.temporary = super::temporary::Left::default();
+        self.inspection = super::inspect::Inspection::default();
+        self.restores.clear();
+        self.snapshot = super::wrap::Snapshot::None;
+        (self.verifying, self.changed) = (false, None);
         self.barrier = false;
         self.unapplied.clear();
         self.changes.clear();
@@ -318,7 +338,8 @@ impl Session {
             return Known::Nothing;
         }
         if self.wrapped || self.part.ended.then(first.ends) == Ends::Commit {
-            return self.known_by_number(gave_up || self.uncommitted || self.only_first && first.asked);
+            let unsent = self.uncommitted || self.wrapping;
+            return self.known_by_number(gave_up || unsent || self.only_first && first.asked);
         }
         let undone = match (self.part.ended, first.ends) {
             (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
@@ -386,11 +407,13 @@ impl Session {
                     false
                 }
                 Expect::Sync { shown: true } => !ours,
-                Expect::Query(Asker::Begin | Asker::Ask | Asker::Temporary | Asker::Apply)
+                Expect::Query(Asker::Begin | Asker::Ask | Asker::Probe | Asker::Pins | Asker::Apply)
+                | Expect::Query(Asker::Restore | Asker::Sequences)
                 | Expect::Sync { shown: false } => false,
                 Expect::Parse { .. }
                 | Expect::Bind { .. }
                 | Expect::Describe { .. }
+                | Expect::Shape(_)
                 | Expect::Close { .. } => {
                     any = true;
                     false

@@ -1,20 +1,15 @@
 //! ReadyForQuery: a request is over, and what follows from that.
 
-use alloc::string::String;
-use alloc::sync::Arc;
-
 use wire::back::{self, Transaction};
 use wire::front;
 
 use super::back::Heard;
 use super::front::Message;
+use super::wrap::Snapshot;
 use super::{Part, Session};
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
-use crate::pin::Pin;
 use crate::plan::Out;
-use crate::read_after::{self, READ_AFTER};
-use crate::settings::{self, Settings};
 
 /// A commit that waits for the standbys like any other, and changes nothing: whatever the client has set that
 /// would keep it from waiting, or from being told that the wait was cut short, does not hold in it.
@@ -23,16 +18,6 @@ pub const BARRIER: &str = "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL c
 
 /// Proofs that are asked for when each of them is cut short in turn.
 const PROOFS_MAX: u32 = 5;
-
-/// Servers that are replaced one after the other because they can't be set up.
-const UNFIT_MAX: u8 = 50;
-
-/// Whether an error says that a server can't be set up as others can: once a session has had a temporary table its
-/// `temp_buffers` stay as they are (`check_temp_buffers`).
-#[must_use]
-pub fn is_spent(code: &str, message: &str) -> bool {
-    code == "22023" && message.contains("temp_buffers")
-}
 
 impl Session {
     /// Whether the client sees it; `Err` if nothing was owed that it could end.
@@ -56,13 +41,10 @@ impl Session {
         }
         self.copying &= asker.is_none();
         let clients = matches!(asker, Some(Asker::Client(_) | Asker::Commit));
+        let failed = self.part.failed;
         self.comes_to_rest(transaction, clients);
         let shown = match asker {
-            None | Some(Asker::Begin) => false,
-            Some(Asker::Xid) => {
-                self.commit_wrap(out);
-                false
-            }
+            None => false,
             Some(Asker::Client(_)) if self.wrapped => false,
             Some(Asker::Client(_) | Asker::Commit) if self.tainted => {
                 self.prove(message, backend, out);
@@ -77,22 +59,7 @@ impl Session {
                 self.show_held(out);
                 true
             }
-            Some(Asker::Apply) => {
-                self.applied(backend, out)?;
-                false
-            }
-            Some(Asker::Ask) => {
-                self.asked(backend, out);
-                false
-            }
-            Some(Asker::Temporary) => {
-                self.temporary_told();
-                false
-            }
-            Some(Asker::Prove) => {
-                self.proved(backend, out);
-                false
-            }
+            Some(asker) => self.own_query_over(asker, backend, out).map(|()| false)?,
         };
         if self.rules.mode == super::Mode::Statement && transaction != Transaction::Idle && !self.wrapped {
             let words =
@@ -100,10 +67,25 @@ impl Session {
             out.to_client.make(|to| words.put(to));
             return Err(Heard::End);
         }
+        self.restore(failed || transaction == Transaction::Failed, backend, out);
         self.ask_xid_early(out);
         self.ask_settings(backend, out);
-        self.ask_temporary(backend, out);
+        self.inspect(backend, out);
         Ok(shown)
+    }
+
+    /// A query of ours is over, of which the client sees nothing.
+    fn own_query_over(&mut self, asker: Asker, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
+        match asker {
+            Asker::Xid => self.commit_wrap(out),
+            Asker::Apply => self.applied(backend, out)?,
+            Asker::Ask => self.asked(backend, out),
+            Asker::Restore => self.tell_reported(backend, out),
+            Asker::Probe | Asker::Pins => self.inspected(asker),
+            Asker::Prove => self.proved(backend, out),
+            Asker::Begin | Asker::Sequences | Asker::Client(_) | Asker::Commit => {}
+        }
+        Ok(())
     }
 
     /// A request is over, of the client's or of ours, and leaves the transaction so.
@@ -116,7 +98,12 @@ impl Session {
             self.due |= self.asks;
             self.asks = false;
         }
-        self.temporary.may_be_gone(self.part.failed);
+        if transaction == Transaction::Idle {
+            self.snapshot = Snapshot::None;
+        }
+        if self.part.failed {
+            self.doubt_pins();
+        }
     }
 
     /// A request of the client's has its answer; a number that was known is of no use after its transaction.
@@ -201,96 +188,5 @@ impl Session {
         } else {
             self.unproven(out);
         }
-    }
-
-    fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
-        self.applying = false;
-        if !self.unapplied.is_empty() {
-            // As PostgreSQL does with a startup message whose settings it can't take.
-            let why = core::mem::take(&mut self.unapplied);
-            let text = back::field(&why[wire::frame::HEADER_BYTES..], b'M').unwrap_or_default();
-            let code = back::field(&why[wire::frame::HEADER_BYTES..], b'C').unwrap_or_default();
-            let words = (core::str::from_utf8(code), core::str::from_utf8(text));
-            let (Ok(code), Ok(text)) = words else { return Err(Heard::Broken) };
-            if is_spent(code, text) && self.may_replace() {
-                self.unfit += 1;
-                return Err(Heard::Unfit);
-            }
-            out.to_client.make(|to| back::Words::fatal(code, text).put(to));
-            return Err(Heard::End);
-        }
-        self.unfit = 0;
-        backend.settings = self.settings.clone();
-        backend.clean = true;
-        self.tell_reported(backend, out);
-        Ok(())
-    }
-
-    /// Whether its server can be replaced by another: there is nothing of the client's in it.
-    fn may_replace(&self) -> bool {
-        let untouched = self.rules.mode != super::Mode::Session || self.counts.requests == 0;
-        untouched && self.pins.is_empty() && self.unfit < UNFIT_MAX
-    }
-
-    /// Asks what the client has set, once its transaction is over.
-    fn ask_settings(&mut self, backend: &mut Backend, out: &mut Out) {
-        let over = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
-        if !over {
-            return;
-        }
-        self.sets = false;
-        if !self.due {
-            return;
-        }
-        // A simple query destroys it.
-        backend.unnamed = 0;
-        self.answer.clear();
-        let theirs = backend.base.iter().flat_map(|base| base.keys());
-        let theirs = theirs.filter(|name| name.contains('.') && !self.own.contains(*name));
-        let question = settings::question(self.own.iter().chain(theirs));
-        out.to_server.make(|to| front::query(to, &question));
-        self.owed.push_back(Expect::Query(Asker::Ask));
-    }
-
-    /// What is not in the answer was RESET, to what the client's startup message says.
-    fn asked(&mut self, backend: &mut Backend, out: &mut Out) {
-        self.due = false;
-        if !backend.clean {
-            self.pins.add(Pin::Settings);
-            return;
-        }
-        let mut answer = core::mem::take(&mut self.answer);
-        let reset = backend.base.as_ref().map(|base| settings::without_base(&mut answer, base));
-        let reset = reset.unwrap_or_default();
-        let answer = Arc::new(answer);
-        backend.settings = answer.clone();
-        // Not as it was before, whatever it is: set right below.
-        Arc::make_mut(&mut backend.settings).extend(reset.iter().map(|name| (name.clone(), String::new())));
-        let (answer, wrong) = self.without_wrong(answer);
-        let lacks = wrong || !reset.is_empty() || self.startup.keys().any(|name| !answer.contains_key(name));
-        self.settings = match lacks {
-            false => answer,
-            true => {
-                let mut all = (*self.startup).clone();
-                all.extend(answer.iter().map(|(name, value)| (name.clone(), value.clone())));
-                Arc::new(all)
-            }
-        };
-        if lacks {
-            self.apply(backend, out);
-        }
-    }
-
-    /// What a function or one text of several statements has set wrongly is what it was before, and the next
-    /// statement is told so. Whether there was something of the kind.
-    fn without_wrong(&mut self, answer: Arc<Settings>) -> (Arc<Settings>, bool) {
-        let Some(value) = answer.get(READ_AFTER).filter(|value| !read_after::is_valid(value)) else {
-            return (answer, false);
-        };
-        self.refusal = read_after::invalid(value);
-        let mut right = (*answer).clone();
-        right.remove(READ_AFTER);
-        right.extend(self.settings.get(READ_AFTER).map(|before| (READ_AFTER.into(), before.clone())));
-        (Arc::new(right), true)
     }
 }

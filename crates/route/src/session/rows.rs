@@ -1,24 +1,23 @@
 //! Rows and COPY's data: most of what servers say, and nothing that changes anything for their client.
 
-use alloc::string::String;
-
 use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
 use super::back::Reply;
+use super::effects::Effects;
 use super::front::Message;
+use super::handover::{Reset, reset_row};
+use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
-use crate::pin::Pin;
 use crate::plan::Out;
-use crate::settings::SETTINGS_MAX;
 
 impl Session {
     /// Whether rows that come now are the client's, and nothing of them is kept back.
     pub(super) fn shows_rows(&self) -> bool {
         let theirs =
             matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)) | Expect::Execute { .. }));
-        theirs && !self.wrapped && !self.proving && !self.tainted
+        theirs && !self.wrapped && !self.proving && !self.tainted && self.reset != Reset::Sent
     }
 
     /// Passes the rows at the front, and the plain end of their request if that is all that there is behind them. `at`
@@ -51,29 +50,20 @@ impl Session {
     /// over: there `complete` and `is_ready` find nothing to do either. What they look at is to be looked at here.
     fn leaves_nothing(&self) -> bool {
         let simple = matches!(self.owed.front(), Some(Expect::Query(Asker::Client(Ends::No))));
-        let sets = self.sets || self.asks || self.due || self.temporary.is_doubted();
+        let sets = self.effects != Effects::default() || self.asks || self.due || self.inspection.is_due();
         let told = self.cancelled || !self.unasked.is_empty() || self.rules.rides && self.is_mute();
         simple && self.transaction == Transaction::Idle && !self.batch.open && !sets && !told
     }
 
     /// A row by itself, of the client's or of ours.
-    pub(super) fn row(&mut self, message: &Message<'_>) -> Reply {
-        if let Some(Expect::Query(Asker::Ask)) = self.owed.front() {
-            let mut values = message.body().into_iter().flat_map(back::values).flatten();
-            let text = |b: &[u8]| String::from_utf8(b.to_vec());
-            let pair = values.next().zip(values.next()).map(|(name, value)| (text(name), text(value)));
-            match pair {
-                Some((Ok(name), Ok(value))) if self.answer.len() < SETTINGS_MAX => {
-                    self.answer.insert(name, value);
-                }
-                // Of an application's own, and not set.
-                None if message.body().is_some() => {}
-                // In another encoding, too long, too many.
-                Some(_) | None => self.pins.add(Pin::Settings),
-            }
-        }
-        if let Some(Expect::Query(Asker::Temporary)) = self.owed.front() {
-            self.temporary_row(message.body().unwrap_or_default());
+    pub(super) fn row(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+        let body = message.body().unwrap_or_default();
+        match self.owed.front() {
+            Some(Expect::Query(Asker::Ask)) => self.setting_row(message.body()),
+            Some(Expect::Query(Asker::Probe)) => self.probe_row(body, backend),
+            Some(Expect::Query(Asker::Pins)) => self.pins_row(body),
+            Some(Expect::Query(Asker::Apply)) => reset_row(body, backend),
+            _ => {}
         }
         Session::show_if(self.is_for_client())
     }

@@ -175,7 +175,7 @@ fn steps(to: &mut Vec<u8>, expect: &Expect, tag: &[u8]) {
         Expect::Execute { .. } => back::command_complete(to, tag),
         Expect::Close { .. } => back::bare(to, back::CLOSE_COMPLETE),
         Expect::Said { tag, .. } => back::bare(to, *tag),
-        Expect::Query(_) | Expect::Sync { .. } | Expect::CopyEnd | Expect::Refused(_) => {}
+        Expect::Query(_) | Expect::Sync { .. } | Expect::CopyEnd | Expect::Refused(_) | Expect::Shape(_) => {}
     }
 }
 

@@ -36,7 +36,7 @@ impl Session {
             tag => matches!(tag, front::SYNC | front::FLUSH | front::PARSE | front::DESCRIBE),
         };
         let mut left = self.owed.iter().take_while(|expect| !expect.ends_ready());
-        let ours = left.all(|expect| matches!(expect, Expect::Said { .. }));
+        let ours = left.all(|expect| matches!(expect, Expect::Said { .. } | Expect::Shape(_)));
         ours && !first.is_empty() && each(first).all(runs_nothing)
     }
 

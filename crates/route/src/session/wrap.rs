@@ -5,6 +5,9 @@
 //! seen, it is asked for in the same packet; PostgreSQL answers before it commits.
 //! A statement in a transaction of ours is committed only once its number is
 //! known: a link that is cut leaves nothing open then.
+//!
+//! The question takes the transaction's snapshot, like any query. So it is asked
+//! early only after a statement of the client's has taken that already.
 
 use wire::back::Transaction;
 use wire::frame::Header;
@@ -18,6 +21,34 @@ use crate::sql::{self, Traits, Verb};
 
 /// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
 pub const XID_FUNCTION: u32 = 3348;
+
+/// Whether the open transaction has taken its snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Snapshot {
+    /// No statement that takes one has completed, so nothing was written either.
+    #[default]
+    None,
+    /// It has.
+    Taken,
+    /// Since it was taken, a new transaction may have begun.
+    Unknown,
+}
+
+impl Snapshot {
+    /// The state after a statement with this tag (`PlannedStmtRequiresSnapshot` in tcop/pquery.c).
+    pub fn after(self, tag: &[u8]) -> Snapshot {
+        match tag {
+            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != Snapshot::None => Snapshot::Unknown,
+            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" | b"BEGIN" | b"START TRANSACTION" => self,
+            b"SAVEPOINT" | b"RELEASE" | b"LOCK TABLE" | b"SET" | b"RESET" | b"SET CONSTRAINTS" | b"SHOW" => {
+                self
+            }
+            b"LISTEN" | b"UNLISTEN" | b"NOTIFY" | b"CHECKPOINT" => self,
+            _ if tag.starts_with(b"FETCH") || tag.starts_with(b"MOVE") => self,
+            _ => Snapshot::Taken,
+        }
+    }
+}
 
 impl Session {
     /// Asks for the number of the transaction that is about to commit.
@@ -37,6 +68,15 @@ impl Session {
         if !self.rules.settle_commits || self.transaction == Transaction::Failed || in_batch && !open {
             return;
         }
+        // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
+        let runs = |e: &Expect| matches!(e, Expect::Query(Asker::Client(_)) | Expect::Execute { .. });
+        if self.transaction == Transaction::Open
+            && self.snapshot == Snapshot::None
+            && !self.owed.iter().any(runs)
+        {
+            self.xid = Some(None);
+            return;
+        }
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
         self.owed.push_back(Expect::Query(Asker::Xid));
     }
@@ -45,8 +85,8 @@ impl Session {
     pub(super) fn ask_xid_early(&mut self, out: &mut Out) {
         let rests = self.owed.is_empty() && !self.batch.open && !self.wrapped;
         let known = matches!(self.xid, Some(Some(_)));
-        if self.rules.settle_commits && rests && self.wrote && !known && self.transaction == Transaction::Open
-        {
+        let open = self.transaction == Transaction::Open && self.snapshot == Snapshot::Taken;
+        if self.rules.settle_commits && rests && self.wrote && !known && open {
             self.wrote = false;
             self.xid = None;
             out.to_server.make(|to| front::call(to, XID_FUNCTION));

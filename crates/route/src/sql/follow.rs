@@ -1,6 +1,9 @@
 //! Whether what a text sets can be followed: PostgreSQL lists what a session has set, but for
 //! settings of an application's own, whose names must then be read in the text.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use super::tokens::{Token, Tokens};
 use super::{WORD_BYTES_MAX, lowercase};
 
@@ -24,6 +27,108 @@ pub fn can_follow(text: &[u8]) -> bool {
         }
     }
     true
+}
+
+/// A SET or RESET statement.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Assignment {
+    /// The setting in lower case: `all` for RESET ALL, and `role` as well for DISCARD ALL.
+    pub name: String,
+    /// It returns the setting to its default.
+    pub resets: bool,
+    /// It lasts until the end of the transaction.
+    pub local: bool,
+}
+
+/// The SET and RESET statements of a text, in order.
+#[must_use]
+pub fn assignments(text: &[u8]) -> Vec<Assignment> {
+    let mut found = Vec::new();
+    let mut tokens = Tokens::of(text).peekable();
+    while tokens.peek().is_some() {
+        let mut statement = tokens.by_ref().take_while(|token| !matches!(token, Token::Symbol(b';')));
+        let words: Vec<String> = statement.by_ref().take(ASSIGNMENT_TOKENS_MAX).map(spelling).collect();
+        if words.len() == ASSIGNMENT_TOKENS_MAX {
+            statement.for_each(drop);
+        }
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let (verb, local, rest) = match words.as_slice() {
+            ["discard", "all"] => {
+                found.extend(["all", "role"].map(|name| Assignment {
+                    name: name.into(),
+                    resets: true,
+                    local: false,
+                }));
+                continue;
+            }
+            ["set", scope @ ("local" | "session"), rest @ ..] if rest.first() != Some(&".") => {
+                ("set", *scope == "local", rest)
+            }
+            [verb @ ("set" | "reset"), rest @ ..] => (*verb, false, rest),
+            _ => continue,
+        };
+        let (name, value) = name_and_value(rest);
+        let resets = verb == "reset" || matches!(value, ["to" | "=", "default"] | ["default" | "local"]);
+        found.push(Assignment { name, resets, local });
+    }
+    found
+}
+
+/// Tokens of a statement that are enough for the name of a setting and the word DEFAULT.
+const ASSIGNMENT_TOKENS_MAX: usize = 24;
+
+fn spelling(token: Token<'_>) -> String {
+    match token {
+        Token::Word(word) | Token::Quoted(word) => {
+            String::from_utf8_lossy(word).trim_matches('"').to_ascii_lowercase()
+        }
+        Token::Symbol(symbol) => char::from(symbol).into(),
+        Token::Literal(_) => "'".into(),
+    }
+}
+
+fn name_and_value<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
+    match words {
+        ["time", "zone", value @ ..] => ("timezone".into(), value),
+        ["names", value @ ..] if value.first() != Some(&".") => ("client_encoding".into(), value),
+        ["schema", "'"] => ("search_path".into(), &[]),
+        _ => {
+            let dots = words.iter().skip(1).step_by(2).take_while(|word| **word == ".").count();
+            let (name, value) = words.split_at(words.len().min(2 * dots + 1));
+            (name.concat(), value)
+        }
+    }
+}
+
+/// Names of custom settings (those with a dot) that a text may set. No view of PostgreSQL lists them.
+///
+/// The body of a DO block is not parsed, so every dotted word in it counts.
+#[must_use]
+pub fn own_settings(text: &[u8]) -> Vec<String> {
+    let mut names: Vec<String> = assignments(text).into_iter().filter(|a| !a.local).map(|a| a.name).collect();
+    let (mut starts, mut in_block, mut in_call) = (true, false, false);
+    for token in Tokens::of(text) {
+        if core::mem::replace(&mut starts, matches!(token, Token::Symbol(b';'))) {
+            in_block = matches!(token, Token::Word(word) if word.eq_ignore_ascii_case(b"do"));
+        }
+        match token {
+            Token::Literal(literal) if in_block || in_call => {
+                let words =
+                    literal.split(|b| !b.is_ascii_alphanumeric() && !b"_.$".contains(b) && b.is_ascii());
+                names.extend(words.map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()));
+                in_call = false;
+            }
+            Token::Word(_) | Token::Quoted(_) => in_call = spelling(token) == "set_config",
+            Token::Symbol(b'(') => {}
+            Token::Symbol(_) | Token::Literal(_) => in_call = false,
+        }
+    }
+    names.retain(|name| {
+        name.contains('.')
+            && !name.ends_with('.')
+            && !name.starts_with(|c: char| c.is_ascii_digit() || c == '.')
+    });
+    names
 }
 
 type Rest<'a> = core::iter::Peekable<Tokens<'a>>;
@@ -91,6 +196,28 @@ fn plain_call(tokens: &mut Rest<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_of_custom_settings_are_found_and_values_are_not() {
+        let found = |text: &str| own_settings(text.as_bytes());
+        assert_eq!(
+            found("SET App.email = 'jane.doe@example.com'; set local a.b = 1; set work_mem = 1.5"),
+            ["app.email"]
+        );
+        assert_eq!(found("select pg_catalog.set_config('a.b.c', 'x.y', false) from s.t"), ["a.b.c"]);
+        assert_eq!(found("do $$ begin set a.b = 1; end $$; select 'c.d'"), ["a.b"]);
+    }
+
+    #[test]
+    fn resets_are_told_from_assignments() {
+        let text = b"reset a.b; set local x to default; set time zone local; set y = 'default'; select 1";
+        let found = assignments(text);
+        let found: Vec<_> = found.iter().map(|a| (a.name.as_str(), a.resets, a.local)).collect();
+        assert_eq!(
+            found,
+            [("a.b", true, false), ("x", true, true), ("timezone", true, false), ("y", false, false)]
+        );
+    }
 
     #[test]
     fn plain_names_are_followed_and_others_are_not() {

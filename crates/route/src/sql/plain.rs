@@ -2,8 +2,8 @@
 
 use super::{may_mean, tokens};
 
-/// Whether a text is one SELECT of nothing but words and signs that mean nothing here, without strings, comments and
-/// names in quotes. The others are read.
+/// Whether a text is one SELECT of nothing but words and signs that mean nothing here, without strings, comments,
+/// parentheses and names in quotes. The others are read.
 pub(super) fn is_plain_select(text: &[u8]) -> bool {
     let text = text.strip_suffix(b";").unwrap_or(text);
     let Some((select, mut rest)) = text.split_at_checked(6) else { return false };

@@ -100,28 +100,36 @@ const NOT_ONLY_READING: &[&[u8]] =
 #[must_use]
 pub fn only_reads(text: &[u8]) -> bool {
     let traits = look(text);
-    if traits.many || !matches!(traits.verb, Verb::Select) || traits.sets || traits.locks {
+    if traits.many || !matches!(traits.verb, Verb::Select) || traits.sets || traits.calls {
         return false;
     }
     let mut lower = [0; WORD_BYTES_MAX];
-    // Whether a bracket that comes next would call something unknown: also what is in a schema by name.
-    let (mut unknown, mut dotted) = (false, false);
-    for token in Tokens::of(text) {
-        let behind_dot = core::mem::replace(&mut dotted, matches!(token, Token::Symbol(b'.')));
-        match token {
-            Token::Word(word) => {
+    !Tokens::of(text)
+        .any(|t| matches!(t, Token::Word(word) if NOT_ONLY_READING.contains(&lowercase(word, &mut lower))))
+}
+
+/// Finds calls of functions that are not known to be harmless, one token at a time.
+#[derive(Default)]
+pub(super) struct Calls<'a> {
+    /// The two tokens before the current one, the later one first.
+    before: [Option<Token<'a>>; 2],
+}
+
+impl<'a> Calls<'a> {
+    /// Whether `token` opens the arguments of such a call. A function named with its schema is never known.
+    pub fn is_unknown_call(&mut self, token: &Token<'a>) -> bool {
+        let before = self.before;
+        self.before = [Some(*token), before[0]];
+        match (token, before) {
+            (Token::Symbol(b'('), [Some(Token::Quoted(_)), _] | [Some(_), Some(Token::Symbol(b'.'))]) => true,
+            (Token::Symbol(b'('), [Some(Token::Word(word)), _]) => {
+                let mut lower = [0; WORD_BYTES_MAX];
                 let word = lowercase(word, &mut lower);
-                if NOT_ONLY_READING.contains(&word) {
-                    return false;
-                }
-                unknown = behind_dot || !HARMLESS.contains(&word) && !NO_CALL.contains(&word);
+                HARMLESS.binary_search(&word).is_err() && NO_CALL.binary_search(&word).is_err()
             }
-            Token::Symbol(b'(') if unknown => return false,
-            Token::Quoted(_) => unknown = true,
-            Token::Symbol(_) | Token::Literal(_) => unknown = false,
+            _ => false,
         }
     }
-    true
 }
 
 #[cfg(test)]
@@ -130,6 +138,7 @@ mod tests {
 
     #[test]
     fn only_what_surely_reads_reads() {
+        assert!(HARMLESS.is_sorted() && NO_CALL.is_sorted());
         for text in
             ["select 1", "SELECT count(*) FROM t WHERE a IN (1,2)", "select \"a\" from t", "values (1)"]
         {

@@ -1,6 +1,7 @@
 //! The words, strings and signs of a text, as PostgreSQL's scan.l sees them; no more than is needed here.
 
 /// What a text is made of, as PostgreSQL's scan.l sees it, but for numbers, which are words here.
+#[derive(Clone, Copy)]
 pub(super) enum Token<'a> {
     Word(&'a [u8]),
     /// A string: '...', E'...', $tag$...$tag$.
@@ -92,7 +93,7 @@ impl<'a> Iterator for Tokens<'a> {
                 Kind::Quotes => return Some(Token::Quoted(self.quoted(b'"', false))),
                 Kind::Dollar => return Some(self.dollar()),
                 Kind::Dash if self.rest.starts_with(b"--") => {
-                    let line = self.rest.iter().position(|b| *b == b'\n');
+                    let line = self.rest.iter().position(|b| matches!(b, b'\n' | b'\r'));
                     self.take(line.unwrap_or(usize::MAX));
                 }
                 Kind::Slash if self.rest.starts_with(b"/*") => self.comment(),
@@ -128,7 +129,7 @@ const KIND: [Kind; 256] = {
             b'$' => Kind::Dollar,
             b'-' => Kind::Dash,
             b'/' => Kind::Slash,
-            _ if b.is_ascii_whitespace() => Kind::Blank,
+            _ if b.is_ascii_whitespace() || b == 0x0b => Kind::Blank,
             _ if b.is_ascii_alphanumeric() || b == b'_' || b >= 0x80 => Kind::Word,
             _ => Kind::Symbol,
         };
@@ -164,7 +165,7 @@ const ALONE: [bool; 256] = {
     let mut is = [false; 256];
     let mut b = 0;
     while b < is.len() {
-        is[b] = matches!(KIND[b], Kind::Blank | Kind::Symbol) && b != b';' as usize;
+        is[b] = matches!(KIND[b], Kind::Blank | Kind::Symbol) && b != b';' as usize && b != b'(' as usize;
         b += 1;
     }
     is

@@ -217,6 +217,8 @@ fn a_commit_behind_execute_is_one() {
         pair.says(Say::default().parse("a", "INSERT INTO t VALUES (1)").sync());
         pair.answers(|to| {
             back::bare(to, back::PARSE_COMPLETE);
+            wire::put::message(to, back::PARAMETER_DESCRIPTION, |to| to.extend([0, 0]));
+            back::bare(to, back::NO_DATA);
             back::ready(to, Transaction::Idle);
         });
         pair.says(Say::default().query("BEGIN"));

@@ -56,6 +56,7 @@ pub struct Server {
     reported: Settings,
     statements: BTreeMap<Vec<u8>, String>,
     portals: BTreeMap<Vec<u8>, String>,
+    listens: bool,
     skips: bool,
     copies: Option<Copy>,
     input: Vec<u8>,
@@ -160,6 +161,7 @@ impl Server {
 
     fn error(&mut self, why: &Failure) {
         Words::error(why.0, &why.1).put(&mut self.output);
+        self.flush();
         self.copies = None;
         match self.block {
             Block::Open | Block::Failed => {

@@ -47,6 +47,8 @@ impl World {
             "ROLLBACK" => Ok(rolled_back(b)),
             "COMMIT" => Ok(Done::Commits),
             "SET" => Ok(Done::Tag("SET")),
+            "RESET" => Ok(Done::Tag("RESET")),
+            "DISCARD" => Ok(Done::Tag("DISCARD SEQUENCES")),
             "INSERT" => {
                 let number = text.split(['(', ')']).nth(1).and_then(|n| n.parse().ok());
                 let op: usize = number.ok_or(("42601", format!("syntax error in {text}")))?;

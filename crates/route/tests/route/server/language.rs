@@ -29,12 +29,21 @@ impl Server {
                 self.writes(n.trim_matches(['(', ')']).parse().expect("a number"));
                 "INSERT 0 1".into()
             }
+            ["SET", "TRANSACTION", ..] => "SET".into(),
+            ["RESET", name] => {
+                self.settings.retain(|set, _| *name != "ALL" && !set.eq_ignore_ascii_case(name));
+                "RESET".into()
+            }
+            ["DISCARD", "SEQUENCES"] => text.into(),
             ["SET", name, "TO", value] => {
                 self.settings.insert((*name).into(), value.trim_matches('\'').into());
                 "SET".into()
             }
             ["FAIL"] => return fail("22012", "division by zero"),
-            ["LISTEN", _] => "LISTEN".into(),
+            ["LISTEN", _] => {
+                self.listens = true;
+                "LISTEN".into()
+            }
             ["COPY", "t", direction, _] => return self.copy(direction == &"FROM", simple),
             ["PREPARE", name, "AS", ..] => {
                 self.statements.insert(name.as_bytes().into(), words[3..].join(" "));
@@ -148,9 +157,27 @@ impl Server {
             self.rows.clear();
             return Ok(self.rows_of(&[vec![Some("0/1".into())]], simple));
         }
+        if text.contains("pg_sequence") {
+            return Ok(self.rows_of(&[], simple));
+        }
+        let flag = |so: bool| Some(if so { "t" } else { "f" }.to_string());
+        if text.starts_with("SELECT EXISTS") {
+            let exists = |rows: &str| match rows {
+                _ if rows.contains("pg_my_temp_schema") => !self.temps.is_empty(),
+                _ if rows.contains("WHERE from_sql") => {
+                    self.statements.keys().any(|n| !n.is_empty() && !n.starts_with(b"tanist_"))
+                }
+                _ => rows.contains("pg_listening_channels") && self.listens,
+            };
+            let row = text.split("EXISTS").skip(1).map(|rows| flag(exists(rows))).collect();
+            return Ok(self.rows_of(&[row], simple));
+        }
         if text.contains("pg_my_temp_schema") {
-            let none = if self.temps.is_empty() { "t" } else { "f" };
-            return Ok(self.rows_of(&[vec![Some(none.into())]], simple));
+            let path = Some("public".to_string());
+            return Ok(self.rows_of(
+                &[vec![Some("none".into()), path.clone(), flag(!self.temps.is_empty()), path]],
+                simple,
+            ));
         }
         if text.contains("pg_settings") {
             let mut rows: Vec<Vec<Option<String>>> = Vec::new();

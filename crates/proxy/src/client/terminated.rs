@@ -1,0 +1,77 @@
+//! Tells a backend that was terminated on purpose from a server that is going down.
+//!
+//! Both send the same FATAL error. But a postmaster refuses logins before it signals its backends to shut down,
+//! so one more login settles the question.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use route::session::Loss;
+use tokio::time::timeout;
+
+use super::{Client, End};
+use crate::login;
+use crate::pool::Pool;
+use crate::reactor::Reactor;
+use crate::server::Place;
+
+/// How long the login may take. Without an answer the client gets the error, as it would without a proxy.
+const LOGIN_LIMIT: Duration = Duration::from_secs(3);
+
+/// A FATAL error whose cause is being found out.
+pub(super) struct Termination {
+    pub last_words: Vec<u8>,
+    is_deliberate: Pin<Box<dyn Future<Output = bool>>>,
+}
+
+impl Client {
+    /// Its server has sent a FATAL error with this body.
+    #[cold]
+    pub(super) fn terminated(&mut self, cx: &mut Context<'_>, last_words: Vec<u8>) -> Result<(), End> {
+        let Some(server) = self.server.as_ref().filter(|_| self.session.may_be_deliberate(&last_words))
+        else {
+            return self.lose(cx, Loss::Ended, Some(&last_words));
+        };
+        let check = keeps_running(self.reactor.clone(), server.place.pool.clone(), server.address.clone());
+        self.termination = Some(Box::new(Termination { last_words, is_deliberate: Box::pin(check) }));
+        Ok(())
+    }
+
+    /// Acts on the cause once it is known; whether it was.
+    #[cold]
+    pub(super) fn poll_termination(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        let Some(termination) = self.termination.as_mut() else { return Ok(false) };
+        let Poll::Ready(is_deliberate) = termination.is_deliberate.as_mut().poll(cx) else {
+            return Ok(false);
+        };
+        if !is_deliberate {
+            return self.lose(cx, Loss::Ended, None).map(|()| true);
+        }
+        let mut error = Vec::new();
+        wire::put::message(&mut error, wire::back::ERROR, |to| to.extend_from_slice(&termination.last_words));
+        let _ = self.line.say(cx, &error);
+        self.server = None;
+        Err(End)
+    }
+}
+
+/// Whether the server at `address` still accepts logins, and no change of the primary is under way. During such a
+/// change the agents themselves terminate sessions that block replay.
+async fn keeps_running(reactor: Rc<Reactor>, pool: Rc<Pool>, address: Rc<str>) -> bool {
+    let term = reactor.routing.borrow().term;
+    let is_steady = || {
+        let routing = reactor.routing.borrow();
+        routing.term == term && routing.primary.is_some() && !routing.holding
+    };
+    if !is_steady() {
+        return false;
+    }
+    let login = login::open_with(&reactor, &pool, address.clone(), Place::beside(&pool, &address), &[]);
+    let is_down = match timeout(LOGIN_LIMIT, login).await {
+        Ok(Err(refusal)) => refusal.code == "08006" || refusal.code.starts_with("57P0"),
+        Ok(Ok(_)) | Err(_) => false,
+    };
+    !is_down && is_steady()
+}

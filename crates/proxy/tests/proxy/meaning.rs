@@ -1,0 +1,203 @@
+//! A query means through the proxy what it means on a connection of its own.
+
+use tokio_postgres::{Client, NoTls};
+
+use crate::cluster::Cluster;
+use crate::stage::{
+    Stage, connect, refused, said, table, told, wait_until, wait_until_closed, wait_until_some,
+};
+
+/// All clients share one server connection.
+const ONE_SERVER: &str = "pool.size = 1\nadmin.users = [\"boss\"]\n";
+
+async fn value(client: &Client, text: &str) -> String {
+    table(client, text).await.rows[0][0].clone().unwrap_or_default()
+}
+
+async fn run(client: &Client, texts: &[&str]) {
+    for text in texts {
+        client.batch_execute(text).await.unwrap_or_else(|e| panic!("{text:.200}: {e:?}"));
+    }
+}
+
+async fn two_clients(stage: &Stage) -> (Client, Client) {
+    (stage.client("postgres", "postgres").await, stage.client("postgres", "postgres").await)
+}
+
+#[test]
+fn the_proxy_neither_takes_a_snapshot_nor_repeats_a_terminated_statement() {
+    told(async {
+        let cluster = Cluster::open("pool.resolve_autocommit = true", |_| {}).await;
+        let (client, admin) =
+            (cluster.client(cluster.write).await, cluster.servers[0].wait_until_client().await);
+        run(&admin, &["CREATE TABLE t (n int)"]).await;
+        run(&client, &["BEGIN", "SHOW work_mem", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"]).await;
+        run(&client, &["SAVEPOINT s", "SET LOCAL lock_timeout = '1min'", "LOCK t IN ACCESS SHARE MODE"])
+            .await;
+        run(&admin, &["INSERT INTO t VALUES (1)"]).await;
+        assert_eq!(value(&client, "SELECT count(*) FROM t").await, "1");
+        run(&client, &["COMMIT"]).await;
+
+        let terminate =
+            "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        for opening in ["", "BEGIN"] {
+            let client = cluster.client(cluster.write).await;
+            run(&client, &[opening]).await;
+            let delete = refused(&client, "DELETE FROM t WHERE pg_sleep(600) IS NOT NULL");
+            let stop = wait_until_some("it never ran", async || {
+                (value(&admin, terminate).await == "1").then_some(())
+            });
+            assert_eq!(tokio::join!(delete, stop).0.0, "57P01");
+            wait_until_closed(&client).await;
+        }
+        assert_eq!(value(&admin, "SELECT count(*) FROM t").await, "1");
+    });
+}
+
+#[test]
+fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let (old, new) = two_clients(&stage).await;
+        let (insert, select) = ("INSERT INTO t VALUES ($1)", "SELECT n FROM t ORDER BY n DESC");
+        run(&old, &["CREATE TABLE t (n int)"]).await;
+        let before = (old.prepare(insert).await.unwrap(), old.prepare(select).await.unwrap());
+        run(&old, &["ALTER TABLE t ALTER n TYPE bigint"]).await;
+        let after = (new.prepare(insert).await.unwrap(), new.prepare(select).await.unwrap());
+        for _ in 0..2 {
+            new.execute(&after.0, &[&3_000_000_000_i64]).await.unwrap();
+            old.execute(&before.0, &[&1_i32]).await.unwrap();
+            assert_eq!(new.query(&after.1, &[]).await.unwrap()[0].get::<_, i64>(0), 3_000_000_000);
+            assert_eq!(said(&old.query(&before.1, &[]).await.unwrap_err()).0, "0A000");
+        }
+
+        let month = "SELECT date_part('month', date '01/02/2024')::int";
+        run(&new, &["SET DateStyle = 'ISO, DMY'"]).await;
+        let (mdy, dmy) = (old.prepare(month).await.unwrap(), new.prepare(month).await.unwrap());
+        assert_eq!(old.query_one(&mdy, &[]).await.unwrap().get::<_, i32>(0), 1);
+        assert_eq!(new.query_one(&dmy, &[]).await.unwrap().get::<_, i32>(0), 2);
+    });
+}
+
+#[test]
+fn settings_are_carried_exactly() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let (a, b) = two_clients(&stage).await;
+        run(&a, &["CREATE ROLE loader", "BEGIN", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "COMMIT"])
+            .await;
+        run(&a, &["SET session_replication_role = replica", "SET app.name = 'Zoë'", "SET ROLE loader"]).await;
+        run(&b, &["SET client_encoding = LATIN1"]).await;
+        for n in 0..300 {
+            run(&b, &[&format!("SET app.mail = 'jane.doe{n}@example.com'")]).await;
+        }
+        run(&b, &["SET app.admin = yes"]).await;
+        let state = "SELECT concat_ws(' ', current_user, current_setting('session_replication_role'), \
+                     length(current_setting('app.name', true)), current_setting('app.admin', true))";
+        for _ in 0..2 {
+            assert_eq!(value(&a, state).await, "loader replica 3 ");
+            assert_eq!(value(&b, state).await, "postgres origin 0 yes");
+        }
+
+        let options = "options='-c search_path=a,b -c app.tenant=7'";
+        let how = format!("host=127.0.0.1 port={} user=postgres {options}", stage.port);
+        let (c, connection) = tokio_postgres::connect(&how, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let state =
+            "SELECT replace(current_setting('search_path'), ' ', '') || current_setting('app.tenant')";
+        for reset in ["RESET ALL", "RESET app.tenant; SET search_path TO DEFAULT"] {
+            run(&c, &["SET search_path = x", "SET app.tenant = 8", "BEGIN", reset]).await;
+            assert_eq!(value(&c, state).await, "a,b7");
+            run(&c, &["COMMIT"]).await;
+            run(&a, &["SELECT 1"]).await;
+            assert_eq!(value(&c, state).await, "a,b7");
+        }
+    });
+}
+
+#[test]
+fn what_a_function_leaves_behind_reaches_no_other_client() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let (a, b) = two_clients(&stage).await;
+        let schema = "CREATE ROLE tenant; CREATE TABLE t (n serial, s text);
+            CREATE FUNCTION become() RETURNS text LANGUAGE sql AS $$ SELECT set_config('search_path', 'theirs', false)
+                || set_config('app.secret', 'x', false) || set_config('role', 'tenant', false) $$";
+        run(&a, &[schema, "INSERT INTO t DEFAULT VALUES"]).await;
+        assert_eq!(value(&a, "SELECT lastval()").await, "1");
+        run(&b, &["INSERT INTO t DEFAULT VALUES"]).await;
+        assert_eq!(refused(&a, "SELECT currval('t_n_seq')").await.0, "55000");
+
+        let state = "SELECT concat_ws(' ', current_user, current_setting('search_path'), current_setting('app.secret', true))";
+        run(&a, &["INSERT INTO t (s) VALUES (become())"]).await;
+        assert_eq!(value(&b, state).await, "postgres \"$user\", public ");
+        run(&a, &["RESET ROLE", "RESET ALL", "SELECT become()"]).await;
+        assert_eq!(value(&b, state).await, "postgres \"$user\", public ");
+        assert!(value(&a, state).await.starts_with("tenant theirs"));
+    });
+}
+
+#[test]
+fn cached_sequence_values_are_not_wasted() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let (a, b) = two_clients(&stage).await;
+        run(&a, &["CREATE TABLE t (n int GENERATED ALWAYS AS IDENTITY (CACHE 1000))"]).await;
+        for client in [&b, &a, &b, &a] {
+            run(client, &["INSERT INTO t DEFAULT VALUES"]).await;
+        }
+        assert_eq!(value(&a, "SELECT lastval()").await, "4");
+        assert_eq!(refused(&b, "SELECT lastval()").await.0, "55000");
+    });
+}
+
+#[test]
+fn a_pin_lasts_as_long_as_its_reason() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let (boss, (a, b)) = (stage.console("boss").await, two_clients(&stage).await);
+        run(&a, &["CREATE ROLE other"]).await;
+        let padding = format!("SELECT length('{}'); ", "x".repeat(2 << 20));
+        for (makes, keeps, ends) in [
+            (
+                "DECLARE c CURSOR WITH HOLD FOR SELECT 1; DECLARE d CURSOR WITH HOLD FOR SELECT 1",
+                "CLOSE c",
+                "CLOSE d",
+            ),
+            (
+                "SELECT pg_advisory_lock(1), pg_advisory_lock(1)",
+                "SELECT pg_advisory_unlock(1)",
+                "SELECT pg_advisory_unlock(1)",
+            ),
+            ("LISTEN x; LISTEN y", "UNLISTEN x", "UNLISTEN *"),
+            ("PREPARE p AS SELECT 1; PREPARE q AS SELECT 1", "DEALLOCATE p", "DEALLOCATE q"),
+            ("SET SESSION AUTHORIZATION other", "SELECT 1", "RESET SESSION AUTHORIZATION"),
+            ("DO 'BEGIN PERFORM pg_advisory_lock(2); END'", "SELECT 1", "SELECT pg_advisory_unlock_all()"),
+            (&format!("{padding}SELECT pg_advisory_lock(3)"), &padding, "SELECT pg_advisory_unlock(3)"),
+            (&format!("{padding}SET app.x = 1"), "SELECT 1", "DISCARD ALL"),
+            (&format!("{padding}SELECT set_config('app.x', '1', false)"), "SELECT 1", "DISCARD ALL"),
+        ] {
+            run(&a, &[makes, keeps, "SELECT 1"]).await;
+            wait_until(&boss, "SHOW PINS", |pins| pins.rows.len() == 1).await;
+            run(&a, &[ends]).await;
+            wait_until(&boss, "SHOW PINS", |pins| pins.rows.is_empty()).await;
+            run(&b, &["SELECT 1"]).await;
+        }
+        a.execute(padding.as_str(), &[]).await.unwrap();
+        wait_until(&boss, "SHOW PINS", |pins| pins.rows.is_empty()).await;
+    });
+}
+
+#[test]
+fn a_client_that_leaves_after_a_function_call_costs_no_server_connection() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let mut pids = Vec::new();
+        for _ in 0..10 {
+            let client = connect(stage.port, "postgres", "postgres").await.unwrap();
+            pids.push(value(&client, "SELECT pg_catalog.pg_backend_pid()").await);
+        }
+        pids.dedup();
+        assert_eq!(pids.len(), 1);
+    });
+}

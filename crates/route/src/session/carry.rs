@@ -1,0 +1,194 @@
+//! Carries a client's settings from server to server.
+//!
+//! After a transaction that may have set something, the server is asked what is set. A server that the client
+//! gets later is given exactly those settings before the client's request is sent.
+
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use wire::back::{self, Transaction};
+
+use super::back::Heard;
+use super::effects::Effects;
+use super::{Mode, Session};
+use crate::backend::Backend;
+use crate::expect::Asker;
+use crate::pin::Pin;
+use crate::plan::Out;
+use crate::prepared;
+use crate::read_after::{self, READ_AFTER};
+use crate::settings::{self, ROLE, SETTINGS_MAX, Settings};
+use crate::sql::{self, Traits};
+
+/// Servers that are replaced one after the other because they can't be set up.
+const UNFIT_MAX: u8 = 50;
+
+/// Whether an error says that a server can't be set up as others can: once a session has had a temporary table its
+/// `temp_buffers` stay as they are (`check_temp_buffers`).
+#[must_use]
+pub fn is_spent(code: &str, message: &str) -> bool {
+    code == "22023" && message.contains("temp_buffers")
+}
+
+/// The hash of the settings that may affect how a statement is parsed.
+pub(super) fn context_of(settings: &Settings) -> u64 {
+    let relevant = settings.iter().filter(|(name, _)| !name.contains('.') && *name != "application_name");
+    prepared::hash(relevant.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]))
+}
+
+impl Session {
+    /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
+    pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
+        self.send_own(Asker::Apply, query, backend, out);
+        self.applying = true;
+        // Until the answer has come nobody else may believe anything of it.
+        backend.clean = false;
+    }
+
+    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
+        self.applying = false;
+        if !self.unapplied.is_empty() {
+            // As PostgreSQL does with a startup message whose settings it can't take.
+            let why = core::mem::take(&mut self.unapplied);
+            let field = |key| {
+                String::from_utf8_lossy(
+                    back::field(&why[wire::frame::HEADER_BYTES..], key).unwrap_or_default(),
+                )
+            };
+            let (code, text) = (field(b'C'), field(b'M'));
+            let needs_role = code == "42501" && self.settings.contains_key(ROLE) && self.unfit == 0;
+            self.role_first ^= needs_role;
+            // A cancel or a timeout says nothing about the settings.
+            if (is_spent(&code, &text) || code == "57014" || needs_role) && self.may_replace() {
+                self.unfit += 1;
+                return Err(Heard::Unfit);
+            }
+            out.to_client.make(|to| back::Words::fatal(&code, &text).put(to));
+            return Err(Heard::End);
+        }
+        self.unfit = 0;
+        backend.settings = self.settings.clone();
+        backend.clean = true;
+        self.tell_reported(backend, out);
+        Ok(())
+    }
+
+    /// Whether its server can be replaced by another: there is nothing of the client's in it.
+    fn may_replace(&self) -> bool {
+        let untouched = self.rules.mode != Mode::Session || self.counts.requests == 0;
+        untouched && self.pins.is_empty() && self.unfit < UNFIT_MAX
+    }
+
+    /// Notes which startup values a text resets. The server's own defaults are not those of this client.
+    pub(super) fn notes_resets(&mut self, text: &[u8], traits: &Traits) {
+        // Part of such a text may be rolled back. `asked` corrects it after the transaction.
+        if self.startup.is_empty() || traits.ends {
+            return;
+        }
+        for assignment in sql::assignments(text) {
+            let is_meant = |name: &String| {
+                name.eq_ignore_ascii_case(&assignment.name) || assignment.name == "all" && name != ROLE
+            };
+            self.restores
+                .retain(|(name, local)| !is_meant(name) || assignment.local && !local && assignment.resets);
+            let reset = self.startup.keys().filter(|name| assignment.resets && is_meant(name));
+            self.restores.extend(reset.map(|name| (name.clone(), assignment.local)));
+        }
+        self.barrier |= !self.restores.is_empty();
+    }
+
+    /// Sets the startup values that the request which is now over has reset, unless it `failed`.
+    pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut Out) {
+        if self.restores.is_empty() || !self.owed.is_empty() || self.batch.open {
+            return;
+        }
+        let mut query = Vec::new();
+        for (name, local) in core::mem::take(&mut self.restores) {
+            let lasts = !failed && (!local || self.transaction == Transaction::Open);
+            if let Some(value) = self.startup.get(&name).filter(|_| lasts) {
+                settings::set(&mut query, &name, value, local);
+            }
+        }
+        if query.is_empty() {
+            self.tell_reported(backend, out);
+        } else {
+            self.send_own(Asker::Restore, &query, backend, out);
+        }
+    }
+
+    /// Asks what the client has set, once its transaction is over.
+    pub(super) fn ask_settings(&mut self, backend: &mut Backend, out: &mut Out) {
+        let over = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
+        if !over {
+            return;
+        }
+        self.effects = Effects::default();
+        if !self.due {
+            return;
+        }
+        self.answer.clear();
+        let theirs = backend.base.iter().flat_map(|base| base.keys());
+        let theirs = theirs.filter(|name| name.contains('.') && !self.own.contains(*name));
+        let question = settings::question(self.own.iter().chain(theirs));
+        self.send_own(Asker::Ask, &question, backend, out);
+    }
+
+    /// One row of the answer; `None` if it is too long.
+    pub(super) fn setting_row(&mut self, body: Option<&[u8]>) {
+        let mut values = body.into_iter().flat_map(back::values).flatten();
+        let name = values.next().and_then(|name| core::str::from_utf8(name).ok());
+        match (name, values.next().map(settings::decode)) {
+            (Some(name), Some(Some(value))) if self.answer.len() < SETTINGS_MAX => {
+                drop(self.answer.insert(name.into(), value))
+            }
+            // It only looked like the name of a custom setting.
+            (Some(name), None) => drop(self.own.remove(name)),
+            // In another encoding, too long, too many.
+            _ => self.pins.add(Pin::Settings),
+        }
+    }
+
+    /// What is not in the answer was RESET, to what the client's startup message says.
+    pub(super) fn asked(&mut self, backend: &mut Backend, out: &mut Out) {
+        self.due = false;
+        if !backend.clean {
+            self.pins.add(Pin::Settings);
+            return;
+        }
+        let mut answer = core::mem::take(&mut self.answer);
+        let reset = backend.base.as_ref().map(|base| settings::without_base(&mut answer, base));
+        let reset = reset.unwrap_or_default();
+        let answer = Arc::new(answer);
+        backend.settings = answer.clone();
+        // Not as it was before, whatever it is: set right below.
+        Arc::make_mut(&mut backend.settings).extend(reset.iter().map(|name| (name.clone(), String::new())));
+        let (answer, wrong) = self.without_wrong(answer);
+        let lacks = wrong || !reset.is_empty() || self.startup.keys().any(|name| !answer.contains_key(name));
+        self.settings = match lacks {
+            false => answer,
+            true => {
+                let mut all = (*self.startup).clone();
+                all.extend(answer.iter().map(|(name, value)| (name.clone(), value.clone())));
+                Arc::new(all)
+            }
+        };
+        self.context = context_of(&self.settings);
+        if let Some(change) = settings::change(&backend.settings, &self.settings, backend.base.as_deref()) {
+            self.apply(&change, backend, out);
+        }
+    }
+
+    /// What a function or one text of several statements has set wrongly is what it was before, and the next
+    /// statement is told so. Whether there was something of the kind.
+    fn without_wrong(&mut self, answer: Arc<Settings>) -> (Arc<Settings>, bool) {
+        let Some(value) = answer.get(READ_AFTER).filter(|value| !read_after::is_valid(value)) else {
+            return (answer, false);
+        };
+        self.refusal = read_after::invalid(value);
+        let mut right = (*answer).clone();
+        right.remove(READ_AFTER);
+        right.extend(self.settings.get(READ_AFTER).map(|before| (READ_AFTER.into(), before.clone())));
+        (Arc::new(right), true)
+    }
+}

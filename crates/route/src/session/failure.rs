@@ -1,0 +1,218 @@
+//! An error from the server: who is told, and what is taken back of the batch that the server gives up.
+
+use alloc::sync::Arc;
+
+use wire::back::{self, Transaction};
+use wire::frame::HEADER_BYTES;
+
+use super::Session;
+use super::back::{Heard, Reply};
+use super::front::Message;
+use crate::backend::Backend;
+use crate::expect::{Asker, Expect, Undo};
+use crate::plan::Out;
+use crate::prepared::Statement;
+
+impl Session {
+    pub(super) fn error(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
+        let body = message.body().unwrap_or(&message.bytes[HEADER_BYTES..message.there()]);
+        if back::is_fatal(body) {
+            return Reply::Stop(Heard::Fatal(message.there()));
+        }
+        self.say_ours(out);
+        self.copying = false;
+        self.part.failed |=
+            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)));
+        if matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)))) && self.tells_unasked(body, out)
+        {
+            return Reply::Swallow;
+        }
+        match self.owed.front() {
+            // Deferred constraints fail at COMMIT: the client is told that, and nothing that was held.
+            Some(Expect::Query(Asker::Commit)) => {
+                self.held.truncate(self.completion_at);
+                return Reply::Show;
+            }
+            Some(Expect::Query(asker)) => self.query_failed(*asker, message, backend),
+            Some(Expect::Sync { .. } | Expect::Said { .. } | Expect::CopyEnd) | None => {}
+            Some(Expect::Refused(bytes)) => {
+                let bytes = bytes.clone();
+                if self.wrapped && !self.batch.answered {
+                    self.held.extend_from_slice(&bytes);
+                } else {
+                    self.batch.answered = true;
+                    out.to_client.make(|to| to.extend_from_slice(&bytes));
+                }
+                self.batch_failed(backend);
+                return Reply::Swallow;
+            }
+            Some(Expect::Bind { id } | Expect::Describe { id, .. }) => {
+                // 'cached plan must not change result type', or it is gone: prepared anew the next time.
+                if matches!(back::field(body, b'C'), Some(b"0A000" | b"26000")) {
+                    backend.spoil(*id);
+                }
+                self.batch_failed(backend);
+                return Reply::Show;
+            }
+            Some(Expect::Parse { shown: false, .. })
+                if matches!(self.owed.get(1), Some(Expect::Sync { shown: false })) =>
+            {
+                // Before a query that names it, which fails as well.
+                self.batch_failed(backend);
+                return Reply::Swallow;
+            }
+            Some(
+                expect @ (Expect::Parse { .. }
+                | Expect::Shape(_)
+                | Expect::Execute { .. }
+                | Expect::Close { .. }),
+            ) => {
+                // It is there under our name, though we did not know: closed before it is prepared again.
+                let taken = match expect {
+                    Expect::Parse { undo, .. } if back::field(body, b'C') == Some(b"42P05") => ours(undo),
+                    _ => None,
+                };
+                return self.step_failed(taken, body, backend, out);
+            }
+        }
+        Session::show_if(self.is_for_client())
+    }
+
+    fn query_failed(&mut self, asker: Asker, message: &Message<'_>, backend: &mut Backend) {
+        let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
+        match asker {
+            Asker::Apply => self.unapplied = error.to_vec(),
+            // Cancelled: it is asked for again.
+            Asker::Prove if code == Some(b"57014") => self.tainted = true,
+            Asker::Ask | Asker::Prove => backend.clean = false,
+            // The block had failed before, and its client knows.
+            Asker::Xid if code == Some(b"25P02") => {}
+            Asker::Restore | Asker::Sequences if self.transaction != Transaction::Open => {}
+            // Ours failed, and the transaction with it: its client is told so, instead of a success.
+            Asker::Xid | Asker::Begin | Asker::Restore | Asker::Sequences => {
+                self.unbegun |= asker == Asker::Begin;
+                self.unasked = error.to_vec();
+            }
+            Asker::Client(_) | Asker::Commit | Asker::Probe | Asker::Pins => {}
+        }
+    }
+
+    fn step_failed(
+        &mut self,
+        taken: Option<u64>,
+        body: &[u8],
+        backend: &mut Backend,
+        out: &mut Out,
+    ) -> Reply {
+        self.part.failed = true;
+        let told = self.tells_unasked(body, out);
+        self.batch_failed(backend);
+        if let Some(id) = taken {
+            backend.spoil(id);
+        }
+        Session::show_if(!told)
+    }
+
+    /// The server reads over everything up to Sync, so none of it is answered or done.
+    fn batch_failed(&mut self, backend: &mut Backend) {
+        let sync = self.owed.iter().position(|e| matches!(e, Expect::Sync { .. }));
+        // Nothing is sent behind a statement that is being verified, so it belongs to the last batch.
+        if sync.is_none() {
+            (self.verifying, self.changed) = (false, None);
+        }
+        // The client has not sent it yet. What it sends before is read over here as well.
+        self.skipping |= sync.is_none();
+        self.batch.open |= sync.is_none();
+        let end = sync.unwrap_or(self.owed.len());
+        // A Parse that fails takes the unnamed statement with it.
+        let took_unnamed = match self.owed.front() {
+            Some(Expect::Parse { shown: true, undo }) => {
+                matches!(undo.as_slice(), [Undo::Name(name, _)] if name.is_empty())
+            }
+            _ => false,
+        };
+        let given_up: alloc::vec::Vec<Expect> = self.owed.drain(..end).collect();
+        let queries = given_up.iter().filter(|e| e.is_clients() && e.ends_ready()).count();
+        for expect in given_up.into_iter().rev() {
+            self.take_back(expect, Some(backend));
+        }
+        self.batch.over = self.batch.over.wrapping_add(u32::try_from(queries).unwrap_or(u32::MAX));
+        (0..queries).for_each(|_| self.batch.again.over());
+        if took_unnamed {
+            self.restore_unnamed(None);
+        }
+    }
+
+    /// The unnamed statement is what it was before the batch that is given up; a later batch may have
+    /// replaced it, and falls back on that.
+    fn restore_unnamed(&mut self, old: Option<Arc<Statement>>) {
+        if self.unnamed_changed.is_none_or(|batch| batch == self.batch.over) {
+            self.unnamed = old;
+            return;
+        }
+        // A query takes it away, whatever it was.
+        let until_query = self.owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Asker::Client(_))));
+        let later = until_query.filter_map(|expect| match expect {
+            Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
+            Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
+            _ => None,
+        });
+        let later = later.into_iter().next();
+        if let Some(later) = later {
+            *later = old;
+        }
+    }
+
+    /// Takes back what would be so now if the server had answered to it.
+    pub(super) fn take_back(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
+        let mut one = |undo: Undo| match undo {
+            Undo::Name(name, old) if name.is_empty() => {
+                self.restore_unnamed(old);
+                if let Some(backend) = backend.as_deref_mut() {
+                    backend.unnamed = 0;
+                }
+            }
+            Undo::Name(name, old) => {
+                self.batch.again.found(&name, old.as_ref());
+                self.stands_for(name, old);
+            }
+            Undo::Prepared(id) => {
+                if let Some(backend) = backend.as_deref_mut() {
+                    backend.remove(id);
+                }
+            }
+            Undo::Unnamed => {
+                if let Some(backend) = backend.as_deref_mut() {
+                    backend.unnamed = 0;
+                }
+            }
+        };
+        match expect {
+            Expect::Parse { undo, .. } => undo.into_iter().rev().for_each(one),
+            Expect::Said { undo: Some(undo), .. } | Expect::Execute { undo: Some(undo), .. } => one(undo),
+            Expect::Close { shown: false, id } => {
+                if let Some(backend) = backend {
+                    backend.spoil(id);
+                }
+            }
+            Expect::Query(_)
+            | Expect::Bind { .. }
+            | Expect::Describe { .. }
+            | Expect::Shape(_)
+            | Expect::Execute { undo: None, .. }
+            | Expect::Close { .. }
+            | Expect::Sync { .. }
+            | Expect::CopyEnd
+            | Expect::Said { undo: None, .. }
+            | Expect::Refused(_) => {}
+        }
+    }
+}
+
+/// The statement of ours that a Parse was to prepare.
+fn ours(undo: &[Undo]) -> Option<u64> {
+    undo.iter().find_map(|undo| match undo {
+        Undo::Prepared(id) => Some(*id),
+        _ => None,
+    })
+}

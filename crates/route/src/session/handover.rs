@@ -1,0 +1,140 @@
+//! Resets a server that comes from another client.
+//!
+//! A function, a trigger or a column default can change a setting, the role or the result of `lastval` without a
+//! trace on the wire. So a server on which a client ran such code is reset before the next client uses it. Plain
+//! reads leave no mark and cause no reset.
+
+use alloc::vec::Vec;
+
+use wire::back::{self, Words};
+use wire::front;
+
+use super::Session;
+use super::back::{Heard, Reply};
+use super::front::{Message, Turn};
+use crate::backend::Backend;
+use crate::expect::Asker;
+use crate::plan::Out;
+use crate::settings;
+
+const DISCARD_SEQUENCES: &[u8] = b"DISCARD SEQUENCES";
+/// Returns a row without columns, which no other part of a reset does.
+const FIND_CACHED_SEQUENCES: &[u8] = b"SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1 LIMIT 1";
+
+/// A reset that travels with the client's request, without a round trip of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reset {
+    #[default]
+    None,
+    /// It is sent before the client's next message.
+    Due,
+    /// Its answer comes before everything that is owed.
+    Sent,
+}
+
+impl Session {
+    /// It has got a server. Says what must go to either side before the client's next message;
+    /// until then `front` answers `Step::Wait`.
+    pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
+        backend.unnamed = 0;
+        self.on_standby = backend.on_standby();
+        self.reset = Reset::None;
+        let same = settings::share(&mut backend.settings, &mut self.settings);
+        if same && !self.is_foreign(backend) {
+            self.tell_reported(backend, out);
+        } else if same && !self.has_short_timeout() {
+            // The server has taken these settings before, so nothing is expected to fail.
+            self.reset = Reset::Due;
+        } else {
+            let query = self.reset_query(backend);
+            self.apply(&query, backend, out);
+        }
+    }
+
+    /// Whether code has run on the server, other than the last code that this client ran.
+    fn is_foreign(&self, backend: &Backend) -> bool {
+        backend.residue.mark != 0 && backend.residue.mark != self.mark
+    }
+
+    /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
+    fn has_short_timeout(&self) -> bool {
+        let ms =
+            self.settings.get("statement_timeout").and_then(|v| v.trim_end_matches("ms").trim().parse().ok());
+        matches!(ms, Some(1..1000_u32))
+    }
+
+    fn reset_query(&self, backend: &mut Backend) -> Vec<u8> {
+        let mut query = settings::replace(&self.settings, backend.base.as_deref(), self.role_first);
+        if !self.is_foreign(backend) {
+            return query;
+        }
+        let residue = &mut backend.residue;
+        (residue.mark, residue.foreign_sequences) = (0, residue.cached_sequences);
+        if !residue.cached_sequences {
+            query.extend([b"; ", DISCARD_SEQUENCES].concat());
+        }
+        if residue.resets == 0 {
+            residue.cached_sequences = false;
+            query.extend([b"; ", FIND_CACHED_SEQUENCES].concat());
+        }
+        residue.resets = residue.resets.wrapping_add(1);
+        query
+    }
+
+    #[cold]
+    pub(super) fn send_reset(&mut self, backend: &mut Backend, out: &mut Out) {
+        let query = self.reset_query(backend);
+        out.to_server.make(|to| front::query(to, &query));
+        self.reset = Reset::Sent;
+    }
+
+    /// One message of the answer to a reset that travels with the request.
+    #[cold]
+    pub(super) fn reset_reply(
+        &mut self,
+        message: &Message<'_>,
+        backend: &mut Backend,
+        out: &mut Out,
+    ) -> Reply {
+        let body = message.beginning();
+        match message.header.tag {
+            back::DATA_ROW => reset_row(body, backend),
+            back::PARAMETER_STATUS => {
+                back::parameter(body).into_iter().for_each(|(name, value)| backend.report(name, value))
+            }
+            back::READY => {
+                self.reset = Reset::None;
+                self.tell_reported(backend, out);
+            }
+            back::ERROR if back::is_fatal(body) => return Reply::Stop(Heard::Fatal(message.there())),
+            // The request is on its way, and would run with what another client has left.
+            back::ERROR => {
+                let why = alloc::string::String::from_utf8_lossy(back::field(body, b'M').unwrap_or_default());
+                out.to_client.make(|to| {
+                    Words::fatal("08006", "could not reset the server connection").detail(&why).put(to)
+                });
+                return Reply::Stop(Heard::End);
+            }
+            _ => {}
+        }
+        Reply::Swallow
+    }
+
+    /// A statement that may run code is about to be sent.
+    pub(super) fn runs_code(&mut self, reads_sequence: bool, turn: &mut Turn<'_>) {
+        self.effects.opaque = true;
+        if turn.backend.residue.mark != 0 {
+            return;
+        }
+        self.mark = turn.shelf.tick();
+        turn.backend.residue.mark = self.mark;
+        if reads_sequence && core::mem::take(&mut turn.backend.residue.foreign_sequences) {
+            self.send_own(Asker::Sequences, DISCARD_SEQUENCES, turn.backend, turn.out);
+        }
+    }
+}
+
+/// A row in the answer to a reset.
+pub(super) fn reset_row(body: &[u8], backend: &mut Backend) {
+    backend.residue.cached_sequences |= body == [0, 0];
+}

@@ -1,0 +1,195 @@
+//! Makes a server's copy of a prepared statement mean what the client's Parse meant.
+//!
+//! Every Parse of a client reaches a server, and is described. A server that lacks a copy as recent as that
+//! Parse prepares it again with the same parameter types. If the result columns are then different, the client
+//! gets the error that PostgreSQL gives for a statement whose table has changed.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use wire::back::{self, Words};
+use wire::front::{self, Parse};
+
+use super::Session;
+use super::back::{Heard, Reply};
+use super::front::{Message, Turn};
+use crate::backend::Backend;
+use crate::expect::{Describing, Expect, Undo};
+use crate::pin::Pin;
+use crate::prepared::{self, Shape, Shelf, Statement};
+use crate::sql;
+
+/// Why a statement that was just prepared again must not run.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Changed {
+    ResultType,
+    Syntax,
+}
+
+impl Changed {
+    pub fn error(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self {
+            // Drivers recognize this error by the routine that raises it, and prepare the statement again.
+            Changed::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
+                let message = "Mcached plan must not change result type";
+                for field in ["SERROR", "VERROR", "C0A000", message, "RRevalidateCachedQuery", ""] {
+                    wire::put::cstr(to, field.as_bytes());
+                }
+            }),
+            Changed::Syntax => {
+                let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
+                Words::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
+            }
+        }
+        bytes
+    }
+}
+
+impl Session {
+    /// The statement for a named Parse of the client's.
+    pub(super) fn new_statement(&self, parse: &Parse<'_>, shelf: &mut Shelf) -> Arc<Statement> {
+        let statement = shelf.parse(parse.tail, parse.text, self.context, self.knows_settings());
+        Arc::new(Statement { syntax: sql::depends_on_syntax(parse.text).then(|| self.syntax()), ..statement })
+    }
+
+    /// Whether the tracked settings are those in force.
+    fn knows_settings(&self) -> bool {
+        !(self.effects.sets
+            || self.effects.sets_local
+            || self.asks
+            || self.due
+            || self.pins.has(Pin::Settings))
+    }
+
+    fn syntax(&self) -> u64 {
+        let names = ["client_encoding", "standard_conforming_strings"];
+        prepared::hash(names.iter().filter_map(|name| self.told.get(*name)).map(|value| value.as_bytes()))
+    }
+
+    /// Sends the client's own Parse under our name.
+    pub(super) fn prepare_first(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
+        self.prepare(statement, statement.parsed, Some(Undo::Name(name.into(), None)), turn);
+        self.describe(statement, name, statement.parsed, turn);
+    }
+
+    /// Makes sure that the server has a copy of `statement`, which the client calls `name`.
+    #[inline]
+    pub(super) fn ensure(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
+        if statement.id == 0 {
+            return self.ensure_unnamed(statement, turn);
+        }
+        if turn.backend.usable(statement).is_none() {
+            self.prepare_again(statement, name, turn);
+        }
+        self.reserve_copy(statement, turn.backend);
+    }
+
+    /// Keeps other clients from a copy that is used under other settings than it was prepared under.
+    pub(super) fn reserve_copy(&self, statement: &Statement, backend: &mut Backend) {
+        if statement.context.is_some_and(|context| context != self.context || !self.knows_settings())
+            && let Some(copy) = backend.copy_of(statement.id)
+        {
+            copy.only_for = Some(statement.parsed);
+        }
+    }
+
+    fn ensure_unnamed(&mut self, statement: &Arc<Statement>, turn: &mut Turn<'_>) {
+        let address = Arc::as_ptr(statement) as usize;
+        if turn.backend.unnamed != address {
+            turn.backend.unnamed = address;
+            self.unnamed_changed = Some(self.batch.number);
+            turn.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
+            self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
+        }
+    }
+
+    #[cold]
+    fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
+        let parsed = turn.shelf.tick();
+        self.prepare(statement, parsed, None, turn);
+        if statement.syntax.is_some_and(|syntax| syntax != self.syntax()) {
+            self.changed = Some(Changed::Syntax);
+            return turn.backend.spoil(statement.id);
+        }
+        match (&statement.shape, turn.backend.copy_of(statement.id)) {
+            (Some(shape @ Shape { columns: None, .. }), Some(copy)) => copy.shape = Some(shape.hash),
+            (Some(_), _) => {
+                self.describe(statement, name, parsed, turn);
+                // The Execute that follows waits for the answer.
+                turn.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
+                self.verifying = true;
+            }
+            (None, _) => self.describe(statement, name, parsed, turn),
+        }
+    }
+
+    /// Lets the server prepare a statement under our name; the client sees the answer if `name` is its own.
+    pub(super) fn prepare(
+        &mut self,
+        statement: &Statement,
+        parsed: u64,
+        name: Option<Undo>,
+        turn: &mut Turn<'_>,
+    ) {
+        for id in turn.backend.make_room(statement.id, parsed) {
+            self.changes(id, b"");
+            self.owed.push_back(Expect::Close { shown: false, id });
+            turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &prepared::name_of(id)));
+        }
+        let typed =
+            statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
+        turn.out
+            .to_server
+            .make(|to| front::parse(to, &statement.name(), typed.as_deref().unwrap_or(&statement.tail)));
+        let shown = name.is_some();
+        self.changes(statement.id, b"");
+        self.counts.server_parses = self.counts.server_parses.wrapping_add(1);
+        let undo = name.into_iter().chain([Undo::Prepared(statement.id)]).collect();
+        self.owed.push_back(Expect::Parse { shown, undo });
+    }
+
+    fn describe(&mut self, statement: &Arc<Statement>, name: &[u8], parsed: u64, turn: &mut Turn<'_>) {
+        if statement.is_analyzed() {
+            turn.out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, &statement.name()));
+            let describing = Describing {
+                statement: statement.clone(),
+                name: name.into(),
+                parsed,
+                parameters: Box::default(),
+            };
+            self.owed.push_back(Expect::Shape(Box::new(describing)));
+        }
+    }
+
+    /// One of the two messages that answer a Describe of ours.
+    pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+        let Some(body) = message.body() else {
+            return Reply::Stop(Heard::Whole(usize::try_from(message.header.bytes()).unwrap_or(usize::MAX)));
+        };
+        let Some(Expect::Shape(describing)) = self.owed.front_mut() else {
+            return Reply::Stop(Heard::Broken);
+        };
+        if message.header.tag == back::PARAMETER_DESCRIPTION {
+            describing.parameters = body.into();
+            return Reply::Swallow;
+        }
+        let rows = (message.header.tag == back::ROW_DESCRIPTION).then_some(body);
+        let shape = Shape::new(core::mem::take(&mut describing.parameters), rows);
+        let statement = &describing.statement;
+        if let Some(copy) = backend.copy_of(statement.id).filter(|copy| copy.parsed == describing.parsed) {
+            copy.shape = Some(shape.hash);
+        }
+        if let Some(before) = &statement.shape {
+            self.verifying = false;
+            self.changed = (before.columns != shape.columns).then_some(Changed::ResultType);
+        } else if let Some(named) =
+            self.names.get_mut(&describing.name).filter(|named| Arc::ptr_eq(named, statement))
+        {
+            *named = Arc::new(Statement { shape: Some(shape), ..Statement::clone(statement) });
+        }
+        self.done();
+        Reply::Swallow
+    }
+}

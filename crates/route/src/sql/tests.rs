@@ -1,0 +1,152 @@
+//! What is recognized in the text of a statement.
+
+use super::*;
+
+fn verb_of(text: &str) -> (Verb, bool) {
+    let t = look(text.as_bytes());
+    (t.verb, t.many)
+}
+
+#[test]
+fn verbs() {
+    for (text, verb, many) in [
+        ("", Verb::Empty, false),
+        (" ; -- nothing\n ;", Verb::Empty, false),
+        ("BEGIN", Verb::Begin, false),
+        ("start transaction isolation level serializable;", Verb::Begin, false),
+        ("/* c /* nested */ ; */ commit ;", Verb::Commit, false),
+        ("END", Verb::Commit, false),
+        ("COMMIT PREPARED 'x'", Verb::Other, false),
+        ("rollback to savepoint a", Verb::Other, false),
+        ("ROLLBACK WORK TO a", Verb::Other, false),
+        ("abort", Verb::Rollback, false),
+        ("insert into t values (';')", Verb::Write, false),
+        ("insert into t values ($$;$$); commit", Verb::Write, true),
+        ("select $a$ ; $b$ ; $a$, 'it''s;', E'\\';', \"a;b\", $1", Verb::Select, false),
+        ("select 1; select 2", Verb::Select, true),
+        ("; select 1", Verb::Select, false),
+        ("(select 1)", Verb::Other, false),
+    ] {
+        assert_eq!(verb_of(text), (verb, many), "{text}");
+    }
+}
+
+#[test]
+fn what_outlives_a_transaction() {
+    assert!(look(b"CREATE TEMP TABLE x ()").temporary);
+    assert!(look(b"create or replace temporary view v as select 1").temporary);
+    assert!(look(b"select 1 into temp x").temporary);
+    assert!(look(b"select 1 into local temp x").temporary);
+    assert!(!look(b"select temp from weather").temporary);
+    assert!(!look(b"create table x (a int, b int, c int, temp int)").temporary);
+    assert!(look(b"select 1; select pg_advisory_lock(1)").locks);
+    assert!(!look(b"select pg_advisory_xact_lock(1)").locks);
+    assert!(look(b"declare c cursor with hold for select 1").holds);
+    assert!(look(b"set search_path to a").sets);
+    assert!(look(b"select set_config('a.b', '1', false)").sets);
+    assert!(!look(b"update t set a = 1").sets);
+    assert!(look(b"commit and chain").chains);
+    assert!(!look(b"commit and no chain").chains);
+}
+
+#[test]
+fn a_plain_select_is_what_reading_it_says() {
+    let words = [
+        "a",
+        "1",
+        "$1",
+        "*",
+        "=",
+        "(",
+        ")",
+        ",",
+        ";",
+        "'",
+        "\"",
+        "-",
+        "/",
+        "--",
+        "/*",
+        "*/",
+        "$$",
+        "$a$",
+        "e'",
+        "into",
+        "temp",
+        "LOCAL",
+        "set_config",
+        "pg_temp",
+        "commit",
+        "pg_advisory_lock",
+        "$$$$set_config",
+        "for",
+        "update",
+        "\n",
+        "x",
+    ];
+    for (a, b, c) in words.iter().flat_map(|a| words.iter().flat_map(move |b| words.map(|c| (*a, *b, c)))) {
+        for text in [alloc::format!("SELECT {a} {b} {c};"), alloc::format!("select{a}{b} {c}")] {
+            assert_eq!(look(text.as_bytes()), read(text.as_bytes()), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_plain_select_says_nothing_that_has_a_meaning() {
+    for word in MEANINGS.iter().map(|word| core::str::from_utf8(word).unwrap_or_default()) {
+        for blank in [" ", ",", "\n", "."] {
+            let text = alloc::format!("select x{blank}{word}{blank}y");
+            assert!(!plain::is_plain_select(text.as_bytes()), "{text}");
+            let text = alloc::format!("select x_{word}{blank}y{word}");
+            assert!(plain::is_plain_select(text.as_bytes()), "{text}");
+        }
+    }
+}
+
+#[test]
+fn words_that_mean_something_are_not_passed_over() {
+    for word in MEANINGS {
+        assert!(may_mean(word) && may_mean(&word.to_ascii_uppercase()));
+    }
+    let sees = |text: &str, what: fn(Traits) -> bool| assert!(what(look(text.as_bytes())), "{text}");
+    sees("update PG_SETTINGS set setting = 1", |t| t.sets);
+    sees("select PG_TEMP.f()", |t| t.temporary);
+    sees("prepare TRANSACTION 'x'", |t| t.ends);
+    sees("rollback work TO x", |t| !t.ends);
+    sees("set LOCAL a = 1", |t| !t.sets);
+    sees("set CONSTRAINTS all deferred", |t| !t.sets);
+}
+
+#[test]
+fn names_of_prepared_statements() {
+    let found = |text: &'static str| prepared_name(text.as_bytes()).map(|r| &text[r]);
+    assert_eq!(found("DEALLOCATE _pg3_0"), Some("_pg3_0"));
+    assert_eq!(found("/* whose */ -- why\nEXECUTE x"), Some("x"));
+    assert_eq!(found("; EXECUTE x"), Some("x"));
+    assert_eq!(found("analyze; deallocate x"), None);
+    assert_eq!(found("explain analyze; execute x"), None);
+    assert_eq!(found(" deallocate prepare \"a b\";"), Some("a b"));
+    assert_eq!(found("EXECUTE x(1, 2)"), Some("x"));
+    assert_eq!(found("explain (costs off) execute x"), Some("x"));
+    assert_eq!(found("DEALLOCATE ALL"), None);
+    assert_eq!(found("delete from t"), None);
+    assert_eq!(found("explain select 1"), None);
+}
+
+#[test]
+fn code_that_may_change_the_session_is_noticed() {
+    for (text, opaque, calls) in [
+        ("select a from t where b in (1, 2) and c = lower('X')", false, false),
+        ("begin; set local a = 1; lock t; savepoint s; show a; commit", false, false),
+        ("select become('x')", true, true),
+        ("select app.lower('x')", true, true),
+        ("select 1; (select \"F\"())", true, true),
+        ("call p()", true, true),
+        ("insert into t (a) values (1)", true, false),
+        ("fetch all from c", true, false),
+    ] {
+        let traits = look(text.as_bytes());
+        assert_eq!((traits.opaque, traits.calls), (opaque, calls), "{text}");
+    }
+    assert!(look(b"select 1 -- comment\r; set a = 1").sets && look(b"\x0bset a = 1").sets);
+}
