@@ -189,10 +189,10 @@ pub struct Session {
     own: BTreeSet<String>,
     /// What the client knows of the server (ParameterStatus).
     told: Arc<BTreeMap<String, String>>,
+    /// What it was told at its login.
+    welcome: Arc<BTreeMap<String, String>>,
     pins: Pins,
     inspection: inspect::Inspection,
-    /// The user that it logged in as, while SET SESSION AUTHORIZATION is in force.
-    login_user: Option<Box<str>>,
     /// The server holds an unnamed statement that is too long to be sent again.
     long_unnamed: bool,
     /// How much of `set_config` ends what was scanned of a long text.
@@ -284,7 +284,8 @@ impl Session {
     #[must_use]
     pub fn new(rules: Rules, settings: Arc<Settings>, reported: Arc<BTreeMap<String, String>>) -> Session {
         let context = carry::context_of(&settings);
-        Session { rules, context, startup: settings.clone(), settings, told: reported, ..Session::default() }
+        let (startup, welcome) = (settings.clone(), reported.clone());
+        Session { rules, context, startup, settings, welcome, told: reported, ..Session::default() }
     }
 
     /// Sends a simple query of ours, which destroys the server's unnamed statement.
@@ -385,7 +386,14 @@ impl Session {
         if settings::share(&mut self.told, &mut backend.reported) {
             return;
         }
-        for (name, value) in backend.reported.iter().filter(|(n, v)| self.told.get(*n) != Some(v)) {
+        // A value is reported in the encoding of whoever had the server then, and only UTF-8 is kept intact. The
+        // client has heard any other from the server itself, when it set it.
+        let is_utf8 = backend.reported.get("client_encoding").is_none_or(|encoding| encoding == "UTF8");
+        let is_intact =
+            |value: &str| value.is_ascii() || is_utf8 && !value.contains(char::REPLACEMENT_CHARACTER);
+        for (name, value) in
+            backend.reported.iter().filter(|(n, v)| self.told.get(*n) != Some(v) && is_intact(v))
+        {
             out.to_client.make(|to| wire::back::parameter_status(to, name.as_bytes(), value.as_bytes()));
         }
         self.told = backend.reported.clone();

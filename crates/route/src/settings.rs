@@ -99,8 +99,13 @@ fn set_config(out: &mut Vec<u8>, changes: &[(&str, Option<&str>)]) {
     }
 }
 
-/// Appends a SET statement. Unlike `set_config`, it does not take the snapshot of an open transaction.
-pub(crate) fn set(out: &mut Vec<u8>, name: &str, value: &str, local: bool) {
+/// Appends a statement that sets one value. Only `set_config` keeps the spelling of a list, but it takes the
+/// transaction's snapshot, so it is used only if the caller says that it `may_query`.
+pub(crate) fn set(out: &mut Vec<u8>, (name, value): (&str, &str), local: bool, may_query: bool) {
+    if may_query && !local {
+        set_config(out, &[(name, Some(value))]);
+        return out.extend_from_slice(b"; ");
+    }
     let scope = if local { "LOCAL" } else { "SESSION" };
     out.extend(alloc::format!("SET {scope} \"{}\" TO ", name.replace('"', "\"\"")).bytes());
     if IDENTIFIER_LISTS.contains(&name) {
@@ -218,7 +223,7 @@ mod tests {
     #[test]
     fn values_are_ascii_on_the_way() {
         let mut out = Vec::new();
-        set(&mut out, "search_path", "A, \"b, \"\"é\"", true);
+        set(&mut out, ("search_path", "A, \"b, \"\"é\""), true, false);
         assert_eq!(out, b"SET LOCAL \"search_path\" TO E'a', E'b, \"\\303\\251'; ");
         assert_eq!(decode(b"\\303\\251\\\\").as_deref(), Some("é\\"));
         assert_eq!(decode(b"\\351"), None);

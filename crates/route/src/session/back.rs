@@ -280,15 +280,12 @@ impl Session {
         }
         match name {
             // In no list of settings, so it can't be followed.
-            "session_authorization" => {
-                let login = self.login_user.take().unwrap_or_else(|| known.unwrap_or_default().into());
-                self.login_user = Some(login).filter(|login| login.as_bytes() != value);
-                if self.login_user.is_some() {
-                    self.pins.add(Pin::Authorization)
-                } else {
-                    self.pins.remove(Pin::Authorization)
-                }
+            "session_authorization"
+                if self.welcome.get(name).is_some_and(|user| user.as_bytes() == value) =>
+            {
+                self.pins.remove(Pin::Authorization)
             }
+            "session_authorization" => self.pins.add(Pin::Authorization),
             // A promotion changes these.
             "in_hot_standby" | "default_transaction_read_only" => {}
             // A function may have set it.

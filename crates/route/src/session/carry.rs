@@ -11,6 +11,7 @@ use wire::back::{self, Transaction};
 
 use super::back::Heard;
 use super::effects::Effects;
+use super::wrap::Snapshot;
 use super::{Mode, Session};
 use crate::backend::Backend;
 use crate::expect::Asker;
@@ -106,8 +107,13 @@ impl Session {
         let mut query = Vec::new();
         for (name, local) in core::mem::take(&mut self.restores) {
             let lasts = !failed && (!local || self.transaction == Transaction::Open);
-            if let Some(value) = self.startup.get(&name).filter(|_| lasts) {
-                settings::set(&mut query, &name, value, local);
+            let Some(value) = self.startup.get(&name).filter(|_| lasts) else { continue };
+            let may_query = self.transaction == Transaction::Idle || self.snapshot == Snapshot::Taken;
+            settings::set(&mut query, (&name, value), local, may_query);
+            // The client must hear of it before ReadyForQuery, which comes before the answer to this query.
+            if let Some(value) = self.welcome.get(&name).filter(|value| self.told.get(&name) != Some(value)) {
+                out.to_client.make(|to| back::parameter_status(to, name.as_bytes(), value.as_bytes()));
+                Arc::make_mut(&mut self.told).insert(name, value.clone());
             }
         }
         if query.is_empty() {

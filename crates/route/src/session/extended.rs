@@ -24,6 +24,8 @@ use crate::sql;
 
 /// Names in Bind that are not whole after so much are no names of anybody's.
 const NAMES_BYTES_MAX: u64 = 8 << 10;
+/// What is prepared under this name is closed at once.
+const TRIAL: &[u8] = b"tanist_probe";
 /// What is described to make a server fail.
 pub(super) const NO_STATEMENT: &[u8] = b"tanist_no_such_statement";
 
@@ -39,6 +41,10 @@ impl Session {
         let needs_all = message.header.tag != front::BIND;
         if message.body().is_none() && needs_all && bytes <= PARSE_BYTES_MAX as u64 {
             return message.whole();
+        }
+        // Of a longer Parse the name is needed.
+        if message.body().is_none() && needs_all && (message.bytes.len() as u64) < NAMES_BYTES_MAX {
+            return Next::Stop(Step::Whole(NAMES_BYTES_MAX as usize));
         }
         let names =
             if message.header.tag == front::BIND { BindNames::read(message.beginning()) } else { None };
@@ -137,6 +143,10 @@ impl Session {
     fn parse(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
         let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
         let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
+            let name = wire::frame::cstr(message.beginning()).map(|(name, _)| name);
+            if let Some(name) = name.filter(|name| self.names.contains_key(*name)) {
+                return self.name_in_use(message, name, turn.out);
+            }
             // Too long to keep, or none: the server knows better, under the client's own name.
             self.pins.add(Pin::LongStatement);
             if message.beginning().first() == Some(&0) {
@@ -163,9 +173,12 @@ impl Session {
             return self.parse_unnamed(message, parse, instead.is_some(), turn);
         }
         if self.names.contains_key(parse.name) {
-            let name = String::from_utf8_lossy(parse.name);
-            let text = alloc::format!("prepared statement \"{name}\" already exists");
-            return self.cause_error(message, Words::error("42P05", &text), turn.out);
+            // PostgreSQL reports a fault of the statement before it looks at the name.
+            self.try_parse(TRIAL, parse.tail, turn.out);
+            return self.name_in_use(message, parse.name, turn.out);
+        }
+        if self.has_own_names() {
+            self.try_parse(parse.name, parse.tail, turn.out);
         }
         if self.names.len() >= NAMES_MAX {
             let words = Words::error("53400", "this client has prepared too many statements")
@@ -180,6 +193,26 @@ impl Session {
         self.changes(statement.id, &name);
         self.prepare_first(&statement, &name, turn);
         dropped(message)
+    }
+
+    /// Whether the server may hold statements under names that the client chose.
+    fn has_own_names(&self) -> bool {
+        self.pins.has(Pin::LongStatement) || self.pins.has(Pin::SqlPrepared)
+    }
+
+    /// Prepares a statement and closes it again, so that the server raises its error if there is one.
+    fn try_parse(&mut self, name: &[u8], tail: &[u8], out: &mut Out) {
+        out.to_server.make(|to| {
+            front::parse(to, name, tail);
+            front::of_statement(to, front::CLOSE, name);
+        });
+        self.owed.push_back(Expect::Parse { shown: false, undo: Vec::new() });
+        self.owed.push_back(Expect::Close { shown: false, id: 0 });
+    }
+
+    fn name_in_use(&mut self, message: &Message<'_>, name: &[u8], out: &mut Out) -> Next {
+        let text = alloc::format!("prepared statement \"{}\" already exists", String::from_utf8_lossy(name));
+        self.cause_error(message, Words::error("42P05", &text), out)
     }
 
     fn parse_unnamed(
@@ -316,10 +349,7 @@ impl Session {
         };
         let under_its_own_name = |name: &[u8]| match name {
             b"" => self.long_unnamed,
-            name => {
-                !self.names.contains_key(name)
-                    && (self.pins.has(Pin::LongStatement) || self.pins.has(Pin::SqlPrepared))
-            }
+            name => !self.names.contains_key(name) && self.has_own_names(),
         };
         if let Some(name) = named.filter(|name| closes && !under_its_own_name(name)) {
             self.changes(0, name);

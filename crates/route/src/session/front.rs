@@ -345,7 +345,7 @@ impl Session {
         let mut traits = sql::look(text);
         let is_ours = whole.is_some() && traits.verb == Verb::Other && sql::asks_lsn(text);
         if is_ours {
-            traits = sql::look(sql::LSN_QUESTION.as_bytes());
+            traits = Traits { verb: Verb::Select, ..Traits::default() };
         }
         if self.rules.mode == Mode::Statement && traits.verb == Verb::Begin {
             return self.no_blocks(turn.out);

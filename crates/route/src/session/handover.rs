@@ -42,8 +42,8 @@ impl Session {
         let same = settings::share(&mut backend.settings, &mut self.settings);
         if same && !self.is_foreign(backend) {
             self.tell_reported(backend, out);
-        } else if same && !self.has_short_timeout() {
-            // The server has taken these settings before, so nothing is expected to fail.
+        } else if same && !self.has_short_timeout() && !self.settings.contains_key(settings::ROLE) {
+            // The same user has made these settings on this server before, so nothing is expected to fail.
             self.reset = Reset::Due;
         } else {
             let query = self.reset_query(backend);

@@ -110,11 +110,6 @@ fn comparable(bytes: &[u8]) -> Vec<String> {
     said
 }
 
-/// A name that is taken is seen before the text is read.
-fn is_as_good(heard: &str, direct: &str) -> bool {
-    heard.starts_with("E 42P05") && (direct.starts_with("E 42601") || direct.starts_with("E 25P02"))
-}
-
 fn check(seed: u64, requests: usize, mode: Mode) -> Result<(), TestCaseError> {
     let dice = &mut Dice::new(seed);
     let rules = Rules {
@@ -136,7 +131,7 @@ fn check(seed: u64, requests: usize, mode: Mode) -> Result<(), TestCaseError> {
     let done = pool.run(dice);
     for (i, (client, direct)) in pool.clients.iter().zip(&direct).enumerate() {
         let (heard, direct) = (comparable(&client.heard), comparable(direct));
-        let at = heard.iter().zip(&direct).take_while(|(a, b)| a == b || is_as_good(a, b)).count();
+        let at = heard.iter().zip(&direct).take_while(|(a, b)| a == b).count();
         if at < heard.len().max(direct.len()) || done.is_err() {
             let asked = crate::words::messages(&scripts[i]);
             let asked: Vec<String> = asked
