@@ -10,6 +10,7 @@ use wire::back::{self, Transaction};
 use wire::frame::{Header, int32};
 
 use super::Session;
+use super::carry::reported_as;
 use super::front::Message;
 use super::handover::Reset;
 use super::wrap::Snapshot;
@@ -271,7 +272,7 @@ impl Session {
         let name = core::str::from_utf8(name).unwrap_or_default();
         let known = self.told.get(name).map(|known| known.as_str());
         let restoring = matches!(self.owed.front(), Some(Expect::Query(Asker::Restore)));
-        if self.applying || restoring || self.restores.iter().any(|(reset, _)| reset == name) {
+        if self.applying || restoring || self.restores.iter().any(|(reset, _)| reported_as(reset) == name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
         }

@@ -38,6 +38,11 @@ pub(super) fn context_of(settings: &Settings) -> u64 {
     prepared::hash(relevant.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]))
 }
 
+/// The name under which the server reports a change of a setting.
+pub(super) fn reported_as(name: &str) -> &str {
+    if name == ROLE { "is_superuser" } else { name }
+}
+
 impl Session {
     /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
     pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
@@ -111,9 +116,10 @@ impl Session {
             let may_query = self.transaction == Transaction::Idle || self.snapshot == Snapshot::Taken;
             settings::set(&mut query, (&name, value), local, may_query);
             // The client must hear of it before ReadyForQuery, which comes before the answer to this query.
-            if let Some(value) = self.welcome.get(&name).filter(|value| self.told.get(&name) != Some(value)) {
+            let name = reported_as(&name);
+            if let Some(value) = self.welcome.get(name).filter(|value| self.told.get(name) != Some(value)) {
                 out.to_client.make(|to| back::parameter_status(to, name.as_bytes(), value.as_bytes()));
-                Arc::make_mut(&mut self.told).insert(name, value.clone());
+                Arc::make_mut(&mut self.told).insert(name.into(), value.clone());
             }
         }
         if query.is_empty() {
