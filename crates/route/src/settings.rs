@@ -95,7 +95,8 @@ fn set_config(out: &mut Vec<u8>, changes: &[(&str, Option<&str>)]) {
             Some(value) => literal(out, value),
             None => out.extend_from_slice(b"NULL"),
         }
-        out.extend_from_slice(b", false)");
+        // The value itself might not be representable in the client's encoding.
+        out.extend_from_slice(b", false) IS NULL");
     }
 }
 
@@ -216,7 +217,8 @@ mod tests {
         let text = String::from_utf8(change(&a, &b, None).unwrap()).unwrap();
         assert_eq!(
             text.strip_prefix(OWN_TRANSACTION).unwrap(),
-            "SELECT pg_catalog.set_config(E'search_path', NULL, false), pg_catalog.set_config(E'app.x', E'it''s \\\\', false)"
+            "SELECT pg_catalog.set_config(E'search_path', NULL, false) IS NULL, \
+             pg_catalog.set_config(E'app.x', E'it''s \\\\', false) IS NULL"
         );
     }
 
