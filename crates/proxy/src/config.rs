@@ -80,6 +80,9 @@ pub struct Config {
     /// Threads that serve clients; 0: as `threads::fitting` says.
     #[serde(default)]
     pub threads: usize,
+    /// The shutdown mode that SIGTERM selects.
+    #[serde(default)]
+    pub sigterm: Sigterm,
     /// Which proxy of a set this is, from 1 on; 0: of none.
     #[serde(default)]
     pub peer_id: u8,
@@ -131,6 +134,17 @@ pub struct Config {
     /// Users with limits of their own.
     #[serde(default, rename = "user")]
     pub users: Vec<UserLimits>,
+}
+
+/// The shutdown mode that SIGTERM selects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Sigterm {
+    /// Disconnect each client between transactions, and all remaining clients after 30 s.
+    #[default]
+    Drain,
+    /// Wait until every client has disconnected, as PgBouncer does.
+    WaitForClients,
 }
 
 /// Who may use the console: by default nobody.
@@ -318,6 +332,7 @@ impl Config {
             unix_socket: None,
             clients_max: clients_max(),
             threads: 0,
+            sigterm: Sigterm::default(),
             peer_id: 0,
             peers: Vec::new(),
             cluster: Some(cluster),

@@ -14,6 +14,8 @@ pub enum Stop {
     No,
     /// It takes nobody in, and ends when the last client has left.
     WithLastClient,
+    /// It accepts no clients, and exits when every server connection has been released.
+    WithLastServer,
     /// It ends now.
     Now,
 }
@@ -83,12 +85,13 @@ impl Gates {
         match self.stop.load(Ordering::Relaxed) {
             0 => Stop::No,
             1 => Stop::WithLastClient,
+            2 => Stop::WithLastServer,
             _ => Stop::Now,
         }
     }
 
-    /// Its end comes.
+    /// Begins a shutdown. A slower mode never replaces a faster one.
     pub fn set_stop(&self, stop: Stop) {
-        self.stop.store(stop as u8, Ordering::Relaxed);
+        self.stop.fetch_max(stop as u8, Ordering::Relaxed);
     }
 }

@@ -18,7 +18,6 @@ use crate::config::Config;
 use crate::control::{Control, Order};
 use crate::facts::{ClientFacts, Counters, ServerFacts, count};
 use crate::fresh::Fresh;
-use crate::gates::Stop;
 use crate::links::Links;
 use crate::live::Live;
 use crate::liveness;
@@ -322,9 +321,7 @@ impl Reactor {
         self.end_overdue();
         self.strict.look_again();
         self.threads.emptied.notify_waiters();
-        if self.threads.gates.stop() == Stop::WithLastClient && self.threads.clients() == 0 {
-            self.threads.stops.notify_one();
-        }
+        crate::signals::advance_shutdown(self);
         self.pump_all();
     }
 

@@ -62,6 +62,8 @@ pub async fn run(config: Config) -> Result<(), RunError> {
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     let parts = Parts::of(config.clone())?;
     crate::over_rds::prepare(&config).await?;
+    let signals = crate::signals::Signals::install()
+        .map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
     let listeners = listen_all(&config).await?;
     let unix = unix_door::open_all(&config)?;
     let follower = match (&parts.identity, &config.cluster) {
@@ -89,7 +91,7 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     }
     metrics::serve(&config, &reactor).await?;
     tokio::task::spawn_local(crate::presence::tell(reactor.clone()));
-    tokio::task::spawn_local(crate::signals::obey(reactor.clone()));
+    tokio::task::spawn_local(signals.obey(reactor.clone()));
     if let Some(identity) = parts.identity.clone() {
         tokio::task::spawn_local(follow_files(identity, reactor.clone()));
     }

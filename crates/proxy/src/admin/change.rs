@@ -39,7 +39,7 @@ pub fn allowed(may: May, command: &Command) -> Result<(), Refused> {
         | Command::WaitClose(_)
         | Command::Reload
         | Command::Set(..)
-        | Command::Shutdown { .. } => false,
+        | Command::Shutdown(_) => false,
     };
     if looks || may == May::All {
         return Ok(());
@@ -91,8 +91,8 @@ pub async fn run(
         }
         Command::Reload => reload(reactor).map(|()| "RELOAD"),
         Command::Set(key, value) => set(reactor, key, value).map(|()| "SET"),
-        Command::Shutdown { waits } => {
-            shutdown(reactor, *waits);
+        Command::Shutdown(mode) => {
+            shutdown(reactor, *mode);
             Ok("SHUTDOWN")
         }
         Command::Empty | Command::Show(_) | Command::Setting(..) | Command::One | Command::Ignored(_) => {
@@ -163,6 +163,18 @@ async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interr
             }
             Err(Refused { detail, ..Refused::new(why.code(), message) })
         }
+    }
+}
+
+/// Pauses or resumes all databases for a signal. Unlike PAUSE, it neither waits nor times out.
+pub async fn set_paused(reactor: &Reactor, paused: bool) {
+    if !reactor.threads.gates.set_all_paused(paused) {
+        return;
+    }
+    tracing::info!("{} all databases on a signal", if paused { "pausing" } else { "resuming" });
+    apply(reactor).await;
+    if paused {
+        reactor.threads.post_all(|reactor| reactor.pools().iter().for_each(|pool| pool.close_idle()));
     }
 }
 
@@ -361,13 +373,20 @@ pub fn reload(reactor: &Rc<Reactor>) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Ends at once, or, if it `waits`, with the last client. Nobody new comes in. As a signal may ask, too.
-pub fn shutdown(reactor: &Reactor, waits: bool) {
+/// Stops accepting clients and begins a shutdown in this mode.
+pub fn shutdown(reactor: &Reactor, mode: Stop) {
     let threads = &reactor.threads;
-    threads.gates.set_stop(if waits { Stop::WithLastClient } else { Stop::Now });
+    match mode {
+        Stop::WithLastClient => tracing::info!("shutting down: waiting for clients to disconnect"),
+        Stop::WithLastServer => {
+            tracing::info!("shutting down: waiting for server connections to be released")
+        }
+        Stop::No | Stop::Now => {}
+    }
+    threads.gates.set_stop(mode);
     let here = move |reactor: &Rc<Reactor>| {
         std::mem::take(&mut *reactor.doors.borrow_mut()).iter().for_each(tokio::task::AbortHandle::abort);
-        if !waits {
+        if mode == Stop::Now {
             // `Reactor::ended` is told by the console, once it has answered.
             controls(reactor, |_| true).iter().for_each(|control| control.give(Order::End));
         }

@@ -1,5 +1,6 @@
 //! The words of the console: what PgBouncer takes, and ours.
 
+use crate::gates::Stop;
 use wire::back::Words;
 
 use super::set;
@@ -115,11 +116,8 @@ pub enum Command {
     WaitClose(Option<String>),
     /// Read passwords and certificates anew.
     Reload,
-    /// End.
-    Shutdown {
-        /// Only when the last client has left.
-        waits: bool,
-    },
+    /// Shut down in this mode.
+    Shutdown(Stop),
 }
 
 /// Why a command is not done: SQLSTATE, words and a hint.
@@ -206,12 +204,12 @@ pub fn read(text: &str) -> Result<Command, Refused> {
             }
         },
         ("reload", []) => Ok(Command::Reload),
-        ("shutdown", []) => Ok(Command::Shutdown { waits: false }),
+        ("shutdown", []) => Ok(Command::Shutdown(Stop::Now)),
         ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_clients") => {
-            Ok(Command::Shutdown { waits: true })
+            Ok(Command::Shutdown(Stop::WithLastClient))
         }
         ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_servers") => {
-            Err(Refused::new("0A000", "SHUTDOWN WAIT_FOR_SERVERS is not done here: PAUSE, then SHUTDOWN"))
+            Ok(Command::Shutdown(Stop::WithLastServer))
         }
         ("suspend", []) => {
             Err(Refused::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
@@ -309,8 +307,9 @@ mod tests {
             ("kill shop", Command::Kill("shop".to_string())),
             ("KILL_CLIENT 17", Command::KillClient(17)),
             ("reload", Command::Reload),
-            ("shutdown", Command::Shutdown { waits: false }),
-            ("SHUTDOWN Wait_For_Clients;", Command::Shutdown { waits: true }),
+            ("shutdown", Command::Shutdown(Stop::Now)),
+            ("shutdown wait_for_servers", Command::Shutdown(Stop::WithLastServer)),
+            ("SHUTDOWN Wait_For_Clients;", Command::Shutdown(Stop::WithLastClient)),
         ] {
             assert_eq!(read(text), Ok(command), "{text}");
         }
@@ -331,7 +330,7 @@ mod tests {
             ("kill_client x", "22023"),
             ("kill_client -1", "22023"),
             ("suspend", "0A000"),
-            ("shutdown wait_for_servers", "0A000"),
+            ("shutdown wait_for_nothing", "42601"),
             ("set pool_mode", "42601"),
             ("set pool_mode = 'session", "42601"),
             ("reload now", "42601"),

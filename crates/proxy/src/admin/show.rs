@@ -28,7 +28,7 @@ pub const HELP: &str = "
 \tKILL <db>
 \tKILL_CLIENT <client_id>
 \tRELOAD
-\tSHUTDOWN [WAIT_FOR_CLIENTS]
+\tSHUTDOWN [WAIT_FOR_SERVERS|WAIT_FOR_CLIENTS]
 ";
 
 const POOLS: [Column; 20] = [

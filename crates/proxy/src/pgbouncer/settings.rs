@@ -131,6 +131,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
             draft.set(section, ours, s);
         }
     }
+    draft.set("", "sigterm", "wait-for-clients");
     doors::listen(&get, draft);
     auth::translate(file, &get, draft);
     doors::client_tls(&get, draft);

@@ -9,6 +9,9 @@ use crate::stage::{
     Stage, Table, connect, connect_with, refused, said, table, told, wait_until, wait_until_closed,
 };
 
+pub mod process;
+mod signals;
+
 const ADMINS: &str = "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\n";
 const IMPATIENT: &str =
     "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\nadmin.pause_timeout_s = 0.3\n";

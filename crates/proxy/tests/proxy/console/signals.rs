@@ -1,0 +1,135 @@
+//! Signals and shutdown modes.
+
+use nix::sys::signal::Signal::{SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use tokio_postgres::Client;
+
+use super::process::{Process, value};
+use crate::stage::{Postgres, told, wait_until, wait_until_closed};
+
+async fn ini(postgres: &Postgres) -> Process {
+    let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
+    let lines = format!("[databases]\nshop = {server}\nsessions = {server} pool_mode=session");
+    Process::ini(postgres.dir.path(), &lines).await
+}
+
+async fn toml(postgres: &Postgres) -> Process {
+    let lines = format!(
+        "server = [{{ address = \"{}\" }}]\ndatabase = [{{ name = \"shop\", dbname = \"postgres\" }}]",
+        postgres.address()
+    );
+    Process::toml(postgres.dir.path(), &lines).await
+}
+
+async fn in_transaction(proxy: &Process) -> Client {
+    let client = proxy.client("shop").await;
+    client.batch_execute("begin; insert into t values (1)").await.unwrap();
+    client
+}
+
+/// Runs a test with a server that has the table `t`, and checks how many rows were committed.
+fn check(committed: &str, test: impl AsyncFnOnce(&Postgres)) {
+    told(async {
+        let postgres = Postgres::start();
+        let direct = postgres.wait_until_client().await;
+        direct.batch_execute("create table t (x int)").await.unwrap();
+        test(&postgres).await;
+        assert_eq!(value(&direct, "select count(*) from t").await, committed);
+    });
+}
+
+#[test]
+fn waiting_for_servers_lets_transactions_and_sessions_finish() {
+    check("4", async |postgres| {
+        for (proxy, by_signal) in
+            [(ini(postgres).await, true), (toml(postgres).await, true), (ini(postgres).await, false)]
+        {
+            let (busy, idle) = (in_transaction(&proxy).await, proxy.client("shop").await);
+            if by_signal {
+                proxy.signal(SIGINT);
+            } else {
+                proxy.console().await.batch_execute("shutdown wait_for_servers").await.unwrap();
+            }
+            proxy.wait_until_not_listening().await;
+            wait_until_closed(&idle).await;
+            busy.batch_execute("commit").await.unwrap();
+            proxy.wait_until_exited().await;
+        }
+        // In session mode, a client releases its server only when it disconnects.
+        let proxy = ini(postgres).await;
+        let (session, idle) = (proxy.client("sessions").await, proxy.client("shop").await);
+        session.batch_execute("select 1").await.unwrap();
+        proxy.signal(SIGINT);
+        wait_until_closed(&idle).await;
+        session.batch_execute("insert into t values (1)").await.unwrap();
+        drop(session);
+        proxy.wait_until_exited().await;
+    });
+}
+
+#[test]
+fn sigterm_waits_for_clients_with_an_ini_file_and_drains_with_toml() {
+    check("3", async |postgres| {
+        let proxy = ini(postgres).await;
+        let (busy, idle) = (in_transaction(&proxy).await, proxy.client("shop").await);
+        proxy.signal(SIGTERM);
+        proxy.wait_until_not_listening().await;
+        // The sleep spans several ticks, each of which could have disconnected the idle client.
+        busy.batch_execute("select pg_sleep(0.3); commit").await.unwrap();
+        idle.batch_execute("insert into t values (1)").await.unwrap();
+        drop((busy, idle));
+        proxy.wait_until_exited().await;
+
+        let proxy = toml(postgres).await;
+        let (busy, idle) = (in_transaction(&proxy).await, proxy.client("shop").await);
+        proxy.signal(SIGTERM);
+        wait_until_closed(&idle).await;
+        proxy.signal(SIGTERM);
+        busy.batch_execute("select pg_sleep(0.1); commit").await.unwrap();
+        proxy.wait_until_exited().await;
+    });
+}
+
+#[test]
+fn sigquit_or_a_second_signal_shuts_down_immediately() {
+    check("0", async |postgres| {
+        for (is_ini, signals) in [
+            (true, [SIGQUIT].as_slice()),
+            (true, &[SIGINT, SIGINT]),
+            (true, &[SIGTERM, SIGTERM]),
+            (true, &[SIGTERM, SIGINT]),
+            (false, &[SIGINT, SIGTERM]),
+            (false, &[SIGTERM, SIGINT]),
+            (false, &[SIGTERM, SIGQUIT]),
+        ] {
+            let proxy = if is_ini { ini(postgres).await } else { toml(postgres).await };
+            let busy = in_transaction(&proxy).await;
+            let begun = std::time::Instant::now();
+            for signal in signals {
+                proxy.signal(*signal);
+                proxy.wait_until_not_listening().await;
+            }
+            proxy.wait_until_exited().await;
+            assert!(begun.elapsed() < proxy::signals::DRAIN_LIMIT, "{signals:?}");
+            assert!(busy.batch_execute("commit").await.is_err(), "{signals:?}");
+        }
+    });
+}
+
+#[test]
+fn sigusr1_pauses_and_sigusr2_resumes() {
+    check("1", async |postgres| {
+        let proxy = ini(postgres).await;
+        let (console, client) = (proxy.console().await, proxy.client("shop").await);
+        for signal in [SIGUSR2, SIGINT] {
+            proxy.signal(SIGUSR1);
+            wait_until(&console, "show pools", |t| t.number("database", "shop", "paused") == 1).await;
+            wait_until(&console, "show servers", |t| t.rows.is_empty()).await;
+            let (inserted, ()) = tokio::join!(client.batch_execute("insert into t values (1)"), async {
+                wait_until(&console, "show pools", |t| t.number("database", "shop", "cl_waiting") == 1).await;
+                proxy.signal(signal);
+            });
+            assert_eq!(inserted.is_ok(), signal == SIGUSR2);
+        }
+        proxy.wait_until_exited().await;
+    });
+}
