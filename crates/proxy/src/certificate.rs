@@ -1,7 +1,47 @@
-//! What is read out of certificates: a client's name, and what SCRAM binds to of ours.
+//! Reads certificates: PEM files, a client's name, and the hash that SCRAM binds to.
 
-use rustls::pki_types::CertificateDer;
+use std::fmt::Display;
+use std::path::Path;
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
+
+mod host;
+pub mod verify;
+mod version1;
+
+/// The certificates in a PEM file.
+///
+/// # Errors
+/// The file is unreadable or holds no certificate.
+pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let certs = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let certs = certs.map_err(|e| in_file(path, &e))?;
+    if certs.is_empty() { Err(in_file(path, &"it holds no certificate")) } else { Ok(certs) }
+}
+
+/// A certificate chain and its private key. Unlike rustls's own loader, this accepts X.509 version 1.
+///
+/// # Errors
+/// A file is unusable, or the key does not belong to the certificate.
+pub fn read_with_key(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+    let chain = read_chain(cert)?;
+    let private = PrivateKeyDer::from_pem_file(key).map_err(|e| in_file(key, &e))?;
+    let private = provider.key_provider.load_private_key(private).map_err(|e| in_file(key, &e))?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(&chain[0]).map_err(|e| in_file(cert, &e))?;
+    if private.public_key().is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
+        return Err(in_file(cert, &format!("the certificate does not match the key in '{}'", key.display())));
+    }
+    Ok(CertifiedKey::new(chain, private))
+}
+
+/// A message about a file.
+pub fn in_file(path: &Path, why: &dyn Display) -> String {
+    format!("'{}': {why}", path.display())
+}
 
 /// The common name; `None` if there is none, or several, or one that would be cut short at a zero byte.
 #[must_use]
@@ -35,7 +75,6 @@ pub fn end_point(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustls::pki_types::pem::PemObject as _;
 
     #[test]
     fn names_and_hashes_are_read() {

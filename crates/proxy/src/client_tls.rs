@@ -1,17 +1,14 @@
 //! TLS towards clients: our certificate, and whose of theirs we believe.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::SingleCertAndKey;
 use serde::Deserialize;
 use tokio_rustls::TlsAcceptor;
 
-use crate::certificate;
+use crate::certificate::verify::ClientVerifier;
+use crate::certificate::{self, in_file};
 use crate::run::RunError;
 
 /// Certificates for clients, PEM.
@@ -80,46 +77,21 @@ impl FrontTls {
     /// # Errors
     /// What is wrong with them.
     pub fn load(tls: &ClientTls) -> Result<FrontTls, RunError> {
-        let certs = chain(&tls.cert)?;
-        let key = PrivateKeyDer::from_pem_file(&tls.key).map_err(|e| wrong(&tls.key, &e))?;
-        let end_point = certs.first().and_then(certificate::end_point).map(Arc::from);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let own = certificate::read_with_key(&tls.cert, &tls.key, &provider).map_err(RunError::File)?;
+        let end_point = own.cert.first().and_then(certificate::end_point).map(Arc::from);
         let builder = rustls::ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions();
-        let builder = builder.map_err(|e| wrong(&tls.cert, &e))?;
+        let builder = builder.map_err(|e| RunError::File(in_file(&tls.cert, &e)))?;
         let builder = match &tls.client_ca {
-            Some(ca) => builder.with_client_cert_verifier(verifier(ca, tls.verify, provider)?),
+            Some(ca) => {
+                let verifier = ClientVerifier::new(ca, tls.verify == Verify::Required, provider);
+                builder.with_client_cert_verifier(Arc::new(verifier.map_err(RunError::File)?))
+            }
             None => builder.with_no_client_auth(),
         };
-        let mut config = builder.with_single_cert(certs, key).map_err(|e| wrong(&tls.cert, &e))?;
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(FrontTls { acceptor: TlsAcceptor::from(Arc::new(config)), end_point })
     }
-}
-
-fn verifier(
-    ca: &Path,
-    verify: Verify,
-    provider: Arc<rustls::crypto::CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, RunError> {
-    let mut roots = RootCertStore::empty();
-    for root in chain(ca)? {
-        roots.add(root).map_err(|e| wrong(ca, &e))?;
-    }
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let builder = match verify {
-        Verify::Optional => builder.allow_unauthenticated(),
-        Verify::Required => builder,
-    };
-    builder.build().map_err(|e| wrong(ca, &e))
-}
-
-fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, RunError> {
-    let certs = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let certs = certs.map_err(|e| wrong(path, &e))?;
-    if certs.is_empty() { Err(wrong(path, &"it holds no certificate")) } else { Ok(certs) }
-}
-
-fn wrong(path: &Path, why: &dyn std::fmt::Display) -> RunError {
-    RunError::File(format!("'{}': {why}", path.display()))
 }

@@ -1,0 +1,220 @@
+//! Verifies the certificates of clients, and of servers outside a cluster.
+//!
+//! rustls does the work wherever it can. This module adds what PostgreSQL installations rely on and rustls rejects:
+//! version 1 certificates, a self-signed server certificate that is its own root, and host names in the common name.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+};
+
+use super::version1::{self, Usage};
+use super::{host, in_file, read_chain};
+
+/// The certificates of a CA file.
+#[derive(Debug)]
+pub struct Roots {
+    /// As they were read.
+    pub certificates: Vec<CertificateDer<'static>>,
+    store: Arc<RootCertStore>,
+}
+
+impl Roots {
+    /// Reads a PEM file.
+    ///
+    /// # Errors
+    /// The file is unreadable, or a certificate in it is malformed.
+    pub fn read(path: &Path) -> Result<Roots, String> {
+        let (certificates, mut store) = (read_chain(path)?, RootCertStore::empty());
+        for certificate in &certificates {
+            store.add(certificate.clone()).map_err(|e| in_file(path, &e))?;
+        }
+        Ok(Roots { certificates, store: Arc::new(store) })
+    }
+}
+
+/// Verifies a server's certificate as far as the SSL mode requires. The server must always prove that it has the key.
+#[derive(Debug)]
+pub struct ServerVerifier {
+    /// The trusted roots; without them any certificate is accepted.
+    pub roots: Option<Roots>,
+    /// Whether the certificate must name the host.
+    pub checks_host: bool,
+    /// The supported signature algorithms.
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
+        let parsed = version1::parse(leaf).ok_or(CertificateError::BadEncoding)?;
+        let all = self.algorithms.all;
+        let is_self_issued = parsed.subject() == parsed.issuer();
+        if is_self_issued && roots.certificates.contains(leaf) {
+            version1::check_validity(&parsed, now)?;
+        } else if is_self_issued && parsed.is_ca() {
+            // rustls would only report that a CA certificate is used as a server's.
+            return Err(CertificateError::UnknownIssuer.into());
+        } else if let Some(leaf) = version1::parse_if_version1(leaf) {
+            version1::verify_chain(&leaf, intermediates, &roots.certificates, (Usage::Server, now), all)?;
+        } else {
+            let leaf = ParsedCertificate::try_from(leaf)?;
+            rustls::client::verify_server_cert_signed_by_trust_anchor(
+                &leaf,
+                &roots.store,
+                intermediates,
+                now,
+                all,
+            )?;
+        }
+        if self.checks_host {
+            // Name constraints were applied to alternative names only, so the common name could evade them.
+            let is_constrained = roots.store.roots.iter().any(|root| root.name_constraints.is_some())
+                || intermediates
+                    .iter()
+                    .any(|c| version1::parse(c).is_none_or(|c| c.name_constraints() != Ok(None)));
+            if !host::matches(&parsed, &name.to_str(), !is_constrained) {
+                return Err(CertificateError::NotValidForName.into());
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12(message, cert, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13(message, cert, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Verifies a client's certificate.
+#[derive(Debug)]
+pub struct ClientVerifier {
+    roots: Roots,
+    is_mandatory: bool,
+    version3: Arc<dyn ClientCertVerifier>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ClientVerifier {
+    /// Trusts the certificates in `ca`. Unless a certificate `is_mandatory`, clients may send none.
+    ///
+    /// # Errors
+    /// The file is unusable.
+    pub fn new(
+        ca: &Path,
+        is_mandatory: bool,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<ClientVerifier, String> {
+        let (roots, algorithms) = (Roots::read(ca)?, provider.signature_verification_algorithms);
+        let builder = WebPkiClientVerifier::builder_with_provider(roots.store.clone(), provider);
+        let version3 = builder.build().map_err(|e| in_file(ca, &e))?;
+        Ok(ClientVerifier { roots, is_mandatory, version3, algorithms })
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.version3.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Some(leaf) = version1::parse_if_version1(leaf) else {
+            return self.version3.verify_client_cert(leaf, intermediates, now);
+        };
+        let roots = &self.roots.certificates;
+        version1::verify_chain(&leaf, intermediates, roots, (Usage::Client, now), self.algorithms.all)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12(message, cert, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13(message, cert, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn verify_tls12(
+    message: &[u8],
+    cert: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(cert) = version1::parse_if_version1(cert) else {
+        return crypto::verify_tls12_signature(message, cert, signed, algorithms);
+    };
+    let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+    let mut candidates = of_scheme.flat_map(|(_, candidates)| *candidates);
+    if candidates.any(|algorithm| version1::has_signed(&cert, *algorithm, message, signed.signature())) {
+        return Ok(HandshakeSignatureValid::assertion());
+    }
+    Err(CertificateError::BadSignature.into())
+}
+
+fn verify_tls13(
+    message: &[u8],
+    cert: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(cert) = version1::parse_if_version1(cert) else {
+        return crypto::verify_tls13_signature(message, cert, signed, algorithms);
+    };
+    let key = SubjectPublicKeyInfoDer::from(cert.public_key().raw);
+    crypto::verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
+}
