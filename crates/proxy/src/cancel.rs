@@ -10,6 +10,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::control::{Control, Order};
+use crate::login::tls;
+use crate::reactor::Reactor;
 use crate::server::Server;
 use crate::stream;
 
@@ -23,9 +25,10 @@ pub fn forward(server: &Server, control: &Rc<Control>) {
     }
     let (cancels, control) = (server.cancels.clone(), control.clone());
     let (address, key, limit) = (server.address.clone(), server.key.clone(), limit(server));
+    let tls = tls_of(server);
     cancels.set(cancels.get() + 1);
     tokio::task::spawn_local(async move {
-        if let Ok(Err(why)) = timeout(limit, say(&address, &key)).await {
+        if let Ok(Err(why)) = timeout(limit, say(tls, &address, &key)).await {
             tracing::debug!(%address, %why, "a cancel did not arrive");
         }
         cancels.set(cancels.get() - 1);
@@ -36,7 +39,7 @@ pub fn forward(server: &Server, control: &Rc<Control>) {
 /// Stops what runs on a server whose client has left, and closes it.
 pub fn send(server: Box<Server>) {
     tokio::task::spawn_local(async move {
-        let _ = timeout(limit(&server), say(&server.address, &server.key)).await;
+        let _ = timeout(limit(&server), say(tls_of(&server), &server.address, &server.key)).await;
         drop(server);
     });
 }
@@ -46,9 +49,18 @@ fn limit(server: &Server) -> Duration {
     server.place.pool.owner().map_or(Duration::ZERO, |reactor| reactor.config.timeouts.cancel)
 }
 
-async fn say(address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
+/// The reactor whose `[server_tls]` settings a cancel uses, if the connection that it cancels uses them.
+fn tls_of(server: &Server) -> Option<Rc<Reactor>> {
+    let reactor = server.place.pool.owner()?;
+    (server.line.stream().is_tls() && reactor.fixed_tls.borrow().is_some()).then_some(reactor)
+}
+
+async fn say(tls: Option<Rc<Reactor>>, address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
     if secret.len() < wire::start::CANCEL_KEY_BYTES_MIN {
         return Ok(());
     }
-    stream::say_cancel(address, *pid, secret).await
+    match tls {
+        Some(reactor) => stream::cancel_on(tls::connect(&reactor, address, true).await?, *pid, secret).await,
+        None => stream::say_cancel(address, *pid, secret).await,
+    }
 }

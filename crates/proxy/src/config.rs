@@ -23,9 +23,11 @@ use crate::{forced, lookup, stream};
 
 mod auth;
 mod pool;
+mod server_tls;
 
 pub use auth::{Auth, AuthKind, userlist};
 pub use pool::{Hold, Late, PoolMode, PoolRules};
+pub use server_tls::{ServerTls, SslMode};
 
 /// A file that can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +97,9 @@ pub struct Config {
     /// Servers that no cluster manages, instead.
     #[serde(default, rename = "server")]
     pub servers: Vec<FixedServer>,
+    /// TLS to servers outside a cluster.
+    #[serde(default)]
+    pub server_tls: ServerTls,
     /// The servers are Amazon's.
     #[serde(default)]
     pub rds: Option<Rds>,
@@ -337,6 +342,7 @@ impl Config {
             peers: Vec::new(),
             cluster: Some(cluster),
             servers: Vec::new(),
+            server_tls: ServerTls::default(),
             rds: None,
             auth: Auth::default(),
             hba: Vec::new(),
@@ -380,6 +386,7 @@ impl Config {
                 .map_err(|why| format!("{key} = \"{address}\": {why}"))?;
         }
         self.check_doors()?;
+        self.server_tls.check(self)?;
         peering::check(self.peer_id, &self.peers)?;
         lookup::check(self)?;
         forced::check(self)?;

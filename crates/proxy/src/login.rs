@@ -5,28 +5,28 @@ use std::io;
 use std::rc::Rc;
 use std::time::Instant;
 
-use rds::tls::host_and_port;
 use route::Backend;
-use rustls::pki_types::ServerName;
 use tokio::time::timeout;
 use wire::back::{self, Authentication};
 use wire::front;
 use wire::scram::client::{Binding, Client, Credential};
 use wire::scram::{Mechanism, Nonce};
 use wire::start::Version;
-use wire::start::ask::{self, SslAnswer};
+use wire::start::ask;
 
+use crate::config::SslMode;
 use crate::connect_query;
 use crate::line::Line;
-use crate::liveness;
 use crate::over_rds;
 use crate::pool::Pool;
 use crate::reactor::Reactor;
 use crate::routing::Target;
 use crate::secrets::Proof;
 use crate::server::{Place, Server};
-use crate::stream::{self, Stream};
+use crate::stream::Stream;
 use crate::waiter::Refusal;
+
+pub mod tls;
 
 /// Longest message of a server during login.
 const MESSAGE_BYTES_MAX: u64 = 64 << 10;
@@ -66,9 +66,7 @@ pub async fn open_with(
     more: &[(&[u8], &[u8])],
 ) -> Result<Box<Server>, Refusal> {
     let opening = async {
-        let stream = connect(reactor, &address).await.map_err(|e| unreachable_at(&address, &e))?;
-        let mut line = Line::new(stream);
-        let (reported, key) = log_in(&mut line, pool, &address, more).await?;
+        let (line, (reported, key)) = negotiate(reactor, pool, &address, more).await?;
         let term = reactor.routing.borrow().term;
         let backend = Backend::new(term, reported, reactor.config.pool.prepared_max);
         Ok(Server::new(reactor, line, backend, address.clone(), key, Instant::now(), place))
@@ -98,31 +96,57 @@ fn unreachable_at(address: &str, why: &io::Error) -> Refusal {
     Refusal::for_now("08006", format!("no connection to the server at {address}: {why}"))
 }
 
-/// Connects, and speaks TLS if that is asked for.
+/// Connects as the first attempt of a login would.
 ///
 /// # Errors
 /// What the socket says.
 pub async fn connect(reactor: &Reactor, address: &str) -> io::Result<Stream> {
-    let mut socket = match stream::dial(address).await? {
-        Stream::Tcp(socket) => socket,
-        // On this host, and nobody can listen: no TLS, as PostgreSQL has none there.
-        other => return Ok(other),
+    tls::connect(reactor, address, reactor.config.server_tls.mode != SslMode::Allow).await
+}
+
+/// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
+/// if the server rejects the first.
+async fn negotiate(
+    reactor: &Reactor,
+    pool: &Pool,
+    address: &str,
+    more: &[(&[u8], &[u8])],
+) -> Result<(Line, Welcome), Refusal> {
+    let mode = reactor.config.server_tls.mode;
+    let attempt = async |with_tls: bool, used_tls: &mut bool| {
+        let stream = tls::connect(reactor, address, with_tls).await.map_err(|e| failed(pool, address, &e))?;
+        *used_tls = stream.is_tls();
+        let mut line = Line::new(stream);
+        log_in(&mut line, pool, address, more).await.map(|welcome| (line, welcome))
     };
-    liveness::keep_alive(&socket)?;
-    let Some(tls) = &reactor.server_tls else { return Ok(Stream::Tcp(socket)) };
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    socket.write_all(&ask::SSL_REQUEST_PACKET).await?;
-    // One byte and no more: what came with it was said by somebody in the middle.
-    let mut answer = [0];
-    socket.read_exact(&mut answer).await?;
-    match SslAnswer::look(&answer).map_err(io::Error::other)? {
-        Some(SslAnswer::Willing) => {
-            let name =
-                reactor.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
-            let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
-            Ok(Stream::Connected(Box::new(tls.connect(name, socket).await?)))
+    let with_tls = mode != SslMode::Allow;
+    let mut used_tls = with_tls;
+    let first = match attempt(with_tls, &mut used_tls).await {
+        Err(refusal) if matches!(mode, SslMode::Allow | SslMode::Prefer) => refusal,
+        done => return done,
+    };
+    // pg_hba.conf rejects with 28000; a final 08006 is a failed handshake.
+    if used_tls != with_tls || !first.ends || !["28000", "08006"].contains(&first.code.as_str()) {
+        return Err(first);
+    }
+    attempt(!with_tls, &mut used_tls).await.map_err(|second| {
+        if !second.ends || second.message == first.message {
+            return second;
         }
-        Some(SslAnswer::Unwilling) | None => Err(io::Error::other("the server speaks no TLS")),
+        let how = if with_tls { "without" } else { "with" };
+        let message = format!("{}; second attempt, {how} TLS: {}", first.message, second.message);
+        Refusal { message, ..if second.code == "08006" { first } else { second } }
+    })
+}
+
+/// The refusal for an I/O error. Outside a cluster a TLS failure is final, because it needs an administrator.
+fn failed(pool: &Pool, address: &str, why: &io::Error) -> Refusal {
+    let own = why.get_ref().and_then(|e| e.downcast_ref::<tls::Rejected>()).map(ToString::to_string);
+    // In TLS 1.3, a rejected client certificate is reported after the handshake.
+    let late = || tls::rejection(address, why).map(|rejected| rejected.to_string());
+    match own.or_else(late).filter(|_| pool.owner().is_some_and(|r| r.fixed_tls.borrow().is_some())) {
+        Some(message) => Refusal { code: "08006".to_string(), message, ends: true },
+        None => unreachable_at(address, why),
     }
 }
 
@@ -134,7 +158,7 @@ async fn log_in(
     address: &str,
     more: &[(&[u8], &[u8])],
 ) -> Result<Welcome, Refusal> {
-    let broken = |e: io::Error| unreachable_at(address, &e);
+    let broken = |e: io::Error| failed(pool, address, &e);
     let mut bytes = Vec::new();
     let dbname = pool.dbname.borrow().clone();
     let pairs = [("user", pool.key.user.as_str()), ("database", dbname.as_str())];

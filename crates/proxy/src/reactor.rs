@@ -80,8 +80,10 @@ pub struct Reactor {
     pub periods: Cell<(Instant, Instant)>,
     servers: RefCell<Vec<Weak<ServerFacts>>>,
     server_id: Cell<u64>,
-    /// TLS towards servers.
+    /// TLS towards the servers of a cluster.
     pub server_tls: Option<tokio_rustls::TlsConnector>,
+    /// TLS towards servers outside a cluster, as it was last loaded.
+    pub fixed_tls: RefCell<Option<crate::login::tls::Connector>>,
     /// Where the servers are.
     pub routing: RefCell<Routing>,
     /// Prepared statements.
@@ -159,6 +161,7 @@ impl Reactor {
             servers: RefCell::default(),
             server_id: Cell::new(0),
             server_tls,
+            fixed_tls: RefCell::default(),
             routing: RefCell::new(routing),
             shelf: RefCell::new(shelf),
             out: RefCell::default(),

@@ -16,6 +16,7 @@ use crate::admin::change::reload;
 use crate::client_tls::FrontTls;
 use crate::config::{Cluster, Config, FixedServer};
 use crate::follow::Follower;
+use crate::login::tls::Connector;
 use crate::metrics;
 use crate::network::Network;
 use crate::reactor::Reactor;
@@ -127,6 +128,7 @@ struct Parts {
     mock: [u8; 32],
     tls: Option<FrontTls>,
     server_tls: Option<tokio_rustls::TlsConnector>,
+    fixed_tls: Option<Connector>,
 }
 
 impl Parts {
@@ -141,7 +143,8 @@ impl Parts {
         let mut mock = [0; 32];
         getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
         let tls = config.tls.as_ref().map(FrontTls::load).transpose()?;
-        Ok(Parts { identity, common, mock, tls, server_tls, config })
+        let fixed_tls = Connector::load(&config.server_tls).map_err(RunError::File)?;
+        Ok(Parts { identity, common, mock, tls, server_tls, fixed_tls, config })
     }
 
     fn reactor(&self, index: usize, threads: &Arc<Threads>) -> Result<Rc<Reactor>, RunError> {
@@ -155,6 +158,7 @@ impl Parts {
         let (config, server_tls) = (self.config.clone(), self.server_tls.clone());
         let reactor = Reactor::new(place, config, secrets, server_tls, fixed(&self.config, BTreeSet::new()));
         reactor.client_tls.borrow_mut().clone_from(&self.tls);
+        reactor.fixed_tls.borrow_mut().clone_from(&self.fixed_tls);
         Ok(reactor)
     }
 

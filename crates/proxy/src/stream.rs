@@ -65,7 +65,15 @@ pub fn tune(socket: &TcpStream) -> io::Result<()> {
 /// # Panics
 /// With a secret that is no cancel key.
 pub async fn say_cancel(address: &str, pid: u32, secret: &[u8]) -> io::Result<()> {
-    let mut line = Line::new(dial(address).await?);
+    cancel_on(dial(address).await?, pid, secret).await
+}
+
+/// As `say_cancel`, on a stream that is already connected.
+///
+/// # Errors
+/// What the socket says.
+pub async fn cancel_on(stream: Stream, pid: u32, secret: &[u8]) -> io::Result<()> {
+    let mut line = Line::new(stream);
     let mut bytes = Vec::new();
     wire::start::ask::cancel(pid, secret, &mut bytes);
     line.tell(&bytes).await?;

@@ -11,6 +11,7 @@ use crate::client_tls::FrontTls;
 use crate::control::{Control, Order};
 use crate::gates::Stop;
 use crate::live::{keep, read_again};
+use crate::login::tls::{self, Connector};
 use crate::pool::Pool;
 use crate::reactor::Reactor;
 use crate::secrets::Common;
@@ -89,8 +90,16 @@ pub async fn run(
         Command::WaitClose(database) => {
             wait_close(reactor, database.as_deref(), interrupt).await.map(|()| "WAIT_CLOSE")
         }
-        Command::Reload => reload(reactor).map(|()| "RELOAD"),
-        Command::Set(key, value) => set(reactor, key, value).map(|()| "SET"),
+        Command::Reload => {
+            reload(reactor)?;
+            wait_until_applied(reactor).await;
+            Ok("RELOAD")
+        }
+        Command::Set(key, value) => {
+            set(reactor, key, value)?;
+            wait_until_applied(reactor).await;
+            Ok("SET")
+        }
         Command::Shutdown(mode) => {
             shutdown(reactor, *mode);
             Ok("SHUTDOWN")
@@ -99,6 +108,11 @@ pub async fn run(
             Ok("")
         }
     }
+}
+
+/// Waits until every thread has run the jobs posted so far, so that a client's next query sees their effect.
+async fn wait_until_applied(reactor: &Reactor) {
+    reactor.threads.ask(|_| ()).await;
 }
 
 fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
@@ -339,9 +353,19 @@ fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), Refused> {
     if !super::set::is_changeable(key) {
         return Ok(());
     }
+    let connector = if config.server_tls == reactor.config.server_tls {
+        reactor.fixed_tls.borrow().clone()
+    } else {
+        let loaded = config.server_tls.check(&config).and_then(|()| Connector::load(&config.server_tls));
+        loaded.map_err(|why| Refused::new("22023", why))?
+    };
     let config = keep(config).map_err(|why| Refused::new("53400", why))?;
-    reactor.reconfigure(config);
-    reactor.threads.post_others(reactor.index, move |reactor| reactor.reconfigure(config));
+    let here = move |reactor: &Rc<Reactor>| {
+        tls::replace(reactor, connector.clone());
+        reactor.reconfigure(config);
+    };
+    here(reactor);
+    reactor.threads.post_others(reactor.index, here);
     Ok(())
 }
 
@@ -361,11 +385,13 @@ pub fn reload(reactor: &Rc<Reactor>) -> Result<(), Refused> {
     let config = read_again(&reactor.config).map_err(refused)?;
     let common = Common::load(&config).map_err(refused)?;
     let tls = config.tls.as_ref().map(FrontTls::load).transpose().map_err(|e| refused(e.to_string()))?;
+    let connector = Connector::load(&config.server_tls).map_err(refused)?;
     let config = keep(config).map_err(refused)?;
     let here = move |reactor: &Rc<Reactor>| {
         let secrets = reactor.secrets.borrow().with(config.auth.kind, common.clone());
         *reactor.secrets.borrow_mut() = Rc::new(secrets);
         reactor.client_tls.borrow_mut().clone_from(&tls);
+        tls::replace(reactor, connector.clone());
         reactor.reconfigure(config);
     };
     here(reactor);

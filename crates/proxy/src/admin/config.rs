@@ -97,6 +97,10 @@ fn theirs(config: &Config) -> Vec<Setting> {
         ("client_tls_cert_file", file(config.tls.as_ref().map(|t| t.cert.as_path())), String::new()),
         ("client_tls_ca_file", file(config.tls.as_ref().and_then(|t| t.client_ca.as_deref())), String::new()),
         ("client_tls_key_file", file(config.tls.as_ref().map(|t| t.key.as_path())), String::new()),
+        ("server_tls_sslmode", server_tls_word(config).to_string(), "disable".to_string()),
+        ("server_tls_ca_file", file(config.server_tls.ca.as_deref()), String::new()),
+        ("server_tls_cert_file", file(config.server_tls.cert.as_deref()), String::new()),
+        ("server_tls_key_file", file(config.server_tls.key.as_deref()), String::new()),
         ("stats_period", crate::reactor::STATS_PERIOD.as_secs().to_string(), "60".to_string()),
     ]
 }
@@ -133,6 +137,14 @@ fn tls_word(config: &Config) -> &'static str {
         Some(tls) if tls.required => "require",
         Some(_) => "allow",
         None => "disable",
+    }
+}
+
+fn server_tls_word(config: &Config) -> &'static str {
+    match (&config.rds, &config.cluster) {
+        (Some(_), _) => "verify-full",
+        (None, Some(cluster)) if cluster.server_tls => "verify-ca",
+        (None, Some(_) | None) => config.server_tls.mode.name(),
     }
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::command::Refused;
-use crate::config::{Config, PoolMode};
+use crate::config::{Config, PoolMode, SslMode};
 use crate::pgbouncer::settings::idle;
 
 /// How long what has an end lasts for whoever says 0, which with PgBouncer is without one.
@@ -14,7 +14,7 @@ const LONGEST: Duration = Duration::from_secs(86_400);
 type Change = fn(&mut Config, &str) -> Option<()>;
 
 /// What can be set.
-const KEYS: [(&str, Change); 24] = [
+const KEYS: [(&str, Change); 26] = [
     ("pool_mode", |c, v| mode(v).map(|m| c.pool.mode = m)),
     ("default_pool_size", |c, v| number(v).filter(|n| *n > 0).map(|n| c.pool.size = n)),
     ("min_pool_size", |c, v| number(v).map(|n| c.pool.min_size = n)),
@@ -44,6 +44,11 @@ const KEYS: [(&str, Change); 24] = [
     ("client_login_timeout", |c, v| time(v).map(|t| c.timeouts.client_login = t.unwrap_or(LONGEST))),
     ("server_connect_timeout", |c, v| time(v).map(|t| c.timeouts.server_connect = t.unwrap_or(LONGEST))),
     ("cancel_wait_timeout", |c, v| time(v).map(|t| c.timeouts.cancel = t.unwrap_or(LONGEST))),
+    ("server_tls_sslmode", |c, v| SslMode::from_name(v).map(|m| c.server_tls.mode = m)),
+    ("server_tls_ca_file", |c, v| {
+        c.server_tls.ca = (!v.is_empty()).then(|| v.into());
+        Some(())
+    }),
     ("admin_users", |c, v| names(v).map(|n| c.admin.users = n)),
     ("stats_users", |c, v| names(v).map(|n| c.admin.stats_users = n)),
 ];

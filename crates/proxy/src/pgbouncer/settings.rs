@@ -4,6 +4,7 @@ use toml::Value;
 
 use super::ini::File;
 use super::{Draft, auth, doors};
+use crate::config::SslMode;
 
 /// Numbers and times: PgBouncer's key, our section and key, PgBouncer's default where ours is another.
 const NUMBERS: [(&str, &str, &str, Option<i64>); 8] = [
@@ -38,7 +39,7 @@ const BOUNDED: [&str; 4] =
 const LONGEST_S: f64 = 86_400.0;
 
 /// Keys that are read by name below.
-const READ: [&str; 23] = [
+const READ: [&str; 26] = [
     "listen_addr",
     "listen_port",
     "auth_type",
@@ -60,6 +61,9 @@ const READ: [&str; 23] = [
     "client_tls_cert_file",
     "client_tls_key_file",
     "server_tls_sslmode",
+    "server_tls_ca_file",
+    "server_tls_cert_file",
+    "server_tls_key_file",
     "admin_users",
     "stats_users",
 ];
@@ -109,7 +113,7 @@ const IDLE_FAMILIES: [(&str, &str); 4] = [
     ("dns_", "the system's resolver is asked"),
     ("tcp_", "sockets are kept alive in a way of their own"),
     ("client_tls", "TLS 1.2 and 1.3 are spoken with safe ciphers only"),
-    ("server_tls", "servers that no cluster manages are reached without TLS"),
+    ("server_tls", "only TLS 1.2 and 1.3 with safe ciphers are used"),
 ];
 
 /// Translates the section.
@@ -141,7 +145,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
     if get("so_reuseport") == Some("1") {
         draft.set("", "reuse_port", true);
     }
-    server_tls(get("server_tls_sslmode"), draft);
+    server_tls(&get, draft);
     for (key, ours) in [("admin_users", "users"), ("stats_users", "stats_users")] {
         let names = get(key).unwrap_or_default().split(',').map(str::trim).filter(|n| !n.is_empty());
         draft.set("admin", ours, names.map(Value::from).collect::<Vec<_>>());
@@ -160,6 +164,9 @@ pub fn translate(file: &File, draft: &mut Draft) {
 /// Why a key means nothing here; `None` for those that mean something, or are none.
 #[must_use]
 pub fn idle(key: &str) -> Option<&'static str> {
+    if READ.contains(&key) {
+        return None;
+    }
     let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(.., why)| *why);
     one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| *why))
 }
@@ -219,15 +226,27 @@ pub fn mode(key: &str, value: &str, draft: &mut Draft) -> Option<String> {
     None
 }
 
-fn server_tls(mode: Option<&str>, draft: &mut Draft) {
-    match mode {
-        Some("disable" | "allow") => {}
-        None | Some("prefer") => {
-            draft
-                .warn("server_tls_sslmode = prefer: servers that no cluster manages are reached without TLS");
+fn server_tls(get: &doors::Get<'_>, draft: &mut Draft) {
+    let name = get("server_tls_sslmode").unwrap_or("prefer");
+    let Some(mode) = SslMode::from_name(name) else {
+        return draft.fail(format!(
+            "server_tls_sslmode = {name} is not valid: use disable, allow, prefer, require, verify-ca or verify-full"
+        ));
+    };
+    if mode.verifies() && get("server_tls_ca_file").is_none() {
+        draft.fail(format!(
+            "server_tls_sslmode = {name} needs server_tls_ca_file: name the CA's certificate or the system's bundle"
+        ));
+    }
+    if mode != SslMode::Disable
+        && get("server_tls_cert_file").is_some() != get("server_tls_key_file").is_some()
+    {
+        draft.fail("server_tls_cert_file and server_tls_key_file must be set together");
+    }
+    draft.set("server_tls", "mode", mode.name());
+    for key in ["ca", "cert", "key"] {
+        if let Some(path) = get(&format!("server_tls_{key}_file")) {
+            draft.set("server_tls", key, path);
         }
-        Some(other) => draft.fail(format!(
-            "server_tls_sslmode = {other} can't be done: TLS to servers is spoken within a [cluster] only"
-        )),
     }
 }

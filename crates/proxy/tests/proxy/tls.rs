@@ -15,6 +15,10 @@ use tokio_rustls::client::TlsStream;
 
 use crate::stage::{Stage, refused, told};
 
+mod certificates;
+mod server;
+mod version1;
+
 /// Takes every certificate and keeps it.
 #[derive(Debug, Default)]
 struct Seen(Mutex<Vec<u8>>);

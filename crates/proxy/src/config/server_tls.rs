@@ -1,0 +1,99 @@
+//! The section `[server_tls]`: TLS to servers outside a cluster.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use super::Config;
+
+/// TLS to servers outside a cluster. Unix sockets never use it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServerTls {
+    /// Whether TLS is used, and how much of the server's certificate is verified.
+    pub mode: SslMode,
+    /// The trusted root certificates, PEM. Only `verify-ca` and `verify-full` read it.
+    #[serde(default)]
+    pub ca: Option<PathBuf>,
+    /// The client certificate that the proxy presents, followed by any intermediate certificates, PEM.
+    #[serde(default)]
+    pub cert: Option<PathBuf>,
+    /// Its private key, PEM.
+    #[serde(default)]
+    pub key: Option<PathBuf>,
+}
+
+/// The values of libpq's `sslmode`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SslMode {
+    /// No TLS.
+    #[default]
+    Disable,
+    /// No TLS, unless the server rejects the login without it.
+    Allow,
+    /// TLS, unless the server does not offer it or rejects the login with it.
+    Prefer,
+    /// TLS; the certificate is not verified.
+    Require,
+    /// TLS; the certificate must be issued by a trusted root.
+    VerifyCa,
+    /// As `VerifyCa`, and the certificate must name the host.
+    VerifyFull,
+}
+
+impl SslMode {
+    /// The mode with this name, in any case.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<SslMode> {
+        use SslMode::{Allow, Disable, Prefer, Require, VerifyCa, VerifyFull};
+        let all = [Disable, Allow, Prefer, Require, VerifyCa, VerifyFull];
+        all.into_iter().find(|mode| mode.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Its name in configuration files.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            SslMode::Disable => "disable",
+            SslMode::Allow => "allow",
+            SslMode::Prefer => "prefer",
+            SslMode::Require => "require",
+            SslMode::VerifyCa => "verify-ca",
+            SslMode::VerifyFull => "verify-full",
+        }
+    }
+
+    /// Whether the server's certificate is verified.
+    #[must_use]
+    pub fn verifies(self) -> bool {
+        matches!(self, SslMode::VerifyCa | SslMode::VerifyFull)
+    }
+}
+
+impl ServerTls {
+    /// Checks the section against the rest of the configuration.
+    ///
+    /// # Errors
+    /// The first problem, with its remedy.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        if self.mode == SslMode::Disable {
+            return Ok(());
+        }
+        if config.cluster.is_some() || config.rds.is_some() {
+            return Err(
+                "[server_tls] is for servers outside a cluster: use cluster.server_tls or rds.ca".into()
+            );
+        }
+        if self.mode.verifies() && self.ca.is_none() {
+            let mode = self.mode.name();
+            return Err(format!(
+                "server_tls.mode is \"{mode}\": name the trusted certificates in server_tls.ca"
+            ));
+        }
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("server_tls.cert and server_tls.key must be set together".into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! Opens sockets to servers, with TLS where it is configured.
+
+use std::io;
+use std::sync::Arc;
+
+use rds::tls::host_and_port;
+use rustls::CertificateError;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use wire::start::ask::{self, SslAnswer};
+
+use crate::certificate::read_with_key;
+use crate::certificate::verify::{Roots, ServerVerifier};
+use crate::config::{ServerTls, SslMode};
+use crate::liveness;
+use crate::reactor::Reactor;
+use crate::stream::{self, Stream};
+
+/// `[server_tls]` with its files loaded.
+#[derive(Clone)]
+pub struct Connector {
+    tls: TlsConnector,
+    mode: SslMode,
+    /// The roots and the client's chain, to notice whether a reload changed them.
+    certificates: Arc<[CertificateDer<'static>]>,
+}
+
+impl PartialEq for Connector {
+    fn eq(&self, other: &Connector) -> bool {
+        self.mode == other.mode && self.certificates == other.certificates
+    }
+}
+
+/// A TLS failure that another attempt would not cure.
+#[derive(Debug, thiserror::Error)]
+#[error("TAN0820: could not establish TLS with the server at {address}: {why}")]
+pub struct Rejected {
+    address: String,
+    why: String,
+}
+
+impl Connector {
+    /// Reads the files; `None` if TLS is disabled.
+    ///
+    /// # Errors
+    /// A file is unusable.
+    pub fn load(config: &ServerTls) -> Result<Option<Connector>, String> {
+        let mode = config.mode;
+        if mode == SslMode::Disable {
+            return Ok(None);
+        }
+        let roots = match (mode.verifies(), &config.ca) {
+            (true, Some(ca)) => Some(Roots::read(ca)?),
+            (true, None) => return Err(format!("SSL mode {} needs a CA file", mode.name())),
+            (false, _) => None,
+        };
+        let mut certificates = roots.as_ref().map(|roots| roots.certificates.clone()).unwrap_or_default();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = ServerVerifier { roots, checks_host: mode == SslMode::VerifyFull, algorithms };
+        let builder = rustls::ClientConfig::builder_with_provider(provider.clone());
+        let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let client = match config.cert.as_ref().zip(config.key.as_ref()) {
+            Some((cert, key)) => {
+                let own = read_with_key(cert, key, &provider)?;
+                certificates.extend(own.cert.iter().cloned());
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
+            }
+            None => builder.with_no_client_auth(),
+        };
+        Ok(Some(Connector { tls: Arc::new(client).into(), mode, certificates: certificates.into() }))
+    }
+
+    async fn secure(&self, mut socket: TcpStream, address: &str) -> io::Result<Stream> {
+        let rejected = |why: String| io::Error::other(Rejected { address: address.to_string(), why });
+        if !request_tls(&mut socket).await? {
+            return match self.mode {
+                SslMode::Prefer => Ok(Stream::Tcp(socket)),
+                _ => Err(rejected("the server does not support TLS".to_string())),
+            };
+        }
+        let host = host_and_port(address).0;
+        let name = match ServerName::try_from(host.to_string()) {
+            Ok(name) => name,
+            // The name is only needed for SNI, which an IP address omits.
+            Err(_) if self.mode != SslMode::VerifyFull => socket.peer_addr()?.ip().into(),
+            Err(_) => return Err(rejected(format!("\"{host}\" is not a valid host name"))),
+        };
+        match self.tls.connect(name, socket).await {
+            Ok(tls) => Ok(Stream::Connected(Box::new(tls))),
+            Err(why) => Err(rejection(address, &why).map_or(why, io::Error::other)),
+        }
+    }
+}
+
+/// Makes `new` the connector of this thread. If it differs, existing connections are closed when they are released.
+pub fn replace(reactor: &Reactor, new: Option<Connector>) {
+    let old = reactor.fixed_tls.replace(new);
+    if old != *reactor.fixed_tls.borrow() {
+        reactor.close_when_free(|_| true);
+    }
+}
+
+/// Connects to a server. Outside a cluster, TLS is requested only if `with_tls` is set.
+///
+/// # Errors
+/// The socket's error, or one that wraps `Rejected`.
+pub async fn connect(reactor: &Reactor, address: &str, with_tls: bool) -> io::Result<Stream> {
+    let mut socket = match stream::dial(address).await? {
+        Stream::Tcp(socket) => socket,
+        // PostgreSQL offers no TLS on Unix sockets.
+        other => return Ok(other),
+    };
+    liveness::keep_alive(&socket)?;
+    let fixed = reactor.fixed_tls.borrow().clone();
+    if let Some(connector) = fixed.filter(|c| with_tls || !matches!(c.mode, SslMode::Allow | SslMode::Prefer))
+    {
+        return connector.secure(socket, address).await;
+    }
+    let Some(tls) = &reactor.server_tls else { return Ok(Stream::Tcp(socket)) };
+    if !request_tls(&mut socket).await? {
+        return Err(io::Error::other("the server speaks no TLS"));
+    }
+    let name = reactor.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
+    let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+    Ok(Stream::Connected(Box::new(tls.connect(name, socket).await?)))
+}
+
+/// Describes an error of the TLS protocol; `None` for an error of the network.
+pub fn rejection(address: &str, error: &io::Error) -> Option<Rejected> {
+    let why = match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            "its certificate was not issued by a CA in the configured CA file".to_string()
+        }
+        rustls::Error::InvalidCertificate(CertificateError::NotValidForName) => {
+            format!("its certificate does not match host name \"{}\"", host_and_port(address).0)
+        }
+        other => other.to_string(),
+    };
+    Some(Rejected { address: address.to_string(), why })
+}
+
+/// Sends an SSLRequest, and returns whether the server accepts it.
+async fn request_tls(socket: &mut TcpStream) -> io::Result<bool> {
+    socket.write_all(&ask::SSL_REQUEST_PACKET).await?;
+    // Read exactly one byte: anything behind it is unencrypted and may have been injected.
+    let mut answer = [0];
+    socket.read_exact(&mut answer).await?;
+    Ok(matches!(SslAnswer::look(&answer).map_err(io::Error::other)?, Some(SslAnswer::Willing)))
+}

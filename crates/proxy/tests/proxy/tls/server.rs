@@ -1,0 +1,192 @@
+//! TLS to servers outside a cluster.
+
+use std::fs;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_postgres::{Client, NoTls};
+
+use super::certificates::{issue, self_signed};
+use crate::console::process::{Process, value};
+use crate::stage::{Postgres, connect, refused, said, told, wait_until_some};
+
+const USES_TLS: &str = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
+
+/// A server, a proxy with a pgbouncer.ini, and a CA named `ca`.
+struct Setup {
+    proxy: Process,
+    direct: Client,
+    postgres: Postgres,
+}
+
+impl Setup {
+    async fn new() -> Setup {
+        let postgres = Postgres::start();
+        let direct = postgres.wait_until_client().await;
+        self_signed(postgres.dir.path(), "ca", "ca");
+        let proxy = Process::ini(postgres.dir.path(), "[databases]\n* = host=127.0.0.1").await;
+        Setup { proxy, direct, postgres }
+    }
+
+    /// Changes the server's pg_hba.conf and settings, and waits until it has reloaded them.
+    async fn configure(&self, hba: &str, settings: &str) {
+        let dir = self.postgres.dir.path();
+        fs::write(dir.join("pgdata/pg_hba.conf"), hba).unwrap();
+        let settings = format!("{settings}\n").replace("DIR", dir.to_str().unwrap());
+        fs::write(dir.join("pgdata/postgresql.auto.conf"), settings).unwrap();
+        let before = value(&self.direct, "select pg_conf_load_time(), pg_reload_conf()").await;
+        let reloaded =
+            async || (value(&self.direct, "select pg_conf_load_time()").await != before).then_some(());
+        wait_until_some("the server does not reload", reloaded).await;
+    }
+
+    /// Has the server present this certificate, with `more` settings.
+    async fn serve(&self, hba: &str, certificate: &str, more: &str) {
+        let files =
+            format!("ssl_cert_file = 'DIR/{certificate}.crt'\nssl_key_file = 'DIR/{certificate}.key'");
+        self.configure(hba, &format!("ssl = on\n{files}\n{more}")).await;
+    }
+
+    async fn reload(&self, host: &str, mode: &str, more: &str) {
+        let server = format!("host={host} port={}", self.postgres.port);
+        let lines = format!("server_tls_sslmode = {mode}\n{more}\n[databases]\n* = {server}");
+        self.proxy.reload(&lines).await.unwrap();
+    }
+
+    /// Checks a new server connection: `expected` is "t" or "f" for whether it uses TLS, or part of the error.
+    async fn check(&self, host: &str, mode: &str, more: &str, expected: &str) {
+        self.reload(host, mode, more).await;
+        self.proxy.console().await.batch_execute("reconnect").await.unwrap();
+        let outcome = async {
+            let client = connect(self.proxy.port, "postgres", "postgres").await?;
+            client.query_one(USES_TLS, &[]).await.map(|row| if row.get(0) { "t" } else { "f" })
+        };
+        match outcome.await {
+            Ok(uses_tls) => assert_eq!(uses_tls, expected, "{host} {mode} {more}"),
+            Err(error) => {
+                let (_, words) = said(&error);
+                assert!(expected.len() > 1 && words.contains(expected), "{host} {mode} {more}: {words}");
+            }
+        }
+    }
+}
+
+const ANY: &str = "host all all all trust\n";
+const TLS_ONLY: &str = "hostssl all all all trust\n";
+const CA_FILE: &str = "server_tls_ca_file = DIR/ca.crt";
+
+#[test]
+fn each_mode_chooses_tls_as_libpq_does() {
+    told(async {
+        let setup = Setup::new().await;
+        issue(setup.postgres.dir.path(), "server", "db", "ca", "subjectAltName=IP:127.0.0.1");
+        let modes = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
+        let (no_tls, no_entry) = ("TAN0820", "no pg_hba.conf entry");
+        for (mode, expected) in modes.into_iter().zip(["f", "f", "f", no_tls, no_tls, no_tls]) {
+            setup.check("127.0.0.1", mode, CA_FILE, expected).await;
+        }
+        for (hba, outcomes) in [
+            (ANY, ["f", "f", "t", "t", "t", "t"]),
+            (TLS_ONLY, [no_entry, "t", "t", "t", "t", "t"]),
+            ("hostnossl all all all trust\n", ["f", "f", "f", no_entry, no_entry, no_entry]),
+        ] {
+            setup.serve(hba, "server", "").await;
+            for (mode, expected) in modes.into_iter().zip(outcomes) {
+                setup.check("127.0.0.1", mode, CA_FILE, expected).await;
+            }
+        }
+        // RELOAD and SET replace idle connections that were opened with other settings.
+        setup.serve(ANY, "server", "").await;
+        setup.check("127.0.0.1", "disable", "", "f").await;
+        let (client, console) = (setup.proxy.client("postgres").await, setup.proxy.console().await);
+        setup.reload("127.0.0.1", "require", "").await;
+        assert_eq!(value(&client, USES_TLS).await, "t");
+        assert_eq!(refused(&console, "set server_tls_sslmode = 'verify-ca'").await.0, "22023");
+        console.batch_execute("set server_tls_sslmode = disable").await.unwrap();
+        assert_eq!(value(&client, USES_TLS).await, "f");
+        let missing =
+            "server_tls_sslmode = verify-ca\nserver_tls_ca_file = DIR/none\n[databases]\n* = host=127.0.0.1";
+        assert_eq!(said(&setup.proxy.reload(missing).await.unwrap_err()).0, "F0000");
+        assert_eq!(value(&client, USES_TLS).await, "f");
+    });
+}
+
+#[test]
+fn certificates_are_verified_as_far_as_the_mode_says() {
+    told(async {
+        let setup = Setup::new().await;
+        let dir = setup.postgres.dir.path();
+        self_signed(dir, "other", "other");
+        self_signed(dir, "own", "localhost");
+        issue(dir, "named", "127.0.0.1", "ca", "subjectAltName=DNS:localhost,IP:127.0.0.2");
+        issue(dir, "version1", "localhost", "ca", "");
+        let other = "server_tls_ca_file = DIR/other.crt";
+        for (certificate, ca, more) in [
+            ("named", CA_FILE, ""),
+            ("version1", CA_FILE, ""),
+            ("version1", CA_FILE, "ssl_max_protocol_version = 'TLSv1.2'"),
+            ("own", "server_tls_ca_file = DIR/own.crt", ""),
+        ] {
+            setup.serve(TLS_ONLY, certificate, more).await;
+            setup.check("localhost", "verify-full", ca, "t").await;
+            setup.check("127.0.0.1", "verify-full", ca, "does not match host name \"127.0.0.1\"").await;
+            setup.check("127.0.0.1", "verify-ca", ca, "t").await;
+            setup.check("localhost", "verify-ca", other, "was not issued by a CA").await;
+            setup.check("localhost", "require", other, "t").await;
+        }
+        // The proxy's own certificate, of either version.
+        issue(dir, "client1", "postgres", "ca", "");
+        issue(dir, "client3", "postgres", "ca", "extendedKeyUsage=clientAuth");
+        issue(dir, "stranger", "postgres", "other", "");
+        setup.serve("hostssl all all all cert\n", "named", "ssl_ca_file = 'DIR/ca.crt'").await;
+        setup.check("localhost", "require", "", "requires a valid client certificate").await;
+        for (name, expected) in [("client1", "t"), ("client3", "t"), ("stranger", "TAN0820")] {
+            let files =
+                format!("server_tls_cert_file = DIR/{name}.crt\nserver_tls_key_file = DIR/{name}.key");
+            setup.check("localhost", "require", &files, expected).await;
+        }
+    });
+}
+
+/// Forwards connections that begin with an SSLRequest, and drops the others, as some hosted services do.
+async fn forward_tls_only(listener: TcpListener, server: String) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let server = server.clone();
+        tokio::spawn(async move {
+            let mut first = [0; 8];
+            client.read_exact(&mut first).await?;
+            if first == wire::start::ask::SSL_REQUEST_PACKET {
+                let mut server = TcpStream::connect(server).await?;
+                server.write_all(&first).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+            }
+            std::io::Result::Ok(())
+        });
+    }
+}
+
+#[test]
+fn cancel_requests_use_tls() {
+    told(async {
+        let setup = Setup::new().await;
+        let dir = setup.postgres.dir.path();
+        issue(dir, "server", "db", "ca", "subjectAltName=IP:127.0.0.1");
+        setup.serve(TLS_ONLY, "server", "").await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let lines = format!(
+            "server_tls = {{ mode = \"verify-full\", ca = \"DIR/ca.crt\" }}\nserver = [{{ address = \"{}\" }}]",
+            listener.local_addr().unwrap()
+        );
+        tokio::spawn(forward_tls_only(listener, setup.postgres.address()));
+        let proxy = Process::toml(dir, &lines).await;
+        let client = proxy.client("postgres").await;
+        let ((code, _), ()) = tokio::join!(refused(&client, "select pg_sleep(60)"), async {
+            let sleepers = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+            let runs = async || (value(&setup.direct, sleepers).await == "1").then_some(());
+            wait_until_some("the query does not run", runs).await;
+            client.cancel_token().cancel_query(NoTls).await.unwrap();
+        });
+        assert_eq!(code, "57014");
+        assert_eq!(value(&client, USES_TLS).await, "t");
+    });
+}

@@ -1,0 +1,104 @@
+//! X.509 version 1 certificates.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proxy::certificate::verify::{ClientVerifier, Roots, ServerVerifier};
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::UnixTime;
+use rustls::server::danger::ClientCertVerifier as _;
+
+use super::certificates::{CA, issue, read, self_signed};
+use crate::console::process::Process;
+use crate::stage::{BIN, Postgres, told};
+
+#[test]
+fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {
+    told(async {
+        let postgres = Postgres::start();
+        postgres.wait_until_client().await;
+        let dir = postgres.dir.path();
+        self_signed(dir, "ca", "ca");
+        self_signed(dir, "impostor", "ca");
+        issue(dir, "front", "localhost", "ca", "");
+        issue(dir, "client", "postgres", "ca", "");
+        issue(dir, "forged", "postgres", "impostor", "");
+        let lines = format!(
+            "auth_type = cert\nclient_tls_sslmode = verify-full\nclient_tls_ca_file = DIR/ca.crt\n\
+             client_tls_cert_file = DIR/front.crt\nclient_tls_key_file = DIR/front.key\n\
+             [databases]\n* = host=127.0.0.1 port={}",
+            postgres.port
+        );
+        let proxy = Process::ini(dir, &lines).await;
+        for version in ["TLSv1.2", "TLSv1.3"] {
+            for (name, is_admitted) in [("client", true), ("forged", false)] {
+                let target = format!(
+                    "host=localhost hostaddr=127.0.0.1 port={} user=postgres sslmode=verify-full sslrootcert=ca.crt \
+                     sslcert={name}.crt sslkey={name}.key ssl_max_protocol_version={version}",
+                    proxy.port
+                );
+                let mut psql = Command::new(format!("{BIN}/psql"));
+                let out = psql.args(["-X", "-c", "select 1", &target]).current_dir(dir).output().unwrap();
+                let said = String::from_utf8_lossy(&out.stderr);
+                assert_eq!(out.status.success(), is_admitted, "{version} {name}: {said}");
+            }
+        }
+    });
+}
+
+fn is_valid_for_client(dir: &Path, intermediates: &[&str], now: UnixTime) -> bool {
+    let verifier = ClientVerifier::new(&dir.join("ca.crt"), true, Arc::new(default_provider())).unwrap();
+    let intermediates: Vec<_> = intermediates.iter().map(|name| read(dir, name)).collect();
+    verifier.verify_client_cert(&read(dir, "leaf"), &intermediates, now).is_ok()
+}
+
+#[test]
+fn every_issuer_of_one_must_be_a_valid_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    self_signed(dir, "ca", "ca");
+    for (extensions, is_valid) in [
+        (String::new(), false),
+        ("basicConstraints=CA:FALSE".to_string(), false),
+        (format!("{CA}\nkeyUsage=digitalSignature"), false),
+        (format!("{CA}\nextendedKeyUsage=serverAuth"), false),
+        (format!("{CA}\nnameConstraints=permitted;DNS:example.com"), false),
+        (format!("{CA}\n1.2.3.4=critical,ASN1:NULL"), false),
+        (format!("{CA},pathlen:0\nkeyUsage=keyCertSign"), true),
+    ] {
+        issue(dir, "middle", "middle", "ca", &extensions);
+        issue(dir, "leaf", "postgres", "middle", "");
+        assert_eq!(is_valid_for_client(dir, &["middle"], UnixTime::now()), is_valid, "{extensions}");
+    }
+    assert!(!is_valid_for_client(dir, &[], UnixTime::now()), "the chain is incomplete");
+    for seconds in [UnixTime::now().as_secs() + 3 * 86_400, UnixTime::now().as_secs() - 86_400] {
+        let then = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        assert!(!is_valid_for_client(dir, &["middle"], then), "outside its validity period");
+    }
+    issue(dir, "lower", "lower", "middle", CA);
+    issue(dir, "leaf", "postgres", "lower", "");
+    assert!(!is_valid_for_client(dir, &["lower", "middle"], UnixTime::now()), "the path is too long");
+}
+
+#[test]
+fn a_common_name_does_not_evade_name_constraints() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    self_signed(dir, "ca", "ca");
+    let roots = Some(Roots::read(&dir.join("ca.crt")).unwrap());
+    let algorithms = default_provider().signature_verification_algorithms;
+    let verifier = ServerVerifier { roots, checks_host: true, algorithms };
+    for (constraint, is_valid) in [("", true), ("nameConstraints=permitted;DNS:example.com", false)] {
+        issue(dir, "middle", "middle", "ca", &format!("{CA}\n{constraint}"));
+        for extensions in ["", "extendedKeyUsage=serverAuth"] {
+            issue(dir, "leaf", "localhost", "middle", extensions);
+            let (leaf, middle, name) =
+                (read(dir, "leaf"), read(dir, "middle"), "localhost".try_into().unwrap());
+            let verified = verifier.verify_server_cert(&leaf, &[middle], &name, &[], UnixTime::now());
+            assert_eq!(verified.is_ok(), is_valid, "{constraint} {extensions}: {verified:?}");
+        }
+    }
+}
