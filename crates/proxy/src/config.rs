@@ -22,6 +22,7 @@ use crate::unix_door::UnixSocket;
 use crate::{forced, lookup, stream};
 
 mod auth;
+mod location;
 mod pool;
 mod server_tls;
 
@@ -272,7 +273,8 @@ impl Config {
         if path.extension().is_some_and(|end| end == "ini") {
             let import = pgbouncer::import(path)?;
             import.warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", path.display()));
-            let config = Config::parse(&import.toml, path)?;
+            let mut config = Config::parse(&import.toml, path)?;
+            config.assign_only_server();
             let file = File::open(path).map_err(unreadable)?;
             forced::check_file(&config, &file).map_err(wrong)?;
             return Ok(Config { path: Some(path.to_owned()), ..config });
@@ -362,13 +364,7 @@ impl Config {
     }
 
     fn check(&self) -> Result<(), String> {
-        match (&self.cluster, self.servers.is_empty()) {
-            (Some(_), false) => {
-                return Err("it names both a [cluster] and a [[server]]: one of them must go".into());
-            }
-            (None, true) => return Err("it names neither a [cluster] nor a [[server]]".into()),
-            (Some(_), true) | (None, false) => {}
-        }
+        self.check_locations()?;
         self.auth.check(self)?;
         if self.threads > THREADS_MAX {
             return Err(format!("threads is {}, and can be {THREADS_MAX} at most", self.threads));

@@ -45,6 +45,9 @@ pub struct Database {
     /// Its name at the servers; without it the same.
     #[serde(default)]
     pub dbname: Option<String>,
+    /// Its own server, `host:port` or `/directory:port`, instead of the `[[server]]` entries.
+    #[serde(default)]
+    pub server: Option<String>,
     /// Who its clients are at the servers; without it each is itself.
     #[serde(default)]
     pub user: Option<String>,

@@ -21,8 +21,10 @@ use api::routes::Role;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::control::Order;
 use crate::login;
 use crate::reactor::Reactor;
+use crate::routing::Location;
 use route::merge::Merged;
 
 /// An agent that was heard less long ago is not asked after: it has missed one push at most.
@@ -133,9 +135,28 @@ impl Reactor {
         });
     }
 
-    /// Where servers are that no cluster manages.
+    /// Applies the configured servers outside a cluster. Clients of a removed database are disconnected.
     pub fn reroute_fixed(self: &Rc<Reactor>) {
-        self.rerouted(crate::run::fixed(&self.config, self.links.cut_off()));
+        let routing = crate::run::fixed(&self.config, self.links.cut_off());
+        for pool in self.pools() {
+            let mut wants = self.config.wants(&pool.key.database, pool.key.target);
+            if pool.wants.get().location != Location::Common && !self.config.has_database(&pool.key.database)
+            {
+                wants.location = Location::Removed;
+            }
+            pool.wants.set(wants);
+        }
+        for client in self.clients.borrow().values() {
+            if client.pool.wants.get().location == Location::Removed {
+                let is_queued = client.facts.server.get() == 0 && client.facts.waits.get().is_some();
+                client.control.give(if is_queued { Order::End } else { Order::Leave });
+            }
+        }
+        self.close_when_free(|server| {
+            let wants = server.pool.wants.get();
+            wants.location != Location::Common && !routing.admits(wants, &server.address)
+        });
+        self.rerouted(routing);
     }
 }
 

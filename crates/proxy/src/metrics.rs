@@ -167,7 +167,7 @@ fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
     page.family("holding", "gauge", "1 while new transactions of this kind are held back.");
     let lag_ms_max = reactor.config.pool.lag_ms_max;
     for kind in [Target::Primary, Target::Replica, Target::Any] {
-        let holds = routing.holds(Wants { target: kind, lag_ms_max });
+        let holds = routing.holds(Wants::new(kind, lag_ms_max));
         page.value("holding", &[("target", target(kind))], u8::from(holds));
     }
     let held = reactor.threads.held.load(Ordering::Relaxed);

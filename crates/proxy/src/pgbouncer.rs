@@ -206,7 +206,6 @@ mod tests {
             ("server_tls_cert_file = /a\n", "must be set together"),
             ("nonsense = 1\n", "nonsense is no setting"),
             ("max_client_conn = many\n", "max_client_conn = many"),
-            ("[databases]\nb = host=other\n", "other:5432"),
             ("[databases]\nb = dbname=b\n", "has no host"),
             ("[databases]\nb = host=@tmp\n", "without a file"),
             ("[databases]\nb = host=db,db2 port=5433\n", "several hosts"),

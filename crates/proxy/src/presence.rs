@@ -54,5 +54,5 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
 }
 
 fn holds(reactor: &Reactor, target: Target, lag_ms_max: u64) -> bool {
-    reactor.routing.borrow().holds(Wants { target, lag_ms_max })
+    reactor.routing.borrow().holds(Wants::new(target, lag_ms_max))
 }

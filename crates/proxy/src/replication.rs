@@ -31,7 +31,7 @@ use crate::line::Line;
 use crate::origin::Origin;
 use crate::pool::Pool;
 use crate::reactor::Reactor;
-use crate::routing::{Routing, Target};
+use crate::routing::{Routing, Target, Wants};
 use crate::server::{Place, Server};
 use crate::waiter::Refusal;
 use crate::{cancel, login};
@@ -158,8 +158,8 @@ fn next(reactor: &Reactor, pool: &Pool) -> Option<Rc<str>> {
 }
 
 /// Whether whoever streams from `address` must go: another one leads.
-fn leads_elsewhere(routing: &Routing, target: Target, address: &Rc<str>) -> bool {
-    target == Target::Primary && routing.primary.as_ref().is_some_and(|primary| primary != address)
+fn leads_elsewhere(routing: &Routing, wants: Wants, address: &Rc<str>) -> bool {
+    wants.target == Target::Primary && routing.primary_for(wants).is_some_and(|primary| primary != address)
 }
 
 /// Where the messages of a stream end.
@@ -272,8 +272,8 @@ impl Relay {
         if self.control.take(Order::End) | self.control.take(Order::Leave) {
             return Some(Words::fatal("57P01", "terminating connection due to administrator command"));
         }
-        let (routing, target) = (self.reactor.routing.borrow(), self.server.facts.key().target);
-        leads_elsewhere(&routing, target, &self.server.address).then(|| {
+        let (routing, wants) = (self.reactor.routing.borrow(), self.server.facts.pool.wants.get());
+        leads_elsewhere(&routing, wants, &self.server.address).then(|| {
             let words = Words::fatal("57P01", "terminating connection: another server leads");
             words.hint("connect again, and you reach it")
         })
@@ -359,7 +359,11 @@ mod tests {
             (Some(&b), Target::Primary, true),
             (Some(&b), Target::Replica, false),
         ] {
-            assert_eq!(leads_elsewhere(&leads(primary), target, &a), ends, "{primary:?} {target:?}");
+            assert_eq!(
+                leads_elsewhere(&leads(primary), Wants::new(target, 0), &a),
+                ends,
+                "{primary:?} {target:?}"
+            );
         }
     }
 }

@@ -35,6 +35,27 @@ pub struct Wants {
     pub target: Target,
     /// It puts up with data that are so old, in milliseconds.
     pub lag_ms_max: u64,
+    /// Which servers have its database.
+    pub location: Location,
+}
+
+impl Wants {
+    /// For a database on the proxy's common servers.
+    #[must_use]
+    pub fn new(target: Target, lag_ms_max: u64) -> Wants {
+        Wants { target, lag_ms_max, location: Location::Common }
+    }
+}
+
+/// Which servers have a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// The cluster, or the `[[server]]` entries.
+    Common,
+    /// The server of the `[[database]]` entry with this index.
+    Own(usize),
+    /// None: it had its own server, and a reload removed it. The common servers may have another of the same name.
+    Removed,
 }
 
 /// Who may be read from with one limit of lag.
@@ -61,6 +82,8 @@ pub struct Routing {
     pub standbys: Vec<Rc<str>>,
     /// Servers where a reader's transaction may end, though nobody new may come.
     pub standing: BTreeSet<Rc<str>>,
+    /// The server of each `[[database]]` entry that has its own, in the order of the configuration.
+    pub own: Vec<Option<Rc<str>>>,
     /// For the fate of a COMMIT.
     pub openings: Vec<Opening>,
 }
@@ -121,6 +144,7 @@ impl Routing {
                 .map(|(_, a)| a.clone())
                 .collect(),
             standing: reached.iter().filter(|(m, _)| standing(m)).map(|(_, a)| a.clone()).collect(),
+            own: Vec::new(),
             openings: merged.openings.clone(),
         }
     }
@@ -152,14 +176,25 @@ impl Routing {
     pub fn candidates(&self, wants: Wants) -> &[Rc<str>] {
         let readers = || self.readers.get(&wants.lag_ms_max);
         let list = match wants.target {
+            _ if wants.location != Location::Common => None,
             Target::Primary => None,
             Target::Replica => readers().map(|r| &r.replicas),
             Target::Any => readers().map(|r| &r.any),
         };
-        match (list.filter(|list| !list.is_empty()), &self.primary) {
+        match (list.filter(|list| !list.is_empty()), self.primary_for(wants)) {
             (Some(list), _) => list,
             (None, Some(primary)) => std::slice::from_ref(primary),
             (None, None) => &[],
+        }
+    }
+
+    /// The server that takes the writes of a pool's database.
+    #[must_use]
+    pub fn primary_for(&self, wants: Wants) -> Option<&Rc<str>> {
+        match wants.location {
+            Location::Common => self.primary.as_ref(),
+            Location::Own(index) => self.own.get(index)?.as_ref(),
+            Location::Removed => None,
         }
     }
 
@@ -176,6 +211,10 @@ impl Routing {
     /// Whether what runs on a server at `address` may go on there. It `led` when the work was given to it.
     #[must_use]
     pub fn keeps(&self, wants: Wants, address: &Rc<str>, led: bool) -> bool {
+        // As in PgBouncer, work on a database's previous server may finish after a reload.
+        if wants.location != Location::Common {
+            return true;
+        }
         let leads = self.primary.as_ref() == Some(address);
         match wants.target {
             Target::Primary => leads,
@@ -258,7 +297,7 @@ mod tests {
     }
 
     fn shown(routing: &Routing, target: Target, lag_ms_max: u64) -> String {
-        routing.candidates(Wants { target, lag_ms_max }).join(" ")
+        routing.candidates(Wants::new(target, lag_ms_max)).join(" ")
     }
 
     #[track_caller]
@@ -295,7 +334,7 @@ mod tests {
             m.members[0].role = Role::Standby;
             m.members[1].role = Role::Leader;
         });
-        let read = Wants { target: Target::Replica, lag_ms_max: LIMIT };
+        let read = Wants::new(Target::Replica, LIMIT);
         let after = |ms| Routing::of(&elected, &choice, start + std::time::Duration::from_millis(ms));
         assert_eq!(after(300).candidates(read).join(" "), "n3 n4");
         assert_eq!(after(600).candidates(read).join(" "), "n3", "n4 was behind already");
@@ -321,7 +360,7 @@ mod tests {
         let merged = shop(|m| m.handing_over = true);
         check(&merged, "", ["n1", "n2 n3 n4", "n2 n3", "n2 n3 n4"]);
         let routing = Routing::of(&merged, &choice(""), Instant::now());
-        let holds = |target| routing.holds(Wants { target, lag_ms_max: LIMIT });
+        let holds = |target| routing.holds(Wants::new(target, LIMIT));
         assert!(holds(Target::Primary) && !holds(Target::Replica) && !holds(Target::Any));
         let alone = shop(|m| {
             m.handing_over = true;
@@ -329,14 +368,14 @@ mod tests {
         });
         let routing = Routing::of(&alone, &choice(""), Instant::now());
         for target in [Target::Primary, Target::Replica, Target::Any] {
-            assert!(routing.holds(Wants { target, lag_ms_max: LIMIT }), "{target:?}");
+            assert!(routing.holds(Wants::new(target, LIMIT)), "{target:?}");
         }
     }
 
     #[test]
     fn what_runs_may_end_where_nobody_new_may_come() {
-        let read = Wants { target: Target::Replica, lag_ms_max: LIMIT };
-        let write = Wants { target: Target::Primary, lag_ms_max: LIMIT };
+        let read = Wants::new(Target::Replica, LIMIT);
+        let write = Wants::new(Target::Primary, LIMIT);
         let at = |n: &str| Rc::from(n);
         let drained = Routing::of(&shop(|m| m.members[1].maintenance = true), &choice(""), Instant::now());
         assert!(!drained.admits(read, &at("n2")) && drained.keeps(read, &at("n2"), false));

@@ -256,7 +256,11 @@ pub fn fixed(config: &Config, cut_off: BTreeSet<Rc<str>>) -> Routing {
     fn of(server: &FixedServer) -> (&str, &str) {
         (&server.address, &server.zone)
     }
-    let leader = config.servers.iter().find(|s| !s.replica).map(of);
+    let own: Vec<_> = config.databases.iter().map(|d| d.server.as_deref().map(Rc::from)).collect();
+    // Without a [[server]], metrics and SHOW ROUTES report the first database's server.
+    let first =
+        config.databases.first().and_then(|d| d.server.as_deref()).filter(|_| config.servers.is_empty());
+    let leader = config.servers.iter().find(|s| !s.replica).map(of).or(first.map(|address| (address, "")));
     let replicas: Vec<_> = config.servers.iter().filter(|s| s.replica).map(of).collect();
-    Routing::fixed(leader, &replicas, &Choice { cut_off, ..config.choice() })
+    Routing { own, ..Routing::fixed(leader, &replicas, &Choice { cut_off, ..config.choice() }) }
 }

@@ -36,7 +36,7 @@ struct Failures {
 pub fn failed(reactor: &Reactor, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
     let serves = refusal.code != "08006" && pool.counts().0 > pool.logins();
-    if serves || reactor.routing.borrow().primary.as_ref() != Some(address) {
+    if serves || reactor.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
         return;
     }
     let (now, timeout) = (Instant::now(), reactor.config.timeouts.server_connect);

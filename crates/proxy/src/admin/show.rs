@@ -10,6 +10,7 @@ use super::{VERSION, config, sockets, stats};
 use crate::limits::ANY;
 use crate::pool::Key;
 use crate::reactor::Reactor;
+use crate::routing::Target;
 use crate::threads::Threads;
 
 use Kind::{Big, Int, Text};
@@ -214,7 +215,9 @@ fn databases(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
 
 fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
     let entry = reactor.config.database(name);
-    let primary = reactor.routing.borrow().primary.clone();
+    let wants = reactor.config.wants(name, Target::Primary);
+    let primary = reactor.routing.borrow().primary_for(wants).cloned();
+    let primary = primary.filter(|_| reactor.config.has_database(name));
     let (host, port) = primary.as_deref().map_or((None, None), |address| {
         let (host, port) = sockets::split(address);
         (Some(host), Some(port))

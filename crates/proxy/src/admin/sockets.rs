@@ -103,7 +103,7 @@ fn server(reactor: &Reactor, facts: &Rc<ServerFacts>) -> Row {
     let clients = reactor.clients.borrow();
     let client = clients.get(&linked);
     let routing = reactor.routing.borrow();
-    let role = match routing.primary.as_ref() == Some(&facts.address) {
+    let role = match routing.primary_for(facts.pool.wants.get()) == Some(&facts.address) {
         true => "primary",
         false if routing.replicas().contains(&facts.address) => "replica",
         false => "none",

@@ -25,27 +25,21 @@ const TIMEOUTS: [&str; 4] =
 
 /// Translates both sections.
 pub fn translate(file: &File, draft: &mut Draft) {
-    let mut servers = BTreeSet::new();
-    let mut some = false;
-    for entry in file.of("databases") {
-        some = true;
-        let (table, server) = database(entry, draft);
-        draft.push("database", table);
-        servers.extend(server);
+    let databases: Vec<_> = file.of("databases").map(|entry| database(entry, draft)).collect();
+    if databases.is_empty() {
+        draft.fail("[databases] has no database");
     }
-    match (servers.len(), servers.first()) {
-        (1, Some(server)) => {
-            let table = Table::from_iter([("address".to_string(), Value::from(server.as_str()))]);
-            draft.push("server", table);
+    let servers: BTreeSet<String> = databases.iter().filter_map(|(_, server)| server.clone()).collect();
+    // A single server becomes a [[server]], which is easy to replace with a [cluster] later.
+    let only = servers.first().filter(|_| servers.len() == 1);
+    if let Some(server) = only {
+        draft.push("server", Table::from_iter([("address".to_string(), Value::from(server.as_str()))]));
+    }
+    for (mut table, server) in databases {
+        if let Some(server) = server.filter(|_| only.is_none()) {
+            table.insert("server".to_string(), server.into());
         }
-        (0, _) if !some => draft.fail("[databases] has no database"),
-        (0, _) => {}
-        (_, _) => {
-            let all = servers.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-            draft.fail(format!(
-                "databases are on several servers ({all}): one proxy serves one, so run one for each"
-            ));
-        }
+        draft.push("database", table);
     }
     users(file, draft);
 }

@@ -10,6 +10,7 @@ use crate::stage::{
 };
 
 pub mod process;
+mod servers;
 mod signals;
 
 const ADMINS: &str = "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\n";

@@ -1,0 +1,73 @@
+//! Which server each database is on, outside a cluster.
+
+use super::Config;
+use crate::routing::{Location, Target, Wants};
+use crate::stream;
+
+impl Config {
+    /// The servers that a pool of this database may use.
+    #[must_use]
+    pub fn wants(&self, database: &str, target: Target) -> Wants {
+        let entry = self.database(database);
+        let own = entry.0.filter(|own| own.server.is_some());
+        let index = own.and_then(|own| self.databases.iter().position(|other| std::ptr::eq(other, own)));
+        let location = index.map_or(Location::Common, Location::Own);
+        Wants { target, lag_ms_max: entry.lag_ms_max(self), location }
+    }
+
+    /// Checks that every database has a server, and only one kind of them.
+    pub(super) fn check_locations(&self) -> Result<(), String> {
+        for database in &self.databases {
+            let (name, Some(server)) = (&database.name, &database.server) else { continue };
+            if self.cluster.is_some() {
+                return Err(format!(
+                    "database \"{name}\" has its own server, which is not possible with a [cluster]"
+                ));
+            }
+            stream::check_address(server).map_err(|why| format!("database.server = \"{server}\": {why}"))?;
+        }
+        match (&self.cluster, self.servers.is_empty()) {
+            (Some(_), false) => Err("it names both a [cluster] and a [[server]]: one of them must go".into()),
+            (None, true) if self.databases.iter().all(|d| d.server.is_none()) => {
+                Err("it names neither a [cluster] nor a [[server]]".into())
+            }
+            (None, true) => match self.databases.iter().find(|d| d.server.is_none()) {
+                Some(d) => {
+                    Err(format!("database \"{}\" has no server: set its server, or add a [[server]]", d.name))
+                }
+                None => Ok(()),
+            },
+            (Some(_), true) | (None, false) => Ok(()),
+        }
+    }
+
+    /// Makes the only server of a pgbouncer.ini each database's own, so that a reload treats one server like several.
+    pub(super) fn assign_only_server(&mut self) {
+        let only = self.servers.first().map(|server| &server.address);
+        for database in self.databases.iter_mut().filter(|d| d.server.is_none()) {
+            database.server = only.cloned();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_without_a_usable_server_is_refused() {
+        let cluster = "cluster = { agents = [\"a:1\"], ca = \"a\", cert = \"b\", key = \"c\" }";
+        let own = "{ name = \"a\", server = \"h:1\" }";
+        for (text, why) in [
+            (format!("database = [{own}, {{ name = \"b\" }}]"), "\"b\" has no server"),
+            (format!("database = [{own}]\n{cluster}"), "not possible with a [cluster]"),
+            ("database = [{ name = \"a\", server = \"h\" }]".to_string(), "database.server"),
+            (format!("server_tls.mode = \"require\"\n{cluster}"), "cluster.server_tls"),
+            (format!("server_tls.mode = \"verify-ca\"\ndatabase = [{own}]"), "server_tls.ca"),
+        ] {
+            let text = format!("auth.kind = \"trust\"\n{text}");
+            let said = Config::parse(&text, "proxy.toml".as_ref()).expect_err(why).to_string();
+            assert!(said.contains(why), "{said}");
+        }
+    }
+}
