@@ -97,7 +97,7 @@ impl Pool {
         let idle = Idle::new(share.clone(), reactor.index);
         Rc::new(Pool {
             strict: Cell::new(place.is_strict(config)),
-            wants: Cell::new(Wants { target: key.target, lag_ms_max: place.lag_ms_max(config) }),
+            wants: Cell::new(config.wants(&key.database, key.target)),
             key,
             dbname: RefCell::new(dbname),
             share,
@@ -164,8 +164,9 @@ impl Pool {
             if routing.admits(self.wants.get(), &server.address) && server.is_alive() {
                 // From now on it works in this term; whatever it did before is over.
                 server.backend.term = routing.term;
-                server.led =
-                    routing.primary.as_ref().is_some_and(|primary| is_same(primary, &server.address));
+                server.led = routing
+                    .primary_for(self.wants.get())
+                    .is_some_and(|primary| is_same(primary, &server.address));
                 server.in_use = Some(Use::of(&server.load));
                 if choose {
                     reactor.loads.took(&server.load);
