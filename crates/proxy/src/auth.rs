@@ -18,7 +18,7 @@ use wire::{back, front};
 use crate::hba::{Method, Rule};
 use crate::line::Line;
 use crate::login::nonce;
-use crate::lookup::Asked;
+use crate::lookup::{Asked, Found};
 use crate::origin::Origin;
 use crate::reactor::Reactor;
 use crate::routing::Target;
@@ -96,7 +96,8 @@ pub async fn authenticate(
         Some(hba) => Some(hba.find(asker.origin, asker.database, asker.user)?),
         None => None,
     };
-    match rule.map_or(secrets.common.method, |rule| rule.method) {
+    let method = rule.map_or(secrets.common.method, |rule| rule.method);
+    match method {
         Method::Trust => {}
         // `find` has said so already.
         Method::Reject => return Err(failed(asker.user)),
@@ -104,7 +105,32 @@ pub async fn authenticate(
         Method::Peer => peer(&secrets, rule, asker).await?,
         method => return by_secret(reactor, &secrets, line, asker, method).await,
     }
+    if reactor.config.auth.requires_known_user(method) && !is_listed(reactor, &secrets, asker) {
+        let Some(secret) = find(reactor, &secrets, asker).await? else {
+            return Err(unknown(asker.user, method));
+        };
+        return Ok(secret.as_ref().and_then(Secret::proof));
+    }
     Ok(secrets.common.list.get(asker.user).and_then(Secret::proof))
+}
+
+/// Whether `auth.file` or the configuration names a user.
+fn is_listed(reactor: &Reactor, secrets: &Secrets, asker: Asker<'_>) -> bool {
+    secrets.common.names.contains(asker.user)
+        || reactor.config.users.iter().any(|user| user.name == asker.user && user.name != crate::limits::ANY)
+}
+
+fn unknown(user: &str, method: Method) -> Denied {
+    tracing::info!(
+        user,
+        "no such user: add it to the authentication file, or set auth.known_users_only = false"
+    );
+    let method = match method {
+        Method::Cert => "certificate",
+        Method::Peer => "Peer",
+        _ => "\"trust\"",
+    };
+    Denied::Told("28000", format!("{method} authentication failed for user \"{user}\""))
 }
 
 fn failed(user: &str) -> Denied {
@@ -153,7 +179,7 @@ async fn by_secret(
     asker: Asker<'_>,
     method: Method,
 ) -> Result<Option<Proof>, Denied> {
-    let secret = find(reactor, secrets, asker).await?;
+    let secret = find(reactor, secrets, asker).await?.flatten();
     let proven = match method {
         Method::Password => password(line, secret.as_ref(), asker.user).await,
         Method::Md5 => match secret.as_ref().and_then(|s| s.md5(asker.user)) {
@@ -170,16 +196,16 @@ async fn by_secret(
     Ok(secret.as_ref().and_then(Secret::proof).or(shown))
 }
 
-async fn find(reactor: &Rc<Reactor>, secrets: &Secrets, asker: Asker<'_>) -> Result<Option<Secret>, Denied> {
+async fn find(reactor: &Rc<Reactor>, secrets: &Secrets, asker: Asker<'_>) -> Result<Found, Denied> {
     if let Some(secret) = secrets.common.list.get(asker.user) {
-        return Ok(Some(secret.clone()));
+        return Ok(Some(Some(secret.clone())));
     }
     match &secrets.asks {
         Asks::Nobody => Ok(None),
         Asks::Cluster(verifiers) => {
             // The client is told why, before its login is ended for taking too long.
             let limit = reactor.config.hold.timeout.min(reactor.config.timeouts.client_login.mul_f32(0.95));
-            verifiers.wait_for(asker.user, limit).await.map_err(|why| {
+            verifiers.wait_for(asker.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
                 tracing::warn!(%why, "no agent says what this user's secret is");
                 Denied::Told("57P03", "the users of the cluster can't be looked up now".to_string())
             })

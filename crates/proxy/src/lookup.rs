@@ -117,10 +117,13 @@ pub fn check(config: &Config) -> Result<(), String> {
 /// In which database a user was looked up, and its name.
 type Place = (String, String);
 
+/// The result of a lookup: `None` if the user does not exist, `Some(None)` if it has no password.
+pub type Found = Option<Option<Secret>>;
+
 /// What was asked for, on any thread: a password that was changed counts everywhere.
 #[derive(Default)]
 pub struct Answers {
-    kept: Mutex<BTreeMap<Place, (Instant, Option<Secret>)>>,
+    kept: Mutex<BTreeMap<Place, (Instant, Found)>>,
     open: AtomicUsize,
 }
 
@@ -134,7 +137,7 @@ impl Drop for Open<'_> {
 }
 
 impl Answers {
-    /// The secret of a user; `None` if it has none, or is none. `listed` may know how to log in as who asks.
+    /// Looks a user up. `listed` may know how to log in as who asks.
     ///
     /// # Errors
     /// 57P03 when nobody could be asked, 53300 when too many ask.
@@ -143,7 +146,7 @@ impl Answers {
         reactor: &Rc<Reactor>,
         listed: &BTreeMap<String, Secret>,
         asked: Asked<'_>,
-    ) -> Result<Option<Secret>, Denied> {
+    ) -> Result<Found, Denied> {
         let Some(plan) = reactor.config.lookup(asked.database) else { return Ok(None) };
         if crate::admin::is_console(plan.database.as_bytes()) {
             tracing::warn!(database = plan.database, "the console has no users: set auth.query_database");
@@ -176,7 +179,7 @@ impl Answers {
         lock(&self.kept).retain(|(_, kept), _| kept != user);
     }
 
-    fn keep(&self, place: Place, secret: Option<Secret>) {
+    fn keep(&self, place: Place, secret: Found) {
         let mut kept = lock(&self.kept);
         if kept.len() >= ANSWERS_MAX {
             kept.clear();
@@ -190,7 +193,7 @@ async fn ask(
     plan: Plan<'_>,
     proof: Option<crate::secrets::Proof>,
     asked: Asked<'_>,
-) -> Result<Option<Secret>, String> {
+) -> Result<Found, String> {
     if !reactor.config.has_database(plan.database) {
         return Err(format!("database \"{}\" does not exist in this proxy", plan.database));
     }
@@ -206,7 +209,8 @@ async fn ask(
     // Dropped, and so closed, if anything goes wrong: nobody else gets it in the middle of an answer.
     let rows = in_server(&mut server, plan.query, asked.user).await.map_err(|e| e.to_string())?;
     pool.give_back(server);
-    secret_in(&rows, asked.user)
+    let secret = secret_in(&rows, asked.user)?;
+    Ok((!rows.is_empty()).then_some(secret))
 }
 
 async fn in_server(server: &mut Server, query: &str, user: &str) -> io::Result<Vec<Vec<Option<String>>>> {

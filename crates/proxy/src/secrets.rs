@@ -1,6 +1,6 @@
 //! Users and what proves them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -137,6 +137,8 @@ fn prepared(password: &[u8]) -> Vec<u8> {
 pub struct Common {
     /// Users that are listed.
     pub list: Arc<BTreeMap<String, Secret>>,
+    /// Every name in `auth.file`, including those without a password.
+    pub names: Arc<BTreeSet<String>>,
     /// Who may come in, and how; without rules `method` is for all.
     pub hba: Option<Arc<Hba>>,
     /// How, where no rules are.
@@ -214,8 +216,10 @@ impl Common {
         }
         // Where clients are not asked, servers may still want a password.
         let path = auth.file.as_deref().filter(|_| auth.kind != AuthKind::Cluster);
-        let list = Arc::new(path.map_or(Ok(BTreeMap::new()), list)?);
-        let common = Common { list, hba: hba.map(Arc::new), method, answers: Arc::default() };
+        let users = path.map_or(Ok(BTreeMap::new()), list)?;
+        let names = Arc::new(users.keys().cloned().collect());
+        let list = Arc::new(users.into_iter().filter_map(|(name, secret)| Some((name, secret?))).collect());
+        let common = Common { list, names, hba: hba.map(Arc::new), method, answers: Arc::default() };
         common.warn_of_useless();
         Ok(common)
     }
@@ -232,7 +236,7 @@ impl Common {
     }
 }
 
-fn list(path: &Path) -> Result<BTreeMap<String, Secret>, String> {
+fn list(path: &Path) -> Result<BTreeMap<String, Option<Secret>>, String> {
     let at = |why: String| format!("'{}': {why}", path.display());
     let mut file = File::open(path).map_err(|e| at(e.to_string()))?;
     let mut text = String::new();
@@ -243,9 +247,8 @@ fn list(path: &Path) -> Result<BTreeMap<String, Secret>, String> {
     }
     let mut list = BTreeMap::new();
     for (name, text) in userlist(&text).map_err(at)? {
-        if let Some(secret) = Secret::of(&text).map_err(|e| at(format!("user \"{name}\": {e}")))? {
-            list.insert(name, secret);
-        }
+        let secret = Secret::of(&text).map_err(|e| at(format!("user \"{name}\": {e}")))?;
+        list.insert(name, secret);
     }
     Ok(list)
 }

@@ -19,7 +19,7 @@ pub enum AuthKind {
     File,
     /// With a server, which is asked by a query for those that are not in the file.
     Query,
-    /// Nowhere: whoever reaches the proxy is believed.
+    /// Nowhere: clients are not asked for a password.
     Trust,
 }
 
@@ -36,6 +36,10 @@ pub struct Auth {
     /// How clients prove themselves, where no rules are; by SCRAM unless `kind` is trust.
     #[serde(default)]
     pub method: Option<Method>,
+    /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows. If it is not
+    /// set, this applies to `trust` alone, and only when there is a `file`.
+    #[serde(default)]
+    pub known_users_only: Option<bool>,
     /// Rules like pg_hba.conf.
     #[serde(default)]
     pub hba_file: Option<PathBuf>,
@@ -91,6 +95,13 @@ impl Auth {
             Hba::load(config.hba_sources())?;
         }
         Ok(())
+    }
+
+    /// Whether a method that asks for no password admits only known users.
+    #[must_use]
+    pub fn requires_known_user(&self, method: Method) -> bool {
+        let has_file = self.file.is_some() && self.kind != AuthKind::Cluster;
+        self.known_users_only.unwrap_or(has_file && method == Method::Trust)
     }
 
     /// How clients prove themselves, where no rules are.

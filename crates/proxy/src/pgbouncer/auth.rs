@@ -11,13 +11,9 @@ const QUERY_THEIRS: &str = "SELECT rolname, CASE WHEN rolvaliduntil < now() THEN
 pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
     let kind = get("auth_type").unwrap_or("md5");
     let method = match kind {
-        "trust" => {
-            draft.warn("auth_type = trust: every name is believed, also one that auth_file does not have");
-            None
-        }
-        "md5" | "cert" | "scram-sha-256" => Some(kind),
-        "plain" => Some("password"),
-        "hba" => Some("hba"),
+        "trust" | "md5" | "cert" | "scram-sha-256" => kind,
+        "plain" => "password",
+        "hba" => "hba",
         other => {
             return draft.fail(format!(
                 "auth_type = {other} can't be done: trust, plain, md5, scram-sha-256, cert and hba can"
@@ -41,17 +37,21 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
     if let Some(file) = get("auth_file") {
         draft.set("auth", "file", file);
     }
-    if let Some(method) = method.filter(|m| *m != "hba") {
+    draft.set("auth", "known_users_only", true);
+    if get("auth_file").is_none() && !asks_a_server(file, get) && matches!(kind, "trust" | "cert" | "hba") {
+        draft.warn("auth_file is not set: only the users in [users] can log in");
+    }
+    if method != "hba" {
         draft.set("auth", "method", method);
     }
     // Who is trusted, or known by a certificate, needs no secret of his own. Whether rules ask for one is seen when
     // they are read.
     let asks = match kind {
         "trust" | "cert" => false,
-        "hba" => get("auth_file").is_some() || asks_a_server(file, get),
+        "hba" => get("auth_file").is_some(),
         _ => true,
     };
-    match asks && asks_a_server(file, get) {
+    match asks_a_server(file, get) {
         true => {
             draft.set("auth", "kind", "query");
             draft.set("auth", "query", get("auth_query").unwrap_or(QUERY_THEIRS));

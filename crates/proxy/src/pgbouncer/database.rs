@@ -81,7 +81,7 @@ fn database(entry: &Entry, draft: &mut Draft) -> (Table, Option<String>) {
             }
             "auth_user" | "auth_dbname" | "auth_query" => match auth::looks_up(draft) {
                 true => drop(table.insert(lookup(key).to_string(), Value::from(value.as_str()))),
-                false => draft.warn(format!("{at}: clients are not asked for a secret")),
+                false => draft.warn(format!("{at}: no auth_user is set")),
             },
             other => left_out(name, other, draft),
         }

@@ -12,6 +12,7 @@ use crate::stage::{
 pub mod process;
 mod servers;
 mod signals;
+mod users;
 
 const ADMINS: &str = "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\n";
 const IMPATIENT: &str =

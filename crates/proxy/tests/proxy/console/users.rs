@@ -1,0 +1,49 @@
+//! Which users are known, and how the console lists them and itself.
+
+use std::fs;
+
+use super::process::Process;
+use crate::stage::{Postgres, connect, said, told};
+
+/// Checks which of four users, who all exist on the server, may log in.
+async fn check(proxy: &Process, admitted: [bool; 4]) {
+    for (user, is_admitted) in ["postgres", "configured", "found", "hidden"].into_iter().zip(admitted) {
+        let refusal = connect(proxy.port, user, "postgres").await.err().map(|error| said(&error));
+        let expected = ("28000".to_string(), format!("\"trust\" authentication failed for user \"{user}\" "));
+        assert_eq!(refusal, (!is_admitted).then_some(expected), "{user}");
+    }
+}
+
+#[test]
+fn trust_admits_only_known_users() {
+    told(async {
+        let postgres = Postgres::start();
+        let roles = "create user configured; create user found; create user hidden";
+        postgres.wait_until_client().await.batch_execute(roles).await.unwrap();
+        let dir = postgres.dir.path();
+        let sections = format!(
+            "[users]\nconfigured = pool_size=1\n[databases]\n* = host=127.0.0.1 port={}",
+            postgres.port
+        );
+        let proxy = Process::ini(dir, &sections).await;
+        check(&proxy, [true, true, false, false]).await;
+        fs::write(dir.join("hba"), "host all all 127.0.0.1/32 trust\n").unwrap();
+        proxy.reload(&format!("auth_type = hba\nauth_hba_file = DIR/hba\n{sections}")).await.unwrap();
+        check(&proxy, [true, true, false, false]).await;
+        let query =
+            "auth_query = select usename, passwd from pg_shadow where usename = $1 and usename <> 'hidden'";
+        proxy.reload(&format!("auth_user = postgres\n{query}\n{sections}")).await.unwrap();
+        check(&proxy, [true, true, true, false]).await;
+
+        let server = format!("server = [{{ address = \"{}\" }}]", postgres.address());
+        let proxy = Process::toml(dir, &server).await;
+        check(&proxy, [true; 4]).await;
+        proxy.reload(&format!("auth.file = \"DIR/users\"\n{server}")).await.unwrap();
+        check(&proxy, [true, false, false, false]).await;
+        proxy
+            .reload(&format!("auth.file = \"DIR/users\"\nauth.known_users_only = false\n{server}"))
+            .await
+            .unwrap();
+        check(&proxy, [true; 4]).await;
+    });
+}
