@@ -15,6 +15,9 @@ use crate::threads::Threads;
 
 use Kind::{Big, Int, Text};
 
+/// The database and the user under which the console lists itself.
+const CONSOLE: &str = super::NAMES[1];
+
 /// The detail of SHOW HELP.
 pub const HELP: &str = "
 \tSHOW HELP|CONFIG|DATABASES|POOLS|CLIENTS|SERVERS|SOCKETS|USERS|VERSION
@@ -154,8 +157,8 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
         Show::Pins => threads.ask(|r| pins(r)).await.concat(),
         Show::Prepared => threads.ask(|r| prepared(r)).await.concat(),
         Show::Pools => pools(reactor, &tally::by_key(threads).await),
-        Show::Databases => databases(reactor, &tally::by_key(threads).await),
-        Show::Users => users(reactor, &tally::by_key(threads).await),
+        Show::Databases => databases(reactor, &tally::by_key(threads).await, held(threads).await.consoles),
+        Show::Users => users(reactor, &tally::by_key(threads).await, &console_users(threads).await),
         Show::Lists => lists(reactor, &tally::by_key(threads).await, held(threads).await),
         Show::Mem => memory(held(threads).await),
         Show::Config => config::rows(&reactor.config),
@@ -207,10 +210,49 @@ pub fn database_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> 
     configured.chain(tallies.keys().map(|key| key.database.clone())).collect()
 }
 
-fn databases(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
+fn databases(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: usize) -> Vec<Row> {
     let all = tally::by(tallies, |key| key.database.clone());
     let tally = |name: &String| all.get(name).copied().unwrap_or_default();
-    database_names(reactor, tallies).iter().map(|name| database(reactor, name, &tally(name))).collect()
+    let mut names = database_names(reactor, tallies);
+    names.insert(CONSOLE.to_string());
+    let row = |name: &String| match name.as_str() {
+        CONSOLE => console_database(reactor, consoles),
+        _ => database(reactor, name, &tally(name)),
+    };
+    names.iter().map(row).collect()
+}
+
+/// The console's own row. Its pool size and mode are the constants that PgBouncer shows.
+fn console_database(reactor: &Reactor, consoles: usize) -> Row {
+    let config = &reactor.config;
+    let port = config.listen.first().map(|address| sockets::split(address).1);
+    vec![
+        CONSOLE.into(),
+        Value::Null,
+        port.or(config.unix_socket.as_ref().and_then(|socket| socket.port).map(Into::into)).into(),
+        CONSOLE.into(),
+        CONSOLE.into(),
+        2_u64.into(),
+        0_u64.into(),
+        0_u64.into(),
+        config.pool.lifetime.map_or(0, |l| l.as_secs()).into(),
+        "statement".into(),
+        Value::Null,
+        config.limits.database_connections.into(),
+        0_u64.into(),
+        config.limits.database_clients.into(),
+        consoles.into(),
+        false.into(),
+        false.into(),
+    ]
+}
+
+/// The user of each open console.
+async fn console_users(threads: &Threads) -> Vec<String> {
+    let here = |reactor: &Rc<Reactor>| {
+        reactor.consoles.borrow().values().map(|c| c.user.clone()).collect::<Vec<_>>()
+    };
+    threads.ask(here).await.concat()
 }
 
 fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
@@ -227,7 +269,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
         host.into(),
         port.into(),
         entry.dbname(name).into(),
-        Value::Null,
+        entry.0.and_then(|d| d.user.clone()).into(),
         entry.size(&reactor.config).into(),
         reactor.config.age(name).least.into(),
         reactor.config.reserve_of_database(name).into(),
@@ -245,15 +287,19 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
 
 fn user_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> {
     let configured = reactor.config.users.iter().map(|u| u.name.clone()).filter(|n| n != ANY);
-    configured.chain(tallies.keys().map(|key| key.user.clone())).collect()
+    let (admin, secrets) = (&reactor.config.admin, reactor.secrets.borrow());
+    let listed = secrets.common.names.iter().chain(&admin.users).chain(&admin.stats_users).cloned();
+    let seen = tallies.keys().map(|key| key.user.clone());
+    configured.chain(listed).chain(seen).chain([CONSOLE.to_string()]).collect()
 }
 
-fn users(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
+fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<Row> {
     let all = tally::by(tallies, |key| key.user.clone());
     let row = |name: String| {
         let limits = reactor.config.user(&name);
         let most = (reactor.config.connections_of_user(&name), reactor.config.clients_of_user(&name));
         let tally = all.get(&name).copied().unwrap_or_default();
+        let clients = tally.clients + consoles.iter().filter(|user| **user == name).count();
         vec![
             name.into(),
             limits.and_then(|u| u.pool_size).map_or(String::new(), |n| n.to_string()).into(),
@@ -262,7 +308,7 @@ fn users(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
             most.0.into(),
             tally.servers().into(),
             most.1.into(),
-            tally.clients.into(),
+            clients.into(),
         ]
     };
     user_names(reactor, tallies).into_iter().map(row).collect()
@@ -304,7 +350,7 @@ pub async fn held(threads: &Threads) -> Held {
 
 fn lists(reactor: &Reactor, tallies: &Tallies, held: Held) -> Vec<Row> {
     let rows = [
-        ("databases", database_names(reactor, tallies).len()),
+        ("databases", database_names(reactor, tallies).len() + 1),
         ("users", user_names(reactor, tallies).len()),
         ("peers", 0),
         ("pools", tallies.len()),

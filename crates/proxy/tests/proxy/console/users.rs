@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::process::Process;
-use crate::stage::{Postgres, connect, said, told};
+use crate::stage::{Postgres, connect, said, table, told};
 
 /// Checks which of four users, who all exist on the server, may log in.
 async fn check(proxy: &Process, admitted: [bool; 4]) {
@@ -45,5 +45,27 @@ fn trust_admits_only_known_users() {
             .await
             .unwrap();
         check(&proxy, [true; 4]).await;
+    });
+}
+
+#[test]
+fn the_console_lists_itself_and_its_clients() {
+    told(async {
+        let dir = tempfile::tempdir().unwrap();
+        let proxy = Process::ini(dir.path(), "[databases]\nshop = host=127.0.0.1 user=app").await;
+        let (console, _second) = (proxy.console().await, proxy.console().await);
+        let databases = table(&console, "show databases").await;
+        let own = |column| databases.find("name", "pgbouncer", column).unwrap_or_default();
+        let columns = ["host", "port", "database", "force_user", "pool_mode", "current_client_connections"];
+        assert_eq!(
+            columns.map(own),
+            ["", &proxy.port.to_string(), "pgbouncer", "pgbouncer", "statement", "2"]
+        );
+        assert_eq!(databases.find("name", "shop", "force_user").unwrap(), "app");
+        let users = table(&console, "show users").await;
+        let clients = |user| users.number("name", user, "current_client_connections");
+        assert_eq!(["boss", "pgbouncer", "postgres"].map(clients), [2, 0, 0]);
+        let lists = table(&console, "show lists").await;
+        assert_eq!(["databases", "users"].map(|list| lists.number("list", list, "items")), [2, 3]);
     });
 }
