@@ -37,7 +37,7 @@ pub struct Auth {
     #[serde(default)]
     pub method: Option<Method>,
     /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows. If it is not
-    /// set, this applies to `trust` alone, and only when there is a `file`.
+    /// set, this applies to `trust` alone, and only when there is a `file` and `kind` or `method` is `trust`.
     #[serde(default)]
     pub known_users_only: Option<bool>,
     /// Rules like pg_hba.conf.
@@ -101,7 +101,7 @@ impl Auth {
     #[must_use]
     pub fn requires_known_user(&self, method: Method) -> bool {
         let has_file = self.file.is_some() && self.kind != AuthKind::Cluster;
-        self.known_users_only.unwrap_or(has_file && method == Method::Trust)
+        self.known_users_only.unwrap_or(has_file && method == Method::Trust && self.method() == Method::Trust)
     }
 
     /// How clients prove themselves, where no rules are.
