@@ -105,7 +105,7 @@ pub async fn authenticate(
         Method::Peer => peer(&secrets, rule, asker).await?,
         method => return by_secret(reactor, &secrets, line, asker, method).await,
     }
-    if reactor.config.auth.requires_known_user(method) && !is_listed(reactor, &secrets, asker) {
+    if reactor.config.auth.known_users_only && !is_listed(reactor, &secrets, asker) {
         let Some(secret) = find(reactor, &secrets, asker).await? else {
             return Err(unknown(asker.user, method));
         };
@@ -121,10 +121,7 @@ fn is_listed(reactor: &Reactor, secrets: &Secrets, asker: Asker<'_>) -> bool {
 }
 
 fn unknown(user: &str, method: Method) -> Denied {
-    tracing::info!(
-        user,
-        "no such user: add it to the authentication file, or set auth.known_users_only = false"
-    );
+    tracing::info!(user, "no such user: add it to the authentication file");
     let method = match method {
         Method::Cert => "certificate",
         Method::Peer => "Peer",

@@ -36,10 +36,9 @@ pub struct Auth {
     /// How clients prove themselves, where no rules are; by SCRAM unless `kind` is trust.
     #[serde(default)]
     pub method: Option<Method>,
-    /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows. If it is not
-    /// set, this applies to `trust` alone, and only when there is a `file` and `kind` or `method` is `trust`.
+    /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows.
     #[serde(default)]
-    pub known_users_only: Option<bool>,
+    pub known_users_only: bool,
     /// Rules like pg_hba.conf.
     #[serde(default)]
     pub hba_file: Option<PathBuf>,
@@ -95,13 +94,6 @@ impl Auth {
             Hba::load(config.hba_sources())?;
         }
         Ok(())
-    }
-
-    /// Whether a method that asks for no password admits only known users.
-    #[must_use]
-    pub fn requires_known_user(&self, method: Method) -> bool {
-        let has_file = self.file.is_some() && self.kind != AuthKind::Cluster;
-        self.known_users_only.unwrap_or(has_file && method == Method::Trust && self.method() == Method::Trust)
     }
 
     /// How clients prove themselves, where no rules are.

@@ -39,12 +39,12 @@ fn trust_admits_only_known_users() {
         let proxy = Process::toml(dir, &server).await;
         check(&proxy, [true; 4]).await;
         proxy.reload(&format!("auth.file = \"DIR/users\"\n{server}")).await.unwrap();
-        check(&proxy, [true, false, false, false]).await;
+        check(&proxy, [true; 4]).await;
         proxy
-            .reload(&format!("auth.file = \"DIR/users\"\nauth.known_users_only = false\n{server}"))
+            .reload(&format!("auth.file = \"DIR/users\"\nauth.known_users_only = true\n{server}"))
             .await
             .unwrap();
-        check(&proxy, [true; 4]).await;
+        check(&proxy, [true, false, false, false]).await;
     });
 }
 
