@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
 use peers::Peers;
-use postgres::perform::Hands;
+use postgres::perform::{Hands, Judgement};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -93,6 +93,7 @@ pub(crate) struct Callee {
     pub certificates: Arc<Certificates>,
     pub secrets: Arc<Custody>,
     pub deeds: tokio::runtime::Handle,
+    pub check_proxy: settings::proxy::Check,
 }
 
 type Answer = Result<Value, String>;
@@ -121,6 +122,7 @@ impl Callee {
                 store.clone(),
                 host.name.clone(),
             ));
+            self.deeds.spawn(settings::proxy::keep(host.clone(), store.clone()));
             self.deeds.spawn(slot_copies::keep(self.clone(), shared.clone(), host.name.clone()));
         }
     }
@@ -207,7 +209,24 @@ impl Callee {
         }
     }
 
+    /// Why the proxy of this host would not start with `settings`, if they change its part.
+    async fn proxy_objection(&self, settings: &Settings) -> Result<Option<String>, String> {
+        let (host, check) = (self.certificates.config.clone(), self.check_proxy);
+        let (old, new) =
+            (self.certificates.shared.picture().state.settings.proxy.clone(), settings.proxy.clone());
+        if old == new || !host.proxy.as_ref().is_some_and(|proxy| proxy.enabled) {
+            return Ok(None);
+        }
+        let checked = self.deeds.spawn_blocking(move || check(Some(&host), &old, &new)).await;
+        Ok(checked.map_err(|e| e.to_string())?.err())
+    }
+
     async fn judge(&self, settings: &Settings) -> Answer {
+        if let Some(why) = self.proxy_objection(settings).await? {
+            let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
+            return serde_json::to_value(Judgement { refused, restart: Vec::new() })
+                .map_err(|e| e.to_string());
+        }
         let (hands, mut asked) = (self.hands.clone(), self.hands.config());
         asked.parameters = settings.parameters.clone();
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());

@@ -137,8 +137,8 @@ pub async fn give_seat(store: &Store, cluster: &str, picture: &Picture, from: No
         Ok(request) if request.cluster == cluster && is_heard(picture, &from) => JoinAnswer::No(format!(
             "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
         )),
-        Ok(request) if request.cluster == cluster && request.level < picture.state.level => {
-            let (agreed, own) = (picture.state.level, request.level);
+        Ok(request) if request.cluster == cluster && request.level < level_to_join(&picture.state) => {
+            let (agreed, own) = (level_to_join(&picture.state), request.level);
             JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
         }
         Ok(request) if request.cluster == cluster && is_invited(&picture.state, &from) => {
@@ -257,6 +257,11 @@ fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
     scanned.ok().map(|end| end.lineage.timeline)
 }
 
+/// A new cluster has settings of a higher level from its claim on, before its level is raised.
+fn level_to_join(state: &cluster::ClusterState) -> u32 {
+    state.level.max(state.settings.level().unwrap_or_default())
+}
+
 /// Claims the cluster that this node makes; a claim that stands is as good.
 pub async fn claim(config: &HostConfig, store: &Store) {
     // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
@@ -283,7 +288,10 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     }
     let linked = link.as_ref().map(|link| link.settings.clone());
     let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
-    let settings = cluster::Settings { durability: config.durability, ..first };
+    let mut settings = cluster::Settings { durability: config.durability, ..first };
+    if rds.is_none() {
+        settings.proxy = api::settings::proxy::recommended();
+    }
     let (cluster, members) = (config.cluster.clone(), config.registrations());
     let there = ControlFile::read(&pgdata);
     let change = Change::Claim {

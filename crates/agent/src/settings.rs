@@ -19,6 +19,8 @@ use tokio::time::timeout;
 use crate::calls::{Call, Callee};
 use crate::shared::Shared;
 
+pub mod proxy;
+
 /// Between two looks whether the server has what is agreed.
 const LOOK: Duration = Duration::from_millis(300);
 /// The same while it has, and nothing new is agreed.

@@ -42,6 +42,7 @@ use crate::routing::Routing;
 use crate::run::{Agent, Wires};
 use crate::seat;
 use crate::secrets::{Custody, Vault};
+use crate::settings::proxy::Check;
 use crate::shared::Shared;
 use crate::shutdown::Stopper;
 use crate::source::Source;
@@ -131,7 +132,7 @@ pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> 
 ///
 /// # Errors
 /// Why it could not start.
-pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
+pub async fn run(config: HostConfig, deeds: Handle, check_proxy: Check) -> Result<(), StartError> {
     let identity = own_identity(&config)?;
     let vault = Arc::new(Vault::open(&config)?);
     let wal = wal_hands(&config, &identity, &vault.keyring)?;
@@ -149,7 +150,7 @@ pub async fn run(config: HostConfig, deeds: Handle) -> Result<(), StartError> {
     shared.set_subscribers(subscribers.clone());
     let (store, wire, keeper, incoming) = take_seat(&config, &peers, &hands.site().guard, incoming).await?;
     let source = Source::new(config.name.clone());
-    let callee = callee(&config, (identity, vault), &hands, &peers, &shared, &deeds);
+    let callee = callee(&config, (identity, vault), &hands, &peers, &shared, &deeds, check_proxy);
     callee.keep(&store, &shared);
     deeds.spawn(standby::watch(callee.clone(), store.clone(), events_tx.clone()));
     crate::disk_watch::stamp::watch(&config, &callee, (&store, &shared), &events_tx);
@@ -215,6 +216,7 @@ fn callee(
     peers: &Peers,
     shared: &Arc<Shared>,
     deeds: &Handle,
+    check_proxy: Check,
 ) -> Callee {
     let (config, hands, peers, shared) = (config.clone(), hands.clone(), peers.clone(), shared.clone());
     let secrets = Custody {
@@ -226,7 +228,8 @@ fn callee(
     };
     let (turn, rotation) = (tokio::sync::Mutex::default(), Turn::new(ROTATION_LIMIT));
     let certificates = Certificates { config, identity, peers, hands: hands.clone(), shared, turn, rotation };
-    Callee { hands, certificates: Arc::new(certificates), secrets: Arc::new(secrets), deeds: deeds.clone() }
+    let (certificates, secrets) = (Arc::new(certificates), Arc::new(secrets));
+    Callee { hands, certificates, secrets, deeds: deeds.clone(), check_proxy }
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.

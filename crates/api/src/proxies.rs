@@ -29,6 +29,12 @@ pub struct ProxyStatus {
     /// Why the proxy cannot connect to the primary; absent while it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
+    /// It is a member's proxy, of a version that applies the cluster's proxy settings.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub follows_settings: bool,
+    /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings_pending: Option<String>,
 }
 
 impl ProxyStatus {

@@ -12,6 +12,8 @@ use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+pub mod proxy;
+
 /// `GET /v1/settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -24,6 +26,10 @@ pub struct Document {
     pub old: Vec<OldSettings>,
     /// By member, what waits for a restart of its server.
     pub waiting: BTreeMap<String, Vec<String>>,
+    /// By member, why its proxy has not applied all proxy settings.
+    pub proxies_pending: BTreeMap<String, String>,
+    /// The agreed protocol level; 0 from an agent that is too old to report it.
+    pub level: u32,
 }
 
 /// `PUT /v1/settings`.
@@ -49,6 +55,8 @@ pub struct Taken {
     pub changes: Vec<String>,
     /// What waits for a restart.
     pub restart: Vec<Restart>,
+    /// Changed proxy settings that take effect only when a proxy is restarted.
+    pub proxy_restart: Vec<String>,
     /// What else follows from them that nobody would expect, a sentence each.
     pub remarks: Vec<String>,
     /// Members whose PostgreSQL could not be asked, and why.
@@ -104,6 +112,10 @@ pub fn remarks(state: &ClusterState, new: &Settings) -> Vec<String> {
             all.push(format!("Servers run with {name} = {least} all the same: the members need so many."));
         }
     }
+    if proxy::restricts_databases(&new.proxy) && !proxy::restricts_databases(&old.proxy) {
+        let hint = "'proxy.database.*={}' admits the others.";
+        all.push(format!("The members' proxies refuse every database that has no entry; {hint}"));
+    }
     all
 }
 
@@ -148,7 +160,9 @@ pub fn to_text(settings: &Settings, since: u64) -> String {
         let mark = if value == usual { "# " } else { "" };
         add(format!("{mark}{name} = {value}"));
     }
-    text
+    add("\n# Settings of the members' own proxies. A text without this section leaves them unchanged.".into());
+    add(if settings.proxy.is_empty() { "# [proxy]" } else { "[proxy]" }.to_string());
+    text + &proxy::to_text(&settings.proxy)
 }
 
 /// The revision that a text was made from, if it says so.
@@ -163,7 +177,21 @@ pub fn revision_of(text: &str) -> Option<u64> {
 /// # Errors
 /// What is wrong with it, in words.
 pub fn from_text(text: &str) -> Result<Settings, String> {
+    from_text_over(text, &Settings::default())
+}
+
+/// Like `from_text`, but a text without a `[proxy]` section keeps the proxy settings of `now`: it may
+/// have been written before there were any.
+///
+/// # Errors
+/// What is wrong with the text.
+pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
     let mut table: Table = text.parse().map_err(|e: toml::de::Error| e.to_string().trim_end().to_string())?;
+    let proxy = match table.remove("proxy") {
+        None => now.proxy.clone(),
+        Some(Value::Table(section)) => proxy::from_table(section)?,
+        Some(_) => return Err("'proxy' must be a section: [proxy]".to_string()),
+    };
     let known = [
         "durability",
         "acks",
@@ -196,7 +224,8 @@ pub fn from_text(text: &str) -> Result<Settings, String> {
             *value = Value::String(said);
         }
     }
-    Value::Table(table).try_into().map_err(|e: toml::de::Error| e.message().to_string())
+    let rest = Value::Table(table).try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
+    Ok(Settings { proxy, ..rest })
 }
 
 fn is_timing(name: &str) -> bool {
@@ -210,8 +239,13 @@ fn is_timing(name: &str) -> bool {
 /// What is wrong with the value, in words.
 pub fn set(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
     let usual = Settings::default();
-    let name = name.trim().to_ascii_lowercase();
-    let value = value.trim();
+    let (written, value) = (name.trim(), value.trim());
+    let name = written.to_ascii_lowercase();
+    // A custom parameter of PostgreSQL with this prefix keeps its meaning. Names of databases and
+    // users keep their case.
+    if name.starts_with("proxy.") && !settings.parameters.contains_key(&name) {
+        return proxy::set(&mut settings.proxy, &written["proxy.".len()..], value);
+    }
     let wrong = |wanted: &str| format!("'{value}' is no value of {name}: it takes {wanted}");
     if let Some(constant) = name.strip_prefix("timing.") {
         if !is_timing(constant) {
@@ -256,6 +290,9 @@ pub fn set(settings: &mut Settings, name: &str, value: &str) -> Result<(), Strin
                 _ => return Err(wrong("true or false")),
             };
         }
+        "proxy" if value.is_empty() => settings.proxy.clear(),
+        "proxy" if value == "recommended" => settings.proxy = proxy::recommended(),
+        "proxy" => return Err("proxy takes 'recommended' or nothing; set single keys as proxy.KEY".into()),
         "hba" | "ident" => {
             return Err(format!("lines of pg_{name}.conf are changed by 'settings {name} add' and 'remove'"));
         }

@@ -272,6 +272,9 @@ impl Change {
     /// is written beside the change in the log, for builds that can't read the change itself.
     #[must_use]
     pub fn level(&self) -> u32 {
+        if let Change::SetSettings { settings, .. } = self {
+            return settings.level().unwrap_or(FIRST_LEVEL);
+        }
         if matches!(self, Change::Record(_)) { INCIDENT_LEVEL } else { FIRST_LEVEL }
     }
 }

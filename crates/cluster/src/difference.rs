@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use crate::policy::{Settings, Timing};
+use crate::policy::{Settings, Timing, is_proxy_sql};
 
 /// Most differences that are listed one by one.
 pub const LISTED_MAX: usize = 12;
@@ -49,6 +49,16 @@ impl Settings {
         }
         lines("pg_hba", &self.hba, &new.hba, &mut all);
         lines("pg_ident", &self.ident, &new.ident, &mut all);
+        let keys: BTreeSet<&String> = self.proxy.keys().chain(new.proxy.keys()).collect();
+        for key in keys.into_iter().filter(|key| self.proxy.get(*key) != new.proxy.get(*key)) {
+            // The history can be read without the token.
+            let value = |s: &Settings| match s.proxy.get(key) {
+                None => "unset".to_string(),
+                Some(_) if is_proxy_sql(key) => "(not shown)".to_string(),
+                Some(value) => value.clone(),
+            };
+            all.push(format!("proxy.{key}: {} to {}", value(self), value(new)));
+        }
         all
     }
 }

@@ -83,6 +83,9 @@ pub struct Settings {
     /// How fast a new copy of the database may be fetched, in MB/s: what is left of the
     /// leader's disk and network is its users'. 0: as fast as it goes.
     pub clone_rate_mb: u32,
+    /// Settings of the members' proxies: dotted TOML keys, and values in TOML syntax. Always
+    /// serialized, so that a request from an older client can be told from one that clears them.
+    pub proxy: BTreeMap<String, String>,
 }
 
 impl Default for Settings {
@@ -97,8 +100,18 @@ impl Default for Settings {
             ident: Vec::new(),
             across_zones: false,
             clone_rate_mb: 100,
+            proxy: BTreeMap::new(),
         }
     }
+}
+
+/// The protocol level from which `Settings::proxy` may be set.
+pub const PROXY_LEVEL: u32 = 3;
+
+/// Whether the proxy setting `key` holds SQL text, which may contain a secret.
+#[must_use]
+pub fn is_proxy_sql(key: &str) -> bool {
+    key.ends_with("query")
 }
 
 /// Most standbys whose acknowledgement may be asked for.
@@ -151,6 +164,13 @@ pub fn leader_goes_first(ways: impl Iterator<Item = Ordering>) -> bool {
 }
 
 impl Settings {
+    /// The protocol level that these settings need beyond the first, if any. An older build would drop
+    /// the fields that it does not know.
+    #[must_use]
+    pub fn level(&self) -> Option<u32> {
+        (!self.proxy.is_empty()).then_some(PROXY_LEVEL)
+    }
+
     /// Whether these settings can be lived with.
     ///
     /// # Errors

@@ -31,7 +31,7 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 /// What this build understands of what others may ask for. A change that an older build
 /// would judge otherwise, or not at all, has a level, and is refused below it; the leader
 /// raises the agreed level (`Raise`) once every member reports one as high.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 /// The level of the first release, on which every cluster is claimed.
 pub const FIRST_LEVEL: u32 = 1;
 

@@ -98,6 +98,19 @@ fn settings_go_back_and_two_who_edit_at_once_do_not_overwrite_each_other() {
 }
 
 #[test]
+fn proxy_settings_need_their_level_and_the_history_shows_no_sql() {
+    let proxy = [("pool.size", "40"), ("database.shop.connect_query", "\"SET app.key = 'hush'\"")];
+    let settings = Settings { proxy: proxy.map(|(k, v)| (k.into(), v.into())).into(), ..Settings::default() };
+    let set = Change::SetSettings { settings: Box::new(settings), from: None };
+    let s = must(&three(), "n1", Change::Raise { level: 2 });
+    assert_eq!(code(ask(&s, "n1", set.clone())), "TAN0130");
+    let s = must(&must(&s, "n1", Change::Raise { level: 3 }), "n1", set);
+    let told = s.history.back().map(|e| e.reason.to_string()).unwrap_or_default();
+    assert!(told.contains("proxy.pool.size: unset to 40"), "{told}");
+    assert!(told.contains("connect_query") && !told.contains("hush"), "{told}");
+}
+
+#[test]
 fn a_token_is_good_once_in_its_name_and_for_a_while() {
     let ticket = |sha256: &str| Ticket { sha256: sha256.into(), until_ms: 1000 };
     let s = must(&three(), "n1", Change::Invite { node: node("n2"), ticket: ticket("a") });

@@ -31,13 +31,13 @@ impl Stage {
             self.plan.nodes.iter().map(|n| format!("\"{}:{}\"", n.address, n.peers)).collect();
         let text = format!(
             "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n\n\
-             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n\
-             [pool]\nresolve_autocommit = true\n",
+             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{}",
             proxy.write,
             proxy.read,
             agents.join(", "),
             self.plan.dir.join("ca.crt"),
             self.plan.network.is_some(),
+            api::settings::proxy::recommended_sections(),
         );
         write(&self.plan.dir.join("proxy.toml"), &text, 0o644)
     }

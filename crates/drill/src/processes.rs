@@ -24,7 +24,8 @@ pub(crate) fn child_of(parent: i32, word: &str) -> Option<i32> {
 }
 
 /// A process with both among its arguments; `ip netns exec` becomes what it runs.
-pub(crate) fn running(verb: &str, config: &str) -> Option<i32> {
+#[must_use]
+pub fn running(verb: &str, config: &str) -> Option<i32> {
     everybody().find(|pid| has(*pid, &[verb, config]))
 }
 

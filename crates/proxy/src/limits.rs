@@ -268,7 +268,13 @@ impl Reactor {
     #[must_use]
     pub fn rules_of(&self, database: &str, user: &str) -> route::Rules {
         let mode = self.config.mode(database, user);
-        route::Rules { mode: mode.into(), ..self.rules }
+        let mut rules = route::Rules { mode: mode.into(), ..self.rules };
+        // A reload changes these for new sessions. Commits are never settled over RDS.
+        if rules.rides && self.config.rds.is_none() {
+            rules.settle_commits = self.config.pool.settle_commits;
+            rules.settle_autocommit = self.config.pool.resolve_autocommit;
+        }
+        rules
     }
 
     /// Whether a client that has proven itself may come in, or, if it is `seated`, stay.

@@ -18,6 +18,8 @@ use crate::config::{AuthKind, Config};
 use crate::reactor::Reactor;
 use crate::routing::Wants;
 
+pub mod member;
+
 /// Configurations that one process may have, one after the other: each is kept, a few kB.
 pub const CONFIGS_MAX: usize = 10_000;
 
@@ -59,9 +61,21 @@ pub fn keep(config: Config) -> Result<&'static Config, String> {
 /// # Errors
 /// What is wrong with it; nothing has changed then.
 pub fn read_again(old: &Config) -> Result<Config, String> {
-    let Some(path) = &old.path else { return Ok(old.clone()) };
-    let mut new = Config::load(path).map_err(|e| e.to_string())?;
+    let mut new = match &old.path {
+        Some(path) => Config::load(path).map_err(|e| e.to_string())?,
+        None => member::current().unwrap_or_else(|| Ok(old.clone()))?,
+    };
+    let stays = keep_fixed(old, &mut new);
+    if !stays.is_empty() {
+        tracing::warn!(settings = stays.join(", "), "these change only when the proxy is started anew");
+    }
+    Ok(new)
+}
+
+/// Restores in `new` the settings that only a restart can change, and returns those that differed.
+fn keep_fixed(old: &Config, new: &mut Config) -> Vec<&'static str> {
     let mut stays = Vec::new();
+    keep_old("threads", &old.threads, &mut new.threads, &mut stays);
     keep_old("listen", &old.listen, &mut new.listen, &mut stays);
     keep_old("listen_read", &old.listen_read, &mut new.listen_read, &mut stays);
     keep_old("cluster", &old.cluster, &mut new.cluster, &mut stays);
@@ -75,13 +89,7 @@ pub fn read_again(old: &Config) -> Result<Config, String> {
     if [old.auth.kind, new.auth.kind].contains(&AuthKind::Cluster) {
         keep_old("auth.kind", &old.auth.kind, &mut new.auth.kind, &mut stays);
     }
-    keep_old("pool.settle_commits", &old.pool.settle_commits, &mut new.pool.settle_commits, &mut stays);
-    let resolve = (&old.pool.resolve_autocommit, &mut new.pool.resolve_autocommit);
-    keep_old("pool.resolve_autocommit", resolve.0, resolve.1, &mut stays);
-    if !stays.is_empty() {
-        tracing::warn!(settings = stays.join(", "), "these change only when the proxy is started anew");
-    }
-    Ok(new)
+    stays
 }
 
 /// Compared by what they look like: that is all that matters, and most are not made to be compared.

@@ -10,6 +10,7 @@ use api::proxies::ProxyStatus;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
+use crate::live::member;
 use crate::reactor::Reactor;
 use crate::routing::{Target, Wants};
 use crate::trouble;
@@ -19,9 +20,11 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Every so many looks it is told in any case.
 const LOOKS_A_SECOND: u32 = 5;
 
-/// Tells it until the proxy ends, if there is a cluster to tell.
+/// Tells it until the proxy ends, if there is a cluster to tell. A member's proxy also begins to follow
+/// the cluster's settings here.
 pub async fn tell(reactor: Rc<Reactor>) {
     let Some(follower) = reactor.threads.follower() else { return };
+    tokio::task::spawn_local(member::follow(reactor.clone()));
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = false;
@@ -41,6 +44,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let doors = config.listen.iter().chain(&config.listen_read);
     let mut all = ProxyStatus { listens: doors.take(1).cloned().collect(), ..ProxyStatus::default() };
     all.trouble = trouble::current(reactor);
+    (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     for (key, tally) in tally::by_key(&reactor.threads).await {
         all.clients += number(tally.clients);

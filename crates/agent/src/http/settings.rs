@@ -3,15 +3,20 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command};
+use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, Settings};
+use peers::Bearer;
 
-use api::settings::{Body, Document, HIDDEN, Restart, Taken, remarks};
+use api::proxies::ProxyStatus;
+use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
 
 use super::verbs::{Answer, authorise, submit};
 use super::{Desk, problem};
@@ -19,6 +24,7 @@ use crate::clock;
 use crate::settings::{Judged, judge};
 
 const UNCHANGED: &str = "Nothing was changed";
+const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
 pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
@@ -33,12 +39,24 @@ pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Respon
         since: state.settings_since,
         old: state.old_settings.iter().cloned().collect(),
         waiting: waiting.collect(),
+        proxies_pending: proxies_pending(&desk, &state.settings),
+        level: state.level,
     };
     if authorise(&desk, &headers).is_err() {
         document.settings = for_all(&document.settings);
         document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
     }
     Json(document).into_response()
+}
+
+/// By member, why its proxy has not applied `settings`. An upgrade by reload leaves the old proxy running.
+fn proxies_pending(desk: &Desk, settings: &Settings) -> BTreeMap<String, String> {
+    let pending = |proxy: ProxyStatus| {
+        let is_outdated = !proxy.follows_settings && !settings.proxy.is_empty();
+        let why = if is_outdated { Some(OUTDATED.to_string()) } else { proxy.settings_pending };
+        Some((proxy.name, why?))
+    };
+    desk.shared.presences_of(|who| matches!(who, Bearer::Node(_))).into_iter().filter_map(pending).collect()
 }
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
@@ -50,6 +68,9 @@ pub(super) fn for_all(settings: &Settings) -> Settings {
     }
     for line in plain.hba.iter_mut().filter(|line| line.contains("passwd") || line.contains("secret")) {
         *line = HIDDEN.to_string();
+    }
+    for (_, value) in plain.proxy.iter_mut().filter(|(key, _)| is_proxy_sql(key)) {
+        *value = format!("\"{HIDDEN}\"");
     }
     plain
 }
@@ -63,22 +84,31 @@ pub(super) async fn put(State(desk): State<Desk>, headers: HeaderMap, bytes: Byt
     let mut settings = asked.settings;
     settings.parameters =
         settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+    // A client that does not know the proxy settings must not clear them.
+    let sent: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    if sent["settings"].get("proxy").is_none() {
+        settings.proxy = desk.store.state().settings.proxy.clone();
+    }
     Ok(Json(change(&desk, settings, asked.from, asked.dry_run).await?).into_response())
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
 pub(super) async fn change(
     desk: &Desk,
-    settings: Settings,
+    mut settings: Settings,
     from: Option<u64>,
     dry_run: bool,
 ) -> Result<Taken, Response> {
-    if settings.parameters.values().chain(&settings.hba).any(|value| value == HIDDEN) {
+    let mut values = settings.parameters.values().chain(&settings.hba).chain(settings.proxy.values());
+    if values.any(|value| value.trim_matches('"') == HIDDEN) {
         let what = "these settings were read without the token, so some values are missing";
         return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
     }
-    let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     let before = desk.shared.picture().state.clone();
+    let proxy_restart = check_proxy(desk, &before.settings, &mut settings).map_err(|why| {
+        problem(StatusCode::CONFLICT, "TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED)
+    })?;
+    let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     // What the store would refuse need not be asked of anybody.
     let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change: change.clone() };
     before
@@ -88,7 +118,28 @@ pub(super) async fn change(
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     accepted(&judged, were_in_force)?;
     let after = if dry_run { before.clone() } else { submit(desk, change).await? };
-    Ok(taken(&before, &after, &settings, judged, dry_run))
+    let mut taken = Taken { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
+    if before.settings.proxy != settings.proxy {
+        let outdated = proxies_pending(desk, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
+        taken.remarks.extend(outdated.map(|(node, why)| format!("Proxy of {node}: {why} (TAN0631).")));
+        if desk.shared.presences_of(|who| matches!(who, Bearer::Node(_))).is_empty() {
+            taken
+                .remarks
+                .push("No member runs a proxy now. A standalone proxy reads only its own file.".into());
+        }
+    }
+    Ok(taken)
+}
+
+/// Brings changed proxy settings into their stored form and checks them, also where no member runs a
+/// proxy yet. Returns the changed keys that require a restart.
+fn check_proxy(desk: &Desk, old: &Settings, new: &mut Settings) -> Result<Vec<String>, String> {
+    if old.proxy == new.proxy {
+        return Ok(Vec::new());
+    }
+    new.proxy = proxy::from_text(&proxy::to_text(&new.proxy))?;
+    let restart = (desk.callee.check_proxy)(None, &old.proxy, &new.proxy)?;
+    Ok(restart.iter().map(|key| format!("proxy.{key}")).collect())
 }
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
@@ -126,6 +177,7 @@ fn taken(
         said,
         changes: before.settings.differences(settings),
         restart,
+        proxy_restart: Vec::new(),
         remarks: remarks(before, settings),
         unasked: judged.unasked.into_iter().map(|(node, why)| (node.to_string(), why)).collect(),
         since: after.settings_since,

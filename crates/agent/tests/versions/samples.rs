@@ -107,6 +107,7 @@ fn tags() -> Tags {
 fn settings() -> Settings {
     let mut settings = Settings { hba: vec!["host all all all scram-sha-256".into()], ..Settings::default() };
     settings.parameters.insert("work_mem".into(), "8MB".into());
+    settings.proxy.insert("pool.size".into(), "40".into());
     settings
 }
 

@@ -139,7 +139,8 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
 }
 
 fn text(folder: &std::path::Path, given: &ForProxy) -> String {
-    let over_rds = given.rds_ca.as_ref().map_or(String::new(), |ca| {
+    let recommended = || format!("\n{}", api::settings::proxy::recommended_sections());
+    let rest = given.rds_ca.as_ref().map_or_else(recommended, |ca| {
         format!(
             "\n# RDS's root certificates, and for whom the proxy logs in with IAM tokens.\n[rds]\nca = {ca:?}\niam_users = []\n\n\
              # Write this file, mode 0600: a line \"name\" \"password\" for each user.\n[auth]\nkind = \"file\"\nfile = {:?}\n\n\
@@ -150,7 +151,7 @@ fn text(folder: &std::path::Path, given: &ForProxy) -> String {
     format!(
         "# A proxy on a host of its own. Applications beside it connect to 127.0.0.1.\n\
          listen = [\"127.0.0.1:6432\"]\nlisten_read = [\"127.0.0.1:6433\"]\n\n\
-         [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n{over_rds}",
+         [cluster]\nagents = {:?}\nca = {:?}\ncert = {:?}\nkey = {:?}\nserver_tls = {}\n{rest}",
         given.agents,
         folder.join("ca.crt"),
         folder.join("proxy.crt"),

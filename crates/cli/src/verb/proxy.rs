@@ -2,9 +2,13 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
 use tokio::runtime::Builder;
+
+/// Interval at which the proxy of a host that is joining looks for the cluster's settings.
+const POLL: Duration = Duration::from_millis(50);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -20,10 +24,24 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<ExitCode> {
     super::run::log_to_stderr();
     let config = match args.host {
-        true => proxy::Config::of_host(&api::HostConfig::load(&args.config)?, &args.config)?,
+        true => {
+            let host = api::HostConfig::load(&args.config)?;
+            wait_until_settings_are_known(&host);
+            proxy::live::member::load(host, &args.config)?
+        }
         false => proxy::Config::load(&args.config)?,
     };
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(proxy::run(config))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn wait_until_settings_are_known(host: &api::HostConfig) {
+    if agent::settings::proxy::are_known(host) {
+        return;
+    }
+    tracing::info!("the proxy starts when this host has joined the cluster");
+    while !api::settings::proxy::file(host).exists() {
+        std::thread::sleep(POLL);
+    }
 }

@@ -107,7 +107,7 @@ pub fn agent(args: &Args) -> Result<ExitCode> {
     // for a disk or a server runs on others and never delays them.
     // Two of them, so that a deed which blocks keeps neither the probe nor the next deed.
     let (beats, deeds) = (runtime("agent", 1)?, runtime("deeds", 2)?);
-    let agent = agent::start::run(config, deeds.handle().clone());
+    let agent = agent::start::run(config, deeds.handle().clone(), proxy::live::member::check);
     let ended = beats.block_on(async { beats.spawn(agent).await });
     guard::log::wait_until_written();
     ended??;

@@ -22,7 +22,7 @@ pub struct Args {
 enum Deed {
     /// All of them, as text that 'edit' and 'diff' take.
     Show,
-    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3000. An empty value undoes one.
+    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3000 proxy.pool.size=40. An empty value undoes one.
     Set {
         /// NAME=VALUE.
         #[arg(required = true, value_name = "NAME=VALUE")]
@@ -96,7 +96,7 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
     let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
     match &args.deed {
         Deed::Show if json => say::out(&serde_json::to_string(&now)?),
-        Deed::Show => say::out(settings::to_text(&now.settings, now.since).trim_end()),
+        Deed::Show => show(&now),
         Deed::Diff { with } => diff(&now, with.as_deref(), json)?,
         Deed::History if json => say::out(&serde_json::to_string(&now.old)?),
         Deed::History => history(&now),
@@ -109,6 +109,7 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
                 let set = settings::set(&mut wanted, name, value);
                 set.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?;
             }
+            check_level(&now, &wanted)?;
             tell(&put(client, wanted, now.since, *how).await?, json)?;
         }
         Deed::Edit { file, how } => {
@@ -123,6 +124,7 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
                     now.since
                 );
             }
+            check_level(&now, &text.settings)?;
             let asked = put(client, text.settings.clone(), now.since, *how).await;
             tell(&asked.map_err(|why| text.kept(&why))?, json)?;
             text.forget();
@@ -141,6 +143,23 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
         Deed::Ident(args) => lines(client, &now, |s| &mut s.ident, args, json).await?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn show(now: &Document) {
+    say::out(settings::to_text(&now.settings, now.since).trim_end());
+    for (node, why) in &now.proxies_pending {
+        say::out(&format!("# Proxy of {node}: {} (TAN0631)", why.replace('\n', " ")));
+    }
+}
+
+/// An agent of an older version would silently drop the settings that it does not know.
+fn check_level(now: &Document, wanted: &Settings) -> Result<()> {
+    match wanted.level().filter(|level| *level > now.level) {
+        Some(level) => bail!(
+            "TAN0130: proxy settings require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+        ),
+        None => Ok(()),
+    }
 }
 
 async fn put(client: &Client, settings: Settings, from: u64, how: How) -> Result<Taken, api::ClientError> {
@@ -204,7 +223,7 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
     let changes = match with.map(|with| (with, with.parse::<u64>())) {
         None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
-        Some((file, Err(_))) => now.settings.all_differences(&super::settings_text::read(file)?),
+        Some((file, Err(_))) => now.settings.all_differences(&super::settings_text::read(file, now)?),
     };
     if json {
         say::out(&serde_json::to_string(&changes)?);
@@ -253,6 +272,10 @@ fn tell(taken: &Taken, json: bool) -> Result<()> {
         say::out("PostgreSQL takes these only when it starts, so they wait for a restart:");
         say::out(settings::restart_words(&taken.restart).trim_end());
         say::out(advice(&taken.restart));
+    }
+    if !taken.proxy_restart.is_empty() {
+        say::out(&format!("These take effect when a proxy is restarted: {}", taken.proxy_restart.join(", ")));
+        say::out("Run 'systemctl restart tanist' on one host after the other.");
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::ClientError;
-use api::settings::{Document, from_text, revision_of, to_text};
+use api::settings::{Document, from_text_over, revision_of, to_text};
 use cluster::Settings;
 
 /// Settings from a text.
@@ -28,7 +28,7 @@ pub fn edited(now: &Document, file: Option<&str>) -> Result<Option<Text>> {
     if let Some(file) = file {
         let text = load(file)?;
         let from = revision_of(&text).unwrap_or(now.since);
-        return Ok(Some(Text { settings: parsed(&text, file)?, from, path: file.into(), ours: false }));
+        return Ok(Some(Text { settings: parsed(&text, file, now)?, from, path: file.into(), ours: false }));
     }
     let path = std::env::temp_dir().join(format!("tanist-settings-{}.toml", std::process::id()));
     let before = to_text(&now.settings, now.since);
@@ -51,21 +51,21 @@ pub fn edited(now: &Document, file: Option<&str>) -> Result<Option<Text>> {
         let _ = std::fs::remove_file(&path);
         return Ok(None);
     }
-    let settings = parsed(&text, &name).map_err(|why| anyhow!("{why}. {}", again(&name)))?;
+    let settings = parsed(&text, &name, now).map_err(|why| anyhow!("{why}. {}", again(&name)))?;
     Ok(Some(Text { settings, from: now.since, path, ours: true }))
 }
 
 /// The settings that a file says.
-pub fn read(file: &str) -> Result<Settings> {
-    parsed(&load(file)?, file)
+pub fn read(file: &str, now: &Document) -> Result<Settings> {
+    parsed(&load(file)?, file, now)
 }
 
 fn load(file: &str) -> Result<String> {
     std::fs::read_to_string(file).with_context(|| format!("TAN0030: '{file}' can't be read"))
 }
 
-fn parsed(text: &str, file: &str) -> Result<Settings> {
-    from_text(text).map_err(|why| anyhow!("TAN0030: '{file}' says no settings: {why}"))
+fn parsed(text: &str, file: &str, now: &Document) -> Result<Settings> {
+    from_text_over(text, &now.settings).map_err(|why| anyhow!("TAN0030: '{file}' says no settings: {why}"))
 }
 
 fn again(file: &str) -> String {

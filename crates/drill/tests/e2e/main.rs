@@ -26,6 +26,7 @@ mod neighbours;
 mod network;
 mod overrides;
 mod proxy;
+mod proxy_settings;
 mod reads;
 mod recovery;
 mod refusals;

@@ -30,7 +30,7 @@ fn is_shut_down_cleanly(story: &Story, node: &PlannedNode) -> bool {
 }
 
 /// Restarts `node` with a proxy of its own; returns that proxy's port and URL.
-async fn add_local_proxy(story: &Story, node: &PlannedNode) -> (u16, String) {
+pub async fn add_local_proxy(story: &Story, node: &PlannedNode) -> (u16, String) {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [write, read] = listeners.map(|l| l.local_addr().unwrap().port());
     story.stage.stop(node);

@@ -15,7 +15,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::proxy::client;
-use crate::story::{Story, all_went_well, binary, sql_beside, tanist, told, wait_until, wait_until_async};
+use crate::story::{
+    Story, all_went_well, binary, sql_beside, tanist, told, try_tanist, wait_until, wait_until_async,
+};
 
 /// The commit of the last release.
 const RELEASE: &str = "c2a09d6";
@@ -41,6 +43,8 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
             assert_eq!(story.leader().await.name, to.name);
         }
         tanist(&story, &["settings", "set", "work_mem=7MB"]);
+        let refused = try_tanist(&story, &["settings", "set", "proxy.pool.size=5"]).unwrap_err();
+        assert!(refused.contains("TAN0130"), "{refused}");
         assert!(old.iter().all(|node| !runs_this_build(&story, node)));
 
         // An old standby is upgraded by a restart, and the old primary by a reload.
@@ -133,6 +137,7 @@ async fn is_upgraded(story: &Story, work_mem: &str) {
         let raised = async || tanist(story, &["history"]).contains(&format!("level {level}"));
         wait_until_async(raised, "the level to be raised").await;
     }
+    assert!(!tanist(story, &["settings", "show"]).contains("resolve_autocommit"), "the defaults changed");
 }
 
 /// The binary of the last release; `None`, and the test is skipped, in a tree without that history.

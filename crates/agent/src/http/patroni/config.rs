@@ -61,14 +61,9 @@ pub(in crate::http) async fn put(State(desk): State<Desk>, headers: HeaderMap, b
     let now = state.settings.clone();
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
-    take(
-        desk,
-        &headers,
-        &bytes,
-        &state,
-        Settings { timing, across_zones, clone_rate_mb, promotion: now.promotion, ..Settings::default() },
-    )
-    .await
+    let (promotion, proxy) = (now.promotion, now.proxy);
+    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
+    take(desk, &headers, &bytes, &state, kept).await
 }
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.

@@ -1,0 +1,48 @@
+//! The agent's part in the proxy settings: checking them, and copying them to the file that the
+//! proxy of this host reads.
+
+use std::time::Duration;
+
+use api::HostConfig;
+use api::settings::proxy::{self, Lines};
+use postgres::{RunAs, durable};
+use store::Store;
+
+/// The proxy's own check of new settings, passed in because the agent does not link the proxy. It takes
+/// the host whose files are to be checked too, the settings in force and the new ones. It returns the
+/// changed keys that require a restart, or why the settings are invalid. It may read files.
+pub type Check = fn(Option<&HostConfig>, &Lines, &Lines) -> Result<Vec<&'static str>, String>;
+
+/// Delay before a failed write is repeated.
+const RETRY: Duration = Duration::from_secs(1);
+const HEADER: &str = "# Written by the agent. Change these settings with 'tanist settings'.\n";
+
+/// Whether the proxy of this host may start. A host that has yet to join does not know the cluster's
+/// access rules, so its proxy waits for them. A member that an older version runs never gets the file.
+#[must_use]
+pub fn are_known(host: &HostConfig) -> bool {
+    proxy::file(host).exists() || crate::seat::store_dir(host).join("vows").exists()
+}
+
+/// Keeps the file equal to the agreed settings.
+pub(crate) async fn keep(host: HostConfig, store: Store) {
+    let (mut agreed, mut failed) = (store.watch(), false);
+    loop {
+        let state = agreed.borrow_and_update().clone();
+        if state.exists() {
+            let (file, text) =
+                (proxy::file(&host), HEADER.to_string() + &proxy::to_text(&state.settings.proxy));
+            let write = move || durable::replace_if_other(&file, text.as_bytes(), RunAs::current());
+            let written = durable::off_loop(write).await;
+            if let (Err(why), false) = (&written, failed) {
+                tracing::warn!(%why, "TAN0631: could not pass the cluster's proxy settings to the proxy");
+            }
+            failed = written.is_err();
+        }
+        if failed {
+            tokio::time::sleep(RETRY).await;
+        } else if agreed.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The cluster-wide settings of the members' own proxies.
+
+use std::fs;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use tokio_postgres::NoTls;
+use tokio_postgres::error::SqlState;
+
+use crate::proxy::client;
+use crate::shutdown::add_local_proxy;
+use crate::story::{Story, all_went_well, tanist, told, try_tanist, wait_until, wait_until_async};
+
+#[test]
+fn a_members_proxy_follows_the_settings_of_the_cluster() {
+    told(async {
+        let story = Story::begin_behind_proxy("proxy-settings").await;
+        let node = story.standby().await;
+        let (_, url) = add_local_proxy(&story, &node).await;
+        let set = |pairs: &[&str]| try_tanist(&story, &[&["settings", "set"], pairs].concat());
+        let show = || tanist(&story, &["settings", "show"]);
+        assert!(show().ends_with("[proxy]\npool.resolve_autocommit = true\n"), "{}", show());
+        refusals_change_nothing(&story);
+        other_clients_of_the_api(&story).await;
+
+        // A transaction that is open during the changes survives them.
+        let open = client(&url).await;
+        open.batch_execute("BEGIN; SELECT 1").await.unwrap();
+        let connect_query = "proxy.database.postgres.connect_query=SET app.key = 'hush'";
+        set(&[connect_query, "proxy.pool.resolve_autocommit="]).unwrap();
+        let key = async || client(&url).await.query_one("SELECT current_setting('app.key')", &[]).await;
+        wait_until_async(async || key().await.is_ok(), "the connect query").await;
+        nothing_public_has(&story, "hush").await;
+
+        set(&["proxy.hba=[{ type = 'host', address = 'all', method = 'reject' }]"]).unwrap();
+        let is_rejected = async || {
+            let why = tokio_postgres::connect(&url, NoTls).await.err();
+            why.is_some_and(|why| why.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION))
+        };
+        wait_until_async(is_rejected, "the rule").await;
+        open.batch_execute("COMMIT").await.unwrap();
+
+        let said = set(&["proxy.threads=2"]).unwrap();
+        assert!(said.contains("when a proxy is restarted: proxy.threads"), "{said}");
+        wait_until(|| show().contains("restart required for threads"), "the pending restart").await;
+        let config = story.stage.plan.node_dir(&node).join("tanist.toml");
+        let pid = || drill::processes::running("proxy", &config.display().to_string());
+        let old = pid().unwrap();
+        kill(Pid::from_raw(old), Signal::SIGKILL).unwrap();
+        wait_until(|| pid().is_some_and(|new| new != old), "the next proxy").await;
+        wait_until_async(is_rejected, "the rule after a restart").await;
+        wait_until(|| !show().contains("restart required"), "no pending restart").await;
+
+        set(&["proxy=recommended"]).unwrap();
+        wait_until_async(async || tokio_postgres::connect(&url, NoTls).await.is_ok(), "the reset").await;
+        assert!(key().await.is_err());
+        all_went_well(story).await;
+    });
+}
+
+fn refusals_change_nothing(story: &Story) {
+    let revision = || tanist(story, &["settings", "show"]);
+    let before = revision();
+    let missing = format!("proxy.auth.hba_file={}", story.stage.plan.dir.join("missing").display());
+    for (pair, code, why) in [
+        ("proxy.pool.sise=5", "TAN0630", "unknown field `sise`"),
+        ("proxy.listen=['127.0.0.1:1']", "TAN0630", "cannot be set cluster-wide"),
+        (&missing, "TAN0630", "does not exist"),
+        ("proxy.database.shop.password=hush", "TAN0031", "auth.file"),
+    ] {
+        let said = try_tanist(story, &["settings", "set", pair]).unwrap_err();
+        assert!(said.contains(code) && said.contains(why) && !said.contains("hush"), "{said}");
+    }
+    assert_eq!(revision(), before);
+}
+
+/// The agent refuses a password by itself, and a client of an older version clears nothing.
+async fn other_clients_of_the_api(story: &Story) {
+    let api = story.stage.client();
+    let put =
+        async |settings| api.send::<Value>("PUT", "/v1/settings", &json!({ "settings": settings })).await;
+    let entry = json!({ "proxy": { "database": "[{ name = 'a', user = 'b', password = 'hush' }]" } });
+    let said = put(entry).await.unwrap_err().to_string();
+    assert!(said.contains("TAN0630") && !said.contains("hush"), "{said}");
+    let taken = put(json!({ "clone_rate_mb": 99 })).await.unwrap();
+    assert_eq!(taken["changes"], json!(["clone_rate_mb: 100 to 99"]));
+}
+
+/// Checks what can be read without the token, and the logs.
+async fn nothing_public_has(story: &Story, secret: &str) {
+    for node in story.stage.document().nodes {
+        let api = api::Client { urls: vec![node.api], token: None };
+        for path in ["/v1/settings", "/v1/history", "/v1/status"] {
+            let said: Value = api.get(path).await.unwrap();
+            assert!(!said.to_string().contains(secret), "{path}: {said}");
+        }
+    }
+    for node in &story.stage.plan.nodes {
+        let log = fs::read_to_string(story.stage.plan.node_dir(node).join("tanist.log")).unwrap();
+        assert!(!log.contains(secret), "{log}");
+    }
+}

@@ -1,0 +1,307 @@
+//! The configuration of a member's own proxy: its host's addresses and certificates, combined with
+//! the cluster-wide proxy settings.
+//!
+//! The agent copies the settings to a file, so the proxy can start while the agent is down. The
+//! proxy reloads when that file changes. Both parts pass through `Config::parse`, which is the only
+//! definition of the keys.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::HostConfig;
+use api::host_config::ConfigError as FileError;
+use api::settings::proxy::{self as settings, Lines};
+use toml::{Table, Value};
+
+use crate::admin::change::reload;
+use crate::client_tls::FrontTls;
+use crate::config::Config;
+use crate::reactor::Reactor;
+use crate::secrets::Common;
+
+/// The parts of a configuration that can be set cluster-wide. The others describe one host.
+const SHARED: [&str; 15] = [
+    "pool",
+    "limits",
+    "hold",
+    "timeouts",
+    "auth",
+    "hba",
+    "ident",
+    "database",
+    "user",
+    "admin",
+    "tls",
+    "clients_max",
+    "threads",
+    "read_suffix",
+    "write_suffix",
+];
+/// Interval between two reads of the settings file.
+const POLL: Duration = Duration::from_millis(500);
+/// Stands in for a host when settings are checked without one. Nothing here is opened.
+const ANY_HOST: &str =
+    "cluster = { agents = [], ca = '', cert = '', key = '' }\ntls = { cert = '', key = '' }";
+
+/// Set if this process is a member's proxy.
+static MEMBER: Mutex<Option<Member>> = Mutex::new(None);
+
+#[derive(Clone)]
+struct Member {
+    host: HostConfig,
+    /// The settings that were last read.
+    lines: Lines,
+    /// Why they are not fully in effect.
+    pending: Option<String>,
+}
+
+/// Makes this process the proxy of `host`, whose configuration file is `path`.
+///
+/// # Errors
+/// The host has no proxy, or the settings file cannot be read or is invalid.
+pub fn load(host: HostConfig, path: &Path) -> Result<Config, FileError> {
+    let file = settings::file(&host);
+    let base = host_part(&host, path)?;
+    let wrong = |why: String| FileError::wrong(&file, why);
+    let lines = read(&file).map_err(wrong)?.unwrap_or_default();
+    let config = combine(base, &lines).map_err(wrong)?;
+    *member() = Some(Member { host, lines, pending: None });
+    Ok(config)
+}
+
+/// Checks the settings `new`, and returns the keys that differ from `old` and require a restart.
+/// With a `host`, the files that they name must be usable on this machine.
+///
+/// # Errors
+/// Why a proxy would not start with them.
+pub fn check(host: Option<&HostConfig>, old: &Lines, new: &Lines) -> Result<Vec<&'static str>, String> {
+    let mut config = configure(host, new)?;
+    if host.is_some() {
+        check_files(&config)?;
+    }
+    Ok(configure(host, old).map(|old| super::keep_fixed(&old, &mut config)).unwrap_or_default())
+}
+
+/// Reloads whenever the settings change. Returns at once in a standalone proxy.
+pub(crate) async fn follow(reactor: Rc<Reactor>) {
+    let Some(Member { host, lines: mut applied, .. }) = member().clone() else { return };
+    let mut restart = None;
+    loop {
+        tokio::time::sleep(POLL).await;
+        let (host, known) = (host.clone(), applied.clone());
+        // The data directory may be on a disk that hangs, and this thread serves clients.
+        let Ok(read) = tokio::task::spawn_blocking(move || read_changed(&host, &known)).await else { return };
+        let outcome = read.and_then(|changed| {
+            let Some(lines) = changed else { return Ok(()) };
+            update(|member| member.lines.clone_from(&lines));
+            let reloaded = reload(&reactor).map_err(|refused| refused.detail);
+            if reloaded.is_ok() {
+                tracing::info!("applied the cluster's proxy settings");
+                (applied, restart) = (lines, restart_required(&reactor.config));
+            }
+            update(|member| member.lines.clone_from(&applied));
+            reloaded
+        });
+        let failure = outcome.err().map(|why| format!("the previous settings remain in effect: {why}"));
+        report(failure.or_else(|| restart.clone()));
+    }
+}
+
+pub(crate) fn is_member() -> bool {
+    member().is_some()
+}
+
+/// Why the cluster's settings are not fully in effect in this process.
+pub(crate) fn pending() -> Option<String> {
+    member().as_ref()?.pending.clone()
+}
+
+/// The configuration with the settings that were last read; `None` in a standalone proxy.
+pub(super) fn current() -> Option<Result<Config, String>> {
+    let member = member().clone()?;
+    Some(configure(Some(&member.host), &member.lines))
+}
+
+fn restart_required(running: &Config) -> Option<String> {
+    let keys = super::keep_fixed(running, &mut current()?.ok()?);
+    (!keys.is_empty()).then(|| format!("restart required for {}", keys.join(", ")))
+}
+
+fn report(now: Option<String>) {
+    if let Some(why) = now.as_ref().filter(|_| now != pending()) {
+        tracing::warn!("TAN0631: the cluster's proxy settings are not fully applied: {why}");
+    }
+    update(|member| member.pending = now);
+}
+
+/// The checked settings in the file; `None` if they are the `known` ones or there is no file.
+fn read_changed(host: &HostConfig, known: &Lines) -> Result<Option<Lines>, String> {
+    let lines = read(&settings::file(host))?.filter(|lines| lines != known);
+    if let Some(lines) = &lines {
+        check_files(&configure(Some(host), lines)?)?;
+    }
+    Ok(lines)
+}
+
+fn read(file: &Path) -> Result<Option<Lines>, String> {
+    match std::fs::read_to_string(file) {
+        Ok(text) => settings::from_text(&text).map(Some),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(format!("could not read '{}': {e}", file.display())),
+    }
+}
+
+fn configure(host: Option<&HostConfig>, lines: &Lines) -> Result<Config, String> {
+    let base = match host {
+        Some(host) => host_part(host, Path::new("")).map_err(reason)?,
+        None => ANY_HOST.parse().map_err(|e: toml::de::Error| e.to_string())?,
+    };
+    combine(base, lines)
+}
+
+/// The keys that follow from the host's own configuration.
+fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
+    let own = Config::of_host(host, path)?;
+    let name = |path: &Path| Value::from(path.display().to_string());
+    let table =
+        |pairs: Vec<(&str, Value)>| -> Table { pairs.into_iter().map(|(k, v)| (k.into(), v)).collect() };
+    let mut all = vec![
+        ("listen", own.listen.into()),
+        ("listen_read", own.listen_read.into()),
+        ("zone", own.zone.into()),
+    ];
+    if let Some(c) = own.cluster {
+        let mut keys = vec![("ca", name(&c.ca)), ("cert", name(&c.cert)), ("key", name(&c.key))];
+        keys.extend([("agents", c.agents.into()), ("server_tls", c.server_tls.into())]);
+        all.push(("cluster", table(keys).into()));
+    }
+    if let Some(tls) = own.tls {
+        all.push(("tls", table(vec![("cert", name(&tls.cert)), ("key", name(&tls.key))]).into()));
+    }
+    Ok(table(all))
+}
+
+fn combine(mut all: Table, lines: &Lines) -> Result<Config, String> {
+    for (key, value) in settings::to_config(lines)? {
+        if !SHARED.contains(&key.as_str()) {
+            return Err(format!("proxy.{key} cannot be set cluster-wide; these can: {}", SHARED.join(", ")));
+        }
+        match (all.get_mut(&key), value) {
+            (Some(Value::Table(own)), Value::Table(shared)) => {
+                if let Some(both) = shared.keys().find(|name| own.contains_key(*name)) {
+                    return Err(format!("proxy.{key}.{both} belongs in the [proxy] section of each host"));
+                }
+                own.extend(shared);
+            }
+            (None, _) if key == "tls" => {
+                return Err("proxy.tls requires cert and key in the [proxy] section of the host".to_string());
+            }
+            (_, value) => drop(all.insert(key, value)),
+        }
+    }
+    let text = all.to_string();
+    // An error from the table names the key; one from the text names a line that nobody has written.
+    all.try_into::<Config>().map_err(|e| e.to_string().trim().replace('\n', " "))?;
+    let config = Config::parse(&text, Path::new("")).map_err(reason)?;
+    if let Some(path) = files(&config).find(|path| !path.is_absolute()) {
+        return Err(format!("'{}' must be an absolute path", path.display()));
+    }
+    Ok(config)
+}
+
+/// The files that cluster-wide settings can name.
+fn files(config: &Config) -> impl Iterator<Item = &Path> {
+    let (auth, client_ca) = (&config.auth, config.tls.as_ref().and_then(|tls| tls.client_ca.as_deref()));
+    [auth.file.as_deref(), auth.hba_file.as_deref(), auth.ident_file.as_deref(), client_ca]
+        .into_iter()
+        .flatten()
+}
+
+fn check_files(config: &Config) -> Result<(), String> {
+    // Reading a pipe or a device might never end.
+    if let Some(path) = files(config).find(|path| !path.is_file()) {
+        return Err(format!("'{}' does not exist or is not a regular file", path.display()));
+    }
+    Common::load(config)?;
+    config.tls.as_ref().map(FrontTls::load).transpose().map(drop).map_err(|e| e.to_string())
+}
+
+fn reason(error: FileError) -> String {
+    match error {
+        FileError::Unreadable { why, .. } | FileError::Wrong { why, .. } => why,
+    }
+}
+
+fn update(change: impl FnOnce(&mut Member)) {
+    if let Some(member) = member().as_mut() {
+        change(member);
+    }
+}
+
+fn member() -> MutexGuard<'static, Option<Member>> {
+    MEMBER.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host() -> HostConfig {
+        let text = "cluster = 'shop'\nname = 'db1'\ndata_dir = '/d'\naddress = '10.0.0.1'\ntoken_file = '/t'\n\
+                    zone = 'a'\nlisten = { api = '10.0.0.1:1', peers = '10.0.0.1:2' }\n\
+                    tls = { ca = '/ca', cert = '/c', key = '/k' }\n[proxy]\n";
+        toml::from_str(text).unwrap()
+    }
+
+    fn checked(host: Option<&HostConfig>, text: &str) -> Result<Vec<&'static str>, String> {
+        check(host, &Lines::new(), &settings::from_text(text).unwrap())
+    }
+
+    #[test]
+    fn without_settings_the_configuration_is_that_of_the_host() {
+        let mut host = host();
+        for cert in [None, Some("/front".into())] {
+            host.proxy.iter_mut().for_each(|p| (p.cert, p.key) = (cert.clone(), cert.clone()));
+            let (own, combined) =
+                (Config::of_host(&host, Path::new("")), configure(Some(&host), &Lines::new()));
+            assert_eq!(format!("{:?}", combined.unwrap()), format!("{:?}", own.unwrap()));
+        }
+    }
+
+    #[test]
+    fn the_keys_that_require_a_restart_are_named() {
+        let live = "pool.resolve_autocommit = true\ntimeouts.query_s = 1\nuser.a.pool_size = 2\n\
+                    hba = [{ type = 'host', address = 'all', method = 'md5' }]\ntls.required = true";
+        assert_eq!(checked(None, live), Ok(vec![]));
+        assert_eq!(
+            checked(Some(&host()), "threads = 2\nauth.kind = 'trust'"),
+            Ok(vec!["threads", "auth.kind"])
+        );
+    }
+
+    #[test]
+    fn what_a_proxy_would_refuse_is_refused() {
+        for (text, says) in [
+            ("pool.sise = 1", "unknown field `sise`"),
+            ("pool.size = 'many'", "pool.size"),
+            ("hold.timeout_s = 0", "more than 0"),
+            ("auth.kind = 'file'", "auth.file is missing"),
+            ("hba = [{ type = 'host', method = 'trust' }]", "no address"),
+            ("listen = ['0.0.0.0:1']", "cannot be set cluster-wide"),
+            ("tls.cert = '/other'", "section of each host"),
+            ("auth.hba_file = 'rules'", "absolute path"),
+        ] {
+            let why = checked(None, text).unwrap_err();
+            assert!(why.contains(says), "{text}: {why}");
+        }
+        for (text, says) in
+            [("auth.hba_file = '/'", "not a regular file"), ("tls.required = true", "requires cert")]
+        {
+            assert!(checked(None, text).is_ok());
+            assert!(checked(Some(&host()), text).unwrap_err().contains(says), "{text}");
+        }
+    }
+}
