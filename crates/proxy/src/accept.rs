@@ -423,6 +423,10 @@ async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<Reported, Denie
     let name = tried.remove(APPLICATION_NAME);
     // Checked already, and never the same for long.
     tried.remove(after::READ_AFTER);
+    // Without a connection or a stored greeting, the client waits for a server login in any case.
+    if pool.share.taken() > 0 || pool.share.welcomes.get(&tried).is_some() {
+        pool.check_login().await.map_err(|r| Denied::Told(known_code(&r.code), r.message))?;
+    }
     let known = pool.share.welcomes.get(&tried);
     let told = match known {
         Some(known) => known,

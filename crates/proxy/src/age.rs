@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::config::Config;
 use crate::pool::Pool;
+use crate::server::Server;
 
 /// How old the connections of a pool may become, and how few they may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,12 +50,25 @@ impl Pool {
             (routing.admits(self.wants.get(), &server.address) && good && server.is_alive()).then_some(server)
         });
         self.idle.put_back(kept.collect());
+        self.watch_locks(&reactor);
     }
 
     /// Closes those that are idle and wanted no more.
     pub fn close_unwanted(&self) {
         let idle = self.idle.take();
-        self.idle.put_back(idle.into_iter().filter(|server| !server.facts.close_needed.get()).collect());
+        self.idle.put_back(idle.into_iter().filter(|server| !self.is_unwanted(server)).collect());
+    }
+
+    /// Whether a connection is to be closed as soon as it is free.
+    #[inline]
+    pub(crate) fn is_unwanted(&self, server: &Server) -> bool {
+        server.facts.close_needed.get() || self.is_retired(server)
+    }
+
+    /// Whether a connection was opened before the last change to its database or role.
+    #[inline]
+    pub(crate) fn is_retired(&self, server: &Server) -> bool {
+        server.place.shared.as_ref().is_some_and(|place| place.generation() != self.share.access.generation())
     }
 
     /// Opens one connection if there are fewer than are to be kept: on each tick one, so that no server is stormed.

@@ -63,6 +63,18 @@ impl Idle {
         self.remove(|servers| (!servers.is_empty()).then_some(0))
     }
 
+    /// The longest unused connection to a server that is not a standby.
+    #[must_use]
+    pub fn oldest_on_primary(&self) -> Option<Box<Server>> {
+        self.remove(|servers| servers.iter().position(|s| !s.backend.on_standby()))
+    }
+
+    /// Whether there is a connection to `address`.
+    #[must_use]
+    pub fn has_one_at(&self, address: &Rc<str>) -> bool {
+        self.servers.borrow().iter().any(|s| s.address == *address)
+    }
+
     fn remove(&self, which: impl FnOnce(&[Box<Server>]) -> Option<usize>) -> Option<Box<Server>> {
         let mut servers = self.servers.borrow_mut();
         let found = which(&servers).map(|at| servers.remove(at));

@@ -5,6 +5,9 @@
 //! (`share`). Connections that lead to a server which does not lead any more are
 //! closed and not given out.
 
+mod database_locks;
+mod login_check;
+
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -31,6 +34,7 @@ use crate::timeouts::Timeouts;
 use crate::trouble;
 use crate::waiter::{Leaves, Refusal, Waiter};
 use crate::warm::Warm;
+use database_locks::LockWatch;
 
 /// Longest that DISCARD ALL may take.
 const WASH_LIMIT: Duration = Duration::from_secs(5);
@@ -68,6 +72,7 @@ pub struct Pool {
     pub(crate) shed: RefCell<Option<Rc<str>>>,
     /// Connections to standbys, for when one of them leads.
     pub(crate) warm: Warm,
+    lock_watch: LockWatch,
     /// Stands still on request (PAUSE).
     pub paused: Cell<bool>,
     /// What its clients say goes to the leader only while a lease says that it leads.
@@ -109,6 +114,7 @@ impl Pool {
             opening: Cell::new(0),
             shed: RefCell::default(),
             warm: Warm::default(),
+            lock_watch: LockWatch::new(),
             paused: Cell::new(false),
             yielded: Cell::new(Instant::now()),
             age: Cell::default(),
@@ -161,7 +167,8 @@ impl Pool {
         let choose = routing.candidates(self.wants.get()).len() > 1;
         loop {
             let mut server = if choose { self.idle.least(&reactor.loads)? } else { self.idle.pop()? };
-            if routing.admits(self.wants.get(), &server.address) && server.is_alive() {
+            let current = !self.is_retired(&server);
+            if current && routing.admits(self.wants.get(), &server.address) && server.is_alive() {
                 // From now on it works in this term; whatever it did before is over.
                 server.backend.term = routing.term;
                 server.led = routing
@@ -215,11 +222,13 @@ impl Pool {
         let old = self.age.get().is_old(server.opened, reactor.now.get());
         server.facts.client.set(0);
         let too_many = self.share.taken() > self.most();
-        let unwanted =
-            server.facts.close_needed.get() || self.paused.get() || too_many || self.is_shed(&server);
+        let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
             drop(server);
             return;
+        }
+        if self.share.access.claim() {
+            return self.check_on(reactor, server);
         }
         if reactor.must_yield(self) {
             drop(server);
@@ -353,8 +362,13 @@ impl Pool {
         let (pool, reactor, address) = (self.clone(), reactor.clone(), address.clone());
         tokio::task::spawn_local(async move {
             let begun = Instant::now();
+            let generation = place.shared.as_ref().map_or(0, |place| place.generation());
+            let logged_in = async {
+                let mut server = login::open(&reactor, &pool, address.clone(), place).await?;
+                pool.read_catalogs(&reactor, generation, &mut server).await.map(|()| server)
+            };
             let opened = tokio::select! {
-                opened = login::open(&reactor, &pool, address.clone(), place) => opened,
+                opened = logged_in => opened,
                 refusal = pool.given_up(&reactor, &address) => Err(refusal),
             };
             drop((login, opening));
@@ -369,7 +383,7 @@ impl Pool {
                 Err(refusal) => {
                     tracing::debug!(database = %pool.key.database, why = %refusal.message, "no connection to a server");
                     if refusal.ends {
-                        pool.refuse_all(&refusal);
+                        pool.login_refused(&refusal);
                     } else {
                         reactor.missed(&address);
                         trouble::failed(&reactor, &pool, &address, begun, &refusal);
@@ -377,6 +391,10 @@ impl Pool {
                     Some(pool.retries.failed(&address, begun, Instant::now()))
                 }
             };
+            // A new connection has read the catalogs, and a pool without connections cannot read them.
+            if pause.is_none() || pool.share.taken() == 0 {
+                pool.share.access.finish(Instant::now());
+            }
             reactor.pump_all();
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
@@ -387,6 +405,9 @@ impl Pool {
 
     pub(crate) fn opened(self: &Rc<Pool>, server: Box<Server>) {
         self.share.welcomes.opened(&server.backend.reported);
+        if self.is_retired(&server) {
+            return;
+        }
         // It may have been stopped during the login.
         self.rest(server);
         self.pump();

@@ -6,12 +6,15 @@
 //! whose client has waited longest. So the pool is one queue, but for a few
 //! milliseconds which save moving connections to and fro.
 
+pub(crate) mod access;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::balance::Spread;
 use crate::welcomes::Welcomes;
+use access::Access;
 
 /// How much longer than any of its own somebody on another thread must wait to be served first.
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
@@ -24,6 +27,8 @@ const NOBODY: u64 = 0;
 pub struct Share {
     /// How its clients are welcomed.
     pub welcomes: Welcomes,
+    /// Whether new clients may log in, and which connections are still current.
+    pub(crate) access: Access,
     /// Where its connections lead.
     pub spread: Spread,
     size: AtomicUsize,
@@ -46,11 +51,22 @@ struct Thread {
 
 /// A place for one connection; free again when it is dropped.
 #[derive(Debug)]
-pub struct Place(Arc<Share>);
+pub struct Place {
+    share: Arc<Share>,
+    generation: u64,
+}
+
+impl Place {
+    /// The pool's generation when the login of the connection began.
+    #[must_use]
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+}
 
 impl Drop for Place {
     fn drop(&mut self) {
-        self.0.taken.fetch_sub(1, Ordering::Relaxed);
+        self.share.taken.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -60,6 +76,7 @@ impl Share {
     pub fn new(size: usize, threads: usize) -> Share {
         Share {
             welcomes: Welcomes::default(),
+            access: Access::default(),
             spread: Spread::default(),
             size: AtomicUsize::new(size.max(1)),
             taken: AtomicUsize::new(0),
@@ -106,7 +123,8 @@ impl Share {
     #[must_use]
     pub fn take(self: &Arc<Share>, places: usize) -> Option<Place> {
         let more = |taken| (taken < places).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok().map(|_| Place(self.clone()))
+        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        Some(Place { share: self.clone(), generation: self.access.generation() })
     }
 
     /// Tells since when the first on a thread waits.

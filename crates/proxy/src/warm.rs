@@ -41,6 +41,8 @@ const ASK_AGAIN: Duration = Duration::from_millis(5);
 pub struct Warm {
     kept: RefCell<Servers>,
     opening: Cell<usize>,
+    /// The pool's generation in which the kept connections were opened.
+    generation: Cell<u64>,
     refused: RefCell<BTreeMap<Rc<str>, Instant>>,
 }
 
@@ -55,6 +57,13 @@ impl Warm {
     pub fn close(&self) {
         let kept = std::mem::take(&mut *self.kept.borrow_mut());
         drop(kept);
+    }
+
+    /// Closes all connections if they belong to a generation before `current`.
+    fn retire(&self, current: u64) {
+        if self.generation.replace(current) != current {
+            self.close();
+        }
     }
 
     fn at(&self, address: &Rc<str>) -> usize {
@@ -78,6 +87,7 @@ impl Pool {
             self.warm.close();
             return;
         }
+        self.warm.retire(self.share.access.generation());
         let standbys = reactor.routing.borrow().standbys.clone();
         let lifetime = reactor.config.pool.lifetime;
         let good = |server: &mut Server| {
@@ -105,10 +115,12 @@ impl Pool {
         self.warm.opening.set(self.warm.opening.get() + 1);
         let (pool, reactor, login) = (self.clone(), reactor.clone(), reactor.log_in());
         tokio::task::spawn_local(async move {
-            let opened = open_beside(&reactor, &pool, &address).await;
+            let generation = pool.warm.generation.get();
+            let opened = open_beside(&reactor, &pool, &address, generation).await;
             drop(login);
             pool.warm.opening.set(pool.warm.opening.get() - 1);
             match opened {
+                Ok(_) if generation != pool.share.access.generation() => {}
                 Ok(server) => {
                     server.facts.warm.set(true);
                     pool.warm.kept.borrow_mut().push(server);
@@ -127,6 +139,8 @@ impl Pool {
     /// Takes those into use that lead to whoever leads now.
     pub fn use_warm(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
         let Some(primary) = reactor.routing.borrow().primary.clone() else { return };
+        let generation = self.share.access.generation();
+        self.warm.retire(generation);
         for mut server in self.warm.take(&primary) {
             // Whoever waits need not log in for as long as this may be for it.
             self.opening.set(self.opening.get() + 1);
@@ -134,7 +148,8 @@ impl Pool {
             tokio::task::spawn_local(async move {
                 let leads = timeout(CHECK_LIMIT, leads(&mut server)).await;
                 pool.opening.set(pool.opening.get() - 1);
-                let leads = matches!(leads, Ok(Ok(()))) && !pool.paused.get();
+                let current = generation == pool.share.access.generation();
+                let leads = matches!(leads, Ok(Ok(()))) && current && !pool.paused.get();
                 if let Some(place) = if leads { reactor.take_place(&pool) } else { None } {
                     server.facts.warm.set(false);
                     server.place.count(place);
@@ -162,11 +177,13 @@ async fn open_beside(
     reactor: &Rc<Reactor>,
     pool: &Rc<Pool>,
     address: &Rc<str>,
+    generation: u64,
 ) -> Result<Box<Server>, Refusal> {
     let place = Place::beside(pool, address);
     let mut server = login::open_with(reactor, pool, address.clone(), place, &[]).await?;
     timeout(reactor.config.timeouts.server_connect, connect_query::run(&reactor.config, &mut server))
         .await
         .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
+    pool.read_catalogs(reactor, generation, &mut server).await?;
     Ok(server)
 }

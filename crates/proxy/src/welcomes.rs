@@ -33,11 +33,16 @@ impl Welcomes {
         all.insert(Arc::unwrap_or_clone(settings), reported);
     }
 
+    /// Forgets all greetings, so that the next client waits for a server connection.
+    pub fn clear(&self) {
+        lock(&self.0).clear();
+    }
+
     /// A fresh server reports this of itself. If it is another one, or was set up anew, the rest is to be asked
     /// for again.
     pub fn opened(&self, fresh: &Reported) {
         if self.get(&Settings::new()).is_none_or(|known| known != *fresh) {
-            lock(&self.0).clear();
+            self.clear();
             self.learn(Arc::default(), fresh.clone());
         }
     }

@@ -1,0 +1,123 @@
+//! Closes idle server connections that block an operation on their database.
+//!
+//! DROP DATABASE, CREATE DATABASE (for its template) and ALTER DATABASE … RENAME or SET TABLESPACE lock the database
+//! and then wait five seconds for other sessions to leave it. The lock shows in `pg_locks` wherever the statement was
+//! sent, and it identifies the database by OID. So pools that have no clients poll for it, with one query per server
+//! and thread. A pool with clients keeps its connections, and the statement fails as it would without a proxy.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::Pool;
+use crate::reactor::Reactor;
+use crate::server::Server;
+
+/// The shortest time between two regular polls. `Pool::tidy` runs once a second, and this allows for its jitter.
+const POLL_INTERVAL: Duration = Duration::from_millis(900);
+/// The time between polls after a client of this proxy has sent an administrative statement.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the fast polls last.
+const FAST_POLL_PERIOD: Duration = Duration::from_millis(500);
+/// How long the client that sent such a statement is not counted as a user of its database.
+const STATEMENT_PERIOD: Duration = Duration::from_secs(6);
+
+/// 1262 is the OID of `pg_database`. Logins and most other commands take weaker locks.
+const LOCKED_DATABASES: &str = "SELECT objid FROM pg_catalog.pg_locks \
+    WHERE locktype OPERATOR(pg_catalog.=) 'object' AND classid OPERATOR(pg_catalog.=) '1262' \
+    AND (mode OPERATOR(pg_catalog.=) 'AccessExclusiveLock' OR mode OPERATOR(pg_catalog.=) 'ShareLock')";
+
+/// The polling state of one pool on one thread.
+pub(super) struct LockWatch {
+    /// When the pool was last covered by a poll or seen with clients.
+    polled: Cell<Instant>,
+    /// When one of its clients last sent an administrative statement.
+    statement: Cell<Option<Instant>>,
+}
+
+impl LockWatch {
+    pub fn new() -> LockWatch {
+        LockWatch { polled: Cell::new(Instant::now()), statement: Cell::new(None) }
+    }
+
+    fn sent_statement_within(&self, period: Duration) -> bool {
+        self.statement.get().is_some_and(|sent| sent.elapsed() < period)
+    }
+}
+
+impl Pool {
+    /// Reports that a client of this pool has sent a statement that may lock a database or change who can log in.
+    /// For a short time all threads poll for locks more often and do not rely on earlier login checks.
+    #[cold]
+    pub fn expect_administration(&self) {
+        let Some(reactor) = self.owner() else { return };
+        // A script of many such statements must not flood the other threads with jobs.
+        if self.lock_watch.sent_statement_within(FAST_POLL_INTERVAL) {
+            return;
+        }
+        let key = self.key.clone();
+        self.lock_watch.statement.set(Some(Instant::now()));
+        reactor.threads.post_all(move |reactor| {
+            reactor.pool(&key).lock_watch.statement.set(Some(Instant::now()));
+            tokio::task::spawn_local(poll_fast(reactor.clone()));
+        });
+    }
+
+    /// Starts a regular poll if the pool has had no clients since the last one.
+    pub(crate) fn watch_locks(&self, reactor: &Rc<Reactor>) {
+        self.poll_locks(reactor, POLL_INTERVAL);
+    }
+
+    /// A client may use its own database as a template, so the sender of the statement does not count.
+    fn is_unused(&self) -> bool {
+        self.share.clients() <= usize::from(self.lock_watch.sent_statement_within(STATEMENT_PERIOD))
+    }
+
+    fn poll_locks(&self, reactor: &Rc<Reactor>, interval: Duration) {
+        if !self.is_unused() {
+            return self.lock_watch.polled.set(Instant::now());
+        }
+        if self.lock_watch.polled.get().elapsed() < interval {
+            return;
+        }
+        // A standby ends the sessions of a dropped database by itself.
+        let Some(server) = self.idle.oldest_on_primary() else { return };
+        for pool in reactor.pools().iter().filter(|pool| pool.idle.has_one_at(&server.address)) {
+            pool.lock_watch.polled.set(Instant::now());
+        }
+        self.lock_watch.polled.set(Instant::now());
+        tokio::task::spawn_local(poll(reactor.clone(), server));
+    }
+}
+
+async fn poll_fast(reactor: Rc<Reactor>) {
+    let end = Instant::now() + FAST_POLL_PERIOD;
+    while Instant::now() < end {
+        reactor.pools().iter().for_each(|pool| pool.share.access.expire());
+        tokio::time::sleep(FAST_POLL_INTERVAL).await;
+        reactor.pools().iter().for_each(|pool| pool.poll_locks(&reactor, FAST_POLL_INTERVAL / 2));
+    }
+}
+
+async fn poll(reactor: Rc<Reactor>, mut server: Box<Server>) {
+    let (owner, address) = (server.place.pool.clone(), server.address.clone());
+    let Ok(rows) = owner.query_idle(&reactor, &mut server, LOCKED_DATABASES).await else { return };
+    let locked: Vec<u32> =
+        rows.into_iter().flatten().flatten().flatten().flat_map(|oid| oid.parse()).collect();
+    for pool in reactor.pools().iter().filter(|pool| !locked.is_empty() && pool.is_unused()) {
+        if pool.share.access.database_at(&address).is_some_and(|oid| locked.contains(&oid)) {
+            let (database, user) = (&pool.key.database, &pool.key.user);
+            tracing::info!(%database, %user, "closing idle server connections that block a database operation");
+            pool.share.access.retire();
+            // The database may be about to disappear, so the next client has to wait for a server login.
+            pool.share.welcomes.clear();
+            pool.close_retired();
+        }
+    }
+    if owner.has_waiters() || owner.share.waits_since().is_some() || owner.share.access.is_requested() {
+        owner.give_back(server);
+    } else if !owner.paused.get() && !owner.is_unwanted(&server) {
+        // A poll does not count as use: the connection keeps its position and its idle timeout.
+        owner.idle.put_back(vec![server]);
+    }
+}

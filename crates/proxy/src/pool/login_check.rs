@@ -1,0 +1,236 @@
+//! Makes changes to privileges and login settings apply to new clients of a pool.
+//!
+//! Every new server connection reads the catalogs once. A client login reads them again, on a pooled connection, if
+//! the last reading is more than a second old. If logins are no longer allowed, new clients are refused and the
+//! connections stay for the clients that are already connected. If the settings have changed, the connections are
+//! replaced as they become free.
+
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{timeout, timeout_at};
+
+use super::Pool;
+use crate::reactor::Reactor;
+use crate::server::{Refused, Server};
+use crate::share::access::{Fingerprint, Reading};
+use crate::waiter::Refusal;
+
+/// How long one of the pool's own queries may take before its connection is closed.
+const QUERY_LIMIT: Duration = Duration::from_secs(5);
+
+/// The end of PostgreSQL's message for a role with NOLOGIN.
+const NO_LOGIN: &str = "is not permitted to log in";
+
+/// The session may still have the role, `search_path` and encoding of its last client, so the query depends on none
+/// of them. It returns no row if the role was dropped.
+const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
+    pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), \
+    r.oid, pg_catalog.hashname(r.rolname), \
+    (SELECT pg_catalog.sum(pg_catalog.hashtext(s::pg_catalog.text)) FROM pg_catalog.pg_db_role_setting s \
+    WHERE (s.setdatabase OPERATOR(pg_catalog.=) d.oid OR s.setdatabase OPERATOR(pg_catalog.=) '0') \
+    AND (s.setrole OPERATOR(pg_catalog.=) r.oid OR s.setrole OPERATOR(pg_catalog.=) '0')) \
+    FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) a \
+    JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) a.datid \
+    JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) a.usesysid";
+
+/// The rows of a query result, as text.
+pub(super) type Rows = Vec<Vec<Option<String>>>;
+
+impl Pool {
+    /// Checks that the server would accept a new client of this pool. The last known result is used while the pool
+    /// is paused, during a failover, and if the server does not answer promptly.
+    ///
+    /// # Errors
+    /// The error that the server would send.
+    pub(crate) async fn check_login(self: &Rc<Pool>) -> Result<(), Refusal> {
+        let access = &self.share.access;
+        let serves =
+            |reactor: &Rc<Reactor>| !self.paused.get() && !reactor.routing.borrow().holds(self.wants.get());
+        if let Some(reactor) = self.owner().filter(serves) {
+            let finished = access.finished.notified();
+            let check = access.begin(Instant::now());
+            if check.start {
+                self.start_check(&reactor);
+            }
+            if let Some(deadline) = check.wait_until {
+                let _ = timeout_at(deadline.into(), finished).await;
+            }
+        }
+        access.denial().map_or(Ok(()), Err)
+    }
+
+    /// Finds a connection for the check. If all are in use, `give_back` runs it on the first that becomes free.
+    fn start_check(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+        if self.check_on_idle() {
+            return;
+        }
+        if self.share.idle_elsewhere(reactor.index) {
+            let key = self.key.clone();
+            reactor.threads.post_others(reactor.index, move |reactor| {
+                if let Some(pool) = reactor.pool_there(&key).filter(|pool| pool.idle.count() > 0) {
+                    // Its idle connections may all turn out to be closed.
+                    if !pool.check_on_idle() {
+                        pool.open_for_check(reactor);
+                    }
+                }
+            });
+        } else {
+            self.open_for_check(reactor);
+        }
+    }
+
+    /// Returns whether the pool had a usable idle connection on this thread.
+    fn check_on_idle(self: &Rc<Pool>) -> bool {
+        let Some(server) = self.take_idle() else { return false };
+        self.give_back(server);
+        true
+    }
+
+    fn open_for_check(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+        if self.share.access.is_requested() && self.logins() == 0 && self.share.taken() < self.most() {
+            self.open_one(reactor);
+        }
+    }
+
+    /// Runs the check that the caller has claimed, then returns the connection to the pool.
+    #[cold]
+    pub(super) fn check_on(self: &Rc<Pool>, reactor: Rc<Reactor>, mut server: Box<Server>) {
+        let pool = self.clone();
+        tokio::task::spawn_local(async move {
+            let generation = server.place.shared.as_ref().map_or(0, |place| place.generation());
+            let answer = pool.query_idle(&reactor, &mut server, CATALOGS).await;
+            let changed = matches!(&answer, Ok(Some(rows)) if pool.record(generation, &server.address, rows));
+            if changed {
+                // The greeting for new clients has to come from a new connection, whose login ends the check.
+                drop(server);
+                pool.close_unwanted();
+                pool.share.access.request();
+                return pool.open_for_check(&reactor);
+            }
+            pool.share.access.finish(Instant::now());
+            if answer.is_ok() {
+                pool.give_back(server);
+            }
+        });
+    }
+
+    /// Reads the catalogs on a new connection whose login began in `generation`.
+    ///
+    /// # Errors
+    /// The connection was lost.
+    pub(crate) async fn read_catalogs(
+        &self,
+        reactor: &Reactor,
+        generation: u64,
+        server: &mut Server,
+    ) -> Result<(), Refusal> {
+        let answer = timeout(reactor.config.timeouts.server_connect, query(server, CATALOGS)).await;
+        let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| {
+            Refusal::for_now("08006", format!("no connection to the server at {}: {why}", server.address))
+        })?;
+        if let Some(rows) = rows {
+            self.record(generation, &server.address, &rows);
+        }
+        Ok(())
+    }
+
+    /// Handles a login that the server has refused for a reason that will not pass by itself.
+    pub(super) fn login_refused(&self, refusal: &Refusal) {
+        let access = &self.share.access;
+        // PostgreSQL keeps existing sessions when logins are disallowed. Their transactions wait for the remaining
+        // connections.
+        let disallowed = access.denial().is_some() || is_disallowed(refusal);
+        if disallowed && self.share.taken() > self.logins() {
+            return access.set_denial(Some(refusal.clone()));
+        }
+        // Without a stored greeting, each new client waits for a server login and gets the server's own error.
+        self.share.welcomes.clear();
+        access.set_denial(None);
+        self.refuse_all(refusal);
+    }
+
+    /// Runs one of the pool's own queries on a connection that no client is using; `None` if the server rejects it.
+    ///
+    /// # Errors
+    /// The connection must be closed.
+    pub(super) async fn query_idle(
+        &self,
+        reactor: &Reactor,
+        server: &mut Server,
+        text: &str,
+    ) -> io::Result<Option<Rows>> {
+        let address = server.address.clone();
+        tokio::select! {
+            answer = timeout(QUERY_LIMIT, query(server, text)) => answer?,
+            refusal = self.given_up(reactor, &address) => Err(io::Error::other(refusal.message)),
+        }
+    }
+
+    /// Returns whether the pool's connections have to be replaced.
+    fn record(&self, generation: u64, address: &str, rows: &Rows) -> bool {
+        let reading = rows.first().map(|row| self.reading(row)).unwrap_or_default();
+        let changed = self.share.access.record(generation, address, reading);
+        if changed {
+            let (database, user) = (&self.key.database, &self.key.user);
+            tracing::info!(%database, %user, "the database or role has changed; replacing server connections");
+            self.close_retired();
+        }
+        changed
+    }
+
+    /// The messages and their order are those of a PostgreSQL login.
+    fn reading(&self, row: &[Option<String>]) -> Reading {
+        let column = |index: usize| row.get(index).and_then(Option::as_deref).unwrap_or_default();
+        let (user, database) = (&self.key.user, self.dbname.borrow());
+        let denial = match (column(1), column(2), column(3)) {
+            ("f", _, _) => Some(("28000", format!("role \"{user}\" {NO_LOGIN}"))),
+            (_, "f", _) => {
+                Some(("55000", format!("database \"{database}\" is not currently accepting connections")))
+            }
+            (_, _, "f") => Some(("42501", format!("permission denied for database \"{database}\""))),
+            _ => None,
+        };
+        let session = [column(4), column(5), column(6)].join(" ");
+        Reading {
+            fingerprint: Fingerprint { database: column(0).parse().ok(), session },
+            denial: denial.map(|(code, message)| Refusal { ends: true, ..Refusal::for_now(code, message) }),
+        }
+    }
+
+    /// Closes the idle connections of earlier generations on all threads. The others are closed when they are free.
+    pub(super) fn close_retired(&self) {
+        let Some(reactor) = self.owner() else { return };
+        let key = self.key.clone();
+        reactor.threads.post_all(move |reactor| {
+            if let Some(pool) = reactor.pool_there(&key) {
+                pool.close_unwanted();
+            }
+        });
+    }
+}
+
+/// Whether the server refused a login for a reason that the catalog query reports too. Code 28000 has other causes.
+fn is_disallowed(refusal: &Refusal) -> bool {
+    matches!(refusal.code.as_str(), "42501" | "55000") || refusal.message.ends_with(NO_LOGIN)
+}
+
+async fn query(server: &mut Server, text: &str) -> io::Result<Option<Rows>> {
+    // A simple query destroys the unnamed prepared statement.
+    server.backend.moved();
+    match server.ask(text).await {
+        Ok(rows) => Ok(Some(rows)),
+        Err(why) if is_rejection(&why) && server.is_alive() => {
+            tracing::debug!(%why, "the server rejected a catalog query");
+            Ok(None)
+        }
+        Err(why) => Err(why),
+    }
+}
+
+/// Whether the server rejected the query and keeps the session. Errors of the classes 57P and 08 end it.
+fn is_rejection(why: &io::Error) -> bool {
+    let refused = why.get_ref().and_then(|e| e.downcast_ref::<Refused>());
+    refused.is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
+}

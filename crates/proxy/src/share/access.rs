@@ -1,0 +1,212 @@
+//! What the system catalogs say about logins to one pool, shared by all threads.
+//!
+//! PostgreSQL checks privileges and applies `ALTER DATABASE … SET` and `ALTER ROLE … SET` only at login, and a
+//! pooled connection outlives many clients. This module records what the catalogs said last and decides when to
+//! read them again, when to refuse new clients and when to replace the pool's connections.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use crate::threads::lock;
+use crate::waiter::Refusal;
+
+/// How long a reading of the catalogs is trusted.
+const VALID_FOR: Duration = Duration::from_secs(1);
+/// How long after the start of a check logins wait for its result.
+const WAIT_MAX: Duration = Duration::from_millis(250);
+/// Servers for which a reading is kept.
+const SERVERS_MAX: usize = 256;
+
+/// What determines the state of a new session. Connections are interchangeable while it stays the same.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    /// The OID of the database; `None` if the role no longer exists.
+    pub database: Option<u32>,
+    /// The role's identity and a hash of the settings that apply at login.
+    pub session: String,
+}
+
+/// One reading of the catalogs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reading {
+    pub fingerprint: Fingerprint,
+    /// The error with which the server would refuse a login.
+    pub denial: Option<Refusal>,
+}
+
+/// What a client login has to do before it is admitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Check {
+    /// Whether it has to find a connection on which the catalogs can be read.
+    pub start: bool,
+    /// Until when it waits for the result; `None` if it does not wait.
+    pub wait_until: Option<Instant>,
+}
+
+/// The login state of one pool.
+#[derive(Debug, Default)]
+pub(crate) struct Access {
+    /// Notified when a check ends.
+    pub finished: Notify,
+    /// Connections opened in an earlier generation are not used again.
+    generation: AtomicU64,
+    /// A check is waiting for a connection.
+    requested: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By server address, because a standby sees a change later than the primary.
+    fingerprints: BTreeMap<String, Fingerprint>,
+    denial: Option<Refusal>,
+    /// When the last check ended.
+    checked: Option<Instant>,
+    /// When the check in progress started.
+    started: Option<Instant>,
+}
+
+impl Access {
+    /// The generation of connections that are opened now.
+    #[inline]
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
+    }
+
+    /// Decides what a login at `now` has to do, and starts a check if one is due.
+    ///
+    /// A refusal is always checked again, so that a GRANT takes effect at once.
+    pub fn begin(&self, now: Instant) -> Check {
+        let mut state = lock(&self.state);
+        if let Some(started) = state.started {
+            let wait_until = Some(started + WAIT_MAX).filter(|end| now < *end);
+            return Check { start: wait_until.is_none() && self.is_requested(), wait_until };
+        }
+        if state.denial.is_none() && state.checked.is_some_and(|checked| now < checked + VALID_FOR) {
+            return Check { start: false, wait_until: None };
+        }
+        state.started = Some(now);
+        self.request();
+        Check { start: true, wait_until: Some(now + WAIT_MAX) }
+    }
+
+    /// Makes the check in progress wait for a connection.
+    pub fn request(&self) {
+        self.requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a check is waiting for a connection.
+    #[inline]
+    pub fn is_requested(&self) -> bool {
+        self.requested.load(Ordering::Relaxed)
+    }
+
+    /// Takes on the requested check. Only one caller succeeds, and it must call `finish`.
+    #[inline]
+    pub fn claim(&self) -> bool {
+        self.is_requested() && self.requested.swap(false, Ordering::Relaxed)
+    }
+
+    /// Ends the check in progress, with or without a result.
+    pub fn finish(&self, now: Instant) {
+        let mut state = lock(&self.state);
+        state.started = None;
+        state.checked = Some(now);
+        self.requested.store(false, Ordering::Relaxed);
+        drop(state);
+        self.finished.notify_waiters();
+    }
+
+    /// Makes the next login read the catalogs.
+    pub fn expire(&self) {
+        lock(&self.state).checked = None;
+    }
+
+    /// Records what a connection of `generation` read at `address`. Returns whether this started a new generation.
+    pub fn record(&self, generation: u64, address: &str, reading: Reading) -> bool {
+        let mut state = lock(&self.state);
+        if generation != self.generation() {
+            return false;
+        }
+        state.denial = reading.denial;
+        let changed = state.fingerprints.get(address).is_some_and(|known| *known != reading.fingerprint);
+        if changed {
+            self.next_generation(&mut state);
+        }
+        if state.fingerprints.len() >= SERVERS_MAX {
+            state.fingerprints.clear();
+        }
+        // A connection whose role was dropped says nothing about a new role of the same name.
+        if reading.fingerprint.database.is_some() {
+            state.fingerprints.insert(address.to_string(), reading.fingerprint);
+        }
+        changed
+    }
+
+    /// Starts a new generation.
+    pub fn retire(&self) {
+        self.next_generation(&mut lock(&self.state));
+    }
+
+    /// The error for new clients, if they are to be refused.
+    pub fn denial(&self) -> Option<Refusal> {
+        lock(&self.state).denial.clone()
+    }
+
+    /// Sets the error for new clients until the catalogs are read again.
+    pub fn set_denial(&self, denial: Option<Refusal>) {
+        lock(&self.state).denial = denial;
+    }
+
+    /// The OID of the pool's database on the server at `address`.
+    pub fn database_at(&self, address: &str) -> Option<u32> {
+        lock(&self.state).fingerprints.get(address)?.database
+    }
+
+    fn next_generation(&self, state: &mut State) {
+        state.fingerprints.clear();
+        self.generation.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOTHING: Check = Check { start: false, wait_until: None };
+
+    fn reading(session: &str) -> Reading {
+        Reading { fingerprint: Fingerprint { database: Some(5), session: session.to_string() }, denial: None }
+    }
+
+    #[test]
+    fn logins_share_one_check_and_stop_waiting_for_a_slow_one() {
+        let (access, start) = (Access::default(), Instant::now());
+        let wait_until = Some(start + WAIT_MAX);
+        assert_eq!(access.begin(start), Check { start: true, wait_until });
+        assert_eq!(access.begin(start + WAIT_MAX / 2), Check { start: false, wait_until });
+        assert_eq!(access.begin(start + WAIT_MAX), Check { start: true, wait_until: None });
+        assert!(access.claim() && !access.claim());
+        let end = start + 10 * VALID_FOR;
+        assert_eq!(access.begin(end), NOTHING);
+        access.finish(end);
+        assert_eq!(access.begin(end + VALID_FOR / 2), NOTHING);
+        assert!(access.begin(end + VALID_FOR).start);
+    }
+
+    #[test]
+    fn a_lagging_standby_replaces_connections_only_when_it_catches_up() {
+        let access = Access::default();
+        let record = |address, session| access.record(access.generation(), address, reading(session));
+        assert!(!record("a", "old") && !record("b", "old"));
+        assert!(record("a", "new"));
+        assert!(!record("b", "old") && !record("a", "new") && !record("b", "old"));
+        assert!(record("b", "new"));
+        assert!(!access.record(0, "b", reading("old")), "a replaced connection is not believed");
+        assert!(!record("a", "new") && !record("b", "new"));
+    }
+}

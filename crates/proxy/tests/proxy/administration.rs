@@ -1,0 +1,230 @@
+//! Pooled connections neither block operations on databases nor hide changes to roles and databases.
+
+use std::time::Instant;
+
+use tokio_postgres::Client;
+
+use crate::cluster::Cluster;
+use crate::stage::{Stage, THREADS, connect, refused, said, table, told, wait_until, wait_until_some};
+
+const LINES: &str = r#"
+admin.users = ["boss"]
+pool.min_size = 2
+[[database]]
+name = "alias"
+dbname = "Shop One"
+[[database]]
+name = "whole"
+dbname = "shop"
+mode = "session"
+pool_size = 1
+[[database]]
+name = "*"
+"#;
+
+async fn value(client: &Client, text: &str) -> String {
+    table(client, text).await.rows[0][0].clone().unwrap()
+}
+
+async fn run(client: &Client, statements: &[&str]) {
+    for text in statements {
+        client.batch_execute(text).await.unwrap_or_else(|e| panic!("{text}: {e:?}"));
+    }
+}
+
+/// Returns a stage with the role `clerk` and the database `shop`, and a direct connection.
+async fn open() -> (Stage, Client) {
+    let stage = Stage::open(LINES, |_| {}).await;
+    let direct = stage.postgres.wait_until_client().await;
+    run(&direct, &["CREATE ROLE clerk LOGIN", "CREATE DATABASE shop"]).await;
+    (stage, direct)
+}
+
+/// Leaves idle server connections on every thread, in the pools of two users.
+async fn leave_idle(stage: &Stage, database: &str) {
+    let mut clients = Vec::new();
+    for user in ["postgres", "clerk"] {
+        for _ in 0..THREADS {
+            let client = stage.client(user, database).await;
+            run(&client, &["BEGIN"]).await;
+            clients.push(client);
+        }
+    }
+    for client in clients {
+        run(&client, &["COMMIT"]).await;
+    }
+}
+
+async fn wait_until_refused(port: u16, user: &str, database: &str) -> (String, String) {
+    let error = async || connect(port, user, database).await.err();
+    said(&wait_until_some("new clients are still admitted", error).await)
+}
+
+async fn wait_until_shown(port: u16, user: &str, database: &str, setting: &str, expected: &str) {
+    wait_until_some(&format!("{setting} does not become {expected}"), async || {
+        let client = connect(port, user, database).await.unwrap();
+        (value(&client, &format!("SHOW {setting}")).await == expected).then_some(())
+    })
+    .await;
+}
+
+#[test]
+fn idle_connections_do_not_block_statements_sent_through_the_proxy() {
+    told(async {
+        let (stage, direct) = open().await;
+        let space = stage.file("space");
+        let admin = stage.client("postgres", "postgres").await;
+        run(&direct, &[&format!("COPY (SELECT) TO PROGRAM 'mkdir {}'", space.display())]).await;
+        run(&direct, &[&format!("CREATE TABLESPACE space LOCATION '{}'", space.display())]).await;
+        for (database, text, extended) in [
+            ("template1", "CREATE DATABASE plain", false),
+            ("shop", "/* copy */ create database \"Shop One\" template = 'shop'", true),
+            ("alias", "ALTER DATABASE \"Shop One\" SET TABLESPACE space", false),
+            ("alias", "ALTER DATABASE \"Shop One\" RENAME TO two", true),
+            ("two", "DROP DATABASE IF EXISTS two", true),
+            ("shop@ro", "DROP DATABASE shop", false),
+        ] {
+            leave_idle(&stage, database).await;
+            match extended {
+                true => drop(admin.execute(text, &[]).await.unwrap_or_else(|e| panic!("{text}: {e:?}"))),
+                false => run(&admin, &[text]).await,
+            }
+        }
+        assert_eq!(said(&connect(stage.port, "clerk", "two").await.err().unwrap()).0, "3D000");
+        run(&admin, &["CREATE DATABASE two"]).await;
+        assert_eq!(value(&stage.client("clerk", "two").await, "SELECT current_database()").await, "two");
+    });
+}
+
+#[test]
+fn idle_connections_do_not_block_a_statement_sent_directly() {
+    told(async {
+        let (stage, direct) = open().await;
+        let pid = value(&stage.client("clerk", "postgres").await, "SELECT pg_backend_pid()").await;
+        leave_idle(&stage, "shop").await;
+        run(&stage.client("clerk", "whole").await, &["SELECT 1"]).await;
+        run(&direct, &["DROP DATABASE shop"]).await;
+        let other = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {pid}");
+        assert_eq!(value(&direct, &other).await, "1", "pools of other databases keep their connections");
+    });
+}
+
+#[test]
+fn a_connected_client_still_blocks_drop_database() {
+    told(async {
+        let (stage, _direct) = open().await;
+        let user = stage.client("clerk", "shop").await;
+        let admin = stage.client("postgres", "postgres").await;
+        assert_eq!(refused(&admin, "DROP DATABASE shop").await.0, "55006");
+        run(&user, &["SELECT 1"]).await;
+    });
+}
+
+#[test]
+fn new_clients_are_refused_as_by_the_server_and_connected_ones_stay() {
+    told(async {
+        let (stage, direct) = open().await;
+        let connected = stage.client("clerk", "shop").await;
+        run(&connected, &["SET search_path = nowhere", "SET client_encoding = 'LATIN1'"]).await;
+        for (forbid, allow) in [
+            ("REVOKE CONNECT ON DATABASE shop FROM PUBLIC", "GRANT CONNECT ON DATABASE shop TO PUBLIC"),
+            ("ALTER ROLE clerk NOLOGIN", "ALTER ROLE clerk LOGIN"),
+            ("ALTER DATABASE shop ALLOW_CONNECTIONS false", "ALTER DATABASE shop ALLOW_CONNECTIONS true"),
+        ] {
+            run(&direct, &[forbid]).await;
+            let (code, message) = wait_until_refused(stage.port, "clerk", "shop").await;
+            let expected = wait_until_refused(stage.postgres.port, "clerk", "shop").await;
+            assert!(code == expected.0 && expected.1.starts_with(&message), "{code} {message}, {expected:?}");
+            run(&connected, &["SELECT 1"]).await;
+            run(&direct, &[allow]).await;
+            wait_until_some("new clients are still refused", async || {
+                connect(stage.port, "clerk", "shop").await.ok()
+            })
+            .await;
+        }
+    });
+}
+
+#[test]
+fn a_dropped_role_or_database_refuses_new_clients() {
+    told(async {
+        let (stage, direct) = open().await;
+        leave_idle(&stage, "shop").await;
+        run(&direct, &["DROP ROLE clerk"]).await;
+        assert_eq!(wait_until_refused(stage.port, "clerk", "shop").await.0, "28000");
+        run(&direct, &["CREATE ROLE clerk LOGIN"]).await;
+        assert_eq!(value(&stage.client("clerk", "shop").await, "SELECT current_user").await, "clerk");
+        run(&direct, &["DROP DATABASE shop WITH (FORCE)"]).await;
+        assert_eq!(wait_until_refused(stage.port, "postgres", "shop").await.0, "3D000");
+    });
+}
+
+#[test]
+fn login_settings_reach_new_clients_on_every_connection() {
+    told(async {
+        let (stage, direct) = open().await;
+        run(&direct, &["ALTER DATABASE shop SET app.kind = 'old'"]).await;
+        leave_idle(&stage, "shop").await;
+        run(&stage.client("clerk", "whole").await, &["SELECT 1"]).await;
+        let busy = stage.client("clerk", "shop").await;
+        run(&busy, &["BEGIN"]).await;
+        run(&direct, &["ALTER DATABASE shop SET app.kind = 'new'"]).await;
+        wait_until_shown(stage.port, "clerk", "shop", "app.kind", "new").await;
+        wait_until_shown(stage.port, "clerk", "whole", "app.kind", "new").await;
+        assert_eq!(value(&busy, "SHOW app.kind").await, "old", "an open transaction is not interrupted");
+        run(&busy, &["COMMIT"]).await;
+        let mut clients = Vec::new();
+        for _ in 0..2 * THREADS {
+            let client = stage.client("clerk", "shop").await;
+            assert_eq!(value(&client, "BEGIN; SHOW app.kind").await, "new");
+            clients.push(client);
+        }
+        drop(clients);
+        run(&direct, &["ALTER ROLE clerk IN DATABASE shop SET app.kind = 'own'"]).await;
+        wait_until_shown(stage.port, "clerk", "shop", "app.kind", "own").await;
+    });
+}
+
+#[test]
+fn logins_share_catalog_checks_and_keep_the_connections() {
+    told(async {
+        let stage = Stage::open("pool.size = 1", |_| {}).await;
+        let pid =
+            async || value(&stage.client("postgres", "postgres").await, "SELECT pg_backend_pid()").await;
+        let first = pid().await;
+        let checks = || stage.postgres.log().matches("pg_db_role_setting").count() as u64;
+        let (begun, before) = (Instant::now(), checks());
+        wait_until_some("the catalogs are not read again", async || {
+            assert_eq!(pid().await, first);
+            (checks() >= before + 2).then_some(())
+        })
+        .await;
+        assert!(checks() - before <= begun.elapsed().as_secs() + 2, "at most one check a second");
+    });
+}
+
+#[test]
+fn warm_connections_are_replaced_and_logins_go_on_without_a_primary() {
+    told(async {
+        let mut cluster = Cluster::open("", |_| {}).await;
+        let (connected, boss) = (cluster.client(cluster.write).await, cluster.console().await);
+        let warm = |servers: &crate::stage::Table| servers.find("state", "warm", "remote_pid");
+        wait_until(&boss, "SHOW SERVERS", |servers| warm(servers).is_some()).await;
+        let old = warm(&table(&boss, "SHOW SERVERS").await).unwrap();
+        run(&connected, &["ALTER DATABASE postgres SET work_mem = '7MB'"]).await;
+        wait_until_shown(cluster.write, "postgres", "postgres", "work_mem", "7MB").await;
+        wait_until(&boss, "SHOW SERVERS", |servers| {
+            warm(servers).is_some() && servers.find("remote_pid", &old, "state").is_none()
+        })
+        .await;
+        wait_until_shown(cluster.read, "postgres", "postgres", "work_mem", "7MB").await;
+        drop(cluster.servers.remove(0));
+        // Spans several periods after which a check is due. A login that waited for a server would never return.
+        let begun = Instant::now();
+        wait_until_some("time stands still", async || {
+            cluster.client(cluster.write).await;
+            (begun.elapsed().as_secs() >= 2).then_some(())
+        })
+        .await;
+    });
+}
