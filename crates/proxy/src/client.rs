@@ -453,6 +453,9 @@ impl Client {
         let came_in = self.line.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         let taken = self.session.front(&mut shelf, backend, came_in, &mut out);
+        if let Some(statement) = self.session.take_administration() {
+            self.pool.expect_administration(statement);
+        }
         let sent = match self.server.as_mut() {
             Some(server) => {
                 self.fresh &= out.to_server.is_empty() && out.to_client.is_empty();

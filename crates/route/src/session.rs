@@ -246,6 +246,8 @@ pub struct Session {
     /// How often it was asked for.
     proofs: u32,
     effects: effects::Effects,
+    /// An administrative statement that was sent and that the caller has not taken yet.
+    administration: Option<crate::sql::Administration>,
     /// It has set something in the transaction that is open.
     asks: bool,
     /// It has set something for good, and what is not known yet.

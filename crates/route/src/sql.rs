@@ -5,6 +5,7 @@
 //! statement is sent (is it a COMMIT?), or what no tag tells (a temporary
 //! table, a session lock). A lexer is enough for that, and it costs nanoseconds.
 
+mod database;
 mod dependence;
 mod follow;
 mod on_commit;
@@ -13,6 +14,7 @@ mod plain;
 mod reads;
 mod tokens;
 
+pub use database::{Administration, administration};
 pub use dependence::{Dependence, dependence, depends_on_syntax};
 pub use follow::{Assignment, assignments, can_follow, own_settings};
 use on_commit::OnCommit;

@@ -9,6 +9,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use route::sql::Administration;
+
 use super::Pool;
 use crate::reactor::Reactor;
 use crate::server::Server;
@@ -19,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(900);
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the fast polls last.
 const FAST_POLL_PERIOD: Duration = Duration::from_millis(500);
-/// How long the client that sent such a statement is not counted as a user of its database.
+/// How long the client that sent CREATE DATABASE is not counted as a user of its database.
 const STATEMENT_PERIOD: Duration = Duration::from_secs(6);
 
 /// 1262 is the OID of `pg_database`. Logins and most other commands take weaker locks.
@@ -31,17 +33,15 @@ const LOCKED_DATABASES: &str = "SELECT objid FROM pg_catalog.pg_locks \
 pub(super) struct LockWatch {
     /// When the pool was last covered by a poll or seen with clients.
     polled: Cell<Instant>,
-    /// When one of its clients last sent an administrative statement.
-    statement: Cell<Option<Instant>>,
+    /// When one of its clients last started fast polls.
+    hastened: Cell<Option<Instant>>,
+    /// When one of its clients last sent CREATE DATABASE.
+    created: Cell<Option<Instant>>,
 }
 
 impl LockWatch {
     pub fn new() -> LockWatch {
-        LockWatch { polled: Cell::new(Instant::now()), statement: Cell::new(None) }
-    }
-
-    fn sent_statement_within(&self, period: Duration) -> bool {
-        self.statement.get().is_some_and(|sent| sent.elapsed() < period)
+        LockWatch { polled: Cell::new(Instant::now()), hastened: Cell::default(), created: Cell::default() }
     }
 }
 
@@ -49,16 +49,20 @@ impl Pool {
     /// Reports that a client of this pool has sent a statement that may lock a database or change who can log in.
     /// For a short time all threads poll for locks more often and do not rely on earlier login checks.
     #[cold]
-    pub fn expect_administration(&self) {
+    pub fn expect_administration(&self, statement: Administration) {
         let Some(reactor) = self.owner() else { return };
+        let creates = statement == Administration::CreateDatabase;
         // A script of many such statements must not flood the other threads with jobs.
-        if self.lock_watch.sent_statement_within(FAST_POLL_INTERVAL) {
+        let last = if creates { &self.lock_watch.created } else { &self.lock_watch.hastened };
+        if is_within(last, FAST_POLL_INTERVAL) {
             return;
         }
+        last.set(Some(Instant::now()));
         let key = self.key.clone();
-        self.lock_watch.statement.set(Some(Instant::now()));
         reactor.threads.post_all(move |reactor| {
-            reactor.pool(&key).lock_watch.statement.set(Some(Instant::now()));
+            if creates {
+                reactor.pool(&key).lock_watch.created.set(Some(Instant::now()));
+            }
             tokio::task::spawn_local(poll_fast(reactor.clone()));
         });
     }
@@ -68,9 +72,9 @@ impl Pool {
         self.poll_locks(reactor, POLL_INTERVAL);
     }
 
-    /// A client may use its own database as a template, so the sender of the statement does not count.
+    /// A client may use its own database as a template, so the sender of CREATE DATABASE does not count.
     fn is_unused(&self) -> bool {
-        self.share.clients() <= usize::from(self.lock_watch.sent_statement_within(STATEMENT_PERIOD))
+        self.share.clients() <= usize::from(is_within(&self.lock_watch.created, STATEMENT_PERIOD))
     }
 
     fn poll_locks(&self, reactor: &Rc<Reactor>, interval: Duration) {
@@ -88,6 +92,10 @@ impl Pool {
         self.lock_watch.polled.set(Instant::now());
         tokio::task::spawn_local(poll(reactor.clone(), server));
     }
+}
+
+fn is_within(time: &Cell<Option<Instant>>, period: Duration) -> bool {
+    time.get().is_some_and(|time| time.elapsed() < period)
 }
 
 async fn poll_fast(reactor: Rc<Reactor>) {

@@ -97,6 +97,17 @@ fn idle_connections_do_not_block_statements_sent_through_the_proxy() {
 }
 
 #[test]
+fn a_client_can_use_its_own_database_as_a_template() {
+    told(async {
+        let (stage, _direct) = open().await;
+        leave_idle(&stage, "shop").await;
+        let admin = stage.client("postgres", "shop").await;
+        admin.execute("CREATE DATABASE copy TEMPLATE shop", &[]).await.unwrap();
+        assert_eq!(value(&admin, "SELECT current_database()").await, "shop");
+    });
+}
+
+#[test]
 fn idle_connections_do_not_block_a_statement_sent_directly() {
     told(async {
         let (stage, direct) = open().await;

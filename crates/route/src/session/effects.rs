@@ -26,6 +26,12 @@ pub(super) struct Effects {
 }
 
 impl Session {
+    /// Returns the administrative statement that was sent since the last call, if there was one.
+    #[inline]
+    pub fn take_administration(&mut self) -> Option<sql::Administration> {
+        self.administration.take()
+    }
+
     /// Notes a statement that is about to run.
     #[inline]
     pub(super) fn marks(&mut self, text: &[u8], traits: &Traits, turn: &mut Turn<'_>) {
@@ -35,6 +41,9 @@ impl Session {
         self.barrier |= matches!(traits.verb, Verb::Deallocate | Verb::Discard) || traits.many;
         if *traits == (Traits { verb: Verb::Select, ..Traits::default() }) {
             return;
+        }
+        if traits.verb == Verb::Other {
+            self.administration = self.administration.or(sql::administration(text));
         }
         if traits.backslash && self.may_misread_strings() {
             self.marks_unread(text, turn);

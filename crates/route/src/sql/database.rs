@@ -1,0 +1,51 @@
+//! Recognizes statements that need a database to be unused or that change who can log in.
+//!
+//! The proxy finds their effects in the catalogs wherever they were sent. Recognizing one only makes it look sooner,
+//! so the first two words are enough.
+
+use super::tokens::{Token, Tokens};
+use super::{WORD_BYTES_MAX, lowercase};
+
+/// A statement that concerns the proxy's server connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Administration {
+    /// CREATE DATABASE, whose template may be the database of the client that sends it.
+    CreateDatabase,
+    /// REVOKE, or ALTER or DROP of a database or role.
+    Change,
+}
+
+/// Classifies the first statement of `text`.
+#[must_use]
+pub fn administration(text: &[u8]) -> Option<Administration> {
+    let mut tokens = Tokens::of(text).skip_while(|token| matches!(token, Token::Symbol(b';')));
+    let (Token::Word(verb), Token::Word(object)) = (tokens.next()?, tokens.next()?) else { return None };
+    let (mut first, mut second) = ([0; WORD_BYTES_MAX], [0; WORD_BYTES_MAX]);
+    match (lowercase(verb, &mut first), lowercase(object, &mut second)) {
+        (b"create", b"database") => Some(Administration::CreateDatabase),
+        (b"alter" | b"drop", b"database" | b"role" | b"user") | (b"revoke", _) => {
+            Some(Administration::Change)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_two_words_decide() {
+        for (text, expected) in [
+            ("; /* x */ Create -- y\n DATABASE\"a b\"", Some(Administration::CreateDatabase)),
+            ("drop database if exists a", Some(Administration::Change)),
+            ("ALTER ROLE a NOLOGIN", Some(Administration::Change)),
+            ("revoke all on database a from b", Some(Administration::Change)),
+            ("create table database ()", None),
+            ("select 'drop database a'", None),
+            ("drop", None),
+        ] {
+            assert_eq!(administration(text.as_bytes()), expected, "{text}");
+        }
+    }
+}
