@@ -25,10 +25,13 @@ test: ## all that CI runs: installs what the tests need, then check, then real s
 storm: ## whole clusters by chance, a fixed set of seeds (SEEDS=1..5001)
 	cargo run --locked --profile sim --quiet --package sim -- --seeds $(or $(SEEDS),1..5001)
 
-soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on PostgreSQL 16, 17 and 18, whole clusters on 11 to 18, and the long stories and pages of the handbook
+soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on PostgreSQL 16, 17 and 18, the proxy's differential test (WORKLOADS=1..10001), whole clusters on 11 to 18, and the long stories and pages of the handbook
 	@tools/soak $(or $(HOURS),1)
 	@tools/install test
 	@tools/conformance
+	@TANIST_DIFFERENTIAL_SEEDS=$(or $(WORKLOADS),1..10001) cargo test --locked --package proxy --test differential -- --nocapture
+	@bin="$$(tools/postgresql 18)" && TANIST_DIFFERENTIAL_BIN="$$bin" TANIST_DIFFERENTIAL_SEEDS=$(or $(WORKLOADS),1..10001) \
+		cargo test --locked --package proxy --test differential -- --nocapture
 	@tools/versions
 	@cargo test --locked --package drill --test e2e -- --test-threads 1 ::soak_
 	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package drill --test e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: upkeep:: worst::

@@ -1,0 +1,146 @@
+//! Compares the replies of one step. `ALLOWED` is the list of differences that docs/proxy.md documents.
+
+use crate::client::Reply;
+use crate::history::{History, has_any, status};
+use crate::statements::DEPENDS_ON_SETTINGS;
+
+pub struct Allowed {
+    pub reason: &'static str,
+    applies: fn(&Mismatch<'_>) -> Option<Extent>,
+}
+
+/// The replies of a step from the first one that differs.
+struct Mismatch<'a> {
+    client: usize,
+    history: &'a History,
+    direct: &'a [Reply],
+    proxied: &'a [Reply],
+}
+
+/// How far an allowed difference reaches.
+enum Extent {
+    /// This many replies of the direct run and of the proxied run.
+    Replies(usize, usize),
+    /// The rest of the step.
+    Step,
+}
+
+pub enum Verdict {
+    Same,
+    /// An allowed difference may have changed the session or the data, so later steps cannot be compared.
+    Diverged,
+    Different,
+}
+
+pub const ALLOWED: &[Allowed] = &[
+    Allowed {
+        reason: "lastval() and currval() may fail after the transaction that drew the number",
+        applies: |at| {
+            let asked = at.ran(&["lastval()", "currval("]) && !at.history.drew_in_transaction;
+            (asked && is_error(at.proxied, "55000")).then_some(Extent::Step)
+        },
+    },
+    Allowed {
+        reason: "a custom setting that is not set may read as an empty string",
+        applies: |at| {
+            let empty = matches!(at.proxied, [Reply::Other(_), Reply::Row(row), ..] | [Reply::Row(row), ..]
+                if *row == [Some(String::new())]);
+            if at.ran(&["SHOW app."]) && is_error(at.direct, "42704") && empty {
+                return Some(Extent::Step);
+            }
+            let unset = |direct: Option<&str>, proxied: Option<&str>| direct.is_none() && proxied == Some("");
+            at.row("custom", unset).or_else(|| at.row("hidden", unset))
+        },
+    },
+    Allowed {
+        reason: "most settings made inside a function are not carried for their own client",
+        applies: |at| {
+            let own = format!("0.{}", at.client + 1);
+            let row = at.row("hidden", |_, proxied| proxied.is_none_or(|v| ["", "0", &own].contains(&v)));
+            row.filter(|_| at.history.called_hide)
+        },
+    },
+    Allowed {
+        reason: "a prepared statement may be analyzed again under the session's current settings",
+        applies: |at| {
+            let depends = |text: &String| DEPENDS_ON_SETTINGS.contains(&text.as_str());
+            let rows = matches!((at.direct, at.proxied), ([Reply::Row(_), ..], [Reply::Row(_), ..]));
+            (rows && at.history.stale.iter().any(depends)).then_some(Extent::Replies(1, 1))
+        },
+    },
+    Allowed {
+        reason: "an unnamed statement that is kept across a Sync is parsed again",
+        applies: |at| at.history.stale_unnamed.then_some(Extent::Step),
+    },
+    Allowed {
+        reason: "statements after a RESET in the same request see the server's default, not the startup value",
+        applies: |at| {
+            let resets = |text: &String| has_any(text, &["RESET ", "TO DEFAULT", "DISCARD ALL"]);
+            let mut after = at.history.texts.iter().skip_while(|text| !resets(text));
+            let follows = after.next().is_some_and(|reset| after.any(|text| text != reset));
+            let in_results = !matches!(at.direct, [] | [Reply::Parameter(..), ..]);
+            (follows && in_results && !at.history.startup.is_empty()).then_some(Extent::Step)
+        },
+    },
+    Allowed {
+        reason: "the process ID and pg_prepared_statements are those of the server connection",
+        applies: |at| at.row("backend", |_, _| true),
+    },
+    Allowed {
+        reason: "\"cached plan must not change result type\" may arrive after BindComplete",
+        applies: |at| {
+            let late = matches!(at.proxied, [Reply::BindComplete, rest @ ..] if is_error(rest, "0A000"));
+            (late && is_error(at.direct, "0A000")).then_some(Extent::Replies(0, 1))
+        },
+    },
+];
+
+/// Counts each allowed difference in `used`, by its position in `ALLOWED`.
+pub fn compare(
+    client: usize,
+    history: &History,
+    direct: &[Reply],
+    proxied: &[Reply],
+    used: &mut [u64],
+) -> Verdict {
+    let same_status = status(direct) == status(proxied);
+    let mut at = Mismatch { client, history, direct, proxied };
+    loop {
+        let same = at.direct.iter().zip(at.proxied).take_while(|(a, b)| a == b).count();
+        (at.direct, at.proxied) = (&at.direct[same..], &at.proxied[same..]);
+        if at.direct.is_empty() && at.proxied.is_empty() {
+            return Verdict::Same;
+        }
+        let found = ALLOWED.iter().enumerate().find_map(|(index, rule)| Some((index, (rule.applies)(&at)?)));
+        let Some((index, extent)) = found else { return Verdict::Different };
+        used[index] += 1;
+        match extent {
+            Extent::Replies(a, b) => (at.direct, at.proxied) = (&at.direct[a..], &at.proxied[b..]),
+            Extent::Step => {
+                let reads = |text: &String| has_any(text, &["SELECT lastval", "SELECT currval", "SHOW "]);
+                let alone = history.texts.iter().all(|text| reads(text) && *text == history.texts[0]);
+                return if same_status && alone { Verdict::Same } else { Verdict::Diverged };
+            }
+        }
+    }
+}
+
+impl Mismatch<'_> {
+    fn ran(&self, words: &[&str]) -> bool {
+        self.history.texts.iter().any(|text| has_any(text, words))
+    }
+
+    /// Matches two rows that begin with `label`, if `may_differ` accepts each pair of values that differ.
+    fn row(&self, label: &str, may_differ: impl Fn(Option<&str>, Option<&str>) -> bool) -> Option<Extent> {
+        let ([Reply::Row(direct), ..], [Reply::Row(proxied), ..]) = (self.direct, self.proxied) else {
+            return None;
+        };
+        let labelled = [direct, proxied].iter().all(|row| row[0].as_deref() == Some(label));
+        let fits = direct.iter().zip(proxied).all(|(a, b)| a == b || may_differ(a.as_deref(), b.as_deref()));
+        (labelled && fits).then_some(Extent::Replies(1, 1))
+    }
+}
+
+fn is_error(replies: &[Reply], sqlstate: &str) -> bool {
+    matches!(replies, [Reply::Error { code, fatal: false, .. }, ..] if code == sqlstate)
+}

@@ -1,0 +1,81 @@
+//! Checks that a client gets from the proxy what it would get from PostgreSQL directly. Generated workloads run both
+//! ways, and a difference is shrunk to a short script. docs/conformance.md describes the environment variables.
+
+#![allow(clippy::unwrap_used)] // a panic in a test is its report
+
+mod allowed;
+mod client;
+mod generate;
+mod history;
+mod run;
+mod servers;
+mod shrink;
+#[allow(dead_code)] // shared with the tests in ../proxy
+#[path = "../proxy/stage.rs"]
+mod stage;
+mod statements;
+mod workload;
+
+use std::ops::Range;
+
+use statements::{FEATURES, Feature};
+
+const QUICK_SEEDS: &str = "1..201";
+
+#[test]
+fn generated_workloads_get_the_same_results_through_the_proxy() {
+    let (seeds, features) = (seeds(), features());
+    let failures_max: usize = variable("FAILURES").map_or(1, |count| {
+        count.parse().expect("TANIST_DIFFERENTIAL_FAILURES must be the number of differences to stop at")
+    });
+    let mut servers = servers::Servers::start();
+    let mut counts = run::Counts::default();
+    let (mut workloads, mut failed) = (0, Vec::new());
+    for seed in seeds {
+        workloads += 1;
+        if let Some(difference) = run::check(&mut servers, &generate::generate(seed, &features), &mut counts)
+        {
+            println!("seed {seed}:\n{}\n", shrink::shrink(&mut servers, difference));
+            failed.push(seed);
+            if failed.len() >= failures_max {
+                break;
+            }
+        }
+    }
+    println!(
+        "{workloads} workloads, {} steps; {} ended at an allowed difference",
+        counts.steps, counts.diverged
+    );
+    for (allowed, count) in allowed::ALLOWED.iter().zip(counts.allowed) {
+        println!("{count:>7}  {}", allowed.reason);
+    }
+    assert!(failed.is_empty(), "seeds {failed:?} differ; repeat one with TANIST_DIFFERENTIAL_SEEDS=<seed>");
+}
+
+fn seeds() -> Range<u64> {
+    let text = variable("SEEDS").unwrap_or_else(|| QUICK_SEEDS.to_string());
+    let number = |text: &str| -> u64 {
+        text.parse().expect("TANIST_DIFFERENTIAL_SEEDS must be a seed, or a range such as 1..10001")
+    };
+    let seeds = match text.split_once("..") {
+        Some((first, end)) => number(first)..number(end),
+        None => number(&text)..number(&text) + 1,
+    };
+    assert!(!seeds.is_empty(), "TANIST_DIFFERENTIAL_SEEDS={text} is empty: a range excludes its end");
+    seeds
+}
+
+fn features() -> Vec<&'static Feature> {
+    let Some(names) = variable("FEATURES") else { return FEATURES.iter().collect() };
+    let find = |name| {
+        FEATURES.iter().find(|feature| feature.name == name).unwrap_or_else(|| {
+            let known: Vec<&str> = FEATURES.iter().map(|feature| feature.name).collect();
+            panic!("TANIST_DIFFERENTIAL_FEATURES: {name:?} is not one of {}", known.join(","))
+        })
+    };
+    names.split(',').map(find).collect()
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(format!("TANIST_DIFFERENTIAL_{name}")).ok().filter(|value| !value.is_empty())
+}
