@@ -43,8 +43,9 @@ pub const ALLOWED: &[Allowed] = &[
     Allowed {
         reason: "a custom setting that is not set may read as an empty string",
         applies: |at| {
-            let empty = matches!(at.proxied, [Reply::Other(_), Reply::Row(row), ..] | [Reply::Row(row), ..]
-                if *row == [Some(String::new())]);
+            let mut rest = at.proxied.iter().take_while(|reply| !matches!(reply, Reply::Ready(_)));
+            let row = rest.find(|reply| matches!(reply, Reply::Row(_)));
+            let empty = row.is_none_or(|row| *row == Reply::Row(vec![Some(String::new())]));
             if at.ran(&["SHOW app."]) && is_error(at.direct, "42704") && empty {
                 return Some(Extent::Step);
             }
@@ -93,6 +94,15 @@ pub const ALLOWED: &[Allowed] = &[
             (late && is_error(at.direct, "0A000")).then_some(Extent::Replies(0, 1))
         },
     },
+    Allowed {
+        reason: "a terminated request may get its FATAL error without the acknowledgements before it",
+        applies: |at| {
+            let fatal = matches!(at.proxied, [Reply::Error { code, fatal: true, .. }, ..] if code == "57P01");
+            let acknowledges = matches!(at.direct, [Reply::ParseComplete | Reply::BindComplete, ..])
+                || matches!(at.direct, [Reply::Other(text), ..] if text.starts_with("Columns("));
+            (fatal && acknowledges).then_some(Extent::Replies(1, 0))
+        },
+    },
 ];
 
 /// Counts each allowed difference in `used`, by its position in `ALLOWED`.
@@ -119,7 +129,8 @@ pub fn compare(
             Extent::Step => {
                 let reads = |text: &String| has_any(text, &["SELECT lastval", "SELECT currval", "SHOW "]);
                 let alone = history.texts.iter().all(|text| reads(text) && *text == history.texts[0]);
-                return if same_status && alone { Verdict::Same } else { Verdict::Diverged };
+                let parsed = at.proxied.contains(&Reply::ParseComplete);
+                return if same_status && alone && !parsed { Verdict::Same } else { Verdict::Diverged };
             }
         }
     }

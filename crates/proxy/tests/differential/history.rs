@@ -16,10 +16,13 @@ const PINS: &[(&str, &[&str])] = &[
     ("TEMP", &["DROP TABLE scratch", "DISCARD TEMP"]),
     ("pg_temp", &["DROP TABLE scratch", "DISCARD TEMP"]),
     ("SET SESSION AUTHORIZATION", &["RESET SESSION AUTHORIZATION"]),
-    // More settings than the proxy tracks, a setting whose name is a parameter, and texts above 1 MB.
+    // More settings than the proxy tracks, a setting whose name is quoted or a parameter, and texts above 1 MB.
+    ("SET \"app\"", &[]),
     ("SET many.", &[]),
     ("set_config($1", &[]),
     ("<<1100000*", &[]),
+    // In SJIS the proxy cannot tell where this string ends.
+    ("E'表'", &[]),
 ];
 
 /// Text that may change a setting on which parse analysis depends.

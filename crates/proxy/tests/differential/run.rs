@@ -4,12 +4,11 @@
 //! selection of steps is therefore a valid workload, which shrinking relies on.
 
 use std::fmt;
-use std::time::Duration;
 
 use crate::allowed::{ALLOWED, Verdict, compare};
 use crate::client::{Client, Reply};
 use crate::history::{History, has_any};
-use crate::servers::{DATABASE, POOL_SIZE, RELEASE_TIMEOUT_S, Servers, wait_until};
+use crate::servers::{DATABASE, POOL_SIZE, Servers, wait_until};
 use crate::stage::PATIENCE;
 use crate::workload::{Action, CLIENTS, Step, Workload};
 
@@ -106,7 +105,7 @@ fn wait_until_released(
     servers: &mut Servers,
     direct: Vec<Reply>,
 ) -> Option<(&'static str, Vec<Reply>, Vec<Reply>)> {
-    let released = wait_until(Duration::from_secs(RELEASE_TIMEOUT_S), || servers.locks() == direct);
+    let released = wait_until(servers.release_timeout, || servers.locks() == direct);
     (!released).then(|| ("the locks after the last step", direct, servers.locks()))
 }
 

@@ -18,14 +18,15 @@ use crate::stage::{BIN, PATIENCE, free_port, run_proxy};
 
 pub const DATABASE: &str = "shop";
 pub const POOL_SIZE: usize = 2;
-/// Seconds that the proxy gets to free a server. Exceeding them is a difference.
-pub const RELEASE_TIMEOUT_S: u64 = 10;
+/// How long the proxy gets to free a server. Exceeding it is a difference.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESETS_PER_VACUUM: u32 = 100;
 
 pub struct Servers {
     pub proxy_port: u16,
     /// A superuser's direct connection to `DATABASE`.
     pub admin: Client,
+    pub release_timeout: Duration,
     console: Client,
     resets: u32,
     _agent: Runtime,
@@ -49,7 +50,7 @@ impl Servers {
         let proxy_port = free_port();
         run_proxy(&format!(
             "listen = [\"127.0.0.1:{proxy_port}\"]\nthreads = 1\nauth.kind = \"trust\"\n\
-             admin.users = [\"postgres\"]\n[hold]\nnotify_s = 0\ntimeout_s = {RELEASE_TIMEOUT_S}\n\
+             admin.users = [\"postgres\"]\n[hold]\nnotify_s = 0\n\
              [pool]\nsize = {POOL_SIZE}\nsettle_commits = true\nresolve_autocommit = true\n\
              [cluster]\nagents = [\"{address}\"]\nca = {:?}\ncert = {:?}\nkey = {:?}\n",
             dir.join("ca.crt"),
@@ -58,7 +59,11 @@ impl Servers {
         ));
         drop(wait_until_connected(proxy_port, DATABASE));
         let console = wait_until_connected(proxy_port, "pgbouncer");
-        Servers { proxy_port, admin, console, resets: 0, _agent: agent, postgres }
+        let release_timeout = RELEASE_TIMEOUT;
+        let mut servers =
+            Servers { proxy_port, admin, release_timeout, console, resets: 0, _agent: agent, postgres };
+        servers.set_release_timeout(release_timeout);
+        servers
     }
 
     /// Ends all sessions, pooled ones included, so that a run does not depend on the runs before it.
@@ -68,6 +73,12 @@ impl Servers {
         let others = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
                       WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
         assert!(wait_until(PATIENCE, || self.admin.rows(others).is_empty()), "a session does not end");
+    }
+
+    /// Sets how long the proxy gets to free a server.
+    pub fn set_release_timeout(&mut self, timeout: Duration) {
+        self.console.rows(&format!("SET query_wait_timeout = {}", timeout.as_secs()));
+        self.release_timeout = timeout;
     }
 
     /// Creates the tables again.

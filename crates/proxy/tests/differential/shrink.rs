@@ -3,18 +3,22 @@
 use std::time::{Duration, Instant};
 
 use crate::run::{Counts, Difference, check};
-use crate::servers::Servers;
+use crate::servers::{RELEASE_TIMEOUT, Servers};
 use crate::workload::{Action, Message, Request, Workload};
 
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(45);
+/// Every candidate in which a server is never freed costs this long.
+const SHRINK_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub fn shrink(servers: &mut Servers, difference: Difference) -> Difference {
+    servers.set_release_timeout(SHRINK_RELEASE_TIMEOUT);
     let mut shrinker = Shrinker { servers, best: difference, begun: Instant::now() };
     loop {
         let before = shrinker.best.workload.clone();
         shrinker.remove_steps();
         shrinker.simplify_steps();
         if shrinker.best.workload == before {
+            shrinker.servers.set_release_timeout(RELEASE_TIMEOUT);
             return shrinker.best;
         }
     }
