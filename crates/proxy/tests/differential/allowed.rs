@@ -41,15 +41,13 @@ pub const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        reason: "a custom setting that is not set may read as an empty string",
+        reason: "a custom setting that is not set may read as an empty string, or as NULL or an error",
         applies: |at| {
-            let mut rest = at.proxied.iter().take_while(|reply| !matches!(reply, Reply::Ready(_)));
-            let row = rest.find(|reply| matches!(reply, Reply::Row(_)));
-            let empty = row.is_none_or(|row| *row == Reply::Row(vec![Some(String::new())]));
-            if at.ran(&["SHOW app."]) && is_error(at.direct, "42704") && empty {
+            let unknown = |one, other| is_error(one, "42704") && shows_nothing(other);
+            if at.ran(&["SHOW app."]) && (unknown(at.direct, at.proxied) || unknown(at.proxied, at.direct)) {
                 return Some(Extent::Step);
             }
-            let unset = |direct: Option<&str>, proxied: Option<&str>| direct.is_none() && proxied == Some("");
+            let unset = |a: Option<&str>, b: Option<&str>| a.xor(b) == Some("");
             at.row("custom", unset).or_else(|| at.row("hidden", unset))
         },
     },
@@ -67,6 +65,14 @@ pub const ALLOWED: &[Allowed] = &[
             let depends = |text: &String| DEPENDS_ON_SETTINGS.contains(&text.as_str());
             let rows = matches!((at.direct, at.proxied), ([Reply::Row(_), ..], [Reply::Row(_), ..]));
             (rows && at.history.stale.iter().any(depends)).then_some(Extent::Replies(1, 1))
+        },
+    },
+    Allowed {
+        reason: "a prepared EXECUTE or FETCH that is analyzed again has no columns once its target is gone",
+        applies: |at| {
+            let gone = at.ran(&["EXECUTE q"]) && is_error(at.direct, "26000")
+                || at.ran(&["FETCH "]) && is_error(at.direct, "34000");
+            (gone && at.proxied.first() == Some(&Reply::NoData)).then_some(Extent::Step)
         },
     },
     Allowed {
@@ -98,8 +104,7 @@ pub const ALLOWED: &[Allowed] = &[
         reason: "a terminated request may get its FATAL error without the acknowledgements before it",
         applies: |at| {
             let fatal = matches!(at.proxied, [Reply::Error { code, fatal: true, .. }, ..] if code == "57P01");
-            let acknowledges = matches!(at.direct, [Reply::ParseComplete | Reply::BindComplete, ..])
-                || matches!(at.direct, [Reply::Other(text), ..] if text.starts_with("Columns("));
+            let acknowledges = matches!(at.direct, [Reply::ParseComplete | Reply::BindComplete, ..]);
             (fatal && acknowledges).then_some(Extent::Replies(1, 0))
         },
     },
@@ -129,7 +134,7 @@ pub fn compare(
             Extent::Step => {
                 let reads = |text: &String| has_any(text, &["SELECT lastval", "SELECT currval", "SHOW "]);
                 let alone = history.texts.iter().all(|text| reads(text) && *text == history.texts[0]);
-                let parsed = at.proxied.contains(&Reply::ParseComplete);
+                let parsed = [at.direct, at.proxied].iter().any(|rest| rest.contains(&Reply::ParseComplete));
                 return if same_status && alone && !parsed { Verdict::Same } else { Verdict::Diverged };
             }
         }
@@ -154,4 +159,11 @@ impl Mismatch<'_> {
 
 fn is_error(replies: &[Reply], sqlstate: &str) -> bool {
     matches!(replies, [Reply::Error { code, fatal: false, .. }, ..] if code == sqlstate)
+}
+
+/// Whether the first request among these replies returns no value other than an empty string.
+fn shows_nothing(replies: &[Reply]) -> bool {
+    let mut request = replies.iter().take_while(|reply| !matches!(reply, Reply::Ready(_)));
+    let row = request.find(|reply| matches!(reply, Reply::Row(_)));
+    row.is_none_or(|row| *row == Reply::Row(vec![Some(String::new())]))
 }

@@ -23,6 +23,8 @@ pub enum Reply {
     Ready(char),
     ParseComplete,
     BindComplete,
+    CloseComplete,
+    NoData,
     /// The value of a reported setting after a step that changed it.
     Parameter(String, String),
     Other(String),
@@ -292,6 +294,8 @@ fn decode(tag: u8, body: &[u8]) -> Reply {
         back::READY => Reply::Ready(char::from(body[0])),
         back::PARSE_COMPLETE => Reply::ParseComplete,
         back::BIND_COMPLETE => Reply::BindComplete,
+        back::CLOSE_COMPLETE => Reply::CloseComplete,
+        back::NO_DATA => Reply::NoData,
         back::NOTICE => Reply::Other(format!("{} {}", field(b'V'), field(b'C'))),
         back::COMMAND_COMPLETE => Reply::Other(printable(&body[..body.len() - 1])),
         back::ROW_DESCRIPTION => Reply::Other(format!("Columns({})", columns(&body[2..]).join(", "))),
@@ -338,7 +342,11 @@ impl fmt::Display for Reply {
             Reply::Ready(status) => write!(f, "Ready {status}"),
             Reply::Parameter(name, value) => write!(f, "{name}={value}"),
             Reply::Other(text) => write!(f, "{text:.300}"),
-            Reply::ParseComplete | Reply::BindComplete | Reply::Closed => write!(f, "{self:?}"),
+            Reply::ParseComplete
+            | Reply::BindComplete
+            | Reply::CloseComplete
+            | Reply::NoData
+            | Reply::Closed => write!(f, "{self:?}"),
         }
     }
 }
