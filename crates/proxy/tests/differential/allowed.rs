@@ -1,7 +1,7 @@
 //! Compares the replies of one step. `ALLOWED` is the list of differences that docs/proxy.md documents.
 
 use crate::client::Reply;
-use crate::history::{History, has_any, status};
+use crate::history::{History, RESETS, has_any, status};
 use crate::statements::DEPENDS_ON_SETTINGS;
 
 pub struct Allowed {
@@ -82,11 +82,33 @@ pub const ALLOWED: &[Allowed] = &[
     Allowed {
         reason: "statements after a RESET in the same request see the server's default, not the startup value",
         applies: |at| {
-            let resets = |text: &String| has_any(text, &["RESET ", "TO DEFAULT", "DISCARD ALL"]);
+            let resets = |text: &String| has_any(text, RESETS);
             let mut after = at.history.texts.iter().skip_while(|text| !resets(text));
             let follows = after.next().is_some_and(|reset| after.any(|text| text != reset));
             let in_results = !matches!(at.direct, [] | [Reply::Parameter(..), ..]);
             (follows && in_results && !at.history.startup.is_empty()).then_some(Extent::Step)
+        },
+    },
+    Allowed {
+        reason: "a list from the startup packet may be spaced differently after a RESET in a transaction block",
+        applies: |at| {
+            if !(at.history.has_reset_in_block && at.started_with("search_path=")) {
+                return None;
+            }
+            let respaced = |reply: &Reply| reply.to_string().replace("other,public", "other, public");
+            match (at.direct.first(), at.proxied.first()) {
+                (Some(direct), Some(proxied)) if respaced(direct) == respaced(proxied) => {
+                    Some(Extent::Replies(1, 1))
+                }
+                _ => at.reported("search_path", &["other,public", "other, public"]),
+            }
+        },
+    },
+    Allowed {
+        reason: "is_superuser may be reported one request late after a RESET of a role from the startup packet",
+        applies: |at| {
+            at.reported("is_superuser", &["on", "off"])
+                .filter(|_| at.history.has_reset && at.started_with("role="))
         },
     },
     Allowed {
@@ -144,6 +166,21 @@ pub fn compare(
 impl Mismatch<'_> {
     fn ran(&self, words: &[&str]) -> bool {
         self.history.texts.iter().any(|text| has_any(text, words))
+    }
+
+    fn started_with(&self, setting: &str) -> bool {
+        self.history.startup.iter().any(|parameter| parameter.contains(setting))
+    }
+
+    /// Matches a report of one of `values` for `setting` in either run.
+    fn reported(&self, setting: &str, values: &[&str]) -> Option<Extent> {
+        let count = |replies: &[Reply]| {
+            usize::from(
+                matches!(replies, [Reply::Parameter(name, value), ..] if name == setting && values.contains(&value.as_str())),
+            )
+        };
+        let (direct, proxied) = (count(self.direct), count(self.proxied));
+        (direct + proxied > 0).then_some(Extent::Replies(direct, proxied))
     }
 
     /// Matches two rows that begin with `label`, if `may_differ` accepts each pair of values that differ.

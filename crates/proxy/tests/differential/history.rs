@@ -27,6 +27,7 @@ const PINS: &[(&str, &[&str])] = &[
 
 /// Text that may change a setting on which parse analysis depends.
 const CHANGES_SETTINGS: &[&str] = &["SET ", "set_config", "DISCARD ALL", "lib.move_to", "lib.look_in"];
+pub const RESETS: &[&str] = &["RESET ", "TO DEFAULT", "DISCARD ALL"];
 const ENDS_TRANSACTION: &[&str] = &["COMMIT", "ROLLBACK", "END", "ABORT"];
 const DRAWS_NUMBER: &[&str] = &["nextval", "next_id", "INSERT INTO orders"];
 
@@ -42,6 +43,8 @@ pub struct History {
     /// The latest step ran within a transaction that had already drawn a number from the sequence.
     pub drew_in_transaction: bool,
     pub called_hide: bool,
+    pub has_reset: bool,
+    pub has_reset_in_block: bool,
     drew: bool,
     in_transaction: bool,
     /// The open transaction has changed settings, so its end may change them again.
@@ -89,6 +92,8 @@ impl History {
             }
         }
         let any = |words| self.texts.iter().any(|text| has_any(text, words));
+        self.has_reset |= any(RESETS);
+        self.has_reset_in_block |= any(RESETS) && (!was_idle || any(&["BEGIN", "START TRANSACTION"]));
         self.drew_in_transaction = self.drew && !any(ENDS_TRANSACTION);
         let drew = self.drew || simple && !failed && any(DRAWS_NUMBER);
         self.drew = drew && self.in_transaction && !any(ENDS_TRANSACTION);
