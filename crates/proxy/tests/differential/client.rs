@@ -125,7 +125,10 @@ impl Client {
     pub fn is_running(&mut self) -> bool {
         while self.unanswered > 0 && !self.closed {
             self.socket.get_ref().set_read_timeout(Some(Duration::from_millis(1))).unwrap();
-            let silent = self.socket.fill_buf().is_err_and(|e| e.kind() == ErrorKind::WouldBlock);
+            let silent = self
+                .socket
+                .fill_buf()
+                .is_err_and(|e| matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted));
             self.socket.get_ref().set_read_timeout(Some(PATIENCE)).unwrap();
             if silent {
                 return true;
@@ -164,7 +167,7 @@ impl Client {
         socket
             .write_all(&[&length(self.key.len() + 8), &length(80_877_102), &self.key[..]].concat())
             .unwrap();
-        let _ = socket.read(&mut [0]);
+        let _ = socket.read_to_end(&mut Vec::new());
     }
 
     pub fn pid(&self) -> u32 {

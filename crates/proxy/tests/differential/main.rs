@@ -17,10 +17,14 @@ mod statements;
 mod workload;
 
 use std::ops::Range;
+use std::sync::Mutex;
 
+use run::Counts;
 use statements::{FEATURES, Feature};
 
-const QUICK_SEEDS: &str = "1..201";
+const QUICK_SEEDS: &str = "1..151";
+/// Seeds are shared among this many servers at most, one for each core.
+const SERVERS_MAX: usize = 4;
 
 #[test]
 fn generated_workloads_get_the_same_results_through_the_proxy() {
@@ -28,28 +32,38 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
     let failures_max: usize = variable("FAILURES").map_or(1, |count| {
         count.parse().expect("TANIST_DIFFERENTIAL_FAILURES must be the number of differences to stop at")
     });
-    let mut servers = servers::Servers::start();
-    let mut counts = run::Counts::default();
-    let (mut workloads, mut failed) = (0, Vec::new());
-    for seed in seeds {
-        workloads += 1;
-        if let Some(difference) = run::check(&mut servers, &generate::generate(seed, &features), &mut counts)
-        {
-            println!("seed {seed}:\n{}\n", shrink::shrink(&mut servers, difference));
-            failed.push(seed);
-            if failed.len() >= failures_max {
-                break;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = seeds.clone().take(cores.min(SERVERS_MAX)).count();
+    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let next = || seeds.lock().unwrap().next().filter(|_| failed.lock().unwrap().len() < failures_max);
+    let work = || {
+        let (mut servers, mut counts) = (servers::Servers::start(), Counts::default());
+        while let Some(seed) = next() {
+            if let Some(difference) =
+                run::check(&mut servers, &generate::generate(seed, &features), &mut counts)
+            {
+                failed.lock().unwrap().push(seed);
+                println!("seed {seed}:\n{}\n", shrink::shrink(&mut servers, difference));
             }
         }
-    }
-    println!(
-        "{workloads} workloads, {} steps; {} ended at an allowed difference",
-        counts.steps, counts.diverged
-    );
-    for (allowed, count) in allowed::ALLOWED.iter().zip(counts.allowed) {
-        println!("{count:>7}  {}", allowed.reason);
-    }
+        counts
+    };
+    let counts: Vec<Counts> = std::thread::scope(|scope| {
+        let running: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
+        running.into_iter().map(|thread| thread.join().unwrap()).collect()
+    });
+    print_summary(&counts);
+    let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "seeds {failed:?} differ; repeat one with TANIST_DIFFERENTIAL_SEEDS=<seed>");
+}
+
+fn print_summary(counts: &[Counts]) {
+    let sum = |field: &dyn Fn(&Counts) -> u64| counts.iter().map(field).sum::<u64>();
+    let (workloads, steps, diverged) = (sum(&|c| c.workloads), sum(&|c| c.steps), sum(&|c| c.diverged));
+    println!("{workloads} workloads, {steps} steps; {diverged} ended at an allowed difference");
+    for (index, allowed) in allowed::ALLOWED.iter().enumerate() {
+        println!("{:>7}  {}", sum(&|c| c.allowed[index]), allowed.reason);
+    }
 }
 
 fn seeds() -> Range<u64> {

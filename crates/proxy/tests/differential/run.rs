@@ -22,6 +22,7 @@ pub struct Difference {
 
 #[derive(Default)]
 pub struct Counts {
+    pub workloads: u64,
     pub steps: u64,
     /// Workloads that were compared only up to an allowed difference.
     pub diverged: u64,
@@ -62,6 +63,7 @@ pub fn check(servers: &mut Servers, workload: &Workload, counts: &mut Counts) ->
     }
     drop(clients);
     servers.end_sessions();
+    counts.workloads += 1;
     counts.diverged += u64::from(diverged);
     if !diverged && found.is_none() {
         let proxied = servers.contents();
