@@ -68,6 +68,13 @@ pub const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
+        reason: "a statement cannot be parsed again after a change of the encoding or of string syntax",
+        applies: |at| {
+            let affected = at.history.stale.iter().any(|text| !text.is_ascii() || text.contains('\\'));
+            (affected && is_error(at.proxied, "0A000")).then_some(Extent::Step)
+        },
+    },
+    Allowed {
         reason: "a prepared EXECUTE or FETCH that is analyzed again has no columns once its target is gone",
         applies: |at| {
             let gone = at.ran(&["EXECUTE q"]) && is_error(at.direct, "26000")
@@ -102,13 +109,6 @@ pub const ALLOWED: &[Allowed] = &[
                 }
                 _ => at.reported("search_path", &["other,public", "other, public"]),
             }
-        },
-    },
-    Allowed {
-        reason: "is_superuser may be reported one request late after a RESET of a role from the startup packet",
-        applies: |at| {
-            at.reported("is_superuser", &["on", "off"])
-                .filter(|_| at.history.has_reset && at.started_with("role="))
         },
     },
     Allowed {

@@ -96,8 +96,8 @@ impl Generator {
                     self.fill("{n}\t1\tcopied\n{|{n}\t2\té\n|bad\n|<<900*1#00\t3\tone of many rows\n>>}");
                 return vec![Action::CopyIn { extended: self.one_in(2), rows, fail: self.one_in(5) }];
             }
-            "cancel" if self.one_in(5) => return vec![Action::Cancel(self.sleep())],
-            "terminate" if self.one_in(8) => return vec![Action::Terminate(self.sleep())],
+            "cancel" if self.one_in(5) => return vec![Action::Cancel(self.slow_request())],
+            "terminate" if self.one_in(8) => return vec![Action::Terminate(self.slow_request())],
             _ => {}
         }
         let from = self.pick(&[BASIC, feature.probes, feature.probes, feature.templates, feature.templates]);
@@ -105,7 +105,7 @@ impl Generator {
         self.send(template)
     }
 
-    fn sleep(&mut self) -> Request {
+    fn slow_request(&mut self) -> Request {
         let text = self.pick(SLEEPS);
         if self.one_in(2) { Request::unnamed(text) } else { Request::Simple(vec![text.to_string()]) }
     }

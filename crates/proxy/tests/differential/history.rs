@@ -43,7 +43,6 @@ pub struct History {
     /// The latest step ran within a transaction that had already drawn a number from the sequence.
     pub drew_in_transaction: bool,
     pub called_hide: bool,
-    pub has_reset: bool,
     pub has_reset_in_block: bool,
     drew: bool,
     in_transaction: bool,
@@ -92,7 +91,6 @@ impl History {
             }
         }
         let any = |words| self.texts.iter().any(|text| has_any(text, words));
-        self.has_reset |= any(RESETS);
         self.has_reset_in_block |= any(RESETS) && (!was_idle || any(&["BEGIN", "START TRANSACTION"]));
         self.drew_in_transaction = self.drew && !any(ENDS_TRANSACTION);
         let drew = self.drew || simple && !failed && any(DRAWS_NUMBER);
