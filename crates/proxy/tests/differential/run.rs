@@ -10,7 +10,7 @@ use crate::client::{Client, Reply};
 use crate::history::{History, has_any};
 use crate::servers::{DATABASE, POOL_SIZE, Servers, wait_until};
 use crate::stage::PATIENCE;
-use crate::workload::{Action, CLIENTS, Step, Workload};
+use crate::workload::{Action, CLIENTS, Message, Request, Step, Workload};
 
 pub struct Difference {
     /// The steps that ran, up to the one that differed.
@@ -140,6 +140,9 @@ impl Clients {
                 if wait_until_asleep(servers, client, "") {
                     client.cancel();
                 }
+                client.finish();
+                // A later Bind of the unnamed statement would sleep with nobody to cancel it.
+                client.send(&[Request::Extended(vec![Message::CloseStatement(String::new())])]);
             }
             Action::Terminate(_) => drop(wait_until_asleep(servers, client, "pg_terminate_backend(pid)")),
         }
