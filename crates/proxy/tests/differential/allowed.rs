@@ -75,10 +75,9 @@ pub const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        reason: "a prepared EXECUTE or FETCH that is analyzed again has no columns once its target is gone",
+        reason: "a prepared EXECUTE that is analyzed again has no columns once its target is gone",
         applies: |at| {
-            let gone = at.ran(&["EXECUTE q"]) && is_error(at.direct, "26000")
-                || at.ran(&["FETCH "]) && is_error(at.direct, "34000");
+            let gone = at.ran(&["EXECUTE q"]) && is_error(at.direct, "26000");
             (gone && at.proxied.first() == Some(&Reply::NoData)).then_some(Extent::Step)
         },
     },

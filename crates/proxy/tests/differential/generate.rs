@@ -123,7 +123,9 @@ impl Generator {
         let (text, values): (String, Vec<String>) = (parts.next().unwrap(), parts.collect());
         let named = if self.has("prepared") || self.has("analysis") { 2 } else { 5 };
         let name = if self.one_in(named) { self.pick(&NAMES) } else { "" }.to_string();
-        if name.is_empty() && values.is_empty() && !self.one_in(3) || text.contains("; >>") {
+        // PostgreSQL can crash when it describes a prepared FETCH whose cursor is gone.
+        let simple_only = text.contains("; >>") || text.starts_with("FETCH");
+        if name.is_empty() && values.is_empty() && !self.one_in(3) || simple_only {
             return Request::Simple(vec![text]);
         }
         let mut messages = Vec::new();
