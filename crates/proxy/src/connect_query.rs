@@ -27,13 +27,14 @@ impl Config {
 pub async fn run(config: &Config, server: &mut Server) -> Result<(), Refusal> {
     let Some(text) = config.connect_query(&server.facts.key().database) else { return Ok(()) };
     let base = set_by(text, server).await.map_err(|why| refusal(server, &why))?;
-    server.backend.initialized = true;
     server.backend.base = (!base.is_empty()).then(|| Arc::new(base));
     Ok(())
 }
 
 async fn set_by(text: &str, server: &mut Server) -> io::Result<Settings> {
     server.ask(text).await?;
+    let temporary = server.ask("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
+    server.backend.has_own_temporary = !temporary.is_empty();
     let question = route::settings::question(route::sql::own_settings(text.as_bytes()).iter());
     let rows = server.ask(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {

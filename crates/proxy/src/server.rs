@@ -189,7 +189,7 @@ impl Server {
     /// # Errors
     /// As `ask`.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
-        if self.backend.settings != *settings {
+        if self.backend.settings != *settings || self.backend.has_residue() {
             let query = route::settings::replace(settings, self.backend.base.as_deref(), false);
             self.ask(&String::from_utf8_lossy(&query)).await?;
             self.backend.settings = settings.clone();

@@ -59,8 +59,8 @@ pub struct Backend {
     pub base: Option<Arc<Settings>>,
     /// Whether it can be given to somebody else: false once something was left behind in it.
     pub clean: bool,
-    /// Whether a `connect_query` has run in it, whose temporary objects belong to no client.
-    pub initialized: bool,
+    /// Its `connect_query` has made temporary objects, which belong to no client.
+    pub has_own_temporary: bool,
     pub(crate) residue: Residue,
     /// Its `search_path` when nothing is set, once that is known.
     pub(crate) default_search_path: Option<Vec<u8>>,
@@ -85,7 +85,7 @@ impl Backend {
             settings: Arc::default(),
             base: None,
             clean: true,
-            initialized: false,
+            has_own_temporary: false,
             residue: Residue::default(),
             default_search_path: None,
             unnamed: 0,
@@ -135,6 +135,12 @@ impl Backend {
         }
         self.prepared.insert(id, Prepared { used: self.clock, parsed, shape: None, only_for: None });
         close
+    }
+
+    /// Whether a client may have changed settings in it that are not tracked.
+    #[must_use]
+    pub fn has_residue(&self) -> bool {
+        self.residue.mark != 0
     }
 
     /// DISCARD ALL has run in it.

@@ -171,7 +171,8 @@ impl Shelf {
         Shelf { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: SHELF_MIN }
     }
 
-    /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0.
+    /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0. Such numbers
+    /// name statements, order Parse messages, and identify a run of code on a server.
     pub(crate) fn tick(&mut self) -> u64 {
         self.next += self.step;
         self.next - self.step

@@ -191,6 +191,8 @@ pub struct Session {
     told: Arc<BTreeMap<String, String>>,
     /// What it was told at its login.
     welcome: Arc<BTreeMap<String, String>>,
+    /// What it had been told before the open transaction changed a reported setting.
+    told_before: Option<Arc<BTreeMap<String, String>>>,
     pins: Pins,
     inspection: inspect::Inspection,
     /// The server holds an unnamed statement that is too long to be sent again.
@@ -206,7 +208,7 @@ pub struct Session {
     /// Settings with a startup value that the last request resets, and whether only for the transaction.
     restores: Vec<(String, bool)>,
     /// `Residue::mark` of the server on which it last ran code.
-    mark: u64,
+    last_run: u64,
     reset: handover::Reset,
     /// The description of a statement that was prepared again is awaited.
     verifying: bool,

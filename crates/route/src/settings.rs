@@ -153,7 +153,12 @@ pub fn question<'a>(own: impl Iterator<Item = &'a String>) -> Vec<u8> {
         literal(&mut out, name);
         out.extend_from_slice(b", pg_catalog.current_setting(");
         literal(&mut out, name);
-        out.extend_from_slice(b", true)");
+        // The setting of a loaded extension is listed, and has a value even if the client has set none.
+        out.extend_from_slice(
+            b", true) WHERE NOT EXISTS (SELECT FROM listed WHERE pg_catalog.lower(name) = ",
+        );
+        literal(&mut out, &name.to_ascii_lowercase());
+        out.push(b')');
     }
     out.extend_from_slice(b") AS s");
     out
@@ -161,9 +166,9 @@ pub fn question<'a>(own: impl Iterator<Item = &'a String>) -> Vec<u8> {
 
 /// Settings with the source 'session' are those of SET and `set_config`; the role is in no list. The
 /// characteristics of a transaction keep that source after it has ended, although they no longer apply.
-const ASK: &str = "SELECT name, \
+const ASK: &str = "WITH listed AS (SELECT name, setting, source FROM pg_catalog.pg_settings) SELECT name, \
     pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'escape') \
-    FROM (SELECT name, setting FROM pg_catalog.pg_settings WHERE source = 'session' \
+    FROM (SELECT name, setting FROM listed WHERE source = 'session' \
     AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable') \
     UNION ALL SELECT 'role', pg_catalog.current_setting('role') \
     WHERE pg_catalog.current_setting('role') <> 'none'";

@@ -16,7 +16,7 @@ mod tokens;
 
 pub use database::{Administration, administration};
 pub use dependence::{Dependence, dependence, depends_on_syntax};
-pub use follow::{Assignment, assignments, can_follow, own_settings};
+pub use follow::{Assignment, assignments, can_follow, is_input_setting, may_change_input, own_settings};
 use on_commit::OnCommit;
 pub use ours::{LSN_QUESTION, asks_lsn, sets_read_after};
 pub use reads::only_reads;
@@ -91,7 +91,7 @@ impl Traits {
     /// What must be assumed of a text that was not read completely or reliably.
     #[must_use]
     pub fn unread(self) -> Traits {
-        Traits { opaque: true, calls: true, block: true, sets_local: true, reads_sequence: true, ..self }
+        Traits { opaque: true, calls: true, block: true, reads_sequence: true, ..self }
     }
 }
 

@@ -82,6 +82,13 @@ pub const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
+        reason: "a statement that the server lacks cannot be described in a failed transaction",
+        applies: |at| {
+            let described = matches!(at.direct, [Reply::Other(_), Reply::NoData, ..]);
+            (described && is_error(at.proxied, "25P02")).then_some(Extent::Step)
+        },
+    },
+    Allowed {
         reason: "an unnamed statement that is kept across a Sync is parsed again",
         applies: |at| at.history.stale_unnamed.then_some(Extent::Step),
     },

@@ -134,6 +134,16 @@ fn what_a_function_leaves_behind_reaches_no_other_client() {
         run(&a, &["RESET ROLE", "RESET ALL", "SELECT become()"]).await;
         assert_eq!(value(&b, state).await, "postgres \"$user\", public ");
         assert!(value(&a, state).await.starts_with("tenant theirs"));
+
+        // The role may not set the extension's parameter that the block only reads.
+        run(&b, &["CREATE ROLE plain LOGIN"]).await;
+        let (c, d) = (stage.client("plain", "postgres").await, stage.client("plain", "postgres").await);
+        run(&c, &["DO $$ BEGIN PERFORM current_setting('plpgsql.variable_conflict'); END $$"]).await;
+        let zone = "CREATE FUNCTION zone() RETURNS text LANGUAGE sql AS $$ SELECT set_config('TimeZone', 'Asia/Tokyo', false) $$";
+        run(&b, &[zone]).await;
+        run(&c, &["BEGIN", "SET LOCAL lock_timeout = '1s'", "SELECT zone()", "COMMIT"]).await;
+        assert_ne!(value(&d, "SHOW TimeZone").await, "Asia/Tokyo");
+        assert_eq!(value(&c, "SHOW TimeZone").await, "Asia/Tokyo");
     });
 }
 

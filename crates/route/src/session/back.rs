@@ -289,8 +289,7 @@ impl Session {
             "session_authorization" => self.pins.add(Pin::Authorization),
             // A promotion changes these.
             "in_hot_standby" | "default_transaction_read_only" => {}
-            // A function may have set it.
-            _ => self.asks |= self.effects.opaque && !self.effects.sets_local,
+            _ => drop(self.told_before.get_or_insert_with(|| self.told.clone())),
         }
         if let Some(value) = backend.reported.get(name) {
             Arc::make_mut(&mut self.told).insert(name.into(), value.clone());

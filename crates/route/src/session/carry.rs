@@ -32,9 +32,9 @@ pub fn is_spent(code: &str, message: &str) -> bool {
     code == "22023" && message.contains("temp_buffers")
 }
 
-/// The hash of the settings that may affect how a statement is parsed.
+/// The hash of the settings that decide how the constants of a statement are read.
 pub(super) fn context_of(settings: &Settings) -> u64 {
-    let relevant = settings.iter().filter(|(name, _)| !name.contains('.') && *name != "application_name");
+    let relevant = settings.iter().filter(|(name, _)| sql::is_input_setting(name));
     prepared::hash(relevant.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]))
 }
 

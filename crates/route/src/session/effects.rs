@@ -17,8 +17,8 @@ const SET_CONFIG: &[u8] = b"set_config";
 pub(super) struct Effects {
     /// A statement was sent that sets something if it succeeds.
     pub sets: bool,
-    /// A setting may differ from the tracked one until the transaction ends.
-    pub sets_local: bool,
+    /// A setting that decides how constants are read may differ from the tracked one.
+    pub changes_input: bool,
     /// A statement was sent that may run code.
     pub opaque: bool,
     /// A text was sent that was not read completely or reliably.
@@ -76,7 +76,7 @@ impl Session {
     }
 
     fn marks_state(&mut self, traits: &Traits, turn: &mut Turn<'_>) {
-        self.effects.sets_local |= traits.sets_local;
+        self.effects.changes_input |= traits.block;
         let pins = [
             (traits.temporary, Pin::Temporary),
             (traits.holds, Pin::HeldCursor),
@@ -108,6 +108,7 @@ impl Session {
     #[cold]
     fn notes_settings(&mut self, text: &[u8], traits: &Traits) {
         self.notes_resets(text, traits);
+        self.effects.changes_input |= sql::may_change_input(text);
         if !traits.sets {
             return;
         }

@@ -53,7 +53,7 @@ impl Session {
 
     /// Whether code has run on the server, other than the last code that this client ran.
     fn is_foreign(&self, backend: &Backend) -> bool {
-        backend.residue.mark != 0 && backend.residue.mark != self.mark
+        backend.residue.mark != 0 && backend.residue.mark != self.last_run
     }
 
     /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
@@ -83,7 +83,8 @@ impl Session {
 
     #[cold]
     pub(super) fn send_reset(&mut self, backend: &mut Backend, out: &mut Out) {
-        let query = self.reset_query(backend);
+        // Should it fail, the block stays open and aborted, and the server refuses the request behind it.
+        let query = [b"BEGIN; ", &self.reset_query(backend)[..], b"; COMMIT"].concat();
         out.to_server.make(|to| front::query(to, &query));
         self.reset = Reset::Sent;
     }
@@ -107,7 +108,7 @@ impl Session {
                 self.tell_reported(backend, out);
             }
             back::ERROR if back::is_fatal(body) => return Reply::Stop(Heard::Fatal(message.there())),
-            // The request is on its way, and would run with what another client has left.
+            // The request is on its way already.
             back::ERROR => {
                 let why = alloc::string::String::from_utf8_lossy(back::field(body, b'M').unwrap_or_default());
                 out.to_client.make(|to| {
@@ -126,8 +127,8 @@ impl Session {
         if turn.backend.residue.mark != 0 {
             return;
         }
-        self.mark = turn.shelf.tick();
-        turn.backend.residue.mark = self.mark;
+        self.last_run = turn.shelf.tick();
+        turn.backend.residue.mark = self.last_run;
         if reads_sequence && core::mem::take(&mut turn.backend.residue.foreign_sequences) {
             self.send_own(Asker::Sequences, DISCARD_SEQUENCES, turn.backend, turn.out);
         }

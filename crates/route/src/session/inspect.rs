@@ -106,6 +106,9 @@ impl Session {
     /// Sends the query that is due, if the session is between two transactions.
     pub(super) fn inspect(&mut self, backend: &mut Backend, out: &mut Out) {
         let idle = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
+        if backend.has_own_temporary {
+            self.inspection.pins.remove(Pin::Temporary);
+        }
         // A simple query would destroy an unnamed statement that cannot be sent again.
         if !self.inspection.is_due() || !idle || self.long_unnamed {
             return;
@@ -146,7 +149,7 @@ impl Session {
             // A reload of the server's configuration may have changed it.
             backend.default_search_path = None;
         }
-        if temporary == b"t" && !backend.initialized && !self.pins.has(Pin::Temporary) {
+        if temporary == b"t" && !self.pins.has(Pin::Temporary) {
             self.inspection.pins.add(Pin::Temporary);
         }
     }
@@ -172,8 +175,8 @@ impl Session {
         }
     }
 
-    /// DISCARD ALL is done. What was sent behind it in the same batch may have left something again; should that
-    /// fail, what was temporary is there again on a PostgreSQL before 15.
+    /// DISCARD ALL has completed. The pins stay if more was sent behind it. The pin for temporary objects always
+    /// waits for the pin check, because a later error in the same batch can roll their removal back.
     pub(super) fn discarded(&mut self) {
         self.doubt_pins();
         let temporary = self.pins.has(Pin::Temporary);

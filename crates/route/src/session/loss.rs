@@ -97,7 +97,9 @@ impl Session {
             b"25P04" => !self.is_busy(),
             _ => false,
         };
-        self.rules.rides && severity == Some(b"FATAL") && !excluded
+        // While only a query of ours has begun, no statement of the client's can have been meant.
+        let ours = self.applying || self.reset == super::handover::Reset::Sent || self.is_inspecting();
+        self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
     /// Its server is lost. `last_words` is the body of the FATAL error that it sent, if it did.
@@ -290,6 +292,7 @@ impl Session {
         self.asks = false;
         self.inspection = super::inspect::Inspection::default();
         self.restores.clear();
+        self.told_before = None;
         self.snapshot = super::wrap::Snapshot::None;
         (self.verifying, self.changed) = (false, None);
         self.barrier = false;

@@ -95,7 +95,9 @@ impl Session {
         self.counts.transactions = self.counts.transactions.wrapping_add(u32::from(ended));
         if transaction == Transaction::Idle && !self.wrapped {
             self.takes.clear();
-            self.due |= self.asks;
+            // A function may have changed a reported setting for good.
+            let reported = self.told_before.take().is_some_and(|before| before != self.told);
+            self.due |= self.asks || reported && self.effects.opaque;
             self.asks = false;
         }
         if transaction == Transaction::Idle {
@@ -109,6 +111,7 @@ impl Session {
     /// A request of the client's has its answer; a number that was known is of no use after its transaction.
     pub(super) fn answered_request(&mut self) {
         self.request_over();
+        self.effects.unread &= self.is_busy();
         if self.transaction == Transaction::Idle || self.part.ended != Ends::No {
             self.xid = None;
             // What was sent behind it may have written as well.

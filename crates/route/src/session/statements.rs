@@ -54,13 +54,9 @@ impl Session {
         Arc::new(Statement { syntax: sql::depends_on_syntax(parse.text).then(|| self.syntax()), ..statement })
     }
 
-    /// Whether the tracked settings are those in force.
+    /// Whether constants are read as the tracked settings say.
     fn knows_settings(&self) -> bool {
-        !(self.effects.sets
-            || self.effects.sets_local
-            || self.asks
-            || self.due
-            || self.pins.has(Pin::Settings))
+        !(self.effects.changes_input || self.told_before.is_some() || self.pins.has(Pin::Settings))
     }
 
     fn syntax(&self) -> u64 {

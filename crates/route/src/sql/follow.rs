@@ -10,6 +10,22 @@ use super::{WORD_BYTES_MAX, lowercase};
 /// Whether the names of all settings that a text sets beyond its transaction stand in it plainly.
 #[must_use]
 pub fn can_follow(text: &[u8]) -> bool {
+    names_are_plain(text) && block_bodies(text).all(names_are_plain)
+}
+
+/// The strings of the DO statements in a text.
+fn block_bodies(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (mut starts, mut in_block) = (true, false);
+    Tokens::of(text).filter_map(move |token| {
+        if core::mem::replace(&mut starts, matches!(token, Token::Symbol(b';'))) {
+            in_block = matches!(token, Token::Word(word) if word.eq_ignore_ascii_case(b"do"));
+        }
+        let Token::Literal(body) = token else { return None };
+        in_block.then(|| body.strip_prefix(b"'").unwrap_or(body))
+    })
+}
+
+fn names_are_plain(text: &[u8]) -> bool {
     let mut tokens = Tokens::of(text).peekable();
     let mut starts = true;
     while let Some(token) = tokens.next() {
@@ -106,22 +122,9 @@ fn name_and_value<'a>(words: &'a [&'a str]) -> (String, &'a [&'a str]) {
 #[must_use]
 pub fn own_settings(text: &[u8]) -> Vec<String> {
     let mut names: Vec<String> = assignments(text).into_iter().filter(|a| !a.local).map(|a| a.name).collect();
-    let (mut starts, mut in_block, mut in_call) = (true, false, false);
-    for token in Tokens::of(text) {
-        if core::mem::replace(&mut starts, matches!(token, Token::Symbol(b';'))) {
-            in_block = matches!(token, Token::Word(word) if word.eq_ignore_ascii_case(b"do"));
-        }
-        match token {
-            Token::Literal(literal) if in_block || in_call => {
-                let words =
-                    literal.split(|b| !b.is_ascii_alphanumeric() && !b"_.$".contains(b) && b.is_ascii());
-                names.extend(words.map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()));
-                in_call = false;
-            }
-            Token::Word(_) | Token::Quoted(_) => in_call = spelling(token) == "set_config",
-            Token::Symbol(b'(') => {}
-            Token::Symbol(_) | Token::Literal(_) => in_call = false,
-        }
+    for literal in block_bodies(text).chain(set_config_names(text).flatten()) {
+        let words = literal.split(|b| !b.is_ascii_alphanumeric() && !b"_.$".contains(b) && b.is_ascii());
+        names.extend(words.map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()));
     }
     names.retain(|name| {
         name.contains('.')
@@ -129,6 +132,51 @@ pub fn own_settings(text: &[u8]) -> Vec<String> {
             && !name.starts_with(|c: char| c.is_ascii_digit() || c == '.')
     });
     names
+}
+
+/// For each call of `set_config`, the string that its first argument begins with; `None` if it is no constant.
+fn set_config_names(text: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    let mut tokens = Tokens::of(text);
+    core::iter::from_fn(move || {
+        tokens.find(|token| {
+            matches!(token, Token::Word(_) | Token::Quoted(_)) && spelling(*token) == "set_config"
+        })?;
+        Some(match tokens.nth(1) {
+            Some(Token::Literal(name @ [_, ..])) => Some(name),
+            _ => None,
+        })
+    })
+}
+
+/// Settings that decide what a constant or a comparison with NULL means, and RESET ALL and SET XML OPTION.
+const INPUT_SETTINGS: [&str; 13] = [
+    "all",
+    "array_nulls",
+    "backslash_quote",
+    "client_encoding",
+    "datestyle",
+    "intervalstyle",
+    "lc_monetary",
+    "standard_conforming_strings",
+    "timezone",
+    "timezone_abbreviations",
+    "transform_null_equals",
+    "xml",
+    "xmloption",
+];
+
+/// Whether a setting decides how constants are read. PostgreSQL itself notices a change of `search_path` or role.
+#[must_use]
+pub fn is_input_setting(name: &str) -> bool {
+    INPUT_SETTINGS.iter().any(|input| name.eq_ignore_ascii_case(input))
+}
+
+/// Whether a text that sets something may change how constants are read.
+#[must_use]
+pub fn may_change_input(text: &[u8]) -> bool {
+    let named = |name: &[u8]| is_input_setting(String::from_utf8_lossy(name).trim_matches('\''));
+    assignments(text).iter().any(|assignment| is_input_setting(&assignment.name))
+        || set_config_names(text).any(|name| name.is_none_or(named))
 }
 
 type Rest<'a> = core::iter::Peekable<Tokens<'a>>;
@@ -209,6 +257,18 @@ mod tests {
     }
 
     #[test]
+    fn only_some_settings_change_how_constants_are_read() {
+        assert!(!may_change_input(b"set local role a; select set_config('app.tenant', $1, true)"));
+        for text in [
+            "set local time zone 'UTC'",
+            "select set_config('DateStyle', $1, true)",
+            "select set_config($1, $2, true)",
+        ] {
+            assert!(may_change_input(text.as_bytes()), "{text}");
+        }
+    }
+
+    #[test]
     fn resets_are_told_from_assignments() {
         let text = b"reset a.b; set local x to default; set time zone local; set y = 'default'; select 1";
         let found = assignments(text);
@@ -234,6 +294,7 @@ mod tests {
             assert!(can_follow(text.as_bytes()), "{text}");
         }
         for text in [
+            "do $$ begin perform set_config('app.' || k, v, false); end $$",
             "set \"app\".\"x\" = 1",
             "set app.\"x\" = 1",
             "set /*c*/ app . x = 1",

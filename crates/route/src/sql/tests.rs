@@ -138,6 +138,7 @@ fn code_that_may_change_the_session_is_noticed() {
     for (text, opaque, calls) in [
         ("select a from t where b in (1, 2) and c = lower('X')", false, false),
         ("begin; set local a = 1; lock t; savepoint s; show a; commit", false, false),
+        ("select a::varchar(10) from unnest(array[1]) as t(a)", false, false),
         ("select become('x')", true, true),
         ("select app.lower('x')", true, true),
         ("select 1; (select \"F\"())", true, true),
