@@ -79,9 +79,10 @@ pub(crate) fn epilogue(text: &mut String, seed: u64, scene: &Scene, everybody: &
     let events = ["kill leader postmaster\n", "kill leader for 9s\n", "maybe switchover\n", &power_loss];
     let meanwhile = if rng.chance(500) { "crash leader agent\n" } else { "" };
     let _ = write!(text, "{}wait 12s\n{meanwhile}", rng.of(&events));
+    // A restarted agent takes up a pending switchover at once. The checks must not pass just before that.
+    text.push_str("calm\nwait 2s\n");
     // The candidate replays, then the standby that it waits for; a former primary may need a copy first.
     let (serve_s, whole_s) = (4 * LONGEST_S, 6 * LONGEST_S);
-    let _ =
-        writeln!(text, "calm\nexpect serving within {serve_s}s\nexpect rule {everybody} within {whole_s}s");
+    let _ = writeln!(text, "expect serving within {serve_s}s\nexpect rule {everybody} within {whole_s}s");
     let _ = writeln!(text, "expect serving within {serve_s}s");
 }

@@ -1,0 +1,16 @@
+# C-21: the primary is cut off before it learns that the rule 'leader only' was dropped. A lease under that rule
+# needs no grant, so it would still give one while the standby is elected.
+cluster n1 n2 n3 witness u witness v durability quorum-relaxed
+lead n1
+load 2 100ms
+proxy p1 strict
+kill n2
+kill n3
+wait 8s
+expect leased p1 within 2s
+when rule-end any cut n1 for 8s
+start n2
+expect term 2 leader n2 within 20s
+calm
+expect serving within 30s
+end
