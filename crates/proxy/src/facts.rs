@@ -200,6 +200,12 @@ impl ClientFacts {
     #[inline]
     pub fn note(&self, now: Instant, pool: &Pool, session: &Session, server: Option<&Server>) {
         let counts = session.counts();
+        // The session may never look idle between two transactions, because the proxy's own queries follow the first.
+        if counts.transactions != self.seen.get().transactions {
+            timed(&self.open_since, false, now, &pool.totals, Count::TransactionUs);
+            timed(&self.busy_since, false, now, &pool.totals, Count::QueryUs);
+            self.rests_since.set(now);
+        }
         if counts != self.seen.get() {
             self.count(now, &pool.totals, counts);
         }

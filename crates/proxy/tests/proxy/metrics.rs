@@ -16,7 +16,7 @@ pub async fn ask(port: u16, request: &str) -> String {
 #[test]
 fn figures_are_told_in_the_format_of_prometheus() {
     told(async {
-        let stage = Stage::open("clients_max = 77\n", |_| {}).await;
+        let stage = Stage::open("clients_max = 77\npool.size = 1\n", |_| {}).await;
         let client = stage.client("postgres", "postgres").await;
         client.simple_query("select 1").await.unwrap();
         let page = ask(stage.metrics, "GET /metrics HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
