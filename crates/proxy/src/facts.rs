@@ -200,12 +200,6 @@ impl ClientFacts {
     #[inline]
     pub fn note(&self, now: Instant, pool: &Pool, session: &Session, server: Option<&Server>) {
         let counts = session.counts();
-        // The session may never look idle between two transactions, because the proxy's own queries follow the first.
-        if counts.transactions != self.seen.get().transactions {
-            timed(&self.open_since, false, now, &pool.totals, Count::TransactionUs);
-            timed(&self.busy_since, false, now, &pool.totals, Count::QueryUs);
-            self.rests_since.set(now);
-        }
         if counts != self.seen.get() {
             self.count(now, &pool.totals, counts);
         }
@@ -228,6 +222,15 @@ impl ClientFacts {
 
     fn count(&self, now: Instant, totals: &Totals, counts: Counts) {
         let seen = self.seen.replace(counts);
+        // The session may never look idle between two requests: the client can pipeline them, and the proxy's own
+        // queries can follow the first.
+        if counts.answers != seen.answers {
+            timed(&self.busy_since, false, now, totals, Count::QueryUs);
+            self.rests_since.set(now);
+        }
+        if counts.transactions != seen.transactions {
+            timed(&self.open_since, false, now, totals, Count::TransactionUs);
+        }
         let more = |now: u32, then: u32| u64::from(now.wrapping_sub(then));
         let requests = more(counts.requests, seen.requests);
         if requests > 0 {

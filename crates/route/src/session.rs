@@ -124,6 +124,8 @@ pub struct Counts {
     pub transactions: u32,
     /// Queries, and batches up to Sync.
     pub requests: u32,
+    /// Requests that have been answered.
+    pub answers: u32,
     /// Statements that the client prepared under a name.
     pub parses: u32,
     /// Statements that were prepared at a server for it.
@@ -316,13 +318,18 @@ impl Session {
     pub fn is_between(&self) -> bool {
         let whole =
             self.from_client.left == 0 && self.from_server.left == 0 && self.reset != handover::Reset::Sent;
-        self.transaction == Transaction::Idle && self.owed.is_empty() && whole && !self.batch.open
+        self.is_idle() && whole
     }
 
     /// Whether something is owed to the client.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         !self.owed.is_empty() || self.batch.open
+    }
+
+    /// Whether no transaction is open and no answer is outstanding.
+    fn is_idle(&self) -> bool {
+        self.transaction == Transaction::Idle && !self.is_busy()
     }
 
     /// State of the transaction as the client should see it.

@@ -76,6 +76,21 @@ fn a_query_that_takes_too_long_ends_its_client_and_is_cancelled() {
 }
 
 #[test]
+fn each_request_of_a_transaction_block_has_its_own_time_limit() {
+    told(async {
+        let stage = stage().await;
+        let client = std::sync::Arc::new(stage.client("postgres", "queries").await);
+        client.batch_execute("begin").await.unwrap();
+        let mut pipeline = tokio::task::JoinSet::new();
+        for client in std::iter::repeat_n(client.clone(), 20) {
+            pipeline.spawn(async move { client.batch_execute("select pg_sleep(0.05)").await.unwrap() });
+        }
+        pipeline.join_all().await;
+        assert_eq!(refused(&client, "select pg_sleep(600)").await.0, "57014");
+    });
+}
+
+#[test]
 fn waiting_for_a_server_counts_as_well() {
     told(async {
         let stage = stage().await;

@@ -131,8 +131,7 @@ impl Session {
 
     /// Asks what the client has set, once its transaction is over.
     pub(super) fn ask_settings(&mut self, backend: &mut Backend, out: &mut Out) {
-        let over = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
-        if !over {
+        if !self.is_idle() {
             return;
         }
         self.effects = Effects::default();

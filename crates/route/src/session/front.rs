@@ -314,6 +314,7 @@ impl Session {
 
     /// The first request of the client's that is owed has its answer.
     pub(super) fn request_over(&mut self) {
+        self.counts.answers = self.counts.answers.wrapping_add(1);
         self.batch.again.over();
         self.batch.answered = false;
     }

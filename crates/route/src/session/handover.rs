@@ -53,7 +53,7 @@ impl Session {
 
     /// Whether code has run on the server, other than the last code that this client ran.
     fn is_foreign(&self, backend: &Backend) -> bool {
-        backend.residue.mark != 0 && backend.residue.mark != self.last_run
+        backend.has_residue() && backend.residue.mark != self.last_run
     }
 
     /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
@@ -81,7 +81,6 @@ impl Session {
         query
     }
 
-    #[cold]
     pub(super) fn send_reset(&mut self, backend: &mut Backend, out: &mut Out) {
         // Should it fail, the block stays open and aborted, and the server refuses the request behind it.
         let query = [b"BEGIN; ", &self.reset_query(backend)[..], b"; COMMIT"].concat();
@@ -90,7 +89,6 @@ impl Session {
     }
 
     /// One message of the answer to a reset that travels with the request.
-    #[cold]
     pub(super) fn reset_reply(
         &mut self,
         message: &Message<'_>,
@@ -124,7 +122,7 @@ impl Session {
     /// A statement that may run code is about to be sent.
     pub(super) fn runs_code(&mut self, reads_sequence: bool, turn: &mut Turn<'_>) {
         self.effects.opaque = true;
-        if turn.backend.residue.mark != 0 {
+        if turn.backend.has_residue() {
             return;
         }
         self.last_run = turn.shelf.tick();

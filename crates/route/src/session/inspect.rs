@@ -9,7 +9,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction};
+use wire::back;
 
 use super::Session;
 use crate::backend::Backend;
@@ -105,12 +105,11 @@ impl Session {
 
     /// Sends the query that is due, if the session is between two transactions.
     pub(super) fn inspect(&mut self, backend: &mut Backend, out: &mut Out) {
-        let idle = self.transaction == Transaction::Idle && self.owed.is_empty() && !self.batch.open;
         if backend.has_own_temporary {
             self.inspection.pins.remove(Pin::Temporary);
         }
         // A simple query would destroy an unnamed statement that cannot be sent again.
-        if !self.inspection.is_due() || !idle || self.long_unnamed {
+        if !self.inspection.is_due() || !self.is_idle() || self.long_unnamed {
             return;
         }
         let mut text = String::from(OWN_TRANSACTION);

@@ -147,7 +147,7 @@ impl Session {
     /// Where that can't be done, for the client has gone on, nobody can say it.
     fn prove(&mut self, ready: &Message<'_>, backend: &mut Backend, out: &mut Out) {
         self.tainted = false;
-        if self.transaction != Transaction::Idle || !self.owed.is_empty() || self.batch.open {
+        if !self.is_idle() {
             self.unproven(out);
             return;
         }
