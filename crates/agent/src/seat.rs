@@ -289,7 +289,7 @@ pub async fn claim(config: &HostConfig, store: &Store) {
     let linked = link.as_ref().map(|link| link.settings.clone());
     let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
     let mut settings = cluster::Settings { durability: config.durability, ..first };
-    if rds.is_none() {
+    if rds.is_none() && link.is_none() {
         settings.proxy = api::settings::proxy::recommended();
     }
     let (cluster, members) = (config.cluster.clone(), config.registrations());

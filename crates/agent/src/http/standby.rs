@@ -115,10 +115,10 @@ fn describe(
         role,
         password_sha256: sha256(password.reveal().as_bytes()),
     };
-    let Settings { mut parameters, hba, ident, .. } = state.settings.clone();
+    let Settings { mut parameters, hba, ident, proxy, .. } = state.settings.clone();
     // Where another site archives is for its operator to say.
     parameters.retain(|name, _| !name.starts_with("archive_"));
-    let settings = Settings { parameters, hba, ident, ..Settings::default() };
+    let settings = Settings { parameters, hba, ident, proxy, ..Settings::default() };
     let major = hands.site().programs.version.major();
     let link = Link { source, password: password.reveal().to_string(), major, settings };
     standby::check(&link).map(|()| link)

@@ -26,6 +26,10 @@ pub fn are_known(host: &HostConfig) -> bool {
 
 /// Keeps the file equal to the agreed settings.
 pub(crate) async fn keep(host: HostConfig, store: Store) {
+    // The first file lets the proxy start, so it must not come from a store that is still catching up.
+    while !proxy::file(&host).exists() && store.read().await.is_err() {
+        tokio::time::sleep(RETRY).await;
+    }
     let (mut agreed, mut failed) = (store.watch(), false);
     loop {
         let state = agreed.borrow_and_update().clone();
