@@ -124,7 +124,7 @@ impl Reactor {
             let gone = || !reactor.config.servers.iter().any(|s| s.address == *address);
             loop {
                 tokio::time::sleep(KNOCK_AGAIN).await;
-                let answers = timeout(KNOCK_LIMIT, login::connect(&reactor, &address)).await;
+                let answers = timeout(KNOCK_LIMIT, login::tls::connect(&reactor, &address, false)).await;
                 if matches!(answers, Ok(Ok(_))) || gone() {
                     break;
                 }

@@ -23,7 +23,6 @@ use crate::reactor::Reactor;
 use crate::routing::Target;
 use crate::secrets::Proof;
 use crate::server::{Place, Server};
-use crate::stream::Stream;
 use crate::waiter::Refusal;
 
 pub mod tls;
@@ -41,7 +40,9 @@ pub async fn open(
     address: Rc<str>,
     place: Place,
 ) -> Result<Box<Server>, Refusal> {
+    let generation = place.shared.as_ref().map_or(0, |place| place.generation());
     let mut server = open_with(reactor, pool, address.clone(), place, &[]).await?;
+    pool.read_catalogs(reactor, generation, &mut server).await?;
     let ready = async {
         if reactor.rules.rides && pool.key.target == Target::Primary {
             server = prove_leader(server, &address).await?;
@@ -96,14 +97,6 @@ fn unreachable_at(address: &str, why: &io::Error) -> Refusal {
     Refusal::for_now("08006", format!("no connection to the server at {address}: {why}"))
 }
 
-/// Connects as the first attempt of a login would.
-///
-/// # Errors
-/// What the socket says.
-pub async fn connect(reactor: &Reactor, address: &str) -> io::Result<Stream> {
-    tls::connect(reactor, address, reactor.config.server_tls.mode != SslMode::Allow).await
-}
-
 /// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
 /// if the server rejects the first.
 async fn negotiate(
@@ -135,7 +128,7 @@ async fn negotiate(
         }
         let how = if with_tls { "without" } else { "with" };
         let message = format!("{}; second attempt, {how} TLS: {}", first.message, second.message);
-        Refusal { message, ..if second.code == "08006" { first } else { second } }
+        Refusal { message, ..if second.is_connection_failure() { first } else { second } }
     })
 }
 

@@ -362,13 +362,8 @@ impl Pool {
         let (pool, reactor, address) = (self.clone(), reactor.clone(), address.clone());
         tokio::task::spawn_local(async move {
             let begun = Instant::now();
-            let generation = place.shared.as_ref().map_or(0, |place| place.generation());
-            let logged_in = async {
-                let mut server = login::open(&reactor, &pool, address.clone(), place).await?;
-                pool.read_catalogs(&reactor, generation, &mut server).await.map(|()| server)
-            };
             let opened = tokio::select! {
-                opened = logged_in => opened,
+                opened = login::open(&reactor, &pool, address.clone(), place) => opened,
                 refusal = pool.given_up(&reactor, &address) => Err(refusal),
             };
             drop((login, opening));
@@ -382,11 +377,13 @@ impl Pool {
                 }
                 Err(refusal) => {
                     tracing::debug!(database = %pool.key.database, why = %refusal.message, "no connection to a server");
-                    if refusal.ends {
-                        pool.login_refused(&refusal);
-                    } else {
+                    if !refusal.ends || refusal.is_connection_failure() {
                         reactor.missed(&address);
                         trouble::failed(&reactor, &pool, &address, begun, &refusal);
+                    }
+                    // The waiting clients may have been routed elsewhere meanwhile.
+                    if refusal.ends && reactor.routing.borrow().admits(pool.wants.get(), &address) {
+                        pool.login_refused(&refusal);
                     }
                     Some(pool.retries.failed(&address, begun, Instant::now()))
                 }

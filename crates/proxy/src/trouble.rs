@@ -35,11 +35,13 @@ struct Failures {
 /// A login at `address` that began at `begun` has failed.
 pub fn failed(reactor: &Reactor, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
-    let serves = refusal.code != "08006" && pool.counts().0 > pool.logins();
+    let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.logins();
     if serves || reactor.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
         return;
     }
     let (now, timeout) = (Instant::now(), reactor.config.timeouts.server_connect);
+    // A final refusal is not retried, so it is reported at once.
+    let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
     if lock(&reactor.threads.trouble).failed(address, &refusal.message, begun..now, timeout) {
         tracing::warn!(
             "TAN0817: cannot connect to the primary, and clients are waiting: {}",

@@ -22,6 +22,12 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Whether the network or TLS failed, as opposed to the server rejecting the login.
+    #[must_use]
+    pub fn is_connection_failure(&self) -> bool {
+        self.code == "08006"
+    }
+
     /// One after which the client may try again.
     #[must_use]
     pub fn for_now(code: &str, message: impl Into<String>) -> Refusal {

@@ -181,9 +181,9 @@ async fn open_beside(
 ) -> Result<Box<Server>, Refusal> {
     let place = Place::beside(pool, address);
     let mut server = login::open_with(reactor, pool, address.clone(), place, &[]).await?;
+    pool.read_catalogs(reactor, generation, &mut server).await?;
     timeout(reactor.config.timeouts.server_connect, connect_query::run(&reactor.config, &mut server))
         .await
         .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
-    pool.read_catalogs(reactor, generation, &mut server).await?;
     Ok(server)
 }

@@ -431,6 +431,6 @@ impl Reactor {
                 break;
             }
         }
-        tracing::info!("an administrator has ended the proxy");
+        tracing::info!("shutdown complete");
     }
 }

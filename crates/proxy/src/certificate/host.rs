@@ -16,6 +16,7 @@ pub fn matches(certificate: &X509Certificate<'_>, host: &str, use_common_name: b
     });
     let compare = |name: &GeneralName<'_>| match (name, &octets) {
         (GeneralName::DNSName(pattern), None) => Some(matches_name(pattern, host)),
+        (GeneralName::DNSName(name), Some(_)) => name.eq_ignore_ascii_case(host).then_some(true),
         (GeneralName::IPAddress(address), Some(octets)) => Some(address == octets),
         _ => None,
     };

@@ -92,7 +92,12 @@ impl Connector {
         };
         match self.tls.connect(name, socket).await {
             Ok(tls) => Ok(Stream::Connected(Box::new(tls))),
-            Err(why) => Err(rejection(address, &why).map_or(why, io::Error::other)),
+            Err(why) => Err(match rejection(address, &why) {
+                Some(rejected) => io::Error::other(rejected),
+                // A server that drops the handshake may still accept a connection without TLS.
+                None if self.mode == SslMode::Prefer => rejected(why.to_string()),
+                None => why,
+            }),
         }
     }
 }
@@ -123,7 +128,7 @@ pub async fn connect(reactor: &Reactor, address: &str, with_tls: bool) -> io::Re
     }
     let Some(tls) = &reactor.server_tls else { return Ok(Stream::Tcp(socket)) };
     if !request_tls(&mut socket).await? {
-        return Err(io::Error::other("the server speaks no TLS"));
+        return Err(io::Error::other("the server does not support TLS"));
     }
     let name = reactor.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
     let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;

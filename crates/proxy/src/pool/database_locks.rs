@@ -23,6 +23,8 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const FAST_POLL_PERIOD: Duration = Duration::from_millis(500);
 /// How long the client that sent CREATE DATABASE is not counted as a user of its database.
 const STATEMENT_PERIOD: Duration = Duration::from_secs(6);
+/// How long a pool whose role cannot read `pg_locks` leaves the polls to other pools.
+const REJECTED_PERIOD: Duration = Duration::from_secs(60);
 
 /// 1262 is the OID of `pg_database`. Logins and most other commands take weaker locks.
 const LOCKED_DATABASES: &str = "SELECT objid FROM pg_catalog.pg_locks \
@@ -33,15 +35,25 @@ const LOCKED_DATABASES: &str = "SELECT objid FROM pg_catalog.pg_locks \
 pub(super) struct LockWatch {
     /// When the pool was last covered by a poll or seen with clients.
     polled: Cell<Instant>,
-    /// When one of its clients last started fast polls.
-    hastened: Cell<Option<Instant>>,
+    /// When the server last rejected its poll.
+    rejected: Cell<Option<Instant>>,
+    /// When one of its clients last sent REVOKE or changed a role.
+    changed_access: Cell<Option<Instant>>,
+    /// When one of its clients last sent ALTER DATABASE or DROP DATABASE.
+    changed_database: Cell<Option<Instant>>,
     /// When one of its clients last sent CREATE DATABASE.
     created: Cell<Option<Instant>>,
 }
 
 impl LockWatch {
     pub fn new() -> LockWatch {
-        LockWatch { polled: Cell::new(Instant::now()), hastened: Cell::default(), created: Cell::default() }
+        LockWatch {
+            polled: Cell::new(Instant::now()),
+            rejected: Cell::default(),
+            changed_access: Cell::default(),
+            changed_database: Cell::default(),
+            created: Cell::default(),
+        }
     }
 }
 
@@ -51,19 +63,22 @@ impl Pool {
     #[cold]
     pub fn expect_administration(&self, statement: Administration) {
         let Some(reactor) = self.owner() else { return };
-        let creates = statement == Administration::CreateDatabase;
         // A script of many such statements must not flood the other threads with jobs.
-        let last = if creates { &self.lock_watch.created } else { &self.lock_watch.hastened };
+        let last = match statement {
+            Administration::CreateDatabase => &self.lock_watch.created,
+            Administration::ChangeDatabase => &self.lock_watch.changed_database,
+            Administration::ChangeAccess => &self.lock_watch.changed_access,
+        };
         if is_within(last, FAST_POLL_INTERVAL) {
             return;
         }
         last.set(Some(Instant::now()));
         let key = self.key.clone();
         reactor.threads.post_all(move |reactor| {
-            if creates {
+            if statement == Administration::CreateDatabase {
                 reactor.pool(&key).lock_watch.created.set(Some(Instant::now()));
             }
-            tokio::task::spawn_local(poll_fast(reactor.clone()));
+            tokio::task::spawn_local(poll_fast(reactor.clone(), statement));
         });
     }
 
@@ -81,7 +96,9 @@ impl Pool {
         if !self.is_unused() {
             return self.lock_watch.polled.set(Instant::now());
         }
-        if self.lock_watch.polled.get().elapsed() < interval {
+        if self.lock_watch.polled.get().elapsed() < interval
+            || is_within(&self.lock_watch.rejected, REJECTED_PERIOD)
+        {
             return;
         }
         // A standby ends the sessions of a dropped database by itself.
@@ -98,18 +115,21 @@ fn is_within(time: &Cell<Option<Instant>>, period: Duration) -> bool {
     time.get().is_some_and(|time| time.elapsed() < period)
 }
 
-async fn poll_fast(reactor: Rc<Reactor>) {
+async fn poll_fast(reactor: Rc<Reactor>, statement: Administration) {
     let end = Instant::now() + FAST_POLL_PERIOD;
     while Instant::now() < end {
         reactor.pools().iter().for_each(|pool| pool.share.access.expire());
         tokio::time::sleep(FAST_POLL_INTERVAL).await;
-        reactor.pools().iter().for_each(|pool| pool.poll_locks(&reactor, FAST_POLL_INTERVAL / 2));
+        if statement != Administration::ChangeAccess {
+            reactor.pools().iter().for_each(|pool| pool.poll_locks(&reactor, FAST_POLL_INTERVAL / 2));
+        }
     }
 }
 
 async fn poll(reactor: Rc<Reactor>, mut server: Box<Server>) {
     let (owner, address) = (server.place.pool.clone(), server.address.clone());
     let Ok(rows) = owner.query_idle(&reactor, &mut server, LOCKED_DATABASES).await else { return };
+    owner.lock_watch.rejected.set(rows.is_none().then(Instant::now));
     let locked: Vec<u32> =
         rows.into_iter().flatten().flatten().flatten().flat_map(|oid| oid.parse()).collect();
     for pool in reactor.pools().iter().filter(|pool| !locked.is_empty() && pool.is_unused()) {

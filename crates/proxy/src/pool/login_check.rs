@@ -116,7 +116,8 @@ impl Pool {
         });
     }
 
-    /// Reads the catalogs on a new connection whose login began in `generation`.
+    /// Reads the catalogs on a new connection whose login began in `generation`. This must directly follow the login:
+    /// the first reading at a server is taken to describe the session, so a change before it would go unnoticed.
     ///
     /// # Errors
     /// The connection was lost.
@@ -142,8 +143,13 @@ impl Pool {
         // PostgreSQL keeps existing sessions when logins are disallowed. Their transactions wait for the remaining
         // connections.
         let disallowed = access.denial().is_some() || is_disallowed(refusal);
-        if disallowed && self.share.taken() > self.logins() {
+        let has_connections = self.share.taken() > self.logins();
+        if disallowed && has_connections {
             return access.set_denial(Some(refusal.clone()));
+        }
+        // A bad certificate does not affect established connections either.
+        if refusal.is_connection_failure() && has_connections {
+            return;
         }
         // Without a stored greeting, each new client waits for a server login and gets the server's own error.
         self.share.welcomes.clear();

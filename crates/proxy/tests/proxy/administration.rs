@@ -1,6 +1,6 @@
 //! Pooled connections neither block operations on databases nor hide changes to roles and databases.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio_postgres::Client;
 
@@ -18,6 +18,11 @@ name = "whole"
 dbname = "shop"
 mode = "session"
 pool_size = 1
+[[database]]
+name = "slow"
+dbname = "shop"
+pool_size = 1
+connect_query = "SELECT pg_advisory_xact_lock(1)"
 [[database]]
 name = "*"
 "#;
@@ -197,6 +202,33 @@ fn login_settings_reach_new_clients_on_every_connection() {
 }
 
 #[test]
+fn a_setting_changed_during_the_connect_query_reaches_new_clients() {
+    told(async {
+        let (stage, _) = open().await;
+        let direct = connect(stage.postgres.port, "postgres", "shop").await.unwrap();
+        run(&direct, &["SELECT pg_advisory_lock(1)"]).await;
+        tokio::join!(stage.client("clerk", "slow"), async {
+            let blocked = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+            let waits = async || (value(&direct, blocked).await == "1").then_some(());
+            wait_until_some("the connect query does not run", waits).await;
+            run(&direct, &["ALTER DATABASE shop SET work_mem = '7MB'", "SELECT pg_advisory_unlock(1)"]).await;
+        });
+        wait_until_shown(stage.port, "clerk", "slow", "work_mem", "7MB").await;
+    });
+}
+
+#[test]
+fn a_pool_that_cannot_read_pg_locks_leaves_the_poll_to_others() {
+    told(async {
+        let (stage, direct) = open().await;
+        run(&direct, &["REVOKE SELECT ON pg_locks FROM PUBLIC"]).await;
+        run(&stage.client("clerk", "postgres").await, &["SELECT 1"]).await;
+        leave_idle(&stage, "shop").await;
+        run(&direct, &["DROP DATABASE shop"]).await;
+    });
+}
+
+#[test]
 fn logins_share_catalog_checks_and_keep_the_connections() {
     told(async {
         let stage = Stage::open("pool.size = 1", |_| {}).await;
@@ -232,10 +264,9 @@ fn warm_connections_are_replaced_and_logins_go_on_without_a_primary() {
         drop(cluster.servers.remove(0));
         // Spans several periods after which a check is due. A login that waited for a server would never return.
         let begun = Instant::now();
-        wait_until_some("time stands still", async || {
+        while begun.elapsed().as_secs() < 2 {
             cluster.client(cluster.write).await;
-            (begun.elapsed().as_secs() >= 2).then_some(())
-        })
-        .await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     });
 }

@@ -11,8 +11,10 @@ use super::{WORD_BYTES_MAX, lowercase};
 pub enum Administration {
     /// CREATE DATABASE, whose template may be the database of the client that sends it.
     CreateDatabase,
-    /// REVOKE, or ALTER or DROP of a database or role.
-    Change,
+    /// ALTER DATABASE or DROP DATABASE.
+    ChangeDatabase,
+    /// REVOKE, or ALTER or DROP of a role.
+    ChangeAccess,
 }
 
 /// Classifies the first statement of `text`.
@@ -23,9 +25,8 @@ pub fn administration(text: &[u8]) -> Option<Administration> {
     let (mut first, mut second) = ([0; WORD_BYTES_MAX], [0; WORD_BYTES_MAX]);
     match (lowercase(verb, &mut first), lowercase(object, &mut second)) {
         (b"create", b"database") => Some(Administration::CreateDatabase),
-        (b"alter" | b"drop", b"database" | b"role" | b"user") | (b"revoke", _) => {
-            Some(Administration::Change)
-        }
+        (b"alter" | b"drop", b"database") => Some(Administration::ChangeDatabase),
+        (b"alter" | b"drop", b"role" | b"user") | (b"revoke", _) => Some(Administration::ChangeAccess),
         _ => None,
     }
 }
@@ -38,9 +39,9 @@ mod tests {
     fn the_first_two_words_decide() {
         for (text, expected) in [
             ("; /* x */ Create -- y\n DATABASE\"a b\"", Some(Administration::CreateDatabase)),
-            ("drop database if exists a", Some(Administration::Change)),
-            ("ALTER ROLE a NOLOGIN", Some(Administration::Change)),
-            ("revoke all on database a from b", Some(Administration::Change)),
+            ("drop database if exists a", Some(Administration::ChangeDatabase)),
+            ("ALTER ROLE a NOLOGIN", Some(Administration::ChangeAccess)),
+            ("revoke all on database a from b", Some(Administration::ChangeAccess)),
             ("create table database ()", None),
             ("select 'drop database a'", None),
             ("drop", None),

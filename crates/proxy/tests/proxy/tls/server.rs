@@ -8,7 +8,9 @@ use tokio_postgres::{Client, NoTls};
 
 use super::certificates::{issue, self_signed};
 use crate::console::process::{Process, value};
-use crate::stage::{Postgres, connect, refused, said, told, wait_until_some};
+use crate::stage::{
+    Postgres, connect, free_port, refused, run_proxy, said, told, wait_until, wait_until_some,
+};
 
 const USES_TLS: &str = "select ssl from pg_stat_ssl where pid = pg_backend_pid()";
 
@@ -134,6 +136,9 @@ fn certificates_are_verified_as_far_as_the_mode_says() {
             setup.check("localhost", "verify-ca", other, "was not issued by a CA").await;
             setup.check("localhost", "require", other, "t").await;
         }
+        issue(dir, "dotted", "db", "ca", "subjectAltName=DNS:127.0.0.1");
+        setup.serve(TLS_ONLY, "dotted", "").await;
+        setup.check("127.0.0.1", "verify-full", CA_FILE, "t").await;
         // The proxy's own certificate, of either version.
         issue(dir, "client1", "postgres", "ca", "");
         issue(dir, "client3", "postgres", "ca", "extendedKeyUsage=clientAuth");
@@ -188,5 +193,72 @@ fn cancel_requests_use_tls() {
         });
         assert_eq!(code, "57014");
         assert_eq!(value(&client, USES_TLS).await, "t");
+    });
+}
+
+/// Accepts an SSLRequest and then closes the connection. Other connections are forwarded.
+async fn drop_handshakes(listener: TcpListener, server: String) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let server = server.clone();
+        tokio::spawn(async move {
+            let mut first = [0; 8];
+            client.read_exact(&mut first).await?;
+            if first == wire::start::ask::SSL_REQUEST_PACKET {
+                return client.write_all(b"S").await;
+            }
+            let mut server = TcpStream::connect(server).await?;
+            server.write_all(&first).await?;
+            tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
+        });
+    }
+}
+
+#[test]
+fn prefer_connects_without_tls_if_the_server_drops_the_handshake() {
+    told(async {
+        let setup = Setup::new().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(drop_handshakes(listener, setup.postgres.address()));
+        setup.proxy.reload(&format!("[databases]\n* = host=127.0.0.1 port={port}")).await.unwrap();
+        assert_eq!(value(&setup.proxy.client("postgres").await, USES_TLS).await, "f");
+    });
+}
+
+#[test]
+fn a_tls_failure_spares_clients_that_another_connection_can_serve() {
+    told(async {
+        let setup = Setup::new().await;
+        let dir = setup.postgres.dir.path();
+        let replica = Postgres::start();
+        replica.wait_until_client().await;
+        issue(dir, "server", "db", "ca", "subjectAltName=IP:127.0.0.1");
+        setup.serve(ANY, "server", "").await;
+        // One thread, because a TLS connection cannot move to another.
+        let port = free_port();
+        run_proxy(&format!(
+            "listen = [\"127.0.0.1:{port}\"]\nthreads = 1\nauth.kind = \"trust\"\nadmin.users = [\"boss\"]\n\
+             server_tls.mode = \"require\"\n\
+             server = [{{ address = \"{}\" }}, {{ address = \"{}\", replica = true }}]",
+            setup.postgres.address(),
+            replica.address()
+        ));
+        let listens = async || connect(port, "boss", "pgbouncer").await.ok();
+        let console = wait_until_some("the proxy does not listen", listens).await;
+        let client = async |database| connect(port, "postgres", database).await.unwrap();
+        let reader = client("postgres@ro").await;
+        assert_eq!(value(&reader, USES_TLS).await, "t", "the replica has no TLS, so the primary answers");
+
+        let (holder, waiter) = (client("postgres").await, client("postgres").await);
+        holder.batch_execute("begin").await.unwrap();
+        setup.configure(ANY, "ssl = off").await;
+        let (uses_tls, ()) = tokio::join!(value(&waiter, USES_TLS), async {
+            wait_until(&console, "show pools", |pools| {
+                pools.find("cl_waiting", "1", "maxwait").is_some_and(|seconds| seconds != "0")
+            })
+            .await;
+            holder.batch_execute("commit").await.unwrap();
+        });
+        assert_eq!(uses_tls, "t");
     });
 }
