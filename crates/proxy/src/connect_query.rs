@@ -35,7 +35,8 @@ async fn set_by(text: &str, server: &mut Server) -> io::Result<Settings> {
     server.ask(text).await?;
     let temporary = server.ask("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
     server.backend.has_own_temporary = !temporary.is_empty();
-    let question = route::settings::question(route::sql::own_settings(text.as_bytes()).iter());
+    let own = route::sql::own_settings(text.as_bytes());
+    let question = route::settings::question(own.iter(), server.backend.default_role.is_some());
     let rows = server.ask(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {
         let mut values = row.into_iter();

@@ -62,6 +62,8 @@ pub struct Backend {
     /// Its `connect_query` has made temporary objects, which belong to no client.
     pub has_own_temporary: bool,
     pub(crate) residue: Residue,
+    /// The role that `ALTER ROLE` or `ALTER DATABASE` selects at login, if any.
+    pub default_role: Option<String>,
     /// Its `search_path` when nothing is set, once that is known.
     pub(crate) default_search_path: Option<Vec<u8>>,
     /// The unnamed statement that it holds: the address of the client's, as no two live ones share it.
@@ -87,6 +89,7 @@ impl Backend {
             clean: true,
             has_own_temporary: false,
             residue: Residue::default(),
+            default_role: None,
             default_search_path: None,
             unnamed: 0,
             prepared: BTreeMap::new(),

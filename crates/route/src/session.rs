@@ -101,6 +101,8 @@ struct Batch {
     flushed: bool,
     /// Something in the extended batch that is open may end the transaction.
     ends: bool,
+    /// An Execute in the open batch may remove all prepared statements.
+    deallocation: by_name::Deallocation,
     /// Batches and queries sent: the number of the one that is sent now.
     number: u32,
     /// Those that are over.

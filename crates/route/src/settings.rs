@@ -24,6 +24,8 @@ pub(crate) const OWN_TRANSACTION: &str = "SET TRANSACTION ISOLATION LEVEL READ C
 
 /// The current role. It decides which other settings may be changed.
 pub(crate) const ROLE: &str = "role";
+/// The value of `ROLE` that selects the session user.
+pub const NO_ROLE: &str = "none";
 
 /// Settings whose value is a list of identifiers, which SET quotes one by one.
 const IDENTIFIER_LISTS: [&str; 4] =
@@ -144,10 +146,12 @@ pub fn without_base(all: &mut Settings, base: &Settings) -> Vec<String> {
 }
 
 /// The query for all that this session has set; `own` are names with a dot, which pg_settings does not list.
-/// Names and values come in two columns; [`decode`] reads a value.
+/// Names and values come in two columns; [`decode`] reads a value. `NO_ROLE` is left out, unless `lists_no_role` says
+/// that it differs from the session's default.
 #[must_use]
-pub fn question<'a>(own: impl Iterator<Item = &'a String>) -> Vec<u8> {
-    let mut out = [OWN_TRANSACTION, ASK].concat().into_bytes();
+pub fn question<'a>(own: impl Iterator<Item = &'a String>, lists_no_role: bool) -> Vec<u8> {
+    let filter = if lists_no_role { "" } else { " WHERE pg_catalog.current_setting('role') <> 'none'" };
+    let mut out = [OWN_TRANSACTION, ASK, filter].concat().into_bytes();
     for name in own {
         out.extend_from_slice(b" UNION ALL SELECT ");
         literal(&mut out, name);
@@ -170,8 +174,7 @@ const ASK: &str = "WITH listed AS (SELECT name, setting, source FROM pg_catalog.
     pg_catalog.encode(pg_catalog.convert_to(setting, pg_catalog.getdatabaseencoding()), 'escape') \
     FROM (SELECT name, setting FROM listed WHERE source = 'session' \
     AND name NOT IN ('transaction_isolation', 'transaction_read_only', 'transaction_deferrable') \
-    UNION ALL SELECT 'role', pg_catalog.current_setting('role') \
-    WHERE pg_catalog.current_setting('role') <> 'none'";
+    UNION ALL SELECT 'role', pg_catalog.current_setting('role')";
 
 /// A value in the answer to [`question`]; `None` if it is not UTF-8.
 #[must_use]

@@ -73,7 +73,7 @@ pub struct Traits {
     pub loose: bool,
     /// It may run code that changes the session unseen: a function, a trigger or a column default.
     pub opaque: bool,
-    /// It calls a procedure, or a function that is not known to be harmless, by name.
+    /// It calls a function that is not known to be harmless by name, or is a utility statement that may run code.
     pub calls: bool,
     /// It has a DO block.
     pub block: bool,
@@ -218,7 +218,8 @@ impl Sentence {
             traits.ends |= matches!(word, b"commit" | b"end" | b"rollback" | b"abort");
             traits.loose |= !is_atomic(verb, word);
             traits.opaque |= !runs_no_code(verb, word);
-            traits.calls |= matches!(word, b"call" | b"do" | b"execute");
+            // EXPLAIN, COPY, CREATE TABLE AS and others can hold a query, or create a temporary object unannounced.
+            traits.calls |= matches!(verb, Verb::Other | Verb::Copy) && !runs_no_code(verb, word);
             traits.block |= word == b"do";
             self.queries = matches!(verb, Verb::Select | Verb::With);
             self.prepares = word == b"prepare";
@@ -322,6 +323,7 @@ fn runs_no_code(verb: Verb, word: &[u8]) -> bool {
         Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Select | Verb::Deallocate | Verb::Discard => true,
         Verb::Other => {
             matches!(word, b"set" | b"reset" | b"show" | b"savepoint" | b"release" | b"lock" | b"close")
+                || matches!(word, b"listen" | b"unlisten" | b"notify")
         }
         Verb::Empty | Verb::Write | Verb::With | Verb::Copy => false,
     }

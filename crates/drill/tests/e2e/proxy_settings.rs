@@ -65,7 +65,7 @@ fn refusals_change_nothing(story: &Story) {
     let missing = format!("proxy.auth.hba_file={}", story.stage.plan.dir.join("missing").display());
     for (pair, code, why) in [
         ("proxy.pool.sise=5", "TAN0630", "unknown field `sise`"),
-        ("proxy.listen=['127.0.0.1:1']", "TAN0630", "cannot be set cluster-wide"),
+        ("proxy.listen=['127.0.0.1:1']", "TAN0630", "is not a cluster-wide proxy setting"),
         (&missing, "TAN0630", "does not exist"),
         ("proxy.database.shop.password=hush", "TAN0031", "auth.file"),
     ] {

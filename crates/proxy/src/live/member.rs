@@ -79,6 +79,11 @@ pub fn load(host: HostConfig, path: &Path) -> Result<Config, FileError> {
 /// Why a proxy would not start with them.
 pub fn check(host: Option<&HostConfig>, old: &Lines, new: &Lines) -> Result<Vec<&'static str>, String> {
     let mut config = configure(host, new)?;
+    if config.clients_max == 0 {
+        return Err(
+            "proxy.clients_max must be at least 1, or the proxies would refuse every client".to_string()
+        );
+    }
     if host.is_some() {
         check_files(&config)?;
     }
@@ -187,7 +192,10 @@ fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
 fn combine(mut all: Table, lines: &Lines) -> Result<Config, String> {
     for (key, value) in settings::to_config(lines)? {
         if !SHARED.contains(&key.as_str()) {
-            return Err(format!("proxy.{key} cannot be set cluster-wide; these can: {}", SHARED.join(", ")));
+            return Err(format!(
+                "proxy.{key} is not a cluster-wide proxy setting; use one of: {}",
+                SHARED.join(", ")
+            ));
         }
         match (all.get_mut(&key), value) {
             (Some(Value::Table(own)), Value::Table(shared)) => {
@@ -290,7 +298,7 @@ mod tests {
             ("hold.timeout_s = 0", "more than 0"),
             ("auth.kind = 'file'", "auth.file is missing"),
             ("hba = [{ type = 'host', method = 'trust' }]", "no address"),
-            ("listen = ['0.0.0.0:1']", "cannot be set cluster-wide"),
+            ("listen = ['0.0.0.0:1']", "is not a cluster-wide proxy setting"),
             ("tls.cert = '/other'", "section of each host"),
             ("auth.hba_file = 'rules'", "absolute path"),
         ] {

@@ -23,14 +23,15 @@ const QUERY_LIMIT: Duration = Duration::from_secs(5);
 /// The end of PostgreSQL's message for a role with NOLOGIN.
 const NO_LOGIN: &str = "is not permitted to log in";
 
-/// The session may still have the role, `search_path` and encoding of its last client, so the query depends on none
-/// of them. It returns no row if the role was dropped.
+/// The session may still have the role, `search_path` and encoding of its last client, so only the last column, which
+/// is used on new connections alone, depends on them. The query returns no row if the role was dropped.
 const CATALOGS: &str = "SELECT d.oid, r.rolcanlogin, d.datallowconn, \
     pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), \
     r.oid, pg_catalog.hashname(r.rolname), \
     (SELECT pg_catalog.sum(pg_catalog.hashtext(s::pg_catalog.text)) FROM pg_catalog.pg_db_role_setting s \
     WHERE (s.setdatabase OPERATOR(pg_catalog.=) d.oid OR s.setdatabase OPERATOR(pg_catalog.=) '0') \
-    AND (s.setrole OPERATOR(pg_catalog.=) r.oid OR s.setrole OPERATOR(pg_catalog.=) '0')) \
+    AND (s.setrole OPERATOR(pg_catalog.=) r.oid OR s.setrole OPERATOR(pg_catalog.=) '0')), \
+    pg_catalog.current_setting('role') \
     FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) a \
     JOIN pg_catalog.pg_database d ON d.oid OPERATOR(pg_catalog.=) a.datid \
     JOIN pg_catalog.pg_roles r ON r.oid OPERATOR(pg_catalog.=) a.usesysid";
@@ -132,6 +133,8 @@ impl Pool {
             Refusal::for_now("08006", format!("no connection to the server at {}: {why}", server.address))
         })?;
         if let Some(rows) = rows {
+            let role = rows.first().and_then(|row| row.last()?.clone());
+            server.backend.default_role = role.filter(|role| role != route::settings::NO_ROLE);
             self.record(generation, &server.address, &rows);
         }
         Ok(())

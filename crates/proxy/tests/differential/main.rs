@@ -23,6 +23,7 @@ use run::Counts;
 use statements::{FEATURES, Feature};
 
 const QUICK_SEEDS: &str = "1..151";
+const PROGRESS_INTERVAL: u64 = 500;
 /// Seeds are shared among this many servers at most, one for each core.
 const SERVERS_MAX: usize = 4;
 
@@ -39,6 +40,9 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
     let work = || {
         let (mut servers, mut counts) = (servers::Servers::start(), Counts::default());
         while let Some(seed) = next() {
+            if seed.is_multiple_of(PROGRESS_INTERVAL) {
+                println!("at seed {seed}");
+            }
             if let Some(difference) =
                 run::check(&mut servers, &generate::generate(seed, &features), &mut counts)
             {

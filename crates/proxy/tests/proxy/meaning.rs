@@ -148,6 +148,63 @@ fn what_a_function_leaves_behind_reaches_no_other_client() {
 }
 
 #[test]
+fn set_role_none_stays_with_its_client() {
+    told(async {
+        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let roles = "CREATE ROLE limited; CREATE ROLE altered LOGIN IN ROLE limited; ALTER ROLE altered SET role = limited;
+            CREATE ROLE started LOGIN IN ROLE limited";
+        run(&stage.postgres.wait_until_client().await, &[roles]).await;
+        for (user, options) in [("altered", ""), ("started", "options='-c role=limited'")] {
+            let how = format!("host=127.0.0.1 port={} user={user} dbname=postgres {options}", stage.port);
+            let open = async || {
+                let (client, connection) = tokio_postgres::connect(&how, NoTls).await.unwrap();
+                tokio::spawn(connection);
+                client
+            };
+            let (a, b) = (open().await, open().await);
+            for (text, expected) in [
+                ("SET ROLE NONE", user),
+                ("SET work_mem = '5MB'", user),
+                ("BEGIN; RESET ROLE; COMMIT", "limited"),
+                ("SET role = 'none'", user),
+                ("RESET ROLE", "limited"),
+            ] {
+                run(&a, &[text]).await;
+                assert_eq!(
+                    value(&b, "SELECT current_user, txid_current()").await,
+                    "limited",
+                    "{user}: {text}"
+                );
+                assert_eq!(value(&a, "SELECT current_user").await, expected, "{user}: {text}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_temporary_table_hides_no_table_from_another_client() {
+    told(async {
+        let stage = Stage::open("pool.size = 2\n", |_| {}).await;
+        let (a, b) = two_clients(&stage).await;
+        let shadow = "CREATE FUNCTION shadow() RETURNS int LANGUAGE plpgsql
+            AS $$ BEGIN CREATE TEMP TABLE t AS SELECT 2 AS n; RETURN 0; END $$";
+        run(&a, &["CREATE TABLE t AS SELECT 1 AS n", "CREATE TABLE log (n int)", shadow]).await;
+        for text in [
+            "EXPLAIN ANALYZE CREATE TEMP TABLE t AS SELECT 2 AS n",
+            "CREATE TABLE made AS SELECT shadow()",
+            "SET search_path = pg_temp, public; CREATE TABLE t AS SELECT 2 AS n; RESET search_path",
+        ] {
+            run(&a, &[text]).await;
+            assert_eq!(value(&b, "SELECT n FROM t").await, "1", "{text}");
+            assert_eq!(value(&a, "SELECT n FROM t").await, "2", "{text}");
+            run(&a, &["DROP TABLE pg_temp.t"]).await;
+        }
+        run(&a, &["INSERT INTO log VALUES (shadow())"]).await;
+        assert_eq!(value(&b, "SELECT n FROM t").await, "1");
+    });
+}
+
+#[test]
 fn cached_sequence_values_are_not_wasted() {
     told(async {
         let stage = Stage::open(ONE_SERVER, |_| {}).await;

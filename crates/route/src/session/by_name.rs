@@ -17,6 +17,7 @@ use wire::front;
 use super::Session;
 use super::front::Turn;
 use crate::expect::{Asker, Ends, Expect, Undo};
+use crate::plan::Out;
 use crate::prepared::Statement;
 use crate::sql::{self, Traits, Verb};
 
@@ -43,6 +44,17 @@ pub(super) struct Named<'a> {
 pub(super) struct Takes {
     portal: Box<[u8]>,
     name: Box<[u8]>,
+}
+
+/// The progress of a DEALLOCATE or DISCARD in the open batch. The rest of the batch waits for its outcome, which
+/// decides what the names of prepared statements mean.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Deallocation {
+    #[default]
+    None,
+    Sent,
+    /// The server has been asked for its answer.
+    Flushed,
 }
 
 /// Most portals that are bound to a DEALLOCATE and not executed; of more the first are forgotten.
@@ -95,6 +107,17 @@ impl Session {
         }
         self.reserve_copy(statement, turn.backend);
         lacks
+    }
+
+    /// Whether the next message of the batch has to wait for the outcome of its `Deallocation`.
+    #[cold]
+    pub(super) fn awaits_deallocation(&mut self, out: &mut Out) -> bool {
+        let waits = self.owed.iter().any(|expect| matches!(expect, Expect::Execute { .. }));
+        if waits && self.batch.deallocation == Deallocation::Sent {
+            out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
+        }
+        self.batch.deallocation = if waits { Deallocation::Flushed } else { Deallocation::None };
+        waits
     }
 
     /// A portal was bound to a DEALLOCATE.

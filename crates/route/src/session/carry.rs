@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 use wire::back::{self, Transaction};
 
 use super::back::Heard;
-use super::effects::Effects;
 use super::wrap::Snapshot;
 use super::{Mode, Session};
 use crate::backend::Backend;
@@ -19,7 +18,7 @@ use crate::pin::Pin;
 use crate::plan::Out;
 use crate::prepared;
 use crate::read_after::{self, READ_AFTER};
-use crate::settings::{self, ROLE, SETTINGS_MAX, Settings};
+use crate::settings::{self, NO_ROLE, ROLE, SETTINGS_MAX, Settings};
 use crate::sql::{self, Traits};
 
 /// Servers that are replaced one after the other because they can't be set up.
@@ -86,13 +85,19 @@ impl Session {
         untouched && self.pins.is_empty() && self.unfit < UNFIT_MAX
     }
 
-    /// Notes which startup values a text resets. The server's own defaults are not those of this client.
-    pub(super) fn notes_resets(&mut self, text: &[u8], traits: &Traits) {
-        // Part of such a text may be rolled back. `asked` corrects it after the transaction.
-        if self.startup.is_empty() || traits.ends {
-            return;
-        }
+    /// Notes whether a text sets the role, and which startup values it resets. The server's own defaults are not
+    /// those of this client.
+    pub(super) fn notes_assignments(&mut self, text: &[u8], traits: &Traits) {
+        // Part of a text that ends the transaction may be rolled back. `asked` corrects it afterwards.
+        let restores = !self.startup.is_empty() && !traits.ends;
         for assignment in sql::assignments(text) {
+            let restored = assignment.resets && restores && self.startup.contains_key(ROLE);
+            if assignment.name == ROLE && !assignment.local && !restored {
+                self.effects.sets_role = Some(!assignment.resets);
+            }
+            if !restores {
+                continue;
+            }
             let is_meant = |name: &String| {
                 name.eq_ignore_ascii_case(&assignment.name) || assignment.name == "all" && name != ROLE
             };
@@ -122,10 +127,11 @@ impl Session {
                 Arc::make_mut(&mut self.told).insert(name.into(), value.clone());
             }
         }
-        if query.is_empty() {
-            self.tell_reported(backend, out);
-        } else {
+        if !query.is_empty() {
             self.send_own(Asker::Restore, &query, backend, out);
+        } else if !(self.due && self.is_idle()) {
+            // Otherwise `asked` reports, after it has restored what was reset and committed before the error.
+            self.tell_reported(backend, out);
         }
     }
 
@@ -134,14 +140,20 @@ impl Session {
         if !self.is_idle() {
             return;
         }
-        self.effects = Effects::default();
+        let effects = core::mem::take(&mut self.effects);
         if !self.due {
             return;
         }
         self.answer.clear();
         let theirs = backend.base.iter().flat_map(|base| base.keys());
         let theirs = theirs.filter(|name| name.contains('.') && !self.own.contains(*name));
-        let question = settings::question(self.own.iter().chain(theirs));
+        // The server shows SET ROLE NONE and RESET ROLE alike, but only the latter returns to an inherited role.
+        let inherits =
+            self.startup.contains_key(ROLE) || backend.base.iter().any(|base| base.contains_key(ROLE));
+        let chose_none =
+            effects.sets_role.unwrap_or_else(|| self.settings.get(ROLE).is_some_and(|role| role == NO_ROLE));
+        let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
+        let question = settings::question(self.own.iter().chain(theirs), lists_no_role);
         self.send_own(Asker::Ask, &question, backend, out);
     }
 
@@ -185,8 +197,9 @@ impl Session {
             }
         };
         self.context = context_of(&self.settings);
-        if let Some(change) = settings::change(&backend.settings, &self.settings, backend.base.as_deref()) {
-            self.apply(&change, backend, out);
+        match settings::change(&backend.settings, &self.settings, backend.base.as_deref()) {
+            Some(change) => self.apply(&change, backend, out),
+            None => self.tell_reported(backend, out),
         }
     }
 

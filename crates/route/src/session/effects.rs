@@ -19,6 +19,8 @@ pub(super) struct Effects {
     pub sets: bool,
     /// A setting that decides how constants are read may differ from the tracked one.
     pub changes_input: bool,
+    /// Whether the last statement that named the role set it, as opposed to resetting it.
+    pub sets_role: Option<bool>,
     /// A statement was sent that may run code.
     pub opaque: bool,
     /// A text was sent that was not read completely or reliably.
@@ -107,7 +109,7 @@ impl Session {
 
     #[cold]
     fn notes_settings(&mut self, text: &[u8], traits: &Traits) {
-        self.notes_resets(text, traits);
+        self.notes_assignments(text, traits);
         self.effects.changes_input |= sql::may_change_input(text);
         if !traits.sets {
             return;

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use wire::back::{self, Transaction, Words};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::by_name;
+use super::by_name::{self, Deallocation};
 use super::front::{Message, Next, Step, Turn, dropped, passed};
 use super::{Change, Session};
 use crate::expect::{Asker, Ends, Expect, Undo};
@@ -20,7 +20,7 @@ use crate::pin::Pin;
 use crate::plan::Out;
 use crate::prepared::{NAMES_MAX, PARSE_BYTES_MAX, Shelf, Statement};
 use crate::read_after;
-use crate::sql;
+use crate::sql::{self, Verb};
 
 /// Names in Bind that are not whole after so much are no names of anybody's.
 const NAMES_BYTES_MAX: u64 = 8 << 10;
@@ -55,7 +55,8 @@ impl Session {
                 Next::Stop(Step::Whole(message.bytes.len() + 1))
             };
         }
-        if self.hangs(message, names, turn.shelf) {
+        let deallocates = self.batch.deallocation != Deallocation::None;
+        if deallocates && self.awaits_deallocation(turn.out) || self.hangs(message, names, turn.shelf) {
             return Next::Stop(Step::Wait);
         }
         self.begins();
@@ -335,6 +336,9 @@ impl Session {
             self.ask_xid(true, turn.out);
         }
         self.batch.ends |= ends != Ends::No;
+        if unnamed && matches!(self.portal.verb, Verb::Deallocate | Verb::Discard) && !self.names.is_empty() {
+            self.batch.deallocation = Deallocation::Sent;
+        }
         let undo = message.body().and_then(|execute| self.takes_by(execute, turn));
         self.owed.push_back(Expect::Execute { ends, undo });
         passed(message, &mut turn.out.to_server)

@@ -326,6 +326,7 @@ impl Session {
         self.counts.requests = self.counts.requests.wrapping_add(1);
         self.batch.open = false;
         self.batch.ends = false;
+        self.batch.deallocation = by_name::Deallocation::None;
     }
 
     /// Keeps a message, if it may be said again.

@@ -1,8 +1,8 @@
 //! Resets a server that comes from another client.
 //!
-//! A function, a trigger or a column default can change a setting, the role or the result of `lastval` without a
-//! trace on the wire. So a server on which a client ran such code is reset before the next client uses it. Plain
-//! reads leave no mark and cause no reset.
+//! A function, a trigger or a column default can change a setting, the role or the result of `lastval`, or create a
+//! temporary table, without a trace on the wire. So a server on which a client ran such code is reset before the
+//! next client uses it. Plain reads leave no mark and cause no reset.
 
 use alloc::vec::Vec;
 
@@ -67,6 +67,9 @@ impl Session {
         let mut query = settings::replace(&self.settings, backend.base.as_deref(), self.role_first);
         if !self.is_foreign(backend) {
             return query;
+        }
+        if !backend.has_own_temporary {
+            query.extend(b"; DISCARD TEMP");
         }
         let residue = &mut backend.residue;
         (residue.mark, residue.foreign_sequences) = (0, residue.cached_sequences);

@@ -2,7 +2,7 @@
 //!
 //! Both queries run between two transactions, and the client's next request waits for their answer.
 //!
-//! - The *probe* follows a transaction that called a function. It is cheap, and shows whether the role or
+//! - The *probe* follows a transaction that called a function or ran a utility statement. It is cheap, and shows whether the role or
 //!   `search_path` has changed or a temporary schema exists.
 //! - The *pin check* follows whatever may have ended the reason for a pin, or made one unseen.
 
@@ -16,7 +16,7 @@ use crate::backend::Backend;
 use crate::expect::{Asker, Expect};
 use crate::pin::{Pin, Pins};
 use crate::plan::Out;
-use crate::settings::{OWN_TRANSACTION, ROLE};
+use crate::settings::{NO_ROLE, OWN_TRANSACTION, ROLE};
 
 const PROBE: &str = "SELECT pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), \
     pg_catalog.pg_my_temp_schema() <> 0";
@@ -140,7 +140,9 @@ impl Session {
             backend.default_search_path = Some(default.to_vec());
         }
         let tracked = |name: &str| self.settings.get(name).or_else(|| backend.base.as_ref()?.get(name));
-        let same_role = tracked(ROLE).map_or("none", String::as_str).as_bytes() == role;
+        let same_role =
+            tracked(ROLE).or(backend.default_role.as_ref()).map_or(NO_ROLE, String::as_str).as_bytes()
+                == role;
         let expected =
             tracked("search_path").map(String::as_bytes).or(backend.default_search_path.as_deref());
         if !same_role || expected != Some(path) {

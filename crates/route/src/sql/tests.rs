@@ -144,7 +144,9 @@ fn code_that_may_change_the_session_is_noticed() {
         ("select 1; (select \"F\"())", true, true),
         ("call p()", true, true),
         ("insert into t (a) values (1)", true, false),
-        ("fetch all from c", true, false),
+        ("fetch all from c", true, true),
+        ("explain analyze create temp table t as select 1", true, true),
+        ("notify a", false, false),
     ] {
         let traits = look(text.as_bytes());
         assert_eq!((traits.opaque, traits.calls), (opaque, calls), "{text}");
