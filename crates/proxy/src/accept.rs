@@ -21,6 +21,7 @@ use crate::client::serving::Serving;
 use crate::client_tls::{ClientTls, FrontTls};
 use crate::control::{Control, Order};
 use crate::facts::{ClientFacts, count};
+use crate::gates::Stop;
 use crate::line::Line;
 use crate::network::Network;
 use crate::origin::Origin;
@@ -219,6 +220,10 @@ impl Door {
     async fn admit(&self, mut line: Line, startup: Startup, origin: Origin) {
         if admin::is_console(startup.database()) {
             return admin::serve(self, line, &startup, &origin).await;
+        }
+        if line.stream().is_unix() && self.reactor.threads.gates.stop() != Stop::No {
+            let _ = refuse::<()>(&mut line, "57P03", "the proxy is shutting down").await;
+            return;
         }
         if startup.replication() != start::Replication::Off {
             return replication::serve(self, line, &startup, &origin).await;

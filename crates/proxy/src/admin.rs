@@ -147,8 +147,13 @@ async fn enter(
     }
     // First who it is, then whether it may: nobody learns the names of administrators without a password.
     let asker = Asker { origin, user: &user, database: NAMES[1], target: door.way.target };
-    auth::authenticate(reactor, line, asker).await?;
-    let may = may(reactor, &user)?;
+    // The proxy's own operating system user can signal it and rewrite its configuration anyway.
+    let may = if user == LOCAL_ADMINISTRATOR && origin.uid == Some(nix::unistd::geteuid().as_raw()) {
+        May::All
+    } else {
+        auth::authenticate(reactor, line, asker).await?;
+        may(reactor, &user)?
+    };
     tracing::info!(user, ?may, "an administrator is at the console");
     let told = TOLD.map(|(name, value)| (name.to_string(), value.to_string()));
     let no_random = |e: getrandom::Error| Denied::Told("58000", format!("no random bytes: {e}"));
@@ -161,6 +166,9 @@ async fn enter(
     line.tell(&out).await?;
     Ok((may, open, interrupt))
 }
+
+/// The user name that needs no password on a Unix socket if the client runs as the same user as the proxy.
+const LOCAL_ADMINISTRATOR: &str = "pgbouncer";
 
 /// What drivers want to know of a server before they say anything.
 const TOLD: [(&str, &str); 8] = [

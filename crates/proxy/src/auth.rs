@@ -105,19 +105,13 @@ pub async fn authenticate(
         Method::Peer => peer(&secrets, rule, asker).await?,
         method => return by_secret(reactor, &secrets, line, asker, method).await,
     }
-    if reactor.config.auth.known_users_only && !is_listed(reactor, &secrets, asker) {
+    if reactor.config.auth.known_users_only && !secrets.common.names.contains(asker.user) {
         let Some(secret) = find(reactor, &secrets, asker).await? else {
             return Err(unknown(asker.user, method));
         };
         return Ok(secret.as_ref().and_then(Secret::proof));
     }
     Ok(secrets.common.list.get(asker.user).and_then(Secret::proof))
-}
-
-/// Whether `auth.file` or the configuration names a user.
-fn is_listed(reactor: &Reactor, secrets: &Secrets, asker: Asker<'_>) -> bool {
-    secrets.common.names.contains(asker.user)
-        || reactor.config.users.iter().any(|user| user.name == asker.user && user.name != crate::limits::ANY)
 }
 
 fn unknown(user: &str, method: Method) -> Denied {

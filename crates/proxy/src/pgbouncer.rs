@@ -209,7 +209,6 @@ mod tests {
             ("[databases]\nb = dbname=b\n", "has no host"),
             ("[databases]\nb = host=@tmp\n", "without a file"),
             ("[databases]\nb = host=db,db2 port=5433\n", "several hosts"),
-            ("[databases]\nb = host=db port=5433 datestyle=ISO\n", "datestyle="),
             ("[databases]\nb = host=db port=5433 colour=red\n", "colour"),
             ("[databases]\nb = host=db port\n", "port"),
             ("[users]\nu = pool_mode=often\n", "pool_mode"),

@@ -14,7 +14,7 @@ use tokio::task::LocalSet;
 use crate::accept::{Door, Way};
 use crate::admin::change::reload;
 use crate::client_tls::FrontTls;
-use crate::config::{Cluster, Config, FixedServer};
+use crate::config::{Cluster, Config, FixedServer, Sigterm};
 use crate::follow::Follower;
 use crate::login::tls::Connector;
 use crate::metrics;
@@ -88,7 +88,10 @@ async fn serve(config: Arc<Config>) -> Result<(), RunError> {
     for (socket, target) in unix {
         let door = Door::new(reactor.clone(), Way { target, balancers: Arc::default() });
         let task = tokio::task::spawn_local(socket.accept(door));
-        reactor.doors.borrow_mut().push(task.abort_handle());
+        // A shutdown in PgBouncer's manner has no time limit, so the console stays reachable until the end.
+        if config.sigterm == Sigterm::Drain {
+            reactor.doors.borrow_mut().push(task.abort_handle());
+        }
     }
     metrics::serve(&config, &reactor).await?;
     tokio::task::spawn_local(crate::presence::tell(reactor.clone()));

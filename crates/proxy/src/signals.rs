@@ -8,7 +8,7 @@
 //! | SIGHUP | `RELOAD` |
 //! | SIGUSR1, SIGUSR2 | `PAUSE`, `RESUME` |
 //!
-//! Every mode closes the listening sockets first, so the next proxy can start while this one still serves.
+//! Every mode closes the listening TCP sockets first, so the next proxy can start while this one still serves.
 
 use std::io;
 use std::rc::Rc;
@@ -91,14 +91,17 @@ pub fn advance_shutdown(reactor: &Reactor) {
     match reactor.threads.gates.stop() {
         Stop::No | Stop::Now => return,
         Stop::WithLastClient => {}
-        Stop::WithLastServer => {
-            for client in reactor.clients.borrow().values() {
-                dismissal(reactor, client).into_iter().for_each(|order| client.control.give(order));
-            }
-        }
+        Stop::WithLastServer => dismiss_clients(reactor),
     }
     if reactor.threads.clients() == 0 {
         reactor.threads.stops.notify_one();
+    }
+}
+
+/// Disconnects this thread's clients for `WAIT_FOR_SERVERS`, each as soon as it has released its server.
+pub fn dismiss_clients(reactor: &Reactor) {
+    for client in reactor.clients.borrow().values() {
+        dismissal(reactor, client).into_iter().for_each(|order| client.control.give(order));
     }
 }
 
@@ -109,9 +112,9 @@ fn dismissal(reactor: &Reactor, client: &Listed) -> Option<Order> {
     if client.facts.replication.get() != Replication::Off || has_server && is_session {
         return None;
     }
-    // A client that is queued in a paused pool would never get to the end of its statement.
-    let is_stuck = !has_server && client.pool.paused.get() && client.facts.waits.get().is_some();
-    Some(if is_stuck { Order::End } else { Order::Leave })
+    // A queued client has begun nothing, and in a paused pool it would wait forever.
+    let is_queued = !has_server && client.facts.waits.get().is_some();
+    Some(if is_queued { Order::End } else { Order::Leave })
 }
 
 async fn drain(reactor: Rc<Reactor>) {

@@ -195,8 +195,8 @@ pub fn decode(mut escaped: &[u8]) -> Option<String> {
     }
 }
 
-/// A string constant that means the same whatever `standard_conforming_strings` and `client_encoding` are.
-fn literal(out: &mut Vec<u8>, text: &str) {
+/// Appends a string constant that means the same whatever `standard_conforming_strings` and `client_encoding` are.
+pub fn literal(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(b"E'");
     for b in text.bytes() {
         match b {

@@ -412,6 +412,9 @@ pub fn shutdown(reactor: &Reactor, mode: Stop) {
     threads.gates.set_stop(mode);
     let here = move |reactor: &Rc<Reactor>| {
         std::mem::take(&mut *reactor.doors.borrow_mut()).iter().for_each(tokio::task::AbortHandle::abort);
+        if mode == Stop::WithLastServer {
+            crate::signals::dismiss_clients(reactor);
+        }
         if mode == Stop::Now {
             // `Reactor::ended` is told by the console, once it has answered.
             controls(reactor, |_| true).iter().for_each(|control| control.give(Order::End));

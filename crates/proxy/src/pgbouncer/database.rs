@@ -12,13 +12,6 @@ use super::{Draft, auth};
 const IDLE: [(&str, &str); 2] =
     [("application_name", "clients name themselves"), ("load_balance_hosts", "there is one host")];
 
-/// Keys that change what clients get, and can't be done.
-const IMPOSSIBLE: [(&str, &str); 3] = [
-    ("client_encoding", "ALTER DATABASE ... SET does the same"),
-    ("datestyle", "ALTER DATABASE ... SET does the same"),
-    ("timezone", "ALTER DATABASE ... SET does the same"),
-];
-
 /// Timeouts that a user may have of its own; ours are named alike, with `_s` for `_timeout`.
 const TIMEOUTS: [&str; 4] =
     ["query_timeout", "idle_transaction_timeout", "transaction_timeout", "client_idle_timeout"];
@@ -52,11 +45,17 @@ fn database(entry: &Entry, draft: &mut Draft) -> (Table, Option<String>) {
         Vec::new()
     });
     let (mut host, mut port) = (None, "5432".to_string());
+    let mut statements = Vec::new();
     for (key, value) in &pairs {
         let at = format!("database {name}: {key}");
         match key.as_str() {
-            "user" | "password" | "connect_query" => {
-                drop(table.insert(key.clone(), Value::from(value.as_str())))
+            "user" | "password" => drop(table.insert(key.clone(), Value::from(value.as_str()))),
+            "connect_query" => statements.push(value.clone()),
+            // PgBouncer sends these at login, before its connect_query.
+            "client_encoding" | "datestyle" | "timezone" => {
+                let mut set = format!("SET {key} = ").into_bytes();
+                route::settings::literal(&mut set, value);
+                statements.insert(0, String::from_utf8_lossy(&set).into_owned());
             }
             "dbname" => drop(table.insert("dbname".to_string(), Value::from(value.as_str()))),
             "host" => host = Some(value.clone()),
@@ -86,6 +85,9 @@ fn database(entry: &Entry, draft: &mut Draft) -> (Table, Option<String>) {
             other => left_out(name, other, draft),
         }
     }
+    if !statements.is_empty() {
+        table.insert("connect_query".to_string(), statements.join("; ").into());
+    }
     (table, server(name, host.as_deref(), &port, draft))
 }
 
@@ -99,9 +101,7 @@ fn lookup(key: &str) -> &'static str {
 }
 
 fn left_out(name: &str, key: &str, draft: &mut Draft) {
-    if let Some((_, why)) = IMPOSSIBLE.iter().find(|(k, _)| *k == key) {
-        draft.fail(format!("database {name}: {key}= can't be done: {why}"));
-    } else if let Some((_, why)) = IDLE.iter().find(|(k, _)| *k == key) {
+    if let Some((_, why)) = IDLE.iter().find(|(k, _)| *k == key) {
         draft.warn(format!("database {name}: {key}: {why}"));
     } else {
         draft.fail(format!("database {name}: {key}= is nothing that PgBouncer has"));

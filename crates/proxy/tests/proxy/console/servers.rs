@@ -74,3 +74,25 @@ fn a_database_with_its_own_server_ignores_the_common_ones() {
         assert_eq!(value(&proxy.client("own").await, PORT).await, own.port.to_string());
     });
 }
+
+#[test]
+fn each_database_entry_has_its_own_time_zone_date_style_and_encoding() {
+    told(async {
+        let postgres = Postgres::start();
+        postgres.wait_until_client().await;
+        let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
+        let lines = format!(
+            "[databases]\ntokyo = {server} timezone=Asia/Tokyo datestyle='ISO, DMY' client_encoding=UNICODE \
+             connect_query='SET work_mem = 77'\nlima = {server} timezone=America/Lima datestyle=German"
+        );
+        let proxy = Process::ini(postgres.dir.path(), &lines).await;
+        let state = "select current_setting('TimeZone') || ' ' || current_setting('DateStyle')";
+        let (tokyo, lima) = (proxy.client("tokyo").await, proxy.client("lima").await);
+        assert_eq!(value(&lima, state).await, "America/Lima German, DMY");
+        tokyo.batch_execute("set TimeZone = UTC").await.unwrap();
+        assert_eq!(value(&tokyo, state).await, "UTC ISO, DMY");
+        tokyo.batch_execute("reset all").await.unwrap();
+        assert_eq!(value(&tokyo, state).await, "Asia/Tokyo ISO, DMY");
+        assert_eq!(value(&tokyo, "show work_mem").await, "77kB");
+    });
+}

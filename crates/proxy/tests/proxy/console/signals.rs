@@ -1,10 +1,10 @@
 //! Signals and shutdown modes.
 
 use nix::sys::signal::Signal::{SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, NoTls};
 
 use super::process::{Process, value};
-use crate::stage::{Postgres, told, wait_until, wait_until_closed};
+use crate::stage::{Postgres, refused, said, told, wait_until, wait_until_closed};
 
 async fn ini(postgres: &Postgres) -> Process {
     let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
@@ -63,6 +63,35 @@ fn waiting_for_servers_lets_transactions_and_sessions_finish() {
         session.batch_execute("insert into t values (1)").await.unwrap();
         drop(session);
         proxy.wait_until_exited().await;
+    });
+}
+
+#[test]
+fn during_a_shutdown_queued_clients_are_disconnected_and_the_local_console_answers() {
+    check("1", async |postgres| {
+        let dir = postgres.dir.path();
+        let server = format!("host=127.0.0.1 port={} dbname=postgres pool_size=1", postgres.port);
+        let proxy = Process::ini(dir, &format!("unix_socket_dir = DIR\n[databases]\nshop = {server}")).await;
+        let open = async |host: &str, user: &str, database: &str| {
+            let how = format!("host={host} port={} user={user} dbname={database}", proxy.port);
+            let (client, connection) = tokio_postgres::connect(&how, NoTls).await.map_err(|e| said(&e).0)?;
+            tokio::spawn(connection);
+            Ok::<Client, String>(client)
+        };
+        let local = dir.to_str().unwrap();
+        assert_eq!(open("127.0.0.1", "pgbouncer", "pgbouncer").await.err().unwrap(), "28000");
+        let (queued, busy) = (proxy.client("shop").await, in_transaction(&proxy).await);
+        let console = proxy.console().await;
+        let ((code, _), ()) = tokio::join!(refused(&queued, "insert into t values (2)"), async {
+            wait_until(&console, "show pools", |t| t.number("database", "shop", "cl_waiting") == 1).await;
+            proxy.signal(SIGINT);
+        });
+        assert_eq!(code, "57P01");
+        assert_eq!(open(local, "postgres", "shop").await.err().unwrap(), "57P03");
+        open(local, "pgbouncer", "pgbouncer").await.unwrap().batch_execute("show pools").await.unwrap();
+        busy.batch_execute("commit").await.unwrap();
+        proxy.wait_until_exited().await;
+        assert!(!dir.join(format!(".s.PGSQL.{}", proxy.port)).exists());
     });
 }
 

@@ -26,10 +26,10 @@ fn trust_admits_only_known_users() {
             postgres.port
         );
         let proxy = Process::ini(dir, &sections).await;
-        check(&proxy, [true, true, false, false]).await;
+        check(&proxy, [true, false, false, false]).await;
         fs::write(dir.join("hba"), "host all all 127.0.0.1/32 trust\n").unwrap();
         proxy.reload(&format!("auth_type = hba\nauth_hba_file = DIR/hba\n{sections}")).await.unwrap();
-        check(&proxy, [true, true, false, false]).await;
+        check(&proxy, [true, false, false, false]).await;
         let query =
             "auth_query = select usename, passwd from pg_shadow where usename = $1 and usename <> 'hidden'";
         proxy.reload(&format!("auth_user = postgres\n{query}\n{sections}")).await.unwrap();
