@@ -260,6 +260,8 @@ pub struct Session {
     due: bool,
     /// What PostgreSQL answers to that.
     answer: Settings,
+    /// A row of that answer could not be kept.
+    answer_is_partial: bool,
     /// Its settings are being applied; nothing of the client's goes out before they are.
     applying: bool,
     /// Why they could not be.

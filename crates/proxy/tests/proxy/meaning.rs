@@ -112,6 +112,18 @@ fn settings_are_carried_exactly() {
             run(&a, &["SELECT 1"]).await;
             assert_eq!(value(&c, state).await, "a,b7");
         }
+
+        // An untracked change is not overwritten with the startup value.
+        drop(c);
+        let many: String = (0..300).map(|n| format!("SET many.n{n} = 1; ")).collect();
+        for untracked in
+            [many + "SET app.tenant = 9", "SELECT set_config('app.' || 'tenant', '9', false)".into()]
+        {
+            let (c, connection) = tokio_postgres::connect(&how, NoTls).await.unwrap();
+            tokio::spawn(connection);
+            run(&c, &[&untracked]).await;
+            assert_eq!(value(&c, state).await, "a,b9");
+        }
     });
 }
 

@@ -146,6 +146,8 @@ impl Session {
         }
         self.answer.clear();
         let theirs = backend.base.iter().flat_map(|base| base.keys());
+        // A statement that could not be tracked may have changed a startup value, which must not look as if reset.
+        let theirs = theirs.chain(self.startup.keys().filter(|_| self.pins.has(Pin::Settings)));
         let theirs = theirs.filter(|name| name.contains('.') && !self.own.contains(*name));
         // The server shows SET ROLE NONE and RESET ROLE alike, but only the latter returns to an inherited role.
         let inherits =
@@ -168,14 +170,15 @@ impl Session {
             // It only looked like the name of a custom setting.
             (Some(name), None) => drop(self.own.remove(name)),
             // In another encoding, too long, too many.
-            _ => self.pins.add(Pin::Settings),
+            _ => self.answer_is_partial = true,
         }
     }
 
     /// What is not in the answer was RESET, to what the client's startup message says.
     pub(super) fn asked(&mut self, backend: &mut Backend, out: &mut Out) {
         self.due = false;
-        if !backend.clean {
+        // What a partial answer lacks was not reset. The server is left as it is, and the client keeps it.
+        if core::mem::take(&mut self.answer_is_partial) || !backend.clean {
             self.pins.add(Pin::Settings);
             return;
         }
