@@ -320,12 +320,13 @@ fn is_atomic(verb: Verb, word: &[u8]) -> bool {
 /// Whether a statement with this first word runs no code other than the functions that it names.
 fn runs_no_code(verb: Verb, word: &[u8]) -> bool {
     match verb {
-        Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Select | Verb::Deallocate | Verb::Discard => true,
+        Verb::Begin | Verb::Commit | Verb::Rollback | Verb::Select | Verb::Deallocate => true,
         Verb::Other => {
             matches!(word, b"set" | b"reset" | b"show" | b"savepoint" | b"release" | b"lock" | b"close")
                 || matches!(word, b"listen" | b"unlisten" | b"notify")
         }
-        Verb::Empty | Verb::Write | Verb::With | Verb::Copy => false,
+        // DISCARD changes the result of `lastval`, as code can.
+        Verb::Empty | Verb::Write | Verb::With | Verb::Copy | Verb::Discard => false,
     }
 }
 

@@ -82,10 +82,19 @@ pub const ALLOWED: &[Allowed] = &[
         },
     },
     Allowed {
-        reason: "a statement that the server lacks cannot be described in a failed transaction",
+        reason: "a statement that the server lacks cannot be parsed again in a failed transaction",
         applies: |at| {
             let described = matches!(at.direct, [Reply::Other(_), Reply::NoData, ..]);
-            (described && is_error(at.proxied, "25P02")).then_some(Extent::Step)
+            let misbound = is_error(at.direct, "08P01");
+            ((described || misbound) && is_error(at.proxied, "25P02")).then_some(Extent::Step)
+        },
+    },
+    Allowed {
+        reason: "a statement that is parsed again fails earlier if its table is gone",
+        applies: |at| {
+            let described = matches!(at.direct, [Reply::Other(_), Reply::NoData, ..]);
+            let early = described || is_error(at.direct, "08P01");
+            (early && at.history.stale_any && is_error(at.proxied, "42P01")).then_some(Extent::Step)
         },
     },
     Allowed {

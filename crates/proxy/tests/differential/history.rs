@@ -40,6 +40,10 @@ pub struct History {
     pub stale: Vec<String>,
     /// The latest step used an unnamed statement from before a Sync, and a table or setting may have changed since.
     pub stale_unnamed: bool,
+    /// The same for any prepared statement.
+    pub stale_any: bool,
+    /// The open transaction has described a statement of an earlier step. Parsing it again locks its tables.
+    pub described_in_block: bool,
     /// The latest step ran within a transaction that had already drawn a number from the sequence.
     pub drew_in_transaction: bool,
     pub called_hide: bool,
@@ -75,6 +79,7 @@ impl History {
             *self = History { startup: parameters.clone(), ..History::default() };
         }
         (self.texts, self.stale, self.stale_unnamed) = (Vec::new(), Vec::new(), false);
+        self.stale_any = false;
         let mut answers = replies.split_inclusive(|reply| matches!(reply, Reply::Ready(_)));
         for request in action.requests() {
             self.record_request(request, answers.next().unwrap_or_default());
@@ -82,6 +87,7 @@ impl History {
         let failed = replies.iter().any(|reply| matches!(reply, Reply::Error { .. }));
         let was_idle = !self.in_transaction;
         self.in_transaction = status(replies).is_some_and(|status| status != 'I');
+        self.described_in_block &= self.in_transaction;
         let simple = matches!(action.requests(), [Request::Simple(statements)] if statements.len() == 1);
         if simple && was_idle && !failed {
             let text = self.texts[0].as_str();
@@ -118,8 +124,11 @@ impl History {
             } else if let Message::Bind { name, .. } | Message::DescribeStatement(name) = message
                 && let Some(prepared) = self.prepared.get(name).cloned()
             {
-                self.stale_unnamed |=
-                    name.is_empty() && (prepared.settings_changed || prepared.tables_changed);
+                let stale = prepared.settings_changed || prepared.tables_changed;
+                self.stale_any |= stale;
+                self.stale_unnamed |= stale && name.is_empty();
+                self.described_in_block |=
+                    matches!(message, Message::DescribeStatement(_)) && !self.texts.contains(&prepared.text);
                 self.stale.extend(prepared.settings_changed.then(|| prepared.text.clone()));
                 self.record_text(&prepared.text);
             }

@@ -23,6 +23,8 @@ use run::Counts;
 use statements::{FEATURES, Feature};
 
 const QUICK_SEEDS: &str = "1..151";
+/// Seeds that once found a fault. They run with the quick set.
+const REGRESSION_SEEDS: [u64; 5] = [1659, 1725, 2678, 5211, 6552];
 const PROGRESS_INTERVAL: u64 = 500;
 /// Seeds are shared among this many servers at most, one for each core.
 const SERVERS_MAX: usize = 4;
@@ -34,6 +36,7 @@ fn generated_workloads_get_the_same_results_through_the_proxy() {
         count.parse().expect("TANIST_DIFFERENTIAL_FAILURES must be the number of differences to stop at")
     });
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let seeds = seeds.chain(REGRESSION_SEEDS.into_iter().filter(|_| variable("SEEDS").is_none()));
     let threads = seeds.clone().take(cores.min(SERVERS_MAX)).count();
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let next = || seeds.lock().unwrap().next().filter(|_| failed.lock().unwrap().len() < failures_max);

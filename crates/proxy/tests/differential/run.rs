@@ -98,6 +98,7 @@ fn run_directly(servers: &mut Servers, workload: &Workload) -> Vec<Expected> {
             assert!(wait_until(PATIENCE, || servers.admin.rows(&alive).is_empty()), "a session does not end");
             servers.locks()
         });
+        let locks = locks.filter(|_| !histories.iter().any(|history| history.described_in_block));
         expected.push(Expected { step, replies, history, locks });
     }
 }

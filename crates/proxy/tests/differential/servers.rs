@@ -72,7 +72,10 @@ impl Servers {
         self.console.rows(&format!("RESUME {DATABASE}"));
         let others = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
                       WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
-        assert!(wait_until(PATIENCE, || self.admin.rows(others).is_empty()), "a session does not end");
+        let ended = wait_until(PATIENCE, || self.admin.rows(others).is_empty());
+        let activity =
+            "SELECT state, wait_event, now() - backend_start, query FROM pg_stat_activity WHERE datid > 0";
+        assert!(ended, "a session does not end: {:?}", self.admin.rows(activity));
     }
 
     /// Sets how long the proxy gets to free a server.

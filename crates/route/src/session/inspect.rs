@@ -184,6 +184,7 @@ impl Session {
         let behind = self.owed.iter().skip(1).any(|expect| !matches!(expect, Expect::Sync { .. }));
         if !behind {
             self.pins.discard();
+            self.own.clear();
         }
         if temporary {
             self.pins.add(Pin::Temporary);
