@@ -136,14 +136,15 @@ impl Clients {
         client.send(step.action.requests());
         match &step.action {
             Action::Connect(_) | Action::Send(_) => {}
-            Action::CopyIn { extended, rows, fail } => client.copy_in(*extended, rows, *fail),
+            Action::CopyIn { extended, rows, fail } => {
+                client.copy_in(*extended, rows, *fail);
+                close_unnamed(client);
+            }
             Action::Cancel(_) => {
                 if wait_until_asleep(servers, client, "") {
                     client.cancel();
                 }
-                client.finish();
-                // A later Bind of the unnamed statement would sleep with nobody to cancel it.
-                client.send(&[Request::Extended(vec![Message::CloseStatement(String::new())])]);
+                close_unnamed(client);
             }
             Action::Terminate(_) => drop(wait_until_asleep(servers, client, "pg_terminate_backend(pid)")),
         }
@@ -154,6 +155,12 @@ impl Clients {
         }
         replies
     }
+}
+
+/// A later Bind of the unnamed statement would wait for COPY data or a cancel request that never comes.
+fn close_unnamed(client: &mut Client) {
+    client.finish();
+    client.send(&[Request::Extended(vec![Message::CloseStatement(String::new())])]);
 }
 
 /// Selects `columns` for the session once it sleeps. False if the request ended first.
