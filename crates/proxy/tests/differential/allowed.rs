@@ -131,9 +131,11 @@ pub const ALLOWED: &[Allowed] = &[
         applies: |at| at.row("backend", |_, _| true),
     },
     Allowed {
-        reason: "\"cached plan must not change result type\" may arrive after BindComplete",
+        reason: "\"cached plan must not change result type\" may arrive after BindComplete or RowDescription",
         applies: |at| {
-            let late = matches!(at.proxied, [Reply::BindComplete, rest @ ..] if is_error(rest, "0A000"));
+            let [first, rest @ ..] = at.proxied else { return None };
+            let precedes = *first == Reply::BindComplete || first.to_string().starts_with("Columns(");
+            let late = precedes && is_error(rest, "0A000");
             (late && is_error(at.direct, "0A000")).then_some(Extent::Replies(0, 1))
         },
     },
