@@ -1,6 +1,6 @@
 //! Pooled connections neither block operations on databases nor hide changes to roles and databases.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio_postgres::Client;
 
@@ -266,7 +266,6 @@ fn warm_connections_are_replaced_and_logins_go_on_without_a_primary() {
         let begun = Instant::now();
         while begun.elapsed().as_secs() < 2 {
             cluster.client(cluster.write).await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
 }
