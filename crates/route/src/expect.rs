@@ -70,8 +70,8 @@ pub enum Asker {
     Pins,
     /// We: the startup values of settings that the client has reset.
     Restore,
-    /// We: DISCARD SEQUENCES before a statement that reads them.
-    Sequences,
+    /// We: a statement whose answer is ignored, such as DISCARD SEQUENCES.
+    Unchecked,
     /// We: a commit of our own that proves that all before it has reached the standbys.
     Prove,
 }
@@ -90,7 +90,7 @@ impl Asker {
             | Asker::Probe
             | Asker::Pins
             | Asker::Restore
-            | Asker::Sequences
+            | Asker::Unchecked
             | Asker::Prove => false,
         }
     }

@@ -87,9 +87,9 @@ impl Session {
             Asker::Ask | Asker::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
             Asker::Xid if code == Some(b"25P02") => {}
-            Asker::Restore | Asker::Sequences if self.transaction != Transaction::Open => {}
+            Asker::Restore | Asker::Unchecked if self.transaction != Transaction::Open => {}
             // Ours failed, and the transaction with it: its client is told so, instead of a success.
-            Asker::Xid | Asker::Begin | Asker::Restore | Asker::Sequences => {
+            Asker::Xid | Asker::Begin | Asker::Restore | Asker::Unchecked => {
                 self.unbegun |= asker == Asker::Begin;
                 self.unasked = error.to_vec();
             }

@@ -17,6 +17,7 @@ use crate::expect::Asker;
 use crate::plan::Out;
 use crate::settings;
 
+const ENCODING: &str = "client_encoding";
 const DISCARD_SEQUENCES: &[u8] = b"DISCARD SEQUENCES";
 /// Returns a row without columns, which no other part of a reset does.
 const FIND_CACHED_SEQUENCES: &[u8] = b"SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1 LIMIT 1";
@@ -46,9 +47,23 @@ impl Session {
             // The same user has made these settings on this server before, so nothing is expected to fail.
             self.reset = Reset::Due;
         } else {
-            let query = self.reset_query(backend);
-            self.apply(&query, backend, out);
+            self.set_up(backend, out);
         }
+    }
+
+    /// Gives the server the client's settings before anything else is sent.
+    fn set_up(&mut self, backend: &mut Backend, out: &mut Out) {
+        // PostgreSQL 18 reports `search_path`, and loops forever if the client encoding cannot represent the new value.
+        // So the value is set, and reported, before the encoding.
+        let is_at_risk = self.settings.get("search_path").is_some_and(|path| !path.is_ascii());
+        if is_at_risk && self.settings.contains_key(ENCODING) {
+            let mut others = (*self.settings).clone();
+            others.remove(ENCODING);
+            let query = settings::replace(&others, backend.base.as_deref(), self.role_first);
+            self.send_own(Asker::Unchecked, &query, backend, out);
+        }
+        let query = self.reset_query(backend);
+        self.apply(&query, backend, out);
     }
 
     /// Whether code has run on the server, other than the last code that this client ran.
@@ -131,7 +146,7 @@ impl Session {
         self.last_run = turn.shelf.tick();
         turn.backend.residue.mark = self.last_run;
         if reads_sequence && core::mem::take(&mut turn.backend.residue.foreign_sequences) {
-            self.send_own(Asker::Sequences, DISCARD_SEQUENCES, turn.backend, turn.out);
+            self.send_own(Asker::Unchecked, DISCARD_SEQUENCES, turn.backend, turn.out);
         }
     }
 }

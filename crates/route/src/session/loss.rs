@@ -411,7 +411,7 @@ impl Session {
                 }
                 Expect::Sync { shown: true } => !ours,
                 Expect::Query(Asker::Begin | Asker::Ask | Asker::Probe | Asker::Pins | Asker::Apply)
-                | Expect::Query(Asker::Restore | Asker::Sequences)
+                | Expect::Query(Asker::Restore | Asker::Unchecked)
                 | Expect::Sync { shown: false } => false,
                 Expect::Parse { .. }
                 | Expect::Bind { .. }

@@ -83,7 +83,7 @@ impl Session {
             Asker::Restore => self.tell_reported(backend, out),
             Asker::Probe | Asker::Pins => self.inspected(asker),
             Asker::Prove => self.proved(backend, out),
-            Asker::Begin | Asker::Sequences | Asker::Client(_) | Asker::Commit => {}
+            Asker::Begin | Asker::Unchecked | Asker::Client(_) | Asker::Commit => {}
         }
         Ok(())
     }
