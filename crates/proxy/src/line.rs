@@ -17,6 +17,8 @@ pub const BUFFER_BYTES: usize = 32 << 10;
 const SPARE_MAX: usize = 64;
 /// Stretches that are written by one call.
 const SLICES_MAX: usize = 16;
+/// Pieces up to this total size are copied into one buffer, because `send` costs the kernel less than `writev`.
+const GATHER_BYTES_MAX: usize = 512;
 /// An answer that has brought so much goes on for long.
 const LONG_BYTES: usize = 256 << 10;
 /// How long more of it is waited for; the kernel adds up to 50 us (`PR_SET_TIMERSLACK`).
@@ -254,6 +256,12 @@ impl Line {
     }
 
     fn send_pieces(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
+        let mut buffer = [0; GATHER_BYTES_MAX];
+        if let Some(all) = gather(plan.slices(came_in), &mut buffer) {
+            let sent = self.write(cx, &[IoSlice::new(all)])?;
+            self.rest.extend_from_slice(&all[sent..]);
+            return Ok(());
+        }
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let mut count = 0;
         for (place, slice) in slices.iter_mut().zip(plan.slices(came_in)) {
@@ -359,6 +367,16 @@ impl Line {
         })
         .await
     }
+}
+
+/// Concatenates `slices` in `buffer`; `None` if they do not fit.
+fn gather<'a, 'b>(slices: impl Iterator<Item = &'a [u8]>, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
+    let mut end = 0;
+    for slice in slices {
+        buffer.get_mut(end..end + slice.len())?.copy_from_slice(slice);
+        end += slice.len();
+    }
+    Some(&buffer[..end])
 }
 
 #[cfg(test)]

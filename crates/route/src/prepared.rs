@@ -119,7 +119,6 @@ impl Statement {
 /// The name of statement `id` on servers.
 #[must_use]
 pub fn name_of(id: u64) -> Vec<u8> {
-    let mut name = NAME_PREFIX.to_vec();
     // 20 digits at most.
     let mut digits = [0_u8; 20];
     let mut at = digits.len();
@@ -132,8 +131,7 @@ pub fn name_of(id: u64) -> Vec<u8> {
             break;
         }
     }
-    name.extend_from_slice(&digits[at..]);
-    name
+    [NAME_PREFIX, &digits[at..]].concat()
 }
 
 /// A name that clients share.
