@@ -175,6 +175,8 @@ struct Sentence {
     /// It begins with SET; and whether a statement before it has set something.
     sets_first: bool,
     set_before: bool,
+    /// `Traits::calls` before this statement.
+    called_before: bool,
     /// The text could end a block before this statement.
     could_end: bool,
     on_commit: OnCommit,
@@ -218,6 +220,7 @@ impl Sentence {
             traits.ends |= matches!(word, b"commit" | b"end" | b"rollback" | b"abort");
             traits.loose |= !is_atomic(verb, word);
             traits.opaque |= !runs_no_code(verb, word);
+            self.called_before = traits.calls;
             // EXPLAIN, COPY, CREATE TABLE AS and others can hold a query, or create a temporary object unannounced.
             traits.calls |= matches!(verb, Verb::Other | Verb::Copy) && !runs_no_code(verb, word);
             traits.block |= word == b"do";
@@ -240,7 +243,11 @@ impl Sentence {
             b"no" if ends => self.into = true,
             b"chain" if ends => traits.chains = !self.into,
             b"into" => self.into = true,
-            b"temp" | b"temporary" if self.creates && self.words <= 3 => self.on_commit.made(traits),
+            b"temp" | b"temporary" if self.creates && self.words <= 3 => {
+                // The text tells what this leaves behind, so ON COMMIT DROP costs no query.
+                traits.calls = self.called_before;
+                self.on_commit.made(traits);
+            }
             b"temp" | b"temporary" => traits.temporary |= self.creates && self.words <= 5 || self.into,
             b"hold" => traits.holds |= self.declares,
             // An UPDATE of this view is a SET.

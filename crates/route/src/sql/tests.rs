@@ -146,6 +146,8 @@ fn code_that_may_change_the_session_is_noticed() {
         ("insert into t (a) values (1)", true, false),
         ("fetch all from c", true, true),
         ("explain analyze create temp table t as select 1", true, true),
+        ("create temp table t (a int) on commit drop", true, false),
+        ("call p(); create temp table t (a int) on commit drop", true, true),
         ("notify a", false, false),
     ] {
         let traits = look(text.as_bytes());
