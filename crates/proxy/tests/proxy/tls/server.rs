@@ -153,17 +153,21 @@ fn certificates_are_verified_as_far_as_the_mode_says() {
     });
 }
 
-/// Forwards connections that begin with an SSLRequest, and drops the others, as some hosted services do.
-async fn forward_tls_only(listener: TcpListener, server: String) {
+/// Forwards only the connections that begin with an SSLRequest, as some hosted services do, or with `tls` off only the
+/// others. An SSLRequest that is not forwarded is accepted, and its connection is closed before the handshake.
+async fn forward_only(listener: TcpListener, server: String, tls: bool) {
     while let Ok((mut client, _)) = listener.accept().await {
         let server = server.clone();
         tokio::spawn(async move {
             let mut first = [0; 8];
             client.read_exact(&mut first).await?;
-            if first == wire::start::ask::SSL_REQUEST_PACKET {
+            let requests_tls = first == wire::start::ask::SSL_REQUEST_PACKET;
+            if requests_tls == tls {
                 let mut server = TcpStream::connect(server).await?;
                 server.write_all(&first).await?;
                 tokio::io::copy_bidirectional(&mut client, &mut server).await?;
+            } else if requests_tls {
+                client.write_all(b"S").await?;
             }
             std::io::Result::Ok(())
         });
@@ -182,7 +186,7 @@ fn cancel_requests_use_tls() {
             "server_tls = {{ mode = \"verify-full\", ca = \"DIR/ca.crt\" }}\nserver = [{{ address = \"{}\" }}]",
             listener.local_addr().unwrap()
         );
-        tokio::spawn(forward_tls_only(listener, setup.postgres.address()));
+        tokio::spawn(forward_only(listener, setup.postgres.address(), true));
         let proxy = Process::toml(dir, &lines).await;
         let client = proxy.client("postgres").await;
         let ((code, _), ()) = tokio::join!(refused(&client, "select pg_sleep(60)"), async {
@@ -196,30 +200,13 @@ fn cancel_requests_use_tls() {
     });
 }
 
-/// Accepts an SSLRequest and then closes the connection. Other connections are forwarded.
-async fn drop_handshakes(listener: TcpListener, server: String) {
-    while let Ok((mut client, _)) = listener.accept().await {
-        let server = server.clone();
-        tokio::spawn(async move {
-            let mut first = [0; 8];
-            client.read_exact(&mut first).await?;
-            if first == wire::start::ask::SSL_REQUEST_PACKET {
-                return client.write_all(b"S").await;
-            }
-            let mut server = TcpStream::connect(server).await?;
-            server.write_all(&first).await?;
-            tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
-        });
-    }
-}
-
 #[test]
 fn prefer_connects_without_tls_if_the_server_drops_the_handshake() {
     told(async {
         let setup = Setup::new().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        tokio::spawn(drop_handshakes(listener, setup.postgres.address()));
+        tokio::spawn(forward_only(listener, setup.postgres.address(), false));
         setup.proxy.reload(&format!("[databases]\n* = host=127.0.0.1 port={port}")).await.unwrap();
         assert_eq!(value(&setup.proxy.client("postgres").await, USES_TLS).await, "f");
     });
