@@ -244,8 +244,7 @@ impl Line {
         }
         self.flushes = self.stream.is_tls();
         if let Some(all) = plan.single(came_in) {
-            let sent = self.write(cx, &[IoSlice::new(all)])?;
-            self.rest.extend_from_slice(&all[sent..]);
+            self.send_one(cx, all)?;
         } else {
             self.send_pieces(cx, plan, came_in)?;
         }
@@ -255,12 +254,19 @@ impl Line {
         }
     }
 
+    #[inline]
+    fn send_one(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<()> {
+        let sent = self.write(cx, &[IoSlice::new(bytes)])?;
+        if sent < bytes.len() {
+            self.rest.extend_from_slice(&bytes[sent..]);
+        }
+        Ok(())
+    }
+
     fn send_pieces(&mut self, cx: &mut Context<'_>, plan: &Plan, came_in: &[u8]) -> io::Result<()> {
         let mut buffer = [0; GATHER_BYTES_MAX];
         if let Some(all) = gather(plan.slices(came_in), &mut buffer) {
-            let sent = self.write(cx, &[IoSlice::new(all)])?;
-            self.rest.extend_from_slice(&all[sent..]);
-            return Ok(());
+            return self.send_one(cx, all);
         }
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let mut count = 0;

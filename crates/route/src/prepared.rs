@@ -19,6 +19,8 @@ pub const NAMES_MAX: usize = 10_000;
 const SHELF_MIN: usize = 1_000;
 /// What names of ours begin with.
 pub const NAME_PREFIX: &[u8] = b"tanist_";
+/// The prefix and the digits of any `u64`.
+const NAME_BYTES_MAX: usize = NAME_PREFIX.len() + 20;
 
 /// One Parse of one client.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,8 @@ pub struct Statement {
     pub id: u64,
     /// Text, zero byte and types, as Parse carries them.
     pub tail: Arc<[u8]>,
+    /// The length of the text in `tail`.
+    pub(crate) text_bytes: usize,
     /// What is known of the text.
     pub traits: Traits,
     /// When the client prepared it, by [`Shelf::tick`].
@@ -83,7 +87,12 @@ impl Statement {
     /// One that has no name on any server.
     #[must_use]
     pub fn unnamed(tail: &[u8], text: &[u8]) -> Arc<Statement> {
-        Arc::new(Statement { tail: tail.into(), traits: sql::look(text), ..Statement::default() })
+        Arc::new(Statement::new(tail.into(), sql::look(text)))
+    }
+
+    pub(crate) fn new(tail: Arc<[u8]>, traits: Traits) -> Statement {
+        let text_bytes = wire::frame::cstr(&tail).map_or(0, |(text, _)| text.len());
+        Statement { tail, text_bytes, traits, ..Statement::default() }
     }
 
     /// Whether PostgreSQL analyzes it at Parse. Utility statements are analyzed when they are executed.
@@ -99,39 +108,49 @@ impl Statement {
 
     /// Its name on servers.
     #[must_use]
-    pub fn name(&self) -> Vec<u8> {
-        name_of(self.id)
-    }
-
-    /// What it is called where it is bound: its name on servers, or none.
-    #[must_use]
-    pub fn server_name(&self) -> Vec<u8> {
-        if self.id == 0 { Vec::new() } else { self.name() }
+    pub fn name(&self) -> Name {
+        Name::of(self.id)
     }
 
     /// Its text.
     #[must_use]
     pub fn text(&self) -> &[u8] {
-        wire::frame::cstr(&self.tail).map_or(b"", |(text, _)| text)
+        &self.tail[..self.text_bytes]
     }
 }
 
-/// The name of statement `id` on servers.
-#[must_use]
-pub fn name_of(id: u64) -> Vec<u8> {
-    // 20 digits at most.
-    let mut digits = [0_u8; 20];
-    let mut at = digits.len();
-    let mut left = id;
-    loop {
-        at -= 1;
-        digits[at] = b'0' + u8::try_from(left % 10).unwrap_or(0);
-        left /= 10;
-        if left == 0 {
-            break;
+/// The name of a statement on servers. Every Bind needs one, so it is kept on the stack.
+pub struct Name {
+    /// Filled from the end.
+    bytes: [u8; NAME_BYTES_MAX],
+    start: usize,
+}
+
+impl Name {
+    /// The name of statement `id`; empty for 0, the unnamed statement.
+    #[must_use]
+    pub fn of(id: u64) -> Name {
+        let mut bytes = [0; NAME_BYTES_MAX];
+        let (mut start, mut left) = (bytes.len(), id);
+        while left > 0 {
+            start -= 1;
+            bytes[start] = b'0' + u8::try_from(left % 10).unwrap_or(0);
+            left /= 10;
         }
+        if id != 0 {
+            start -= NAME_PREFIX.len();
+            bytes[start..][..NAME_PREFIX.len()].copy_from_slice(NAME_PREFIX);
+        }
+        Name { bytes, start }
     }
-    [NAME_PREFIX, &digits[at..]].concat()
+}
+
+impl core::ops::Deref for Name {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
 }
 
 /// A name that clients share.
@@ -187,7 +206,7 @@ impl Shelf {
         self.tidy();
         let (parsed, tail) = (self.tick(), Arc::<[u8]>::from(tail));
         let shared = self.statements.entry((context, tail.clone())).or_insert_with(|| Shared {
-            statement: Statement { id: parsed, tail, traits: sql::look(text), ..Statement::default() },
+            statement: Statement { id: parsed, ..Statement::new(tail, sql::look(text)) },
             dependence: sql::dependence(text),
         });
         let statement = Statement { parsed, ..shared.statement.clone() };

@@ -62,6 +62,7 @@ const TAKES_MAX: usize = 16;
 
 impl Session {
     /// What is to be bound to a portal, or else only described, for a statement of the client's; the server has it then.
+    #[inline]
     pub(super) fn with_its_name(
         &mut self,
         statement: Arc<Statement>,
@@ -69,20 +70,33 @@ impl Session {
         portal: Option<&[u8]>,
         turn: &mut Turn<'_>,
     ) -> Arc<Statement> {
-        let takes = statement.traits.verb == Verb::Deallocate;
         // What DEALLOCATE is described as does not hang on whom it names, and a block that has failed parses nothing.
-        let any = takes && portal.is_none();
-        let text = statement.text();
-        let named = if !any && may_name(&statement.traits) { self.with_our_name(text) } else { None };
-        let Some(Named { name, statement: other, new: mut tail }) = named else {
-            self.ensure(&statement, own_name, turn);
-            return statement;
-        };
+        let any = statement.traits.verb == Verb::Deallocate && portal.is_none();
+        if !any
+            && may_name(&statement.traits)
+            && let Some(named) = self.with_our_name(statement.text())
+        {
+            return self.parse_renamed(&statement, named, portal, turn);
+        }
+        self.ensure(&statement, own_name, turn);
+        statement
+    }
+
+    /// Parses an EXECUTE or DEALLOCATE as the unnamed statement, with the server's name for the statement it names.
+    #[cold]
+    fn parse_renamed(
+        &mut self,
+        statement: &Statement,
+        Named { name, statement: other, new: mut tail }: Named<'_>,
+        portal: Option<&[u8]>,
+        turn: &mut Turn<'_>,
+    ) -> Arc<Statement> {
+        let takes = statement.traits.verb == Verb::Deallocate;
         self.ensure_for_sql(&other, takes, turn);
         if !takes && portal.is_some() {
             self.marks(other.text(), &other.traits, turn);
         }
-        tail.extend_from_slice(&statement.tail[text.len()..]);
+        tail.extend_from_slice(&statement.tail[statement.text_bytes..]);
         turn.backend.unnamed = 0;
         self.unnamed_changed = Some(self.batch.number);
         turn.out.to_server.make(|to| front::parse(to, b"", &tail));
@@ -93,7 +107,7 @@ impl Session {
         // Where it runs the other, what that does is what counts; how it ends a block is not looked into.
         let mut traits = if takes { statement.traits } else { other.traits };
         traits.many |= traits.ends;
-        Arc::new(Statement { tail: tail.into(), traits, ..Statement::default() })
+        Arc::new(Statement::new(tail.into(), traits))
     }
 
     /// Lets the server prepare a statement that EXECUTE or DEALLOCATE names, unless it has a copy that will do.

@@ -297,7 +297,7 @@ impl Session {
         }
         self.counts.binds = self.counts.binds.wrapping_add(1);
         self.owed.push_back(Expect::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
-        let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.server_name()) else {
+        let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.name()) else {
             return passed(message, &mut turn.out.to_server);
         };
         let head = wire::frame::HEADER_BYTES + names.bytes;
@@ -386,7 +386,7 @@ impl Session {
         match statement.filter(|_| named != Some(b"")) {
             None => passed(message, &mut turn.out.to_server),
             Some(s) => {
-                turn.out.to_server.make(|to| front::of_statement(to, message.header.tag, &s.server_name()));
+                turn.out.to_server.make(|to| front::of_statement(to, message.header.tag, &s.name()));
                 dropped(message)
             }
         }

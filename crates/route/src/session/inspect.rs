@@ -2,8 +2,8 @@
 //!
 //! Both queries run between two transactions, and the client's next request waits for their answer.
 //!
-//! - The *probe* follows a transaction that called a function or ran a utility statement. It is cheap, and shows whether the role or
-//!   `search_path` has changed or a temporary schema exists.
+//! - The *probe* follows a transaction that called a function or ran a utility statement. It is cheap, and shows
+//!   whether the role or `search_path` has changed or a temporary schema exists.
 //! - The *pin check* follows whatever may have ended the reason for a pin, or made one unseen.
 
 use alloc::string::String;

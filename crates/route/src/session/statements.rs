@@ -17,7 +17,7 @@ use super::front::{Message, Turn};
 use crate::backend::Backend;
 use crate::expect::{Describing, Expect, Undo};
 use crate::pin::Pin;
-use crate::prepared::{self, Shape, Shelf, Statement};
+use crate::prepared::{self, Name, Shape, Shelf, Statement};
 use crate::sql;
 
 /// Why a statement that was just prepared again must not run.
@@ -132,7 +132,7 @@ impl Session {
         for id in turn.backend.make_room(statement.id, parsed) {
             self.changes(id, b"");
             self.owed.push_back(Expect::Close { shown: false, id });
-            turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &prepared::name_of(id)));
+            turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
         }
         let typed =
             statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
