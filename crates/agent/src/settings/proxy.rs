@@ -27,7 +27,11 @@ pub fn are_known(host: &HostConfig) -> bool {
 /// Keeps the file equal to the agreed settings.
 pub(crate) async fn keep(host: HostConfig, store: Store) {
     // The first file lets the proxy start, so it must not come from a store that is still catching up.
+    let mut logged = false;
     while !proxy::file(&host).exists() && store.read().await.is_err() {
+        if !std::mem::replace(&mut logged, true) {
+            tracing::info!("the proxy starts once the cluster's settings can be read from the store");
+        }
         tokio::time::sleep(RETRY).await;
     }
     let (mut agreed, mut failed) = (store.watch(), false);
