@@ -13,6 +13,7 @@ import subprocess
 import tempfile
 import time
 
+import alternate
 import processes
 import wire
 
@@ -38,12 +39,13 @@ UPDATE pgbench_accounts SET abalance = abalance + :delta WHERE aid = :aid;
 class Measure:
     """A name, what it is in words, its figures (name -> heading, decimals), and how it is taken.
 
-    `tls` are the ways to begin it that will do, if it needs any.
+    `tls` are the ways to begin it that will do, if it needs any. One that
+    `alternates` takes all contenders at once, and gives a list of their figures.
     """
 
-    def __init__(self, name, title, figures, take, tls=(), fresh=False, writes=False):
+    def __init__(self, name, title, figures, take, tls=(), fresh=False, writes=False, alternates=False):
         self.name, self.title, self.figures, self.take = name, title, figures, take
-        self.tls, self.fresh, self.writes = tls, fresh, writes
+        self.tls, self.fresh, self.writes, self.alternates = tls, fresh, writes, alternates
 
     def leaves_out(self, contender):
         """Why this contender has no such figure; empty if it has."""
@@ -54,17 +56,23 @@ class Measure:
         return "has no such TLS" if self.tls and contender.tls not in self.tls else ""
 
 
-def pgbench(contender, seconds, *options, tls=False):
-    """Runs pgbench against a contender: transactions, TPS, average latency."""
-    command = [*PGBENCH, "-p", str(contender.tls_port if tls else contender.port), "-T", str(seconds), *options,
-               "postgres"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=seconds + OVERRUN_SECONDS, cwd="/",
-                          env=environment(tls))
-    if done.returncode != 0 or "aborted" in done.stderr:
-        raise RuntimeError(f"pgbench: {done.stderr.strip()[-300:]}")
-    found = lambda pattern: float(re.search(pattern, done.stdout, re.MULTILINE)[1])
-    return {"transactions": int(found(r"transactions actually processed: ([0-9]+)")),
-            "tps": found(r"^tps = ([0-9.]+)"), "latency_ms": found(r"^latency average = ([0-9.]+)")}
+def pgbench(contenders: list, seconds: int, *options: str, tls: bool = False) -> list[dict[str, float]]:
+    """Runs pgbench against the contenders in turns, for `seconds` each: transactions, TPS, latency, CPU."""
+    total, clients = seconds * len(contenders), int(options[options.index("-c") + 1])
+    commands = [[*PGBENCH, "-p", str(c.tls_port if tls else c.port), "-T", str(total), *options, "postgres"]
+                for c in contenders]
+    before = [processor_seconds(c) for c in contenders]
+    results = []
+    runs = alternate.run(commands, environment(tls), total + OVERRUN_SECONDS)
+    for contender, start, (output, took) in zip(contenders, before, runs):
+        found = re.search(r"transactions actually processed: ([1-9][0-9]*)", output)
+        if not found or "aborted" in output:
+            raise RuntimeError(f"pgbench through {contender.name}: {output.strip()[-300:]}")
+        count = int(found[1])
+        results.append({"transactions": count, "tps": count / took, "latency_ms": clients * took * 1e3 / count})
+        if contender.pids():
+            results[-1]["cpu_us"] = (processor_seconds(contender) - start) * 1e6 / count
+    return results
 
 
 def environment(tls):
@@ -78,21 +86,22 @@ def processor_seconds(contender):
 
 def load(*options, tls=False):
     """A measure of pgbench with these options."""
-    def take(contender, size):
-        pgbench(contender, WARM_UP_SECONDS, *options, tls=tls)
-        before = processor_seconds(contender)
-        figures = pgbench(contender, size.seconds, *options, tls=tls)
-        if contender.pids():
-            figures["cpu_us"] = (processor_seconds(contender) - before) * 1e6 / figures["transactions"]
-        return figures
+    def take(contenders, size):
+        pgbench(contenders, WARM_UP_SECONDS, *options, tls=tls)
+        return pgbench(contenders, size.seconds, *options, tls=tls)
     return take
 
 
-def autocommit(contender, size):
+def tpcb(contender, size) -> dict[str, float]:
+    """One contender at a time: a stopped client would keep its row locks while the next runs."""
+    return load("-b", "tpcb-like", "-M", "simple", "-c", str(CLIENTS), "-j", "1")([contender], size)[0]
+
+
+def autocommit(contenders, size):
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
         script.write(AUTOCOMMIT)
         script.flush()
-        return load("-c", str(CLIENTS), "-j", "1", "-f", script.name)(contender, size)
+        return load("-c", str(CLIENTS), "-j", "1", "-f", script.name)(contenders, size)
 
 
 def bulk(contender, _size):
@@ -191,13 +200,14 @@ CPU = {"cpu_us": ("µs CPU per transaction", 1), "tps": ("TPS", 0)}
 SELECT = ("-S", "-j", "1")
 ALL = {m.name: m for m in (
     Measure("simple", f"`pgbench -S -M simple`, {CLIENTS} clients", CPU,
-            load(*SELECT, "-M", "simple", "-c", str(CLIENTS))),
+            load(*SELECT, "-M", "simple", "-c", str(CLIENTS)), alternates=True),
     Measure("prepared", f"`pgbench -S -M prepared`, {CLIENTS} clients", CPU,
-            load(*SELECT, "-M", "prepared", "-c", str(CLIENTS))),
+            load(*SELECT, "-M", "prepared", "-c", str(CLIENTS)), alternates=True),
     Measure("tls", f"`pgbench -S -M simple` with TLS, {CLIENTS} clients", CPU,
-            load(*SELECT, "-M", "simple", "-c", str(CLIENTS), tls=True), tls=("asked",)),
+            load(*SELECT, "-M", "simple", "-c", str(CLIENTS), tls=True), tls=("asked",), alternates=True),
     Measure("one", "`pgbench -S -M simple`, one client",
-            {"cpu_us": CPU["cpu_us"], "latency_ms": ("average latency, ms", 3)}, load(*SELECT, "-M", "simple", "-c", "1")),
+            {"cpu_us": CPU["cpu_us"], "latency_ms": ("average latency, ms", 3)},
+            load(*SELECT, "-M", "simple", "-c", "1"), alternates=True),
     Measure("bulk", "A million rows, read by one client",
             {"cpu_us_per_mb": ("µs CPU per MB", 0), "mb_per_s": ("MB/s", 0)}, bulk),
     Measure("idle", "Memory of an idle client",
@@ -208,8 +218,7 @@ ALL = {m.name: m for m in (
     Measure("crowd", "`pgbench -S`, a crowd of clients",
             {"p50_ms": ("median latency, ms", 0), "p99_ms": ("p99, ms", 0), "tps": ("TPS", 0),
              "cpu_us": CPU["cpu_us"]}, crowd),
-    Measure("tpcb", f"`pgbench -b tpcb-like -M simple`, {CLIENTS} clients", CPU,
-            load("-b", "tpcb-like", "-M", "simple", "-c", str(CLIENTS), "-j", "1"), writes=True),
+    Measure("tpcb", f"`pgbench -b tpcb-like -M simple`, {CLIENTS} clients", CPU, tpcb, writes=True),
     Measure("autocommit", f"One `UPDATE` a transaction, without `BEGIN`, {CLIENTS} clients", CPU, autocommit,
-            writes=True),
+            writes=True, alternates=True),
 )}

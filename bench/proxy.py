@@ -1,8 +1,8 @@
 """Measures proxies side by side: `bench/proxy`, with these options.
 
-Every round plays each measure on every contender, one after the other and each
-round in another order; what the machine does meanwhile hits all alike, and only
-ratios within a round are compared. Raw results go to target/bench/proxy.json,
+Every round plays each measure on every contender, in short turns where that is
+possible, and each round in another order. Only ratios within a round are
+compared. Raw results go to target/bench/proxy.json,
 the table to docs/proxy-benchmarks.md.
 
 Never leaves a process or a folder behind, also on Ctrl-C.
@@ -120,40 +120,45 @@ class Bench:
         rounds = self.chosen.memory_rounds if measure.fresh else self.chosen.rounds
         try:
             for contender in wanted if not measure.fresh else ():
-                self.attempt(measure, contender, 0, contender.start)
+                self.attempt(measure, [contender], 0, contender.start)
             for i in range(rounds):
                 turn = i % max(len(wanted), 1)
-                for contender in wanted[turn:] + wanted[:turn]:
-                    self.attempt(measure, contender, i + 1, lambda: self.one(measure, contender, i + 1))
+                order = wanted[turn:] + wanted[:turn]
+                groups = [[c for c in order if c.is_up]] if measure.alternates else [[c] for c in order]
+                for group in filter(None, groups):
+                    self.attempt(measure, group, i + 1, lambda: self.one(measure, group, i + 1))
         finally:
             for contender in wanted:
                 contender.stop()
 
-    def one(self, measure, contender, i):
-        """One measure of one contender; where a start matters or the last has failed, on a new process."""
+    def one(self, measure, group, i):
+        """One round of these contenders; where a start matters or the last has failed, on a new process."""
         measures.until_alone(self.server, BACKGROUND + contenders.SERVER_CONNECTIONS * len(self.there))
-        if measure.fresh or not contender.is_up:
-            contender.stop()
-            contender.start()
+        for contender in group:
+            if measure.fresh or not contender.is_up:
+                contender.stop()
+                contender.start()
         load = os.getloadavg()[0]
-        figures = measure.take(contender, self.chosen)
-        self.results["rounds"].append({"measure": measure.name, "contender": contender.name, "round": i,
-                                       "load": load, "figures": figures})
-        say(f"{measure.name} {i} {contender.name}: {proxy_report.in_words(measure, figures)}")
-        if measure.fresh:
-            contender.stop()
+        taken = measure.take(group, self.chosen) if measure.alternates else [measure.take(group[0], self.chosen)]
+        for contender, figures in zip(group, taken):
+            self.results["rounds"].append({"measure": measure.name, "contender": contender.name, "round": i,
+                                           "load": load, "figures": figures})
+            say(f"{measure.name} {i} {contender.name}: {proxy_report.in_words(measure, figures)}")
+            if measure.fresh:
+                contender.stop()
 
-    def attempt(self, measure, contender, i, do):
-        """A failure is a result, and the contender gets a new start."""
+    def attempt(self, measure, group, i, do):
+        """A failure is a result, and the contenders are stopped."""
         try:
             do()
         except Exception as error:  # Ctrl-C is not an Exception
-            contender.stop()
             words = " ".join(f"{type(error).__name__}: {error}".split())
             words = words.replace(self.folder + "/", "").replace(ROOT + "/", "")
-            say(f"{measure.name} {i} {contender.name}: FAILED: {words}")
-            self.results["rounds"].append({"measure": measure.name, "contender": contender.name, "round": i,
-                                           "load": os.getloadavg()[0], "failed": words})
+            for contender in group:
+                contender.stop()
+                say(f"{measure.name} {i} {contender.name}: FAILED: {words}")
+                self.results["rounds"].append({"measure": measure.name, "contender": contender.name, "round": i,
+                                               "load": os.getloadavg()[0], "failed": words})
         self.save()
 
     def save(self):
