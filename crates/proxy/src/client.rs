@@ -407,7 +407,7 @@ impl Client {
         if !self.is_sure(cx)? {
             return Ok(false);
         }
-        match self.pool.try_get() {
+        match self.pool.try_get(Some(&self.session)) {
             Some(server) => self.link(cx, server)?,
             None => return self.wait().map(|()| false),
         }

@@ -4,12 +4,17 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use route::Session;
+
 use crate::balance::Loads;
 use crate::server::Server;
 use crate::share::Share;
 
 /// Each stays where it is in memory while it changes hands.
 pub(crate) type Servers = Vec<Box<Server>>;
+
+/// How many of the most recently used connections are searched for one that needs no reset.
+const SEARCH_MAX: usize = 64;
 
 /// On one thread.
 pub struct Idle {
@@ -43,6 +48,17 @@ impl Idle {
         let server = self.servers.borrow_mut().pop();
         self.tell();
         server
+    }
+
+    /// The connection that `session` can use without a reset; failing that, the one used last.
+    #[must_use]
+    pub fn best_for(&self, session: &Session) -> Option<Box<Server>> {
+        self.remove(|servers| {
+            let recent = || servers.iter().map(|s| &s.backend).rev().take(SEARCH_MAX);
+            let own = recent().position(|backend| session.is_own(backend));
+            let depth = own.or_else(|| recent().position(|backend| !backend.has_residue()));
+            servers.len().checked_sub(depth.unwrap_or(0) + 1)
+        })
     }
 
     /// One whose server has least to do.

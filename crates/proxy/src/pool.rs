@@ -15,6 +15,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use route::Session;
+
 use crate::age::Age;
 use crate::balance::Use;
 use crate::config::Config;
@@ -151,14 +153,14 @@ impl Pool {
     }
 
     /// A connection, if one is there for whoever comes now.
-    pub fn try_get(&self) -> Option<Box<Server>> {
+    pub fn try_get(&self, session: Option<&Session>) -> Option<Box<Server>> {
         if !self.waiters.borrow().is_empty() {
             return None;
         }
-        self.take_idle()
+        self.take_idle(session)
     }
 
-    fn take_idle(&self) -> Option<Box<Server>> {
+    fn take_idle(&self, session: Option<&Session>) -> Option<Box<Server>> {
         let reactor = self.reactor.upgrade()?;
         let routing = reactor.routing.borrow();
         if routing.holds(self.wants.get()) || self.paused.get() {
@@ -166,7 +168,11 @@ impl Pool {
         }
         let choose = routing.candidates(self.wants.get()).len() > 1;
         loop {
-            let mut server = if choose { self.idle.least(&reactor.loads)? } else { self.idle.pop()? };
+            let mut server = match session {
+                _ if choose => self.idle.least(&reactor.loads),
+                Some(session) => self.idle.best_for(session),
+                None => self.idle.pop(),
+            }?;
             let current = !self.is_retired(&server);
             if current && routing.admits(self.wants.get(), &server.address) && server.is_alive() {
                 // From now on it works in this term; whatever it did before is over.
@@ -196,7 +202,7 @@ impl Pool {
     /// # Errors
     /// Why there is none.
     pub async fn get(self: &Rc<Pool>) -> Result<Box<Server>, Refusal> {
-        if let Some(server) = self.try_get() {
+        if let Some(server) = self.try_get(None) {
             return Ok(server);
         }
         let control = Rc::new(Control::default());
@@ -296,7 +302,7 @@ impl Pool {
             if self.waiters.borrow().is_empty() {
                 return self.tell_others(&reactor, false);
             }
-            let Some(server) = self.take_idle() else { break };
+            let Some(server) = self.take_idle(None) else { break };
             let first = self.waiters.borrow_mut().pop_front();
             match first {
                 Some(first) => first.give(Ok(server)),

@@ -190,8 +190,11 @@ impl Server {
     /// As `ask`.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
         if self.backend.settings != *settings || self.backend.has_residue() {
-            let query = route::settings::replace(settings, self.backend.base.as_deref(), false);
-            self.ask(&String::from_utf8_lossy(&query)).await?;
+            let base = self.backend.base.as_deref();
+            let first = route::settings::before_encoding(settings, base, false);
+            for query in first.into_iter().chain([route::settings::replace(settings, base, false)]) {
+                self.ask(&String::from_utf8_lossy(&query)).await?;
+            }
             self.backend.settings = settings.clone();
         }
         Ok(())

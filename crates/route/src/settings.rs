@@ -66,6 +66,16 @@ pub fn replace(to: &Settings, base: Option<&Settings>, role_first: bool) -> Vec<
     out
 }
 
+/// The query that must be answered before that of [`replace`], if there is one. PostgreSQL 18 reports `search_path`,
+/// and loops forever if the client encoding cannot represent the new value, so the value is set first.
+#[must_use]
+pub fn before_encoding(to: &Settings, base: Option<&Settings>, role_first: bool) -> Option<Vec<u8>> {
+    to.get("search_path").filter(|path| !path.is_ascii())?;
+    let mut others = to.clone();
+    others.remove("client_encoding")?;
+    Some(replace(&others, base, role_first))
+}
+
 /// The query that changes a client's own server from `from` to `to`, and leaves untracked settings alone; `None` if
 /// nothing differs. A setting that `to` lacks returns to its value in `base`, or to the server's default.
 #[must_use]

@@ -84,7 +84,7 @@ impl Pool {
 
     /// Returns whether the pool had a usable idle connection on this thread.
     fn check_on_idle(self: &Rc<Pool>) -> bool {
-        let Some(server) = self.take_idle() else { return false };
+        let Some(server) = self.take_idle(None) else { return false };
         self.give_back(server);
         true
     }

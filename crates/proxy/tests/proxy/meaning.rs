@@ -128,6 +128,23 @@ fn settings_are_carried_exactly() {
 }
 
 #[test]
+fn a_writer_gets_the_idle_connection_that_it_used_last() {
+    told(async {
+        let stage = Stage::open("pool.size = 2\n", |_| {}).await;
+        let (a, b) = two_clients(&stage).await;
+        run(&a, &["CREATE TABLE t (n int)", "BEGIN"]).await;
+        run(&b, &["BEGIN"]).await;
+        let write = "INSERT INTO t VALUES (pg_backend_pid()) RETURNING n";
+        let first = (value(&a, write).await, value(&b, write).await);
+        run(&a, &["COMMIT"]).await;
+        run(&b, &["COMMIT"]).await;
+        for _ in 0..3 {
+            assert_eq!((value(&a, write).await, value(&b, write).await), first);
+        }
+    });
+}
+
+#[test]
 fn what_a_function_leaves_behind_reaches_no_other_client() {
     told(async {
         let stage = Stage::open(ONE_SERVER, |_| {}).await;

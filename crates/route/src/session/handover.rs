@@ -17,7 +17,6 @@ use crate::expect::Asker;
 use crate::plan::Out;
 use crate::settings;
 
-const ENCODING: &str = "client_encoding";
 const DISCARD_SEQUENCES: &[u8] = b"DISCARD SEQUENCES";
 /// Returns a row without columns, which no other part of a reset does.
 const FIND_CACHED_SEQUENCES: &[u8] = b"SELECT FROM pg_catalog.pg_sequence WHERE seqcache > 1 LIMIT 1";
@@ -53,22 +52,24 @@ impl Session {
 
     /// Gives the server the client's settings before anything else is sent.
     fn set_up(&mut self, backend: &mut Backend, out: &mut Out) {
-        // PostgreSQL 18 reports `search_path`, and loops forever if the client encoding cannot represent the new value.
-        // So the value is set, and reported, before the encoding.
-        let is_at_risk = self.settings.get("search_path").is_some_and(|path| !path.is_ascii());
-        if is_at_risk && self.settings.contains_key(ENCODING) {
-            let mut others = (*self.settings).clone();
-            others.remove(ENCODING);
-            let query = settings::replace(&others, backend.base.as_deref(), self.role_first);
+        if let Some(query) =
+            settings::before_encoding(&self.settings, backend.base.as_deref(), self.role_first)
+        {
             self.send_own(Asker::Unchecked, &query, backend, out);
         }
         let query = self.reset_query(backend);
         self.apply(&query, backend, out);
     }
 
+    /// Whether the server is the one on which this client last ran code or, if it never has, an untouched one.
+    #[must_use]
+    pub fn is_own(&self, backend: &Backend) -> bool {
+        backend.residue.mark == self.last_run
+    }
+
     /// Whether code has run on the server, other than the last code that this client ran.
     fn is_foreign(&self, backend: &Backend) -> bool {
-        backend.has_residue() && backend.residue.mark != self.last_run
+        backend.has_residue() && !self.is_own(backend)
     }
 
     /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
