@@ -8,8 +8,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::sync::mpsc;
-use tokio::task::LocalSet;
 
 use crate::accept::{Door, Way};
 use crate::admin::change::reload;
@@ -55,9 +55,14 @@ pub enum RunError {
 ///
 /// # Errors
 /// What keeps it from starting.
-pub async fn run(config: Config) -> Result<(), RunError> {
-    let local = LocalSet::new();
-    local.run_until(serve(Arc::new(config))).await
+pub fn run(config: Config) -> Result<(), RunError> {
+    runtime()?.block_on(serve(Arc::new(config)))
+}
+
+/// The runtime of one thread. A `LocalSet` would put a second scheduler in the path of every message.
+fn runtime() -> Result<LocalRuntime, RunError> {
+    let built = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+    built.map_err(|e| RunError::File(format!("could not create an event loop: {e}")))
 }
 
 async fn serve(config: Arc<Config>) -> Result<(), RunError> {
@@ -173,14 +178,12 @@ impl Parts {
         inbox: mpsc::Receiver<Job>,
     ) -> Result<JoinHandle<()>, RunError> {
         let failed = |e: io::Error| RunError::File(format!("no thread could be made: {e}"));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
         let work = move || {
-            let served = LocalSet::new().block_on(&runtime, async {
-                let reactor = self.reactor(index, &threads)?;
-                reactor.run(inbox).await;
-                Ok::<(), RunError>(())
-            });
-            if let Err(why) = served {
+            let serve = async {
+                self.reactor(index, &threads)?.run(inbox).await;
+                Ok(())
+            };
+            if let Err(why) = runtime().and_then(|runtime| runtime.block_on(serve)) {
                 tracing::error!(%why, "a thread can't begin: the proxy ends");
                 threads.stops.notify_one();
             }

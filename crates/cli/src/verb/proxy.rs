@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use tokio::runtime::Builder;
 
 /// Interval at which the proxy of a host that is joining looks for the cluster's settings.
 const POLL: Duration = Duration::from_millis(50);
@@ -31,8 +30,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         }
         false => proxy::Config::load(&args.config)?,
     };
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(proxy::run(config))?;
+    proxy::run(config)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -66,7 +66,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
             ),
             Path::new("second.toml"),
         );
-        let why = proxy::run(taken.unwrap()).await.unwrap_err().to_string();
+        let why = crate::stage::run_proxy_of(taken.unwrap()).join().unwrap().unwrap_err().to_string();
         assert!(why.contains("TAN0801") && why.contains("another proxy listens there"), "{why}");
         by_socket(stage.dir(), 7, "postgres", "postgres").await.unwrap();
     });

@@ -145,10 +145,7 @@ pub fn run_proxy(text: &str) -> std::thread::JoinHandle<Result<(), proxy::run::R
 
 /// The same, of a configuration that was read.
 pub fn run_proxy_of(config: proxy::Config) -> std::thread::JoinHandle<Result<(), proxy::run::RunError>> {
-    std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(proxy::run(config))
-    })
+    std::thread::spawn(move || proxy::run(config))
 }
 
 /// Both.
