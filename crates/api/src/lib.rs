@@ -22,6 +22,7 @@ pub mod standby;
 pub mod status;
 mod status_over_rds;
 pub mod store_config;
+pub mod text_file;
 pub mod units;
 pub mod upkeep;
 pub mod verbs;
