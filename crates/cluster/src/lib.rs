@@ -29,6 +29,7 @@ pub mod policy;
 pub mod rds;
 pub mod reason;
 pub mod recruited;
+pub mod redact;
 pub mod refounded;
 pub mod refused;
 pub mod report;

@@ -270,7 +270,10 @@ impl fmt::Display for Reason {
             Reason::Paused => f.write_str("automatic failover was paused"),
             Reason::Rds(step) => step.fmt(f),
             Reason::Resumed => f.write_str("automatic failover was resumed"),
-            Reason::SettingsChanged { what } => write!(f, "settings changed: {}", what.join("; ")),
+            Reason::SettingsChanged { what } => {
+                let shown: Vec<String> = what.iter().map(|line| crate::redact::difference(line)).collect();
+                write!(f, "settings changed: {}", shown.join("; "))
+            }
             Reason::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
             Reason::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
             Reason::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),

@@ -1,7 +1,8 @@
 //! The log on disk: one redb file, every write fsynced before it is promised.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use consensus::{Entry, HardState, Log, Snapshot, Voters};
@@ -90,6 +91,7 @@ impl Disk {
         std::fs::create_dir_all(dir).map_err(|e| bad(e.to_string()))?;
         // Of a mending that was cut short.
         let _ = std::fs::remove_file(path.with_extension("redb.new"));
+        open_private(&path).map_err(|e| bad(e.to_string()))?;
         let db = Database::create(&path).map_err(|e| bad(e.to_string()))?;
         File::open(dir).and_then(|d| d.sync_all()).map_err(|e| bad(e.to_string()))?;
         let disk = Disk { db: Some(db), path: path.clone() };
@@ -252,7 +254,8 @@ fn mended(path: &Path) -> Result<Database, Box<dyn std::error::Error>> {
     let copy = path.with_extension("redb.new");
     // Read and written, not cloned: a clone would share what is on disk, not what should be.
     let written = std::fs::read(path).and_then(|bytes| {
-        let mut file = File::create(&copy)?;
+        let mut file = open_private(&copy)?;
+        file.set_len(0)?;
         file.write_all(&bytes)?;
         file.sync_all()
     });
@@ -264,6 +267,16 @@ fn mended(path: &Path) -> Result<Database, Box<dyn std::error::Error>> {
     std::fs::rename(&copy, path)?;
     File::open(path.parent().ok_or("it is in no directory")?)?.sync_all()?;
     Ok(Database::create(path)?)
+}
+
+/// Opens or creates a file that only its owner can read, because settings may hold passwords. Older versions
+/// created the store readable by everybody.
+pub(crate) fn open_private(path: &Path) -> std::io::Result<File> {
+    let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    if file.metadata()?.permissions().mode() & 0o077 != 0 {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(file)
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>, String> {

@@ -105,7 +105,8 @@ pub fn read(dir: &Path, cluster: &str, scribe: Scribe) -> Result<(Seat, Value), 
 pub fn write(dir: &Path, seat: &Seat, value: &Value, scribe: Scribe) -> Result<(), DiskError> {
     let (path, new) = (path(dir), path(dir).with_extension("new"));
     let written = || -> std::io::Result<()> {
-        let mut file = File::create(&new)?;
+        let mut file = crate::disk::open_private(&new)?;
+        file.set_len(0)?;
         file.write_all(&serde_json::to_vec(seat)?)?;
         file.write_all(b"\n")?;
         if value.state.exists() {

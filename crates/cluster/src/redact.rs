@@ -1,0 +1,60 @@
+//! Which settings may hold a password, and how text about them is shown without it.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+/// Whether the value of a parameter may hold a password: a command, a connection string, an extension's setting.
+#[must_use]
+pub fn is_secret_parameter(name: &str) -> bool {
+    name.ends_with("_command") || name.ends_with("conninfo") || name.contains('.')
+}
+
+/// Whether a line of `pg_hba.conf` may hold a password.
+#[must_use]
+pub fn is_secret_rule(line: &str) -> bool {
+    let line = line.to_ascii_lowercase();
+    ["passwd", "secret", "password=", "ldapurl"].iter().any(|word| line.contains(word))
+}
+
+/// A line of `Settings::differences` without its secrets. The store keeps such lines whole, also those that older
+/// versions wrote, so they are redacted when they are shown.
+#[must_use]
+pub fn difference(line: &str) -> String {
+    let Some((name, change)) = line.split_once(": ") else { return line.to_string() };
+    match change.split_once('\'') {
+        Some((verb, rule)) if name == "pg_hba" && is_secret_rule(rule) => {
+            format!("{name}: {verb}a rule (not shown)")
+        }
+        Some((before, _)) if is_secret_parameter(name) => {
+            let verb = match (before.is_empty(), change.ends_with('\'')) {
+                (false, _) => "set",
+                (true, true) => "changed",
+                (true, false) => "unset",
+            };
+            format!("{name}: {verb} (value not shown)")
+        }
+        Some(_) | None => line.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_may_be_secret_is_hidden() {
+        for (line, shown) in [
+            ("archive_command: unset to 'put hunter2'", "archive_command: set (value not shown)"),
+            ("s3.key: 'hunter2' to 'hunter3'", "s3.key: changed (value not shown)"),
+            ("s3.key: 'hunter2' to unset", "s3.key: unset (value not shown)"),
+            ("pg_hba: without 'host a a a ldap LdapBindPasswd=x'", "pg_hba: without a rule (not shown)"),
+        ] {
+            assert_eq!(difference(line), shown);
+        }
+        for line in
+            ["work_mem: unset to '8MB'", "timing.kill_ms: 1 ms to 2 ms", "pg_hba: with 'local a a password'"]
+        {
+            assert_eq!(difference(line), line);
+        }
+    }
+}
