@@ -8,6 +8,7 @@ use cluster::NodeId;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
+use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::authorities;
@@ -110,6 +111,12 @@ impl Identity {
         tokio_rustls::TlsConnector::from(self.client.clone())
     }
 
+    /// The certificate and key in force, for other listeners of this host.
+    #[must_use]
+    pub fn certified_key(&self) -> Arc<CertifiedKey> {
+        self.newest.certified_key()
+    }
+
     /// Whom our certificate names.
     #[must_use]
     pub fn bearer(&self) -> &Bearer {
@@ -185,6 +192,15 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
         return Err(PeersError::File { path: path.to_owned(), why: "it holds no certificate".into() });
     }
     Ok(all)
+}
+
+/// Reads a certificate chain and its key.
+///
+/// # Errors
+/// `File`, or `Material` if the two do not belong together.
+pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, PeersError> {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    CertifiedKey::from_der(chain(certificate)?, read_key(key)?, &provider).map_err(material_error)
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {

@@ -13,6 +13,7 @@
 //! Who speaks is read from the certificate, never from what is said.
 #![forbid(unsafe_code)]
 
+mod admission;
 pub mod authorities;
 pub mod certs;
 pub mod clock;
@@ -27,6 +28,7 @@ mod told;
 pub mod transport;
 pub mod welcome;
 
+pub use admission::{Admission, Slot};
 pub use authorities::Authorities;
 pub use error::PeersError;
 pub use frame::{Frame, Kind};

@@ -71,6 +71,10 @@ impl Newest {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub fn certified_key(&self) -> Arc<CertifiedKey> {
+        self.now().own.clone()
+    }
+
     /// Whether it is another one.
     pub fn replace(&self, material: Material) -> bool {
         let old = self.now();

@@ -11,10 +11,11 @@ use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
+use crate::admission::{Admission, Slot};
 use crate::certs::COMMON_NAME;
 use crate::error::{PeersError, of_handshake};
 use crate::frame::{self, Frame, Kind};
@@ -216,17 +217,16 @@ struct Inward {
 }
 
 async fn accept(listener: TcpListener, inward: Inward) {
-    let places = Arc::new(Semaphore::new(INCOMING_MAX));
+    let admission = Admission::new(INCOMING_MAX);
     loop {
         let Ok((socket, from)) = listener.accept().await else {
             tokio::time::sleep(RECONNECT.0).await;
             continue;
         };
-        let Ok(place) = places.clone().try_acquire_owned() else { continue };
+        let Some(slot) = admission.admit().await else { continue };
         let inward = inward.clone();
         tokio::spawn(async move {
-            let _place = place;
-            match serve(socket, inward).await {
+            match slot.hold(serve(socket, inward, &slot)).await.unwrap_or(Ok(())) {
                 Ok(()) => {}
                 Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. })) => {
                     told::warn_now_and_then(&from.ip().to_string(), &why);
@@ -257,7 +257,7 @@ async fn receive(
     Ok(None)
 }
 
-async fn serve(socket: TcpStream, inward: Inward) -> Result<(), PeersError> {
+async fn serve(socket: TcpStream, inward: Inward, slot: &Slot) -> Result<(), PeersError> {
     tune(&socket);
     let peer = socket.peer_addr().map(|a| a.to_string()).unwrap_or_default();
     let accepted = timeout(CONNECT_LIMIT, receive(socket, &inward)).await;
@@ -268,6 +268,7 @@ async fn serve(socket: TcpStream, inward: Inward) -> Result<(), PeersError> {
     let who = certificate
         .and_then(bearer_of)
         .ok_or_else(|| unreachable_at(&peer, "its certificate names no node and no proxy"))?;
+    slot.touch(true);
     let silent = |_| PeersError::Timeout(peer.clone());
     while let Some(frame) = timeout(IDLE_LIMIT, frame::read(&mut stream)).await.map_err(silent)?? {
         let from = match (&who, frame.kind) {

@@ -1,0 +1,106 @@
+//! Caps the connections of a listener without shutting out those who have something to say.
+//!
+//! A listener that refuses new connections at its cap is taken over by whoever opens enough idle ones. Here the
+//! connection that has been idle longest makes room instead, unless it has authenticated.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+/// The open connections of one service.
+#[derive(Clone, Debug)]
+pub struct Admission {
+    /// The least recently active first.
+    open: Arc<Mutex<VecDeque<Entry>>>,
+    max: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    evict: Arc<Notify>,
+    protected: bool,
+}
+
+/// One connection's place; dropping it frees the place.
+#[derive(Debug)]
+pub struct Slot {
+    admission: Admission,
+    evict: Arc<Notify>,
+}
+
+impl Admission {
+    /// Allows `max` connections at a time.
+    #[must_use]
+    pub fn new(max: usize) -> Admission {
+        Admission { open: Arc::default(), max }
+    }
+
+    /// A place for a new connection; `None` if all places are held by protected ones.
+    pub async fn admit(&self) -> Option<Slot> {
+        // Lets evicted connections close, and admitted ones be read, however fast new ones arrive.
+        tokio::task::yield_now().await;
+        let mut open = self.open();
+        if open.len() >= self.max {
+            let oldest = open.iter().position(|entry| !entry.protected)?;
+            open.remove(oldest)?.evict.notify_one();
+        }
+        let evict = Arc::<Notify>::default();
+        open.push_back(Entry { evict: evict.clone(), protected: false });
+        Some(Slot { admission: self.clone(), evict })
+    }
+
+    fn open(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Slot {
+    /// Runs the connection until it ends, or until it must make room (`None`).
+    pub async fn hold<T>(&self, connection: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            ended = connection => Some(ended),
+            () = self.evict.notified() => None,
+        }
+    }
+
+    /// Notes activity. A `protected` connection is not evicted.
+    pub fn touch(&self, protected: bool) {
+        let mut open = self.admission.open();
+        if self.leave(&mut open) {
+            open.push_back(Entry { evict: self.evict.clone(), protected });
+        }
+    }
+
+    fn leave(&self, open: &mut VecDeque<Entry>) -> bool {
+        let place = open.iter().position(|entry| Arc::ptr_eq(&entry.evict, &self.evict));
+        place.and_then(|place| open.remove(place)).is_some()
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.leave(&mut self.admission.open());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_longest_idle_connection_makes_room_unless_it_is_protected() {
+        let admission = Admission::new(3);
+        let admit = async || admission.admit().await.unwrap();
+        let (member, active, idle) = (admit().await, admit().await, admit().await);
+        member.touch(true);
+        active.touch(false);
+        let new = admit().await;
+        assert_eq!(idle.hold(std::future::pending::<()>()).await, None);
+        active.touch(true);
+        new.touch(true);
+        assert!(admission.admit().await.is_none());
+        drop(member);
+        assert!(admission.admit().await.is_some());
+    }
+}
