@@ -1,20 +1,25 @@
 //! The agent's HTTP API: `/v1/…`, and the health endpoints that people's tools
 //! know from Patroni.
 //!
-//! Reading is free; changing takes the token.
+//! `listener` accepts connections, and `access` decides who may use which route.
 
+mod access;
 mod certificates;
 mod checkup;
+mod cookie;
+mod credentials;
 mod drill;
 mod events;
 mod figures;
 mod founding;
 mod hosts;
 mod informed;
+mod listener;
 mod marks;
 mod origin;
 mod patroni;
 mod rds;
+mod refusal;
 mod secrets;
 mod session;
 mod settings;
@@ -28,16 +33,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::history::Entry;
-use api::verbs::Problem;
 use api::{HostConfig, host_config};
 use axum::Json;
 use axum::Router;
+use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
-use peers::Peers;
+use peers::{Admission, Peers};
 use postgres::guard::client::Client as Guard;
 use serde::Deserialize;
 use store::Store;
@@ -45,13 +50,14 @@ use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
+use tokio_rustls::TlsAcceptor;
 
 use crate::calls::Callee;
 use crate::shared::Shared;
 use crate::vitals::Meter;
+use credentials::Credentials;
+pub(crate) use refusal::problem;
 
-/// Longest body of a request.
-pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Most history entries in one answer.
 pub const HISTORY_MAX: usize = 1000;
 
@@ -91,6 +97,7 @@ pub(crate) struct Desk {
     pub meter: Arc<Meter>,
     pub callee: Callee,
     pub began: Instant,
+    pub credentials: Arc<Credentials>,
 }
 
 /// Starts serving; returns once it listens.
@@ -110,14 +117,28 @@ pub(crate) async fn serve(
     let (board, crowd) = (Arc::default(), Arc::default());
     let config_of_desk = Arc::new(config.clone());
     let began = Instant::now();
-    let desk =
-        Desk { shared, store, config: config_of_desk, guard, board, crowd, meter, callee, peers, began };
+    let credentials = Credentials::load(peers.identity().clone(), config.api.clone());
+    let desk = Desk {
+        shared,
+        store,
+        config: config_of_desk,
+        guard,
+        board,
+        crowd,
+        meter,
+        callee,
+        peers,
+        began,
+        credentials,
+    };
     let (bound, listens) = oneshot::channel();
     let address = config.listen.api.clone();
     let unheard = |why: String| HttpError::Listen { address: address.clone(), why };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
     runtime.spawn(desk.meter.clone().keep_ready());
-    let answering = answer(address.clone(), router(desk), bound);
+    runtime.spawn(desk.credentials.clone().follow());
+    let tls = desk.credentials.acceptor().map_err(|e| unheard(e.to_string()))?;
+    let answering = answer(address.clone(), router(desk), tls, bound);
     let thread = std::thread::Builder::new().name("api".into()).spawn(move || runtime.block_on(answering));
     thread.map_err(|e| unheard(e.to_string()))?;
     let listens = listens.await.map_err(|e| unheard(e.to_string()))?;
@@ -125,15 +146,19 @@ pub(crate) async fn serve(
 }
 
 /// On a thread of its own: however many ask, and for however much, no heartbeat waits for them.
-async fn answer(address: String, router: Router, bound: oneshot::Sender<std::io::Result<()>>) {
-    let mut doors = JoinSet::new();
+async fn answer(
+    address: String,
+    router: Router,
+    tls: TlsAcceptor,
+    bound: oneshot::Sender<std::io::Result<()>>,
+) {
+    let (mut doors, admission) = (JoinSet::new(), Admission::new(listener::CONNECTIONS_MAX));
     for one in host_config::each(&address) {
         let listener = match TcpListener::bind(one).await {
             Ok(listener) => listener,
             Err(why) => return drop(bound.send(Err(why))),
         };
-        let router = router.clone();
-        doors.spawn(async move { axum::serve(listener, router).await });
+        doors.spawn(listener::accept(listener, router.clone(), tls.clone(), admission.clone()));
     }
     let _ = bound.send(Ok(()));
     while let Some(ended) = doors.join_next().await {
@@ -182,11 +207,25 @@ fn router(desk: Desk) -> Router {
         .route("/v1/drill/faults", get(drill::abilities));
     patroni::health_checks(router)
         .layer(from_fn_with_state(desk.clone(), rds::refuse_others))
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .route_layer(from_fn_with_state(policy(&desk), access::guard))
+        .method_not_allowed_fallback(|| async {
+            let what = "this path does not support this method";
+            problem(StatusCode::METHOD_NOT_ALLOWED, "TAN0614", what, "See the Allow header")
+        })
         .fallback(|| async {
             problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")
         })
         .with_state(desk)
+}
+
+fn policy(desk: &Desk) -> access::Policy {
+    access::Policy {
+        vault: desk.callee.secrets.vault.clone(),
+        credentials: desk.credentials.clone(),
+        require_tls: desk.config.api.require_tls,
+        reads_need_token: desk.config.api.read_token_file.is_some(),
+        health_checks: patroni::health_check_paths().collect(),
+    }
 }
 
 async fn status(State(desk): State<Desk>) -> Response {
@@ -199,15 +238,12 @@ struct Since {
     since: Option<u64>,
 }
 
-async fn history(State(desk): State<Desk>, Query(q): Query<Since>) -> Response {
+async fn history(State(desk): State<Desk>, query: Result<Query<Since>, QueryRejection>) -> Response {
+    let Ok(Query(q)) = query else {
+        return problem(StatusCode::BAD_REQUEST, "TAN0616", "'since' is not a number", "Give a revision");
+    };
     let picture = desk.shared.picture();
     let since = q.since.unwrap_or(0);
     let entries = picture.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
     Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
-}
-
-/// A refusal as people and scripts read it.
-pub(crate) fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
-    let body = Problem { code: code.to_string(), what: what.to_string(), advice: advice.to_string() };
-    (status, Json(body)).into_response()
 }

@@ -55,7 +55,7 @@ pub fn check(config: &HostConfig) -> Result<(), Unfit> {
 
 fn files(config: &HostConfig) -> Result<(), StartError> {
     own_identity(config)?;
-    read_token(config)?;
+    read_token(&config.token_file)?;
     let secrets = server_dir(config)?.secrets();
     Secrets::load(&secrets)?.ok_or(StartError::NoSecrets(secrets))?;
     if let Some(server) = config.postgres.as_ref().filter(|_| config.kind == Kind::Data) {

@@ -97,7 +97,7 @@ impl Vault {
             }
             None => {
                 let secrets = Secrets::load(&dir)?.ok_or(StartError::NoSecrets(dir))?;
-                Known { used: Set::new(&secrets, &read_token(config)?), other: None }
+                Known { used: Set::new(&secrets, &read_token(&config.token_file)?), other: None }
             }
         };
         let keyring = Keyring::new(known.used.secrets()?);
@@ -149,15 +149,14 @@ fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
     durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)
 }
 
-pub(crate) fn read_token(config: &HostConfig) -> Result<String, HttpError> {
-    let path = config.token_file.display().to_string();
-    let text = std::fs::read_to_string(&config.token_file)
+pub(crate) fn read_token(file: &std::path::Path) -> Result<String, HttpError> {
+    let path = file.display().to_string();
+    let token = api::text_file::read_token(file)
         .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;
-    let token = text.trim();
     if token.len() < 16 {
         return Err(HttpError::Token { path, why: "it is shorter than 16 characters".to_string() });
     }
-    Ok(token.to_string())
+    Ok(token)
 }
 
 /// Answers what is asked about them.

@@ -26,7 +26,7 @@ const INTERNAL: u32 = 1;
 
 /// Sends the trace of each term that `me` opens from now on.
 pub async fn send(collector: String, me: NodeId, store: Store) {
-    let collector = Client { urls: vec![collector], token: None };
+    let collector = Client { trust: api::Trust::Plain, ..Client::of(collector) };
     let mut state = store.watch();
     let mut told = state.borrow_and_update().ctl.term;
     while state.changed().await.is_ok() {

@@ -45,7 +45,7 @@ export async function allowed(state, then) {
 
 function elsewhere(state) {
   const text = `The agent that served this page does not answer. You see the cluster through ${state.agent}, and what you want to change must be asked there.`;
-  open("Ask another agent", el("p", {}, text), buttons(el("a", { class: "button first", href: `http://${state.from}/` }, `Open ${state.agent}’s dashboard`), button("Cancel", close)));
+  open("Ask another agent", el("p", {}, text), buttons(el("a", { class: "button first", href: `${location.protocol}//${state.from}/` }, `Open ${state.agent}’s dashboard`), button("Cancel", close)));
 }
 
 // The action whose steps are being shown.

@@ -17,7 +17,7 @@ export function watch({ heard, lost }) {
     line.home = address === null;
     line.live = false;
     line.at = performance.now();
-    const source = new EventSource(`${line.home ? "" : `http://${address}`}/v1/events`);
+    const source = new EventSource(`${line.home ? "" : `${location.protocol}//${address}`}/v1/events`);
     for (const name of EVENTS) {
       source.addEventListener(name, (event) => {
         if (source !== line.source) return;

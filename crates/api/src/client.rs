@@ -1,20 +1,26 @@
 //! A small client of the HTTP API: one request, one answer, a time limit.
 
+mod connect;
+
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{Request, header};
+use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::verbs::Problem;
+use connect::{Endpoint, Failure, Socket};
+pub use connect::{Trust, is_loopback};
 
 /// Longest that one agent may take to answer.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// Longest that a connection may take.
-pub const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+/// Longest that connecting and the TLS handshake may take.
+pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// Once one agent has answered, the others get so long.
 pub const OTHERS_LIMIT: Duration = Duration::from_millis(300);
 /// Longest answer that is read.
@@ -22,6 +28,9 @@ pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// An agent that is no member any more answers so: nothing was done, another may do it (RFC 9110, 15.5.20).
 const MISDIRECTED: u16 = 421;
+
+/// The code of a request that lacks a valid token.
+const UNAUTHORIZED: &str = "TAN0615";
 
 /// Why there is no answer to show.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +45,19 @@ pub enum ClientError {
         "TAN0201: the agent at {0} was asked and did not answer, so whether it was done is not known. Look with 'tanist status' before trying again"
     )]
     Unknown(String),
+    /// An address is malformed.
+    #[error("TAN0012: invalid agent address: {0}. Give it as http://HOST:PORT or https://HOST:PORT")]
+    Address(&'static str),
+    /// There is no trusted TLS connection; nothing was sent.
+    #[error(
+        "TAN0013: could not establish TLS with the agent at {url}: {why}. Name the CA that signed its certificate with --api-ca-file FILE"
+    )]
+    Tls {
+        /// Who.
+        url: String,
+        /// What went wrong.
+        why: String,
+    },
     /// It was refused, with a reason.
     #[error("{}: {}. {}", .0.code, .0.what, .0.advice)]
     Refused(Problem),
@@ -52,13 +74,46 @@ pub enum ClientError {
 /// Where to ask, and by what right.
 #[derive(Clone, Debug, Default)]
 pub struct Client {
-    /// Agents, `http://host:port`, tried in turn.
+    /// Agents, `http://host:port` or `https://host:port`, tried in turn.
     pub urls: Vec<String>,
     /// For changing verbs.
     pub token: Option<String>,
+    /// Whom to trust.
+    pub trust: Trust,
 }
 
 impl Client {
+    /// A client of one server, without a token.
+    #[must_use]
+    pub fn of(url: String) -> Client {
+        Client { urls: vec![url], ..Client::default() }
+    }
+
+    /// The same client, for one URL.
+    #[must_use]
+    pub fn only(&self, url: String) -> Client {
+        Client { urls: vec![url], ..self.clone() }
+    }
+
+    /// The URL of the member whose API is at `host:port`, with the scheme that this client was given.
+    #[must_use]
+    pub fn url_of(&self, address: &str) -> String {
+        let https = self.urls.iter().any(|url| Endpoint::parse(url).is_ok_and(|endpoint| endpoint.https));
+        format!("{}://{address}", if https { "https" } else { "http" })
+    }
+
+    /// Asks for a document, and shows the token only if the agent demands one.
+    ///
+    /// # Errors
+    /// As `send`.
+    pub async fn get_public<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        match (Client { token: None, ..self.clone() }).get(path).await {
+            Err(ClientError::Refused(why)) if why.code == UNAUTHORIZED && self.token.is_some() => {}
+            answer => return answer,
+        }
+        self.get(path).await
+    }
+
     /// Asks for a document.
     ///
     /// # Errors
@@ -81,7 +136,7 @@ impl Client {
     {
         let mut asked = tokio::task::JoinSet::new();
         for (place, url) in self.urls.iter().enumerate() {
-            let one = Client { urls: vec![url.clone()], token: self.token.clone() };
+            let one = self.only(url.clone());
             let path = path.to_string();
             asked.spawn(async move { one.get::<T>(&path).await.map(|answer| (answer, Reverse(place))) });
         }
@@ -120,50 +175,78 @@ impl Client {
     ) -> Result<T, ClientError> {
         let changes = method != "GET";
         let body = if changes { serde_json::to_vec(body).unwrap_or_default() } else { Vec::new() };
-        let mut misdirected = None;
+        let mut cause = None;
         for url in &self.urls {
-            let host = url.trim_start_matches("http://").trim_end_matches('/');
             // Nothing has been sent while there is no connection.
-            let Ok(Ok(stream)) = timeout(CONNECT_LIMIT, TcpStream::connect(host)).await else { continue };
-            let asking = self.ask(stream, host, method, path, &body);
-            match timeout(ANSWER_LIMIT, asking).await {
-                Ok(Ok((MISDIRECTED, answer))) => misdirected = read::<T>(url, MISDIRECTED, &answer).err(),
-                Ok(Ok((status, answer))) => return read(url, status, &answer),
-                Ok(Err(_)) | Err(_) if changes => return Err(ClientError::Unknown(url.clone())),
-                Ok(Err(_)) | Err(_) => {}
+            let (endpoint, socket) = match self.connect(url).await {
+                Ok(connected) => connected,
+                Err(why) => {
+                    cause = cause.or(why);
+                    continue;
+                }
+            };
+            let request = self.request(&endpoint, method, path, body.clone());
+            let request =
+                request.map_err(|_| ClientError::Address("a name or the token cannot be sent in HTTP"))?;
+            match timeout(ANSWER_LIMIT, exchange(socket, request)).await {
+                Ok(Some((MISDIRECTED, answer))) => cause = read::<T>(url, MISDIRECTED, &answer).err(),
+                Ok(Some((status, answer))) => return read(url, status, &answer),
+                Ok(None) | Err(_) if changes => return Err(ClientError::Unknown(url.clone())),
+                Ok(None) | Err(_) => {}
             }
         }
-        Err(misdirected.unwrap_or_else(|| ClientError::Unreachable(self.urls.join(", "))))
+        Err(cause.unwrap_or_else(|| ClientError::Unreachable(self.urls.join(", "))))
     }
 
-    async fn ask(
+    /// The error is `None` if the agent is merely unreachable.
+    async fn connect(&self, url: &str) -> Result<(Endpoint, Box<dyn Socket>), Option<ClientError>> {
+        let endpoint = Endpoint::parse(url).map_err(ClientError::Address)?;
+        let why = match timeout(CONNECT_LIMIT, endpoint.connect(&self.trust)).await {
+            Ok(Ok(socket)) => return Ok((endpoint, socket)),
+            Ok(Err(Failure::Unreachable)) | Err(_) => return Err(None),
+            Ok(Err(Failure::NoTls)) => "it offers only plain HTTP, as older versions do".to_string(),
+            Ok(Err(Failure::Untrusted(why))) => why,
+        };
+        Err(Some(ClientError::Tls { url: url.to_string(), why }))
+    }
+
+    fn request(
         &self,
-        mut stream: TcpStream,
-        host: &str,
+        endpoint: &Endpoint,
         method: &str,
         path: &str,
-        body: &[u8],
-    ) -> std::io::Result<(u16, Vec<u8>)> {
-        let authority =
-            self.token.as_ref().map_or(String::new(), |t| format!("Authorization: Bearer {t}\r\n"));
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n{authority}\r\n",
-            body.len()
-        );
-        stream.write_all(head.as_bytes()).await?;
-        stream.write_all(body).await?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX as u64).read_to_end(&mut answer).await?;
-        split(&answer).ok_or_else(|| std::io::ErrorKind::InvalidData.into())
+        body: Vec<u8>,
+    ) -> hyper::http::Result<Request<Full<Bytes>>> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, endpoint.authority())
+            .header(header::CONNECTION, "close")
+            .header(header::CONTENT_TYPE, "application/json");
+        if let Some(token) = self.token.as_ref().filter(|token| !token.is_empty()) {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        request.body(Full::new(body.into()))
     }
 }
 
-/// Status and body of an answer that ends with the connection.
-fn split(answer: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let at = answer.windows(4).position(|w| w == b"\r\n\r\n")?;
-    let head = std::str::from_utf8(&answer[..at]).ok()?;
-    let status = head.split_whitespace().nth(1)?.parse().ok()?;
-    Some((status, answer[at + 4..].to_vec()))
+/// Sends one request, and returns the status and body of the answer.
+async fn exchange(socket: Box<dyn Socket>, request: Request<Full<Bytes>>) -> Option<(u16, Bytes)> {
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await.ok()?;
+    let answer = async move {
+        let (head, body) = sender.send_request(request).await.ok()?.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.ok()?;
+        Some((head.status.as_u16(), body.to_bytes()))
+    };
+    // The connection may end before its last bytes have been handed over.
+    let drive = async move {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        answer = answer => answer,
+        never = drive => never,
+    }
 }
 
 fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, ClientError> {
@@ -183,6 +266,7 @@ fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, C
 mod tests {
     use super::*;
     use crate::verbs::Done;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     /// An agent that reads one request and answers `answer`, or closes without a word.
@@ -215,8 +299,15 @@ mod tests {
     const DONE: &str = r#"{"said":"it is done","term":7}"#;
 
     #[tokio::test]
+    async fn https_never_falls_back_to_plain_http() {
+        let client = Client::of(agent(Some(DONE)).await.replace("http:", "https:"));
+        let refused = client.get::<Done>("/v1/status").await.unwrap_err().to_string();
+        assert!(refused.starts_with("TAN0013") && refused.contains("only plain HTTP"), "{refused}");
+    }
+
+    #[tokio::test]
     async fn a_changing_verb_that_may_have_arrived_goes_to_nobody_else() {
-        let client = Client { urls: vec![agent(None).await, agent(Some(DONE)).await], token: None };
+        let client = Client { urls: vec![agent(None).await, agent(Some(DONE)).await], ..Client::default() };
         let asked: Result<Done, _> = client.send("POST", "/v1/failover", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0201"));
         let read: Done = client.get("/v1/status").await.unwrap();
@@ -225,18 +316,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_changing_verb_that_reached_nobody_goes_to_the_next() {
-        let client = Client { urls: vec![nobody().await, agent(Some(DONE)).await], token: None };
+        let client = Client { urls: vec![nobody().await, agent(Some(DONE)).await], ..Client::default() };
         let done: Done = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done");
         let gone = r#"{"code":"TAN0619","what":"n3 is no member","do":"Ask another"}"#;
         let gone = agent_with("421 Misdirected Request", Some(gone)).await;
-        let client = Client { urls: vec![gone.clone(), agent(Some(DONE)).await], token: None };
+        let client = Client { urls: vec![gone.clone(), agent(Some(DONE)).await], ..Client::default() };
         let done: Done = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done", "one that is no member any more sends on to the next");
-        let only = Client { urls: vec![gone], token: None };
+        let only = Client { urls: vec![gone], ..Client::default() };
         let asked: Result<Done, _> = only.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0619"));
-        let alone = Client { urls: vec![nobody().await], token: None };
+        let alone = Client { urls: vec![nobody().await], ..Client::default() };
         let asked: Result<Done, _> = alone.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0003"));
     }

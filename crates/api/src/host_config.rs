@@ -10,9 +10,12 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
+pub use crate::access_config::ApiAccess;
 pub use crate::address::check_address;
+use crate::client::Trust;
 use crate::replica::Replica;
 use crate::store_config::{self, Store};
+use crate::text_file;
 use crate::virtual_ip::VirtualIp;
 
 /// One host.
@@ -58,6 +61,9 @@ pub struct HostConfig {
     pub wal_max_mb: u64,
     /// Where we listen.
     pub listen: Listen,
+    /// Who may use the API, and how.
+    #[serde(default, skip_serializing_if = "ApiAccess::is_default")]
+    pub api: ApiAccess,
     /// Our certificates.
     pub tls: Tls,
     /// Where the cluster state is kept; without it in the agents themselves.
@@ -279,10 +285,10 @@ impl HostConfig {
     /// # Errors
     /// `Unreadable` or `Wrong`, in one sentence.
     pub fn load(path: &Path) -> Result<HostConfig, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|e| ConfigError::unreadable(path, &e))?;
+        let text = text_file::read(path).map_err(|e| ConfigError::unreadable(path, &e))?;
         let wrong = |why: String| ConfigError::wrong(path, why);
         let config: HostConfig =
-            toml::from_str(&text).map_err(|e| wrong(e.to_string().trim().replace('\n', " ")))?;
+            toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
         config.check().map_err(wrong)?;
         Ok(config)
     }
@@ -306,6 +312,7 @@ impl HostConfig {
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
+        self.api.check().map_err(|why| format!("[api]: {why}"))?;
         if let Some(unit) = self.postgres.as_ref().and_then(|p| p.unit.as_ref()) {
             check_unit(unit).map_err(|why| format!("postgres.unit = \"{unit}\": {why}"))?;
         }
@@ -327,6 +334,13 @@ impl HostConfig {
             checked.map_err(|why| format!("traces = \"{url}\": {why}"))?;
         }
         Ok(())
+    }
+
+    /// How this host verifies the API of other members.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        let ca = self.tls.ca.clone();
+        if self.api.require_tls { Trust::Require(ca) } else { Trust::Verify(ca) }
     }
 
     /// The etcd that keeps the cluster state, if one does.

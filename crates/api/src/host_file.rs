@@ -62,7 +62,7 @@ pub fn text(config: &HostConfig) -> String {
     let (listen, tls) = (&config.listen, &config.tls);
     let keys = [("api", value(&listen.api)), ("peers", value(&listen.peers))];
     section(
-        "For people and scripts (HTTP), and for the other agents (TLS). Several: with commas between.",
+        "For people and scripts (HTTP and HTTPS), and for the other agents (TLS). Several: with commas between.",
         "listen",
         &keys,
     );
@@ -81,7 +81,8 @@ pub fn text(config: &HostConfig) -> String {
         let keys = [("interface", value(&v.interface)), ("addresses", value(&v.addresses))];
         section("This host has these addresses while its server leads.", "virtual_ip", &keys);
     }
-    out + &unusual("Commands of yours when the role changes.", "hooks", &config.hooks)
+    out + &unusual("Who may use the API, and how.", "api", &config.api)
+        + &unusual("Commands of yours when the role changes.", "hooks", &config.hooks)
         + &unusual("How its database is copied, and how the WAL archive is read.", "replica", &config.replica)
 }
 
@@ -124,7 +125,7 @@ fn of_etcd(s: &Store) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host_config::{Hooks, Listen, Postgres, Tls};
+    use crate::host_config::{ApiAccess, Hooks, Listen, Postgres, Tls};
     use crate::virtual_ip::VirtualIp;
 
     #[test]
@@ -148,6 +149,7 @@ mod tests {
             priority: 0,
             wal_max_mb: crate::host_config::wal_max_mb(),
             listen: Listen { api: "[fd00::1]:8008, 127.0.0.1:8008".into(), peers: "[fd00::1]:8009".into() },
+            api: ApiAccess { require_tls: true, ..ApiAccess::default() },
             tls: Tls { ca: "/ca".into(), cert: "/c".into(), key: "/k".into() },
             store: Some(Store {
                 user: Some("tanist".into()),

@@ -1,6 +1,7 @@
 //! The JSON of `/v1`, once, and its client; and the file that describes a host.
 #![forbid(unsafe_code)]
 
+mod access_config;
 mod address;
 pub mod address_book;
 pub mod certificates;
@@ -31,7 +32,7 @@ pub mod virtual_ip;
 pub mod vitals;
 
 pub use checkup::Checkup;
-pub use client::{Client, ClientError};
+pub use client::{Client, ClientError, Trust};
 pub use host_config::HostConfig;
 pub use outlook::Outlook;
 pub use route::lease;

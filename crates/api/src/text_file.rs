@@ -44,6 +44,46 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     }
 }
 
+/// Reads a file that holds one token. Blank lines and lines that begin with `#` are ignored.
+///
+/// # Errors
+/// As [`read`], or the file holds more than a token.
+pub fn read_token(path: &Path) -> io::Result<String> {
+    let text = read(path)?;
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    // A token may itself begin with '#'.
+    let is_alone = lines.clone().count() == 1;
+    let mut tokens = lines.by_ref().filter(|line| is_alone || !line.starts_with('#'));
+    match (tokens.next().unwrap_or_default(), tokens.next()) {
+        (token, None) if !token.contains(char::is_control) => Ok(token.to_string()),
+        _ => Err(invalid("it must contain one token on one line".into())),
+    }
+}
+
+/// Describes an error in TOML `text` by its line and key, without the value, which may be a secret.
+#[must_use]
+pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
+    let message = without_strings(error.message().trim()).replace('\n', " ");
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
+    let line = before.split('\n').count();
+    let assignment = before.rsplit('\n').next().and_then(|line| line.split_once('='));
+    match assignment.map(|(key, _)| key.trim()).filter(|key| !key.contains(['"', '\'', ' '])) {
+        Some(key) => format!("line {line}, {key}: {message}"),
+        None => format!("line {line}: {message}"),
+    }
+}
+
+/// A message of serde's without the string that it quotes from its input.
+#[must_use]
+pub fn without_strings(message: &str) -> String {
+    match (message.find("string \""), message.rfind("\", expected")) {
+        (Some(start), Some(end)) if start < end => {
+            format!("{}string{}", &message[..start], &message[end + 1..])
+        }
+        _ => message.to_string(),
+    }
+}
+
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Vec<u8>> {
     let (pairs, rest) = bytes.as_chunks();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
@@ -58,6 +98,30 @@ fn invalid(why: String) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_do_not_quote_values() {
+        #[derive(Debug, serde::Deserialize)]
+        struct Hooks {
+            #[serde(rename = "command")]
+            _command: Vec<String>,
+        }
+        for text in ["\ncommand = 'put --key hunter2'", "\ncommand = [hunter2]", "\ncommand = \"hunter2"] {
+            let said = toml_error(text, &toml::from_str::<Hooks>(text).unwrap_err());
+            assert!(said.starts_with("line 2, command: ") && !said.contains("hunter2"), "{said}");
+        }
+    }
+
+    #[test]
+    fn a_token_file_holds_one_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let cases =
+            [("\u{feff}ab\r\n", Some("ab")), ("# db1\nab\n", Some("ab")), ("#a", Some("#a")), ("a\nb", None)];
+        for (text, token) in cases {
+            std::fs::write(file.path(), text).unwrap();
+            assert_eq!(read_token(file.path()).ok().as_deref(), token);
+        }
+    }
 
     #[test]
     fn byte_order_marks_are_removed_and_bad_files_are_explained() {

@@ -3,39 +3,76 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::Client;
 use api::address_book::each_once;
 use api::host_config::{HostConfig, each};
+use api::{Client, Trust};
 use drill::Stage;
 
 use crate::verb::host;
 
 const DEFAULT: &str = "http://127.0.0.1:8008";
 
+/// What the command line says about the cluster to use.
+pub struct Flags<'a> {
+    pub api: Option<&'a str>,
+    pub token_file: Option<&'a Path>,
+    pub ca_file: Option<&'a Path>,
+}
+
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
-pub fn client(api: Option<&str>, token_file: Option<&Path>) -> Result<Client> {
-    let stage = Stage::open(Path::new("./playground")).ok();
-    // Whoever asks from another folder may not read it, and needs no more than the default.
-    let host = if stage.is_none() { HostConfig::load(Path::new(host::CONFIG)).ok() } else { None };
-    let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
-    let urls = match (&named, &stage) {
-        (Some(list), _) => list.split(',').map(|u| u.trim().to_string()).collect(),
-        (None, Some(stage)) => stage.client().urls,
-        (None, None) => host.as_ref().map_or(vec![DEFAULT.to_string()], of_host),
-    };
-    let own = host.map(|h| h.token_file).filter(|f| std::fs::File::open(f).is_ok());
-    let file = token_file_named(token_file).or(own);
-    let token = match file {
-        Some(file) => {
-            let text = std::fs::read_to_string(&file);
-            let text = text.with_context(|| {
-                format!("TAN0006: the token file '{}' can't be read. Name another", file.display())
-            })?;
-            Some(text.trim().to_string())
+pub fn client(flags: &Flags<'_>) -> Result<Client> {
+    let playground = Stage::open(Path::new("./playground")).ok().map(|stage| stage.client());
+    // A user who cannot read the file needs no more than the default.
+    let host = HostConfig::load(Path::new(host::CONFIG)).ok();
+    let named = flags.api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
+    let mut client = match (named, playground) {
+        (Some(list), playground) => named_client(&list, playground, host.as_ref()),
+        (None, Some(playground)) => {
+            if Path::new(host::CONFIG).exists() {
+                let name = host.map_or(String::new(), |host| format!(" \"{}\"", host.cluster));
+                eprintln!(
+                    "note: using the playground in ./playground, not this host's cluster{name}. Change the directory to use that one"
+                );
+            }
+            playground
         }
-        None => stage.and_then(|s| s.client().token),
+        (None, None) => host.as_ref().map_or_else(|| Client::of(DEFAULT.to_string()), of_host),
     };
-    Ok(Client { urls, token })
+    if let Some(file) = token_file_named(flags.token_file) {
+        client.token = Some(token(&file)?);
+    }
+    let from_environment = || std::env::var_os("TANIST_API_CA_FILE").map(PathBuf::from);
+    if let Some(file) = flags.ca_file.map(Path::to_path_buf).or_else(from_environment) {
+        client.trust = Trust::Require(file);
+    }
+    Ok(client)
+}
+
+/// Agents that the user named. They may belong to any cluster, so the host's CA cannot be demanded of them.
+fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig>) -> Client {
+    let urls: Vec<String> = list.split(',').map(|url| url.trim().to_string()).collect();
+    match (playground, host.map(of_host)) {
+        (Some(playground), own) if own.is_none() || urls.iter().all(|url| playground.urls.contains(url)) => {
+            Client { urls, ..playground }
+        }
+        (_, Some(Client { token, trust: Trust::Verify(ca) | Trust::Require(ca), .. })) => {
+            Client { urls, token, trust: Trust::PreferWith(ca) }
+        }
+        (_, own) => Client { urls, ..own.unwrap_or_default() },
+    }
+}
+
+/// The client of this host's cluster, with the strongest token that this user can read.
+pub fn of_host(host: &HostConfig) -> Client {
+    let mut files = std::iter::once(&host.token_file).chain(&host.api.read_token_file);
+    let trust = if std::fs::File::open(&host.tls.ca).is_ok() { host.trust() } else { Trust::Prefer };
+    Client { urls: agents(host), token: files.find_map(|file| token(file).ok()), trust }
+}
+
+/// The token in `file`.
+pub fn token(file: &Path) -> Result<String> {
+    api::text_file::read_token(file)
+        .with_context(|| format!("TAN0006: the token file '{}' can't be read. Name another", file.display()))
 }
 
 /// By the flag, else by the environment.
@@ -45,7 +82,7 @@ pub fn token_file_named(flag: Option<&Path>) -> Option<PathBuf> {
 
 /// Its own agent, then those of the others, should that one be down: as they are now, and as they were
 /// when the host was set up.
-pub fn of_host(host: &HostConfig) -> Vec<String> {
+fn agents(host: &HostConfig) -> Vec<String> {
     let known = host.address_book().into_values().map(|a| a.api).filter(|a| !a.is_empty());
     let port = host.listen.api.rsplit_once(':').map_or("8008", |(_, port)| port);
     let others = host.join.iter().filter_map(|a| a.rsplit_once(':')).map(|(h, _)| format!("{h}:{port}"));
@@ -71,11 +108,11 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         let host = HostConfig::load(&path).unwrap();
         let first = ["http://127.0.0.1:8008", "http://old:8008", "http://db3:8008"];
-        assert_eq!(of_host(&host), first);
+        assert_eq!(agents(&host), first);
         let book = r#"{"db2":{"peers":"db2:9","api":"db2:18008","postgres":""},"db3":{"peers":"db3:8009","api":"db3:8008","postgres":""}}"#;
         std::fs::write(host.address_book_file(), book).unwrap();
         let now = ["http://127.0.0.1:8008", "http://db2:18008", "http://db3:8008", "http://old:8008"];
-        assert_eq!(of_host(&host), now);
+        assert_eq!(agents(&host), now);
         assert_eq!(host.agents_to_ask(), ["db2:9", "db3:8009", "old:8009"]);
     }
 }

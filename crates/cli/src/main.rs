@@ -21,9 +21,12 @@ struct Cli {
     /// Answer with one JSON document on stdout.
     #[arg(long, global = true)]
     json: bool,
-    /// Agents to ask, http://host:port, separated by commas.
+    /// Agents to ask, http://host:port or https://host:port, separated by commas.
     #[arg(long, global = true, value_name = "URL")]
     api: Option<String>,
+    /// CA certificate that the agents' certificates must be signed by.
+    #[arg(long, global = true, value_name = "FILE")]
+    api_ca_file: Option<PathBuf>,
     /// File with the token for changing verbs.
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -32,6 +35,13 @@ struct Cli {
     yes: bool,
     #[command(subcommand)]
     verb: Verb,
+}
+
+impl Cli {
+    fn flags(&self) -> find::Flags<'_> {
+        let (token_file, ca_file) = (self.token_file.as_deref(), self.api_ca_file.as_deref());
+        find::Flags { api: self.api.as_deref(), token_file, ca_file }
+    }
 }
 
 #[derive(Subcommand)]
@@ -142,7 +152,7 @@ fn main() -> ExitCode {
 /// Verbs that ask a cluster, or make one.
 fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let client = || find::client(cli.api.as_deref(), cli.token_file.as_deref());
+    let client = || find::client(&cli.flags());
     runtime.block_on(async {
         match &cli.verb {
             Verb::Run(_) | Verb::Witness(_) | Verb::Agent(_) | Verb::Proxy(_) | Verb::Import(_) => {

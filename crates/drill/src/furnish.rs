@@ -107,6 +107,7 @@ impl Stage {
             virtual_ip: None,
             wal_max_mb: api::host_config::wal_max_mb(),
             listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },
+            api: api::host_config::ApiAccess::default(),
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,

@@ -371,7 +371,7 @@ impl Stage {
     pub fn client(&self) -> Client {
         let urls = self.plan.nodes.iter().map(|n| format!("http://{}:{}", n.address, n.api)).collect();
         let token = fs::read_to_string(self.plan.token_file()).ok().map(|t| t.trim().to_string());
-        Client { urls, token }
+        Client { urls, token, ..Client::default() }
     }
 
     /// What the first agent that answers says; if that sees no writable primary, what the best informed says.

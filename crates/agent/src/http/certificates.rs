@@ -14,7 +14,7 @@ use api::certificates::{Document, ForProxy, HostCertificate, RotateBody};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::NodeId;
 use peers::certs::Authority;
@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::verbs::{Answer, authorise, body, done, parse_node};
+use super::verbs::{Answer, body, done, parse_node};
 use super::{Desk, problem};
 use crate::calls::Call;
 use crate::certificates::ROTATION_LIMIT;
@@ -57,8 +57,7 @@ pub(super) async fn show(State(desk): State<Desk>) -> Response {
     Json(document).into_response()
 }
 
-pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: RotateBody = body(&bytes)?;
     // Nothing begins while somebody is away who would miss it.
     have_all(&desk, &Call::Here).await?;
@@ -156,8 +155,7 @@ fn newest(desk: &Desk, finish: bool) -> Result<(String, String, String), Respons
 }
 
 /// What a proxy on a host of its own needs.
-pub(super) async fn proxy(State(desk): State<Desk>, headers: HeaderMap, Path(name): Path<String>) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) -> Answer {
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&desk, true)?;
     let failed = |e: peers::PeersError| {

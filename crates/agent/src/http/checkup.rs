@@ -68,6 +68,8 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         agent: env!("CARGO_PKG_VERSION").to_string(),
         proxies: desk.shared.proxies(),
         replaces_secrets: desk.callee.secrets.vault.known().other.is_some(),
+        plain_tokens: !desk.config.api.require_tls && !listens_on_loopback(&desk.config),
+        api_problem: desk.credentials.problem(),
         ..Checkup::default()
     };
     let config = || HostConfig::clone(&desk.config);
@@ -91,6 +93,13 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         drop(turn);
     });
     Some(found)
+}
+
+fn listens_on_loopback(config: &HostConfig) -> bool {
+    api::host_config::each(&config.listen.api).all(|address| {
+        address.starts_with("localhost:")
+            || address.parse().is_ok_and(|a: std::net::SocketAddr| a.ip().is_loopback())
+    })
 }
 
 /// Begins a part on a thread of its own; one that takes too long is told as not known.

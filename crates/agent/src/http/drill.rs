@@ -10,13 +10,14 @@ use api::verbs::{Ability, Done, Fault, FaultBody, Notice};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use postgres::guard::fault::{disk, network};
 use postgres::guard::protocol::{Fault as GuardFault, Order};
 use tokio::time::Instant;
 
-use super::verbs::{Answer, authorise};
+use super::refusal::unreadable;
+use super::verbs::Answer;
 use super::{Desk, problem};
 
 /// A drill that has said nothing for so long is not shown any more.
@@ -61,19 +62,13 @@ impl Board {
 
 fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
     serde_json::from_slice(bytes).map_err(|e| {
-        let what = format!("the request can't be read: {e}");
+        let what = unreadable(&e);
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
     })
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(super) async fn claim(
-    State(desk): State<Desk>,
-    RawQuery(claimant): RawQuery,
-    headers: HeaderMap,
-    bytes: Bytes,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn claim(State(desk): State<Desk>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
     desk.board.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
@@ -85,8 +80,7 @@ pub(super) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
     Json(desk.board.read())
 }
 
-pub(super) async fn pin(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn pin(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let notice = notice_in(&bytes)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if desk.config.allow_drills {
@@ -96,11 +90,10 @@ pub(super) async fn pin(State(desk): State<Desk>, headers: HeaderMap, bytes: Byt
     Ok(Json(Done::default()).into_response())
 }
 
-pub(super) async fn fault(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     allowed(&desk)?;
     let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
-        let what = format!("the request can't be read: {e}");
+        let what = unreadable(&e);
         let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, advice)
     })?;
@@ -125,8 +118,7 @@ pub(super) async fn fault(State(desk): State<Desk>, headers: HeaderMap, bytes: B
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(super) async fn abilities(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn abilities(State(desk): State<Desk>) -> Answer {
     allowed(&desk)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {

@@ -89,7 +89,7 @@ pub(super) async fn events(State(desk): State<Desk>, headers: HeaderMap) -> Resp
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     let answer = (as_it_comes, Body::new(Queue(queue))).into_response();
-    origin::open_to_members(&desk, &headers, answer)
+    origin::open_to_members(&desk.shared.picture().state, &headers, answer)
 }
 
 /// A body that goes on for as long as somebody reads it.
@@ -137,7 +137,11 @@ async fn gather(desk: &Desk) -> BTreeMap<String, Vitals> {
             });
             continue;
         }
-        let client = Client { urls: vec![format!("http://{}", member.addresses.api)], token: None };
+        let client = Client {
+            token: desk.credentials.read_token(),
+            trust: desk.config.trust(),
+            ..Client::of(format!("http://{}", member.addresses.api))
+        };
         asked.spawn(async move {
             let vitals = timeout(VITALS_LIMIT, client.get::<Vitals>("/v1/vitals")).await;
             vitals.ok()?.ok().map(|v| (name, v))

@@ -8,11 +8,11 @@ use std::time::Duration;
 use api::verbs::FoundingBody;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, Unfounded};
 
-use super::verbs::{Answer, authorise, body, done};
+use super::verbs::{Answer, body, done};
 use super::{Desk, problem};
 use crate::shared::Picture;
 use crate::start::random_number;
@@ -21,8 +21,7 @@ use crate::{clock, founding};
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(super) async fn found(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: FoundingBody = body(&bytes)?;
     let picture = desk.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();

@@ -6,13 +6,13 @@ use api::hosts::{InviteBody, Invited};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use cluster::NodeId;
 use cluster::command::{Change, Kind, Member, MemberState, Registration, Tags, Ticket};
 use peers::{Authorities, identity};
 
-use super::verbs::{Answer, authorise, body, parse_node, submit};
+use super::verbs::{Answer, body, parse_node, submit};
 use super::{Desk, problem};
 use crate::clock;
 use crate::seat::{HEARD_LATELY_MS, is_heard};
@@ -27,13 +27,7 @@ pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 const ASK_MAX: usize = 4;
 
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
-pub(super) async fn invite(
-    State(desk): State<Desk>,
-    headers: HeaderMap,
-    Path(node): Path<String>,
-    bytes: Bytes,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
     // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
     // is waited out, so that only one that goes on speaking is refused.

@@ -15,7 +15,7 @@ use cluster::command::Kind;
 use tokio::time::timeout;
 
 use super::Desk;
-use super::verbs::authorise;
+use super::access::Role;
 use crate::shared::Picture;
 
 /// After so long an agent has heard whoever is there.
@@ -30,7 +30,7 @@ pub(super) async fn wait(State(desk): State<Desk>, request: Request, next: Next)
         desk.shared.wait_for(young, |p| has_heard_everybody(p, &desk.config.name)).await;
     }
     // Strangers cause no reads of the store.
-    if !request.method().is_safe() && authorise(&desk, request.headers()).is_ok() {
+    if !request.method().is_safe() && request.extensions().get() == Some(&Role::Admin) {
         let _ = timeout(CATCH_UP_LIMIT, catch_up(&desk)).await;
     }
     next.run(request).await

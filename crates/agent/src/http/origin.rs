@@ -8,18 +8,26 @@
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
+use cluster::ClusterState;
 
-use super::{Desk, problem};
+use super::refusal::problem;
 
 /// Our dashboard sends it with every request that changes something.
 pub const OURS: &str = "x-tanist";
 
+/// Whether the client is a browser that wants a page.
+pub(super) fn wants_page(headers: &HeaderMap) -> bool {
+    let accepts = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
+    accepts.flat_map(|v| v.split(',')).any(|kind| kind.trim().starts_with("text/html"))
+}
+
 /// Lets a dashboard that a member served read `answer`.
-pub(super) fn open_to_members(desk: &Desk, headers: &HeaderMap, mut answer: Response) -> Response {
-    let state = &desk.shared.picture().state;
+pub(super) fn open_to_members(state: &ClusterState, headers: &HeaderMap, mut answer: Response) -> Response {
     let origin = headers.get(header::ORIGIN);
     let known = |address: &str| state.members.values().any(|m| is_at(address, &m.addresses.api));
-    let asked = origin.and_then(|o| o.to_str().ok()).and_then(|o| o.strip_prefix("http://"));
+    let asked = origin
+        .and_then(|o| o.to_str().ok())
+        .and_then(|o| o.strip_prefix("http://").or(o.strip_prefix("https://")));
     if let Some(origin) = origin.filter(|_| asked.is_some_and(known)) {
         answer.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
     }

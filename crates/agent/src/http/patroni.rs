@@ -18,7 +18,7 @@ use axum::extract::{RawQuery, State};
 use checks::Check;
 use here::Here;
 
-use super::{Desk, ui};
+use super::{Desk, origin, ui};
 
 /// What balancers ask.
 pub(super) fn health_checks(mut router: Router<Desk>) -> Router<Desk> {
@@ -29,6 +29,11 @@ pub(super) fn health_checks(mut router: Router<Desk>) -> Router<Desk> {
         router = router.route(path, get(answer).options(answer));
     }
     router.route("/", get(root).options(bare_root)).route("/patroni", get(documents::patroni))
+}
+
+/// The paths of the health checks.
+pub(super) fn health_check_paths() -> impl Iterator<Item = &'static str> {
+    checks::PATHS.iter().map(|(path, _)| *path).chain(["/"])
 }
 
 /// What people and their scripts ask.
@@ -51,7 +56,7 @@ pub(super) fn stands_still(desk: &Desk) -> bool {
 
 /// The dashboard for people, Patroni's answer for everything else.
 async fn root(State(desk): State<Desk>, headers: HeaderMap) -> Response {
-    if ui::is_wanted(&headers) {
+    if origin::wants_page(&headers) {
         return ui::page(&desk);
     }
     checks::answer(desk, Check::Primary, None).await

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::verbs::FailoverBody;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
@@ -14,7 +14,7 @@ use cluster::rds::step::Step;
 use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
 
-use super::verbs::{Answer, authorise, body, done, submit};
+use super::verbs::{Answer, body, done, submit};
 use super::{Desk, problem};
 
 /// Of one verb, while other steps come between.
@@ -94,8 +94,7 @@ pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(super) async fn set_policy(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn set_policy(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let step = Step::Set(body(&bytes)?);
     let said = step.to_string();
     let state = take(&desk, &desk.store.state(), step).await?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::certificates::{HALF_WAY, SecretsBody};
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::verbs::{Answer, authorise, body, done};
+use super::verbs::{Answer, body, done};
 use super::{Desk, problem};
 use crate::calls::Call;
 use crate::secrets::Ask;
@@ -31,8 +31,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-pub(super) async fn rotate(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: SecretsBody = body(&bytes)?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&desk, &asked).await }).await;

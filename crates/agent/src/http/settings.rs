@@ -5,20 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use cluster::command::{Change, Command};
 use cluster::policy::is_proxy_sql;
-use cluster::{ClusterState, Settings};
+use cluster::{ClusterState, Settings, redact};
 use peers::Bearer;
 
 use api::proxies::ProxyStatus;
 use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
 
-use super::verbs::{Answer, authorise, submit};
+use super::access::Role;
+use super::refusal::unreadable;
+use super::verbs::{Answer, submit};
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::{Judged, judge};
@@ -27,7 +29,7 @@ const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+pub(super) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
     let picture = desk.shared.picture();
     let state = &picture.state;
     let waiting = picture.reports.iter().filter_map(|(node, (report, _))| {
@@ -42,7 +44,7 @@ pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Respon
         proxies_pending: proxies_pending(&desk, &state.settings),
         level: state.level,
     };
-    if authorise(&desk, &headers).is_err() {
+    if role != Role::Admin {
         document.settings = for_all(&document.settings);
         document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
     }
@@ -61,12 +63,11 @@ fn proxies_pending(desk: &Desk, settings: &Settings) -> BTreeMap<String, String>
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
 pub(super) fn for_all(settings: &Settings) -> Settings {
-    let secret = |name: &str| name.ends_with("_command") || name.ends_with("conninfo") || name.contains('.');
     let mut plain = settings.clone();
-    for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| secret(name)) {
+    for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| redact::is_secret_parameter(name)) {
         *value = HIDDEN.to_string();
     }
-    for line in plain.hba.iter_mut().filter(|line| line.contains("passwd") || line.contains("secret")) {
+    for line in plain.hba.iter_mut().filter(|line| redact::is_secret_rule(line)) {
         *line = HIDDEN.to_string();
     }
     for (_, value) in plain.proxy.iter_mut().filter(|(key, _)| is_proxy_sql(key)) {
@@ -75,10 +76,9 @@ pub(super) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(super) async fn put(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
-        let what = format!("the request can't be read: {e}");
+        let what = unreadable(&e);
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
     })?;
     let mut settings = asked.settings;
@@ -111,12 +111,12 @@ pub(super) async fn change(
     let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     // What the store would refuse need not be asked of anybody.
     let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change: change.clone() };
-    before
-        .apply(&command)
-        .map_err(|why| problem(StatusCode::CONFLICT, why.code(), &why.to_string(), UNCHANGED))?;
+    before.apply(&command).map_err(|why| {
+        problem(StatusCode::CONFLICT, why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED)
+    })?;
     let judged = judge(&desk.callee, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
-    accepted(&judged, were_in_force)?;
+    accepted(&judged, &settings, were_in_force)?;
     let after = if dry_run { before.clone() } else { submit(desk, change).await? };
     let mut taken = Taken { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
     if before.settings.proxy != settings.proxy {
@@ -144,7 +144,7 @@ fn check_proxy(desk: &Desk, old: &Settings, new: &mut Settings) -> Result<Vec<St
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
 /// is open also then: it may be the newer ones that keep every server from answering.
-fn accepted(judged: &Judged, were_in_force: bool) -> Result<(), Response> {
+fn accepted(judged: &Judged, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
     if judged.answered == 0 && !were_in_force {
         let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
         let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
@@ -157,7 +157,23 @@ fn accepted(judged: &Judged, were_in_force: bool) -> Result<(), Response> {
         let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         format!("{} (says {})", plain(why), nodes.join(", "))
     });
-    Err(problem(StatusCode::CONFLICT, code, &all.collect::<Vec<_>>().join("; "), UNCHANGED))
+    Err(problem(
+        StatusCode::CONFLICT,
+        code,
+        &scrubbed(all.collect::<Vec<_>>().join("; "), settings),
+        UNCHANGED,
+    ))
+}
+
+/// A message without the secret values of `settings` that it quotes.
+fn scrubbed(message: String, settings: &Settings) -> String {
+    let values = settings.parameters.iter().filter(|(name, _)| redact::is_secret_parameter(name));
+    let quoted = values.flat_map(|(_, value)| [format!("\"{value}\""), format!("'{value}'")]);
+    let rules = settings.hba.iter().filter(|line| redact::is_secret_rule(line));
+    // PostgreSQL quotes the one option that it refuses.
+    let options = rules.clone().flat_map(|line| line.split_whitespace()).filter(|word| word.contains('='));
+    let options = options.filter(|word| redact::is_secret_rule(word)).map(ToString::to_string);
+    quoted.chain(rules.cloned()).chain(options).fold(message, |text, secret| text.replace(&secret, HIDDEN))
 }
 
 fn taken(
@@ -175,7 +191,7 @@ fn taken(
     };
     Taken {
         said,
-        changes: before.settings.differences(settings),
+        changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
         restart,
         proxy_restart: Vec::new(),
         remarks: remarks(before, settings),

@@ -12,7 +12,7 @@ use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command, Kind};
 use cluster::standby::{Look, Source, Step};
@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::verbs::{Answer, authorise, body, done, submit};
+use super::verbs::{Answer, body, done, submit};
 use super::{Desk, problem};
 use crate::calls::Call;
 use crate::standby::{self, Ask};
@@ -53,8 +53,7 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     )
 }
 
-pub(super) async fn link(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: LinkBody = body(&bytes)?;
     let state = desk.shared.picture().state.clone();
     if desk.config.kind != Kind::Data {
@@ -124,8 +123,7 @@ fn describe(
     standby::check(&link).map(|()| link)
 }
 
-pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
     let picture = desk.shared.aged();
     let (state, source) = (&picture.state, &link.source);
@@ -168,8 +166,7 @@ pub(super) async fn follow(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     Ok(done(&*submit(&desk, change).await?, said, false))
 }
 
-pub(super) async fn promote(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: PromoteBody = body(&bytes)?;
     let state = desk.shared.picture().state.clone();
     let look = match state.standby() {

@@ -5,19 +5,13 @@
 use api::verbs::TagsBody;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use cluster::command::Change;
 
-use super::verbs::{Answer, authorise, body, done, must_leave_a_majority, parse_node, submit};
+use super::verbs::{Answer, body, done, must_leave_a_majority, parse_node, submit};
 use super::{Desk, problem};
 
-pub(super) async fn set(
-    State(desk): State<Desk>,
-    headers: HeaderMap,
-    Path(node): Path<String>,
-    bytes: Bytes,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn set(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
     let old = desk.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(|e| {

@@ -58,12 +58,6 @@ pub(super) fn version() -> u32 {
     FILES.iter().chain([&PAGE]).fold(0, |all, f| crc32c::crc32c_append(all, f.bytes))
 }
 
-/// Whether the client is a browser that wants a page.
-pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
-    let accepts = headers.get_all(header::ACCEPT).iter().filter_map(|v| v.to_str().ok());
-    accepts.flat_map(|v| v.split(',')).any(|kind| kind.trim().starts_with("text/html"))
-}
-
 /// The page, with leave to ask the other members should this agent die.
 pub(super) fn page(desk: &Desk) -> Response {
     let state = &desk.shared.picture().state;
@@ -116,13 +110,17 @@ mod tests {
     #[test]
     fn browsers_get_the_page_and_tools_do_not() {
         let wanted = |accept: &str| {
-            is_wanted(&HeaderMap::from_iter([(
+            super::super::origin::wants_page(&HeaderMap::from_iter([(
                 header::ACCEPT,
                 header::HeaderValue::from_str(accept).unwrap(),
             )]))
         };
         assert!(wanted("text/html,application/xhtml+xml,*/*;q=0.8"));
-        assert!(!wanted("*/*") && !wanted("application/json") && !is_wanted(&HeaderMap::new()));
+        assert!(
+            !wanted("*/*")
+                && !wanted("application/json")
+                && !super::super::origin::wants_page(&HeaderMap::new())
+        );
     }
 
     #[test]

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use cluster::command::{Change, Command};
 use cluster::plan::Task;
 use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::forecast::{self, Order, Turns, Unwise};
 
-use super::verbs::{Answer, authorise, body, done, parse_node, submit, unlogged_rows, unwise};
+use super::verbs::{Answer, body, done, parse_node, submit, unlogged_rows, unwise};
 use super::{Desk, problem};
 use crate::clock;
 use crate::settings::judge;
@@ -44,8 +44,7 @@ async fn ends(
     submit(desk, Change::Plan { at_ms: from_ms.saturating_add(for_ms), task }).await.map(drop)
 }
 
-pub(super) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
@@ -115,14 +114,12 @@ fn foretold(state: &ClusterState, turns: &Turns) -> String {
     said
 }
 
-pub(super) async fn cancel_restart(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
     let state = submit(&desk, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on".to_string(), false))
 }
 
-pub(super) async fn reload(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn reload(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
         return plan(&desk, at, Task::Reload).await;
@@ -131,8 +128,7 @@ pub(super) async fn reload(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     Ok(done(&state, "every server reads its configuration again".to_string(), false))
 }
 
-pub(super) async fn pause(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
@@ -147,8 +143,7 @@ pub(super) async fn pause(State(desk): State<Desk>, headers: HeaderMap, bytes: B
     Ok(done(&state, "automatic failover is paused".to_string(), false))
 }
 
-pub(super) async fn resume(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
         return plan(&desk, at, Task::Resume).await;
@@ -157,13 +152,7 @@ pub(super) async fn resume(State(desk): State<Desk>, headers: HeaderMap, bytes: 
     Ok(done(&state, "automatic failover is on".to_string(), false))
 }
 
-pub(super) async fn maintenance(
-    State(desk): State<Desk>,
-    headers: HeaderMap,
-    Path(node): Path<String>,
-    bytes: Bytes,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn maintenance(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
@@ -207,8 +196,7 @@ async fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
     Ok(false)
 }
 
-pub(super) async fn unplan(State(desk): State<Desk>, headers: HeaderMap, Path(id): Path<String>) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn unplan(State(desk): State<Desk>, Path(id): Path<String>) -> Answer {
     let known = id.parse().map_err(|_| {
         let why = Refused::NoSuchPlan(0);
         problem(

@@ -1,32 +1,29 @@
-//! The changing verbs. Each checks the token, asks the store, and says in one
-//! sentence what was done or why not.
+//! The changing verbs. Each asks the store, and says in one sentence
+//! what was done or why not.
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use cluster::command::{Addresses, Change, Command, Kind, MemberState};
 use cluster::rds::seen::Panel;
 use cluster::{ClusterState, NodeId, Term};
 use failover::forecast::{self, Asked, Unwise};
 use postgres::unlogged::Unlogged;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use store::SubmitError;
 use tokio::time::timeout;
 
 use api::host_config::check_address;
 use api::verbs::{Done, FailoverBody, MemberBody, SwitchoverBody};
 
-use super::{Desk, origin, problem, session};
+use super::refusal::unreadable;
+use super::{Desk, problem};
 use crate::archive::Question;
 use crate::clock;
 
@@ -35,49 +32,12 @@ const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 pub(super) type Answer = Result<Response, Response>;
 
-/// The token itself, or the cookie of a dashboard to which it was given.
-pub(super) fn authorise(desk: &Desk, headers: &HeaderMap) -> Result<(), Response> {
-    let given = headers.get("authorization").and_then(|v| v.to_str().ok()).and_then(token);
-    if is_token(desk, given.as_deref().unwrap_or_default()) {
-        return Ok(());
-    }
-    if session::until(desk, headers).is_some() {
-        return origin::must_be_ours(headers);
-    }
-    let advice = "Give the cluster's token with --token-file FILE or $TANIST_TOKEN_FILE";
-    Err(problem(StatusCode::UNAUTHORIZED, "TAN0615", "this changes the cluster and needs its token", advice))
-}
-
-/// The token as such, or as the password of any user: tools made for Patroni send that.
-fn token(header: &str) -> Option<Cow<'_, str>> {
-    if let Some(token) = header.strip_prefix("Bearer ") {
-        return Some(token.into());
-    }
-    let pair = BASE64_STANDARD.decode(header.strip_prefix("Basic ")?.trim()).ok()?;
-    String::from_utf8(pair).ok()?.split_once(':').map(|(_, password)| password.to_string().into())
-}
-
-pub(super) fn is_token(desk: &Desk, given: &str) -> bool {
-    let given: [u8; 32] = Sha256::digest(given.trim().as_bytes()).into();
-    desk.callee.secrets.vault.tokens().iter().any(|token| is_same(&given, token))
-}
-
-/// Compares in full, so that the time taken tells nothing.
-pub(super) fn is_same(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.iter().zip(other).fold(0u8, |all, (a, b)| all | (a ^ b)) == 0
-}
-
 pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
     if bytes.is_empty() || bytes.as_ref() == b"null" {
         return Ok(T::default());
     }
     let bad = |e: serde_json::Error| {
-        problem(
-            StatusCode::BAD_REQUEST,
-            "TAN0616",
-            &format!("the request can't be read: {e}"),
-            "See the handbook",
-        )
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
     };
     serde_json::from_slice(bytes).map_err(bad)
 }
@@ -136,8 +96,7 @@ pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
     NodeId::new(name).map_err(bad)
 }
 
-pub(super) async fn switchover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn switchover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     has_seat(&desk)?;
     let asked: SwitchoverBody = body(&bytes)?;
     let whom = foresee_switchover(&desk, &asked).await?;
@@ -174,16 +133,14 @@ pub(super) fn unwise(e: Unwise) -> Response {
     problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
 }
 
-pub(super) async fn cancel(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn cancel(State(desk): State<Desk>) -> Answer {
     let state = submit(&desk, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
     Ok(done(&state, "the switchover was called off".to_string(), false))
 }
 
 /// The request may name the term that it is meant to end, so that a repetition
 /// of it finds another term and ends nothing.
-pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn failover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     has_seat(&desk)?;
     let asked: FailoverBody = body(&bytes)?;
     let picture = desk.shared.picture();
@@ -204,8 +161,7 @@ pub(super) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes
     Ok(done(&state, format!("a leader is being elected; most likely {forecast}"), false))
 }
 
-pub(super) async fn reinit(State(desk): State<Desk>, headers: HeaderMap, Path(node): Path<String>) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn reinit(State(desk): State<Desk>, Path(node): Path<String>) -> Answer {
     let node = parse_node(&node)?;
     has_seat(&desk)?;
     let foreseen =
@@ -250,15 +206,9 @@ pub(super) async fn unlogged_rows(desk: &Desk) -> Option<String> {
     Some(format!("the rows of {tables}"))
 }
 
-pub(super) async fn add_member(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn add_member(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let bad = |e: serde_json::Error| {
-        problem(
-            StatusCode::BAD_REQUEST,
-            "TAN0616",
-            &format!("the request can't be read: {e}"),
-            "See the handbook",
-        )
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
     };
     let asked: MemberBody = serde_json::from_slice(&bytes).map_err(bad)?;
     check_addresses(&asked.registration.addresses)?;
@@ -306,12 +256,7 @@ pub(super) fn must_leave_a_majority(desk: &Desk, node: &NodeId) -> Result<(), Re
     Err(problem(StatusCode::CONFLICT, "TAN0661", &what, &advice))
 }
 
-pub(super) async fn remove_member(
-    State(desk): State<Desk>,
-    headers: HeaderMap,
-    Path(node): Path<String>,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(super) async fn remove_member(State(desk): State<Desk>, Path(node): Path<String>) -> Answer {
     let node = parse_node(&node)?;
     must_leave_a_majority(&desk, &node)?;
     let state = submit(&desk, Change::RemoveMember { node: node.clone() }).await?;

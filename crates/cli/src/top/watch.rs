@@ -76,8 +76,11 @@ impl Watch {
         };
         self.learn(known);
         let drill = self.client.get::<Option<Notice>>("/v1/drill");
-        let (events, measured, drill) =
-            tokio::join!(history::since(&self.client, self.revision), measure(&self.members), drill);
+        let (events, measured, drill) = tokio::join!(
+            history::since(&self.client, self.revision),
+            measure(&self.client, &self.members),
+            drill
+        );
         let events = events.unwrap_or_default();
         self.revision = events.last().map_or(self.revision, |e| e.revision);
         Round { status, events, measured, drill: drill.unwrap_or_default() }
@@ -86,9 +89,9 @@ impl Watch {
     /// Where every agent is.
     fn learn(&mut self, status: &Status) {
         let present = status.members.iter().filter(|m| !m.api.is_empty());
-        self.members = present.take(AGENTS_MAX).map(|m| address(&m.api)).collect();
+        self.members = present.take(AGENTS_MAX).map(|m| self.client.url_of(&m.api)).collect();
         for url in &self.members {
-            let known = self.client.urls.iter().any(|u| address(u) == *url);
+            let known = self.client.urls.iter().any(|u| address(u) == address(url));
             if !known && self.client.urls.len() < AGENTS_MAX {
                 self.client.urls.push(url.clone());
             }
@@ -96,16 +99,16 @@ impl Watch {
     }
 }
 
-fn address(url: &str) -> String {
-    format!("http://{}", url.trim_start_matches("http://").trim_end_matches('/'))
+fn address(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/')
 }
 
 /// What each member says of itself; nothing of those that do not answer.
-async fn measure(members: &[String]) -> Measured {
+async fn measure(client: &Client, members: &[String]) -> Measured {
     let mut asked = JoinSet::new();
     for url in members {
-        let one = Client { urls: vec![url.clone()], token: None };
-        asked.spawn(async move { timeout(VITALS_LIMIT, one.get::<Vitals>("/v1/vitals")).await });
+        let one = client.only(url.clone());
+        asked.spawn(async move { timeout(VITALS_LIMIT, one.get_public::<Vitals>("/v1/vitals")).await });
     }
     let mut measured = Measured::new();
     while let Some(done) = asked.join_next().await {

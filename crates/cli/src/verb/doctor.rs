@@ -49,9 +49,8 @@ async fn gather(client: &Client) -> Result<Facts> {
     }
     let mut asked = JoinSet::new();
     for member in &before.members {
-        let (name, url) = (member.name.clone(), format!("http://{}", member.api));
-        // Whatever is at that address, our token is not for it.
-        asked.spawn(async move { (name, ask(&Client { urls: vec![url], token: None }).await) });
+        let (name, agent) = (member.name.clone(), client.only(client.url_of(&member.api)));
+        asked.spawn(async move { (name, ask(&agent).await) });
     }
     let mut facts = Facts::default();
     while let Some(answer) = asked.join_next().await {
@@ -69,7 +68,7 @@ async fn ask(client: &Client) -> Result<Host, ClientError> {
     let mut asks = 1;
     loop {
         let sent_ms = now_ms();
-        match client.get::<Checkup>("/v1/checkup").await {
+        match client.get_public::<Checkup>("/v1/checkup").await {
             Ok(checkup) => return Ok(Host { checkup, sent_ms, received_ms: now_ms() }),
             Err(ClientError::Refused(why)) if why.code == BUSY && asks < ASKS_MAX => asks += 1,
             Err(why) => return Err(why),
@@ -84,6 +83,7 @@ fn reason(why: &ClientError) -> String {
         }
         ClientError::Refused(problem) => problem.what.clone(),
         ClientError::Unreachable(_) | ClientError::Unknown(_) => "its agent did not answer".to_string(),
+        ClientError::Address(_) | ClientError::Tls { .. } => why.to_string(),
         ClientError::Nonsense { why, .. } => format!("its agent's answer can't be read: {why}"),
     }
 }

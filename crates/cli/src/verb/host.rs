@@ -352,7 +352,7 @@ pub async fn adopt(args: &AdoptArgs, yes: bool, json: bool) -> Result<ExitCode> 
 async fn takes_writes() -> bool {
     let began = Instant::now();
     while began.elapsed() < WRITES_LIMIT {
-        let client = crate::find::client(None, None);
+        let client = api::HostConfig::load(Path::new(CONFIG)).map(|host| crate::find::of_host(&host));
         if let Ok(client) = client
             && current(&client).await.is_ok_and(|status| status.writable)
         {

@@ -36,7 +36,8 @@ pub async fn run(args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
     let config = std::path::absolute(&args.config)?;
     let host = HostConfig::load(&config)?;
     let to = args.to.as_ref().map(std::path::absolute).transpose()?;
-    let client = crate::find::client(Some(&crate::find::of_host(&host).join(",")), Some(&host.token_file))?;
+    let client =
+        api::Client { token: Some(crate::find::token(&host.token_file)?), ..crate::find::of_host(&host) };
     let look = async || -> Result<(Release, Status, bool)> {
         let release = Release::look(&host, &config, to.as_deref()).await?;
         let status = current(&client).await?;

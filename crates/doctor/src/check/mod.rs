@@ -1,6 +1,7 @@
 //! Every check, the most dangerous first. A new one is a function and a line here,
 //! a page in `errors/` and a line in docs/doctor.md.
 
+mod access;
 mod archive;
 mod certificates;
 mod clocks;
@@ -69,7 +70,7 @@ const fn check(about: &'static str, needs: Needs, run: fn(&Facts) -> Vec<Finding
 }
 
 /// All of them.
-pub const ALL: [Check; 34] = [
+pub const ALL: [Check; 35] = [
     check("problems that 'tanist status' shows", Needs::Status, margin::known),
     check("somebody who could lead next", Needs::Status, margin::successor),
     check("enough voters for one to fail", Needs::Status, margin::voters),
@@ -99,6 +100,7 @@ pub const ALL: [Check; 34] = [
     check("logical decoding after a failover", Needs::Leader, leading::wal_level),
     check("certificates", Needs::Hosts, certificates::ending),
     check("rotations of authority and passwords", Needs::Hosts, certificates::half_rotated),
+    check("access to the API", Needs::Hosts, access::unprotected),
     check("clocks", Needs::Hosts, clocks::apart),
     check("PostgreSQL versions", Needs::Hosts, versions::postgres),
     check("agent versions", Needs::Hosts, versions::agents),

@@ -124,8 +124,7 @@ impl Cluster {
     /// Asks this member's agent and no other.
     #[must_use]
     pub fn only(&self, member: &MemberStatus) -> Client {
-        let url = format!("http://{}", member.api.trim_start_matches("http://"));
-        Client { urls: vec![url], token: self.client.token.clone() }
+        self.client.only(self.client.url_of(&member.api))
     }
 
     /// Where this member's server is, whatever its role.

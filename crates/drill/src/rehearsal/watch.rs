@@ -115,7 +115,7 @@ pub async fn tell_all(client: &Client, notice: &Notice) {
 /// A client for each agent alone, in the order of their addresses.
 fn each_agent(client: &Client) -> impl Iterator<Item = Client> {
     let urls = BTreeSet::from_iter(&client.urls);
-    urls.into_iter().map(|url| Client { urls: vec![url.clone()], token: client.token.clone() })
+    urls.into_iter().map(|url| client.only(url.clone()))
 }
 
 async fn tell(client: &Client, notice: &Notice) {

@@ -8,6 +8,7 @@
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
 
+mod access;
 mod agents;
 mod app;
 mod archive;

@@ -144,7 +144,7 @@ fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
 /// A server that answers nobody is left out, and the rest is told.
 async fn hangs(story: &Story, node: &PlannedNode) {
     let pgdata = story.stage.plan.node_dir(node).join("pgdata");
-    let client = api::Client { urls: vec![format!("http://{}:{}", node.address, node.api)], token: None };
+    let client = api::Client::of(format!("http://{}:{}", node.address, node.api));
     let server = async || client.get::<Vitals>("/v1/vitals").await.unwrap().server;
     let answers = async || server().await.is_some_and(|s| s.in_recovery && s.commits > 0);
     wait_until_async(answers, "a standby that answers").await;

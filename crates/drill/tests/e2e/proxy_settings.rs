@@ -90,7 +90,7 @@ async fn other_clients_of_the_api(story: &Story) {
 /// Checks what can be read without the token, and the logs.
 async fn nothing_public_has(story: &Story, secret: &str) {
     for node in story.stage.document().nodes {
-        let api = api::Client { urls: vec![node.api], token: None };
+        let api = api::Client::of(node.api);
         for path in ["/v1/settings", "/v1/history", "/v1/status"] {
             let said: Value = api.get(path).await.unwrap();
             assert!(!said.to_string().contains(secret), "{path}: {said}");

@@ -10,7 +10,7 @@ use crate::story::{Story, sql_beside, tanist, told, wait_until_async};
 
 async fn wait_until_every_agent(story: &Story, what: &str, holds: impl Fn(&Status) -> bool) {
     for node in &story.stage.plan.nodes {
-        let agent = Client { urls: vec![format!("http://{}:{}", node.address, node.api)], token: None };
+        let agent = Client::of(format!("http://{}:{}", node.address, node.api));
         wait_until_async(async || agent.get("/v1/status").await.is_ok_and(|s| holds(&s)), what).await;
     }
 }

@@ -8,7 +8,7 @@ use api::upkeep::RestartBody;
 use api::verbs::{FailoverBody, Problem, SwitchoverBody};
 use axum::body::{Bytes, to_bytes};
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::Change;
 use cluster::plan::Task;
@@ -24,8 +24,9 @@ use tokio::time::{Instant, sleep};
 use super::Desk;
 use super::here::Here;
 use crate::clock;
-use crate::http::verbs::{Answer, authorise, submit};
-use crate::http::{BODY_BYTES_MAX, upkeep, verbs};
+use crate::http::access::BODY_BYTES_MAX;
+use crate::http::verbs::{Answer, submit};
+use crate::http::{upkeep, verbs};
 
 /// Longest that an answer waits for what was asked for.
 const DONE_LIMIT: Duration = Duration::from_secs(60);
@@ -94,20 +95,15 @@ struct Asked {
     scheduled_at: Option<String>,
 }
 
-pub(in crate::http) async fn switchover(
-    State(desk): State<Desk>,
-    headers: HeaderMap,
-    bytes: Bytes,
-) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn switchover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let said = match read::<Asked>(&bytes) {
-        Ok(asked) => switch(desk, headers, asked).await?,
+        Ok(asked) => switch(desk, asked).await?,
         Err(said) => said,
     };
     Ok(said.into_response())
 }
 
-async fn switch(desk: Desk, headers: HeaderMap, asked: Asked) -> Result<Said, Response> {
+async fn switch(desk: Desk, asked: Asked) -> Result<Said, Response> {
     let state = desk.store.state();
     let leads = state.ctl.leader.as_ref().map(|l| l.node.clone());
     let Some(leader) = asked.leader else {
@@ -124,7 +120,7 @@ async fn switch(desk: Desk, headers: HeaderMap, asked: Asked) -> Result<Said, Re
         Err(said) => return Ok(said),
     };
     let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
-    if let Err(no) = verbs::switchover(State(desk.clone()), headers, json(&body)).await {
+    if let Err(no) = verbs::switchover(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     if at_ms.is_some() {
@@ -133,15 +129,14 @@ async fn switch(desk: Desk, headers: HeaderMap, asked: Asked) -> Result<Said, Re
     Ok(moved(&desk, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
 }
 
-pub(in crate::http) async fn failover(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn failover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked = match read::<Asked>(&bytes) {
         Ok(asked) => asked,
         Err(said) => return Ok(said.into_response()),
     };
     // As Patroni does: who names the leader means a switchover.
     if asked.leader.is_some() {
-        return Ok(switch(desk, headers, asked).await?.into_response());
+        return Ok(switch(desk, asked).await?.into_response());
     }
     let Some(candidate) = asked.candidate else {
         let words = "Failover could be performed only to a specific candidate";
@@ -152,7 +147,7 @@ pub(in crate::http) async fn failover(State(desk): State<Desk>, headers: HeaderM
     }
     let term = desk.store.state().ctl.term.0;
     let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
-    if let Err(no) = verbs::failover(State(desk.clone()), headers, json(&body)).await {
+    if let Err(no) = verbs::failover(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     Ok(moved(&desk, "Fail", term, Some(&candidate)).await.into_response())
@@ -184,12 +179,11 @@ async fn moved(desk: &Desk, verb: &str, term: u64, candidate: Option<&NodeId>) -
     }
 }
 
-pub(in crate::http) async fn cancel_switchover(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn cancel_switchover(State(desk): State<Desk>) -> Answer {
     if desk.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
     }
-    verbs::cancel(State(desk), headers).await?;
+    verbs::cancel(State(desk)).await?;
     Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
 }
 
@@ -249,8 +243,7 @@ fn version(text: &str) -> Option<u32> {
     major.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(minor.parse().ok()?)
 }
 
-pub(in crate::http) async fn restart(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let read = |bytes| {
         let asked: Restart = read(bytes)?;
         let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
@@ -273,7 +266,7 @@ pub(in crate::http) async fn restart(State(desk): State<Desk>, headers: HeaderMa
     }
     let (me, before) = (desk.config.name.clone(), postmaster(&desk));
     let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
-    if let Err(no) = upkeep::restart(State(desk.clone()), headers, json(&body)).await {
+    if let Err(no) = upkeep::restart(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
     }
     if at_ms.is_some() {
@@ -301,8 +294,7 @@ fn planned(desk: &Desk) -> Option<u64> {
     desk.store.state().plans.iter().find(|p| ours(&p.task)).map(|p| p.id)
 }
 
-pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
     let Some(id) = planned(&desk) else {
         return Ok(say(StatusCode::NOT_FOUND, "no restarts are scheduled").into_response());
     };
@@ -311,15 +303,15 @@ pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>, headers: H
 }
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
-pub(in crate::http) async fn reload(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
-    upkeep::reload(State(desk), headers, Bytes::new()).await?;
+pub(in crate::http) async fn reload(State(desk): State<Desk>) -> Answer {
+    upkeep::reload(State(desk), Bytes::new()).await?;
     Ok(say(StatusCode::ACCEPTED, "reload scheduled").into_response())
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
-pub(in crate::http) async fn reinitialize(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+pub(in crate::http) async fn reinitialize(State(desk): State<Desk>) -> Answer {
     let me = desk.config.name.to_string();
-    match verbs::reinit(State(desk), headers, Path(me)).await {
+    match verbs::reinit(State(desk), Path(me)).await {
         Ok(_) => Ok(say(StatusCode::OK, "reinitialize started").into_response()),
         Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
     }

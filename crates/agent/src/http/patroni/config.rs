@@ -3,25 +3,27 @@
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use cluster::command::Change;
 use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
 use super::Desk;
-use crate::http::verbs::{Answer, authorise, submit};
+use crate::http::access::Role;
+use crate::http::refusal::unreadable;
+use crate::http::verbs::{Answer, submit};
 use crate::http::{problem, settings};
 
 const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(in crate::http) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+pub(in crate::http) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
     let state = desk.store.state();
-    let plain = authorise(&desk, &headers).is_err();
+    let plain = role != Role::Admin;
     let settings = if plain { settings::for_all(&state.settings) } else { state.settings.clone() };
     Json(document(&settings, state.ctl.paused)).into_response()
 }
@@ -48,38 +50,29 @@ fn document(settings: &Settings, paused: bool) -> Value {
 }
 
 /// Changes what it names; `null` takes a value away.
-pub(in crate::http) async fn patch(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn patch(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let state = desk.store.state();
-    take(desk, &headers, &bytes, &state, state.settings.clone()).await
+    take(desk, &bytes, &state, state.settings.clone()).await
 }
 
 /// The same, and all that it does not name is as usual.
-pub(in crate::http) async fn put(State(desk): State<Desk>, headers: HeaderMap, bytes: Bytes) -> Answer {
-    authorise(&desk, &headers)?;
+pub(in crate::http) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let state = desk.store.state();
     let now = state.settings.clone();
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
     let (promotion, proxy) = (now.promotion, now.proxy);
     let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
-    take(desk, &headers, &bytes, &state, kept).await
+    take(desk, &bytes, &state, kept).await
 }
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.
-async fn take(
-    desk: Desk,
-    headers: &HeaderMap,
-    bytes: &Bytes,
-    state: &ClusterState,
-    from: Settings,
-) -> Answer {
+async fn take(desk: Desk, bytes: &Bytes, state: &ClusterState, from: Settings) -> Answer {
     let unfit = |why: &str| {
         let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
         problem(StatusCode::BAD_REQUEST, "TAN0616", why, &advice)
     };
-    let asked: Map<String, Value> =
-        serde_json::from_slice(bytes).map_err(|e| unfit(&format!("the request can't be read: {e}")))?;
+    let asked: Map<String, Value> = serde_json::from_slice(bytes).map_err(|e| unfit(&unreadable(&e)))?;
     let Wanted { settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
     if settings != state.settings {
         settings::change(&desk, settings, Some(state.settings_since), false).await?;
@@ -89,7 +82,7 @@ async fn take(
         Some(false) if state.ctl.paused => drop(submit(&desk, Change::Resume).await?),
         _ => {}
     }
-    Ok(show(State(desk), headers.clone()).await)
+    Ok(show(State(desk), Extension(Role::Admin)).await)
 }
 
 #[derive(Debug, PartialEq)]

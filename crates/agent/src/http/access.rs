@@ -1,0 +1,181 @@
+//! The one layer that decides who may use a route. A route that is not listed here needs the cluster's token.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::Response;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+
+use super::credentials::Credentials;
+use super::listener::{Connection, READ_LIMIT};
+use super::refusal::problem;
+use super::{cookie, origin};
+use crate::secrets::Vault;
+
+/// The largest body of a request.
+pub const BODY_BYTES_MAX: usize = 64 * 1024;
+
+/// Routes whose GET needs no token, or the read-only one if the host has one.
+const READS: [&str; 12] = [
+    "/v1/status",
+    "/v1/history",
+    "/v1/events",
+    "/v1/checkup",
+    "/v1/certificates",
+    "/v1/settings",
+    "/v1/vitals",
+    "/v1/drill",
+    "/metrics",
+    "/cluster",
+    "/history",
+    "/config",
+];
+
+/// Who sent a request, and what a route needs. Handlers find the former among the request's extensions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    Anybody,
+    Reader,
+    Admin,
+}
+
+/// What the layer judges by.
+#[derive(Clone)]
+pub struct Policy {
+    pub vault: Arc<Vault>,
+    pub credentials: Arc<Credentials>,
+    pub require_tls: bool,
+    pub reads_need_token: bool,
+    /// The paths of the health checks, which are always open.
+    pub health_checks: Arc<[&'static str]>,
+}
+
+/// The layer. It also reads the body, so that no handler waits for a slow client.
+pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -> Result<Response, Response> {
+    let role = policy.admit(&request)?;
+    if let (Role::Admin, Some(connection)) = (role, request.extensions().get::<Connection>()) {
+        connection.slot.touch(true);
+    }
+    let (mut head, body) = request.into_parts();
+    head.extensions.insert(role);
+    let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
+    let body = timeout(READ_LIMIT, to_bytes(body, BODY_BYTES_MAX))
+        .await
+        .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))?
+        .map_err(|_| {
+            refuse(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or larger than 64 kB")
+        })?;
+    Ok(next.run(Request::from_parts(head, Body::from(body))).await)
+}
+
+impl Policy {
+    fn admit(&self, request: &Request) -> Result<Role, Response> {
+        let (headers, reads) = (request.headers(), request.method().is_safe());
+        let route = request.uri().path();
+        let is_dashboard = route == "/" && origin::wants_page(headers);
+        let is_health_check = self.health_checks.contains(&route) && !is_dashboard;
+        if reads && (is_health_check || route.starts_with("/ui/")) {
+            return Ok(Role::Anybody);
+        }
+        let given = Given::of(headers);
+        let has_session = cookie::until(&self.vault.tokens(), headers).is_some();
+        let logs_in = route == "/v1/session" && !reads;
+        if given.is_some() || has_session || logs_in {
+            self.check_transport(request)?;
+        }
+        let role = match &given {
+            Some(given) if is_token(&self.vault.tokens(), &given.token) => Role::Admin,
+            _ if has_session => Role::Admin,
+            Some(given) if self.is_read_token(&given.token) => Role::Reader,
+            Some(_) | None => Role::Anybody,
+        };
+        let needed = match route {
+            "/v1/session" => Role::Anybody,
+            _ if !reads || !(is_dashboard || route == "/patroni" || READS.contains(&route)) => Role::Admin,
+            _ if self.reads_need_token => Role::Reader,
+            _ => Role::Anybody,
+        };
+        if role < needed {
+            return Err(unauthorized(role, needed, given.is_some()));
+        }
+        // A browser sends cookies and remembered passwords on behalf of any site.
+        let is_explicit = given.is_some_and(|given| {
+            is_token(&self.vault.tokens(), &given.token)
+                && !(given.is_basic && headers.contains_key(header::ORIGIN))
+        });
+        match (role, is_explicit) {
+            (Role::Admin, false) if needed == Role::Admin => origin::must_be_ours(headers).map(|()| role),
+            (Role::Admin, false) => Ok(origin::must_be_ours(headers).map_or(Role::Reader, |()| role)),
+            _ => Ok(role),
+        }
+    }
+
+    fn check_transport(&self, request: &Request) -> Result<(), Response> {
+        let is_private = request.extensions().get::<Connection>().is_some_and(|c| c.is_tls || c.is_loopback);
+        if is_private || !self.require_tls {
+            return Ok(());
+        }
+        let what = "this agent accepts tokens only over HTTPS";
+        Err(problem(
+            StatusCode::FORBIDDEN,
+            "TAN0677",
+            what,
+            "Use https:// on the same port, or upgrade the client",
+        ))
+    }
+
+    fn is_read_token(&self, given: &str) -> bool {
+        self.credentials.read_token().is_some_and(|token| is_token(&[Sha256::digest(token).into()], given))
+    }
+}
+
+/// A token in the `Authorization` header: as such, or as the password of any user, which tools for Patroni send.
+struct Given {
+    token: String,
+    is_basic: bool,
+}
+
+impl Given {
+    fn of(headers: &HeaderMap) -> Option<Given> {
+        let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return Some(Given { token: value.to_string(), is_basic: false });
+        }
+        let pair =
+            BASE64_STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let token = String::from_utf8(pair).ok()?.split_once(':')?.1.to_string();
+        Some(Given { token, is_basic: true })
+    }
+}
+
+/// Whether `given` has one of these digests.
+pub fn is_token(digests: &[[u8; 32]], given: &str) -> bool {
+    let given = Sha256::digest(given.trim());
+    digests.iter().any(|digest| cookie::is_same(&given, digest))
+}
+
+fn unauthorized(role: Role, needed: Role, has_token: bool) -> Response {
+    let what = match (role, needed) {
+        (Role::Reader, _) => "the read-only token does not allow this",
+        _ if has_token => "the token is not valid for this cluster",
+        (_, Role::Reader) => "this agent requires a token for reads",
+        _ => "this changes the cluster and needs its token",
+    };
+    let advice = "Give the cluster's token with --token-file FILE or $TANIST_TOKEN_FILE";
+    let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, advice);
+    if needed == Role::Reader {
+        // Makes a browser ask for the token.
+        let challenge =
+            HeaderValue::from_static("Basic realm=\"Tanist: any user name, the token as password\"");
+        answer.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    answer
+}

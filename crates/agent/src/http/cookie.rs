@@ -1,0 +1,73 @@
+//! The dashboard's session cookie.
+//!
+//! The cookie is not the token, and no page can read it. It holds its expiry time, signed with the token's digest:
+//! every agent of the cluster accepts it, none keeps a list, and a new token ends all sessions.
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, header};
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+
+use crate::clock;
+
+/// A `Set-Cookie` value for a session that ends at `until_ms`. A `life` of zero removes the cookie.
+pub fn issue(key: &[u8; 32], until_ms: u64, life: Duration, is_tls: bool) -> String {
+    let value = format!("{until_ms}.{}", seal(key, &until_ms.to_string()));
+    let secure = if is_tls { "; Secure" } else { "" };
+    // A browser sends it to every port of this host; the path keeps it from what others serve at `/`.
+    format!("{}={value}; Max-Age={}; Path=/v1; HttpOnly; SameSite=Strict{secure}", name(key), life.as_secs())
+}
+
+/// Compares in full, so that the time taken tells nothing.
+pub fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len() && one.iter().zip(other).fold(0u8, |all, (a, b)| all | (a ^ b)) == 0
+}
+
+/// Until when the cookie among `headers` holds; `None` without one that does.
+pub fn until(keys: &[[u8; 32]], headers: &HeaderMap) -> Option<u64> {
+    keys.iter().find_map(|key| until_by(key, headers))
+}
+
+fn until_by(key: &[u8; 32], headers: &HeaderMap) -> Option<u64> {
+    let name = name(key);
+    let all = headers.get_all(header::COOKIE).iter().filter_map(|v| v.to_str().ok());
+    let mut mine =
+        all.flat_map(|v| v.split(';')).filter_map(|c| c.trim().split_once('=')).filter(|(n, _)| *n == name);
+    mine.find_map(|(_, value)| holds(key, value, clock::unix_ms()))
+}
+
+fn holds(key: &[u8; 32], value: &str, now_ms: u64) -> Option<u64> {
+    let (until, sealed) = value.split_once('.')?;
+    let genuine = is_same(seal(key, until).as_bytes(), sealed.as_bytes());
+    until.parse().ok().filter(|until| genuine && *until > now_ms)
+}
+
+/// A browser has one jar for all ports of a host, and two clusters may live there.
+fn name(key: &[u8; 32]) -> String {
+    format!("tanist-{}", &seal(key, "name")[..8])
+}
+
+fn seal(key: &[u8; 32], what: &str) -> String {
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length will do");
+    mac.update(b"dashboard session ");
+    mac.update(what.as_bytes());
+    mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_was_sealed_holds_and_only_until_its_end() {
+        let (key, other) = ([7; 32], [8; 32]);
+        let value = format!("2000.{}", seal(&key, "2000"));
+        assert_eq!(holds(&key, &value, 1999), Some(2000));
+        assert_eq!(holds(&key, &value, 2000), None, "its time is up");
+        assert_eq!(holds(&other, &value, 1999), None, "another token");
+        assert_eq!(holds(&key, &value.replacen('2', "9", 1), 1999), None, "a later end than was given");
+        assert_eq!(holds(&key, "2000.", 1999), None);
+        assert_ne!(name(&key), name(&other));
+    }
+}

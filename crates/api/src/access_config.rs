@@ -1,0 +1,35 @@
+//! The `[api]` table of a host's configuration: who may use the HTTP API, and how.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// Access to one agent's API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ApiAccess {
+    /// Refuse tokens that arrive from other hosts without TLS.
+    pub require_tls: bool,
+    /// A file with a read-only token. If set, everything but the health checks needs a token.
+    pub read_token_file: Option<PathBuf>,
+    /// The operator's certificate chain for HTTPS, PEM; by default the member's own certificate is used.
+    pub cert: Option<PathBuf>,
+    /// Its key, PEM.
+    pub key: Option<PathBuf>,
+}
+
+impl ApiAccess {
+    /// Whether nothing is set. The table is then not written, so that older versions can read the file.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == ApiAccess::default()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        if self.cert.is_some() != self.key.is_some() {
+            return Err("cert and key must be set together");
+        }
+        let mut files = [&self.read_token_file, &self.cert, &self.key].into_iter().flatten();
+        if files.all(|file| file.is_absolute()) { Ok(()) } else { Err("file names must be absolute paths") }
+    }
+}

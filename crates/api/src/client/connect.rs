@@ -1,0 +1,229 @@
+//! Opens a connection to an agent, and decides whether it uses TLS and what is verified.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use hyper::Uri;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::text_file;
+
+/// The name in every member's certificate. An agent shows that certificate to a client that asks for this name.
+const MEMBER_NAME: &str = "peer.tanist";
+const DEFAULT_PORT: u16 = 8008;
+
+/// How `http://` addresses of other hosts are reached. `https://` is always verified, and loopback is always plain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    /// TLS where it is offered, without verification, like libpq's `sslmode=prefer`.
+    #[default]
+    Prefer,
+    /// Like `Prefer`, but this CA is trusted for `https://` besides those of the system.
+    PreferWith(PathBuf),
+    /// TLS, verified against this CA; plain HTTP if the agent is too old for TLS.
+    Verify(PathBuf),
+    /// TLS, verified against this CA.
+    Require(PathBuf),
+    /// Plain HTTP: the server is not an agent.
+    Plain,
+}
+
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// Why there is no connection. Nothing has been sent.
+pub(super) enum Failure {
+    Unreachable,
+    /// The server does not speak TLS.
+    NoTls,
+    /// Its certificate is not trusted, or the CA file is unusable.
+    Untrusted(String),
+}
+
+/// A parsed address.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub https: bool,
+    host: String,
+    port: u16,
+}
+
+impl Endpoint {
+    /// Parses `[http[s]://]host[:port][/]`. The error does not quote the text, which may hold a password.
+    pub fn parse(url: &str) -> Result<Endpoint, &'static str> {
+        let uri: Uri = url.trim().trim_end_matches('/').parse().map_err(|_| "it is not a URL")?;
+        let (https, default_port) = match uri.scheme_str() {
+            None => (false, DEFAULT_PORT),
+            Some("http") => (false, 80),
+            Some("https") => (true, 443),
+            Some(_) => return Err("its scheme is neither http nor https"),
+        };
+        let authority = uri.authority().filter(|a| !a.host().is_empty()).ok_or("it has no host")?;
+        if authority.as_str().contains('@') {
+            return Err("it contains a user name; give the token with --token-file");
+        }
+        if uri.path_and_query().is_some_and(|path| !matches!(path.as_str(), "" | "/")) {
+            return Err("it has a path");
+        }
+        let port = match authority.port_u16() {
+            None if authority.as_str() != authority.host() => return Err("its port is not a valid number"),
+            port => port.unwrap_or(default_port),
+        };
+        Ok(Endpoint { https, host: authority.host().to_string(), port })
+    }
+
+    /// `host:port`.
+    pub fn authority(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+
+    pub async fn connect(&self, trust: &Trust) -> Result<Box<dyn Socket>, Failure> {
+        let socket = self.dial().await?;
+        let is_local = socket.peer_addr().is_ok_and(|peer| is_loopback(peer.ip()));
+        if !self.https && (is_local || *trust == Trust::Plain) {
+            return Ok(Box::new(socket));
+        }
+        let (connector, host) = (self.connector(trust)?, self.host.trim_matches(['[', ']']));
+        let names_member = *trust != Trust::Prefer && *trust != Trust::Plain;
+        let mut secured = handshake(&connector, if names_member { MEMBER_NAME } else { host }, socket).await;
+        // The certificate may be the operator's own, or that of a reverse proxy.
+        if names_member && matches!(secured, Err(Failure::Untrusted(_))) {
+            secured = handshake(&connector, host, self.dial().await?).await;
+        }
+        match secured {
+            Err(Failure::NoTls) if !self.https && !matches!(trust, Trust::Require(_)) => {
+                Ok(Box::new(self.dial().await?))
+            }
+            secured => secured,
+        }
+    }
+
+    async fn dial(&self) -> Result<TcpStream, Failure> {
+        let socket = TcpStream::connect(self.authority()).await.map_err(|_| Failure::Unreachable)?;
+        socket.set_nodelay(true).map_err(|_| Failure::Unreachable)?;
+        Ok(socket)
+    }
+
+    fn connector(&self, trust: &Trust) -> Result<TlsConnector, Failure> {
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let unverified = Arc::new(Unverified(provider.signature_verification_algorithms));
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.map_err(|error| Failure::Untrusted(error.to_string()))?;
+        let builder = if self.https || matches!(trust, Trust::Verify(_) | Trust::Require(_)) {
+            builder.with_root_certificates(roots(trust)?)
+        } else {
+            builder.dangerous().with_custom_certificate_verifier(unverified)
+        };
+        Ok(TlsConnector::from(Arc::new(builder.with_no_client_auth())))
+    }
+}
+
+/// Whether traffic to or from this address stays on the host.
+#[must_use]
+pub fn is_loopback(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback()
+}
+
+fn roots(trust: &Trust) -> Result<RootCertStore, Failure> {
+    let mut roots = RootCertStore::empty();
+    if let Trust::PreferWith(file) | Trust::Verify(file) | Trust::Require(file) = trust {
+        let unusable = |why: String| Failure::Untrusted(format!("CA file '{}': {why}", file.display()));
+        let pem = text_file::read(file).map_err(|error| unusable(error.to_string()))?;
+        if roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten()).0 == 0 {
+            return Err(unusable("it contains no certificate".into()));
+        }
+    }
+    if !matches!(trust, Trust::Verify(_) | Trust::Require(_)) {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    Ok(roots)
+}
+
+async fn handshake(
+    connector: &TlsConnector,
+    name: &str,
+    socket: TcpStream,
+) -> Result<Box<dyn Socket>, Failure> {
+    let name =
+        ServerName::try_from(name.to_string()).map_err(|error| Failure::Untrusted(error.to_string()))?;
+    let failure = |error: io::Error| match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => Failure::NoTls,
+        Some(other) => Failure::Untrusted(other.to_string()),
+        None => Failure::Unreachable,
+    };
+    Ok(Box::new(connector.connect(name, socket).await.map_err(failure)?))
+}
+
+/// Accepts any certificate: the connection is then safe from eavesdropping, but not from impersonation.
+#[derive(Debug)]
+struct Unverified(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for Unverified {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_as_people_write_them() {
+        let cases = [
+            ("http://db1:8008/", Ok((false, "db1:8008"))),
+            ("HTTPS://[fd00::1]:1", Ok((true, "[fd00::1]:1"))),
+            (" db_1", Ok((false, "db_1:8008"))),
+            ("db1:9", Ok((false, "db1:9"))),
+            ("https://db1", Ok((true, "db1:443"))),
+            ("http://db1:8008/v1/status", Err("it has a path")),
+            ("postgres://db1:5432", Err("its scheme is neither http nor https")),
+            ("http://db1:80080", Err("its port is not a valid number")),
+            ("", Err("it is not a URL")),
+        ];
+        for (url, expected) in cases {
+            let parsed = Endpoint::parse(url).map(|endpoint| (endpoint.https, endpoint.authority()));
+            assert_eq!(parsed, expected.map(|(https, authority)| (https, authority.to_string())), "{url}");
+        }
+        assert!(Endpoint::parse("http://admin:secret@db1:8008").is_err());
+    }
+}

@@ -1,0 +1,44 @@
+//! Whether the agents' API protects the cluster's token.
+
+use crate::facts::names;
+use crate::{Facts, Finding, Level};
+
+/// Agents that accept the token without TLS, or cannot use their configured files.
+pub fn unprotected(facts: &Facts) -> Vec<Finding> {
+    let unusable = facts.hosts.iter().filter_map(|(name, host)| {
+        let why = host.checkup.api_problem.as_ref()?;
+        Some(Finding::new(
+            "TAN0679",
+            Level::Harm,
+            format!("the agent of {name} cannot use a file of its API ({why})"),
+            "Clients that depend on that certificate or token may be refused.",
+            "repair the file; the agent reads it again within seconds",
+        ))
+    });
+    let plain: Vec<&String> =
+        facts.hosts.iter().filter(|(_, h)| h.checkup.plain_tokens).map(|(n, _)| n).collect();
+    let plain = (!plain.is_empty()).then(|| {
+        Finding::new(
+            "TAN0677",
+            Level::Remark,
+            format!("the API of {} accepts tokens over plain HTTP", names(&plain)),
+            "A script or an older client can send the cluster's token over the network unencrypted.",
+            "set require_tls = true in the [api] table of each host's configuration, and reload Tanist",
+        )
+    });
+    unusable.chain(plain).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample::fires;
+
+    #[test]
+    fn plain_tokens_and_unusable_files_are_reported() {
+        let plain = |on| move |f: &mut Facts| f.host("n2").checkup.plain_tokens = on;
+        fires(unprotected, "TAN0677", plain(true), plain(false));
+        let problem = |on: bool| move |f: &mut Facts| f.host("n2").checkup.api_problem = on.then(String::new);
+        fires(unprotected, "TAN0679", problem(true), problem(false));
+    }
+}

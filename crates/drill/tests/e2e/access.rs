@@ -1,0 +1,189 @@
+//! Who may use the API, over which transport, and what it reveals.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use api::verbs::Done;
+use api::{Client, ClientError, Status, Trust};
+use drill::fault;
+use drill::layout::PlannedNode;
+use peers::certs::Authority;
+
+use crate::story::{PATIENCE, Story, may_be_root, tanist, told, try_tanist, wait_until};
+
+/// The files that declare routes.
+const ROUTERS: [&str; 2] =
+    [include_str!("../../../agent/src/http.rs"), include_str!("../../../agent/src/http/patroni.rs")];
+const READ_TOKEN: &str = "only-for-reading-0123456789";
+const SECRET: &str = "hunter2-5d1c";
+
+/// Every declared path, with its parameter filled in.
+fn paths() -> Vec<String> {
+    let declared = ROUTERS.iter().flat_map(|source| source.split(".route(\"").skip(1));
+    let paths = declared.map(|rest| {
+        let path = rest.split('"').next().unwrap();
+        ["{node}", "{name}", "{id}"]
+            .iter()
+            .fold(path.replace("{file}", "app.js"), |path, name| path.replace(name, "9"))
+    });
+    paths.collect()
+}
+
+/// The status and the beginning of the answer to one request in plain HTTP.
+fn plain(node: &PlannedNode, request: &str, headers: &str, body: &[u8]) -> (u16, String) {
+    let Ok(mut socket) = TcpStream::connect((node.address.as_str(), node.api)) else {
+        return (0, String::new());
+    };
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = format!(
+        "{request} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{headers}Content-Length: {}\r\n\r\n",
+        body.len()
+    );
+    // The agent may refuse, and close, before it has read the body.
+    let _ = socket.write_all(&[head.as_bytes(), body].concat());
+    let (mut answer, mut part) = (String::new(), vec![0; 1 << 16]);
+    while let Ok(n @ 1..) = socket.read(&mut part) {
+        answer.push_str(&String::from_utf8_lossy(&part[..n]));
+        // The stream of events has no end.
+        if answer.contains("event: vitals") {
+            break;
+        }
+    }
+    (answer.get(9..12).map_or(0, |status| status.parse().unwrap()), answer)
+}
+
+fn bearer(token: &str) -> String {
+    format!("Authorization: Bearer {token}\r\n")
+}
+
+fn every_route_checks_token_and_size(node: &PlannedNode, token: &str) {
+    let mut closed = 0;
+    for path in paths() {
+        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            let request = format!("{method} {path}");
+            let (status, answer) = plain(node, &request, &bearer(token), &[b' '; 65 * 1024]);
+            if status == 405 {
+                continue;
+            }
+            assert!(status == 413 && answer.contains("TAN0678"), "{request}: {answer}");
+            if method == "GET" && path != "/v1/drill/faults" || path == "/v1/session" {
+                continue;
+            }
+            for (headers, cause) in [(String::new(), "needs its token"), (bearer(SECRET), "not valid")] {
+                let (status, answer) = plain(node, &request, &headers, b"{}");
+                assert!(
+                    status == 401 && answer.contains("TAN0615") && answer.contains(cause),
+                    "{request}: {answer}"
+                );
+            }
+            closed += 1;
+        }
+    }
+    assert!(closed >= 35, "only {closed} routes were found");
+}
+
+async fn secrets_are_not_shown(story: &Story, node: &PlannedNode) {
+    let said = tanist(story, &["settings", "set", &format!("vault.key={SECRET}")]);
+    assert!(said.contains("vault.key") && !said.contains(SECRET), "{said}");
+    let invalid = format!("host all all all trust ldapbindpasswd={SECRET}");
+    assert!(!try_tanist(story, &["settings", "hba", "add", &invalid]).unwrap_err().contains(SECRET));
+    wait_until(
+        || plain(node, "GET /v1/history", "", b"").1.contains("vault.key"),
+        "the change in the history",
+    )
+    .await;
+    for path in paths() {
+        assert!(!plain(node, &format!("GET {path}"), "", b"").1.contains(SECRET), "{path}");
+    }
+    assert_private(&story.stage.plan.node_dir(node));
+}
+
+/// No file below `path` that other users can read holds the secret.
+fn assert_private(path: &Path) {
+    let Ok(metadata) = fs::metadata(path) else { return };
+    if metadata.is_dir() && metadata.permissions().mode() & 0o011 != 0 {
+        fs::read_dir(path).unwrap().flatten().for_each(|entry| assert_private(&entry.path()));
+    } else if metadata.is_file() && metadata.permissions().mode() & 0o044 != 0 {
+        let text = fs::read(path).unwrap_or_default();
+        assert!(!String::from_utf8_lossy(&text).contains(SECRET), "{}", path.display());
+    }
+}
+
+/// More idle connections than either port keeps: the first are closed, and health checks are answered.
+fn idle_connections_make_room(node: &PlannedNode) {
+    for port in [node.api, node.peers] {
+        let mut idle: Vec<_> =
+            (0..400).map(|_| TcpStream::connect((node.address.as_str(), port)).unwrap()).collect();
+        assert_eq!(plain(node, "GET /health", "", b"").0, 200);
+        idle[0].set_read_timeout(Some(PATIENCE)).unwrap();
+        assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
+    }
+}
+
+#[test]
+fn the_api_is_closed_by_default_and_keeps_secrets() {
+    told(async {
+        let story = Story::begin("access", 3).await;
+        let (leader, term) = (story.leader().await, story.term().await);
+        every_route_checks_token_and_size(&leader, &story.stage.client().token.unwrap());
+        secrets_are_not_shown(&story, &leader).await;
+        idle_connections_make_room(&leader);
+        assert_eq!(story.term().await, term);
+    });
+}
+
+fn code<T>(answer: Result<T, ClientError>) -> String {
+    answer.err().map_or(String::new(), |error| error.to_string()[..7].to_string())
+}
+
+#[test]
+fn the_api_can_demand_tls_and_a_token_for_reads() {
+    if !may_be_root("an API on another host") {
+        return;
+    }
+    told(async {
+        let story =
+            Story::begin_with("tls", |options| (options.isolate, options.nodes) = (true, Some(1))).await;
+        let (node, admin) = (story.leader().await, story.stage.client());
+        let (dir, token) = (story.stage.plan.node_dir(&node), admin.token.clone().unwrap());
+        assert_eq!(plain(&node, "POST /v1/reload", &bearer(&token), b"").0, 200, "as older clients send it");
+        assert!(admin.get::<api::Checkup>("/v1/checkup").await.unwrap().plain_tokens);
+
+        let (authority, own) = (Authority::create("operator").unwrap(), dir.join("own"));
+        fs::create_dir(&own).unwrap();
+        authority.save(&own).unwrap();
+        authority.issue(&node.name, std::slice::from_ref(&node.address)).unwrap().save(&own).unwrap();
+        fs::write(own.join("token"), READ_TOKEN).unwrap();
+        let table = format!(
+            "[api]\nrequire_tls = true\nread_token_file = '{0}/token'\ncert = '{0}/node.crt'\nkey = '{0}/node.key'\n",
+            own.display()
+        );
+        let config = dir.join("tanist.toml");
+        fs::write(&config, fs::read_to_string(&config).unwrap() + &table).unwrap();
+        // As an older version leaves it.
+        let store = dir.join("store/raft.redb");
+        fs::set_permissions(&store, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(fault::kill_agent(&story.stage, &node));
+        wait_until(|| plain(&node, "GET /v1/status", "", b"").0 == 401, "the new configuration").await;
+        wait_until(|| plain(&node, "GET /primary", "", b"").0 == 200, "an open health check").await;
+        assert_eq!(fs::metadata(store).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(plain(&node, "GET /metrics", "", b"").0, 401);
+        assert!(plain(&node, "GET /", "Accept: text/html\r\n", b"").1.contains("www-authenticate: Basic"));
+        for (request, headers) in [("POST /v1/reload", bearer(&token)), ("POST /v1/session", String::new())] {
+            assert!(plain(&node, request, &headers, b"").1.contains("TAN0677"), "{request}");
+        }
+
+        let https = admin.only(admin.urls[0].replace("http:", "https:"));
+        let trusting = |ca: &Path| Client { trust: Trust::Require(ca.join("ca.crt")), ..https.clone() };
+        for client in [admin.clone(), trusting(&dir), trusting(&own)] {
+            client.send::<Done>("POST", "/v1/reload", &()).await.unwrap();
+        }
+        assert_eq!(code(https.get::<Status>("/v1/status").await), "TAN0013");
+        let reader = Client { token: Some(READ_TOKEN.into()), ..admin };
+        reader.get_public::<Status>("/v1/status").await.unwrap();
+        assert_eq!(code(reader.send::<Done>("POST", "/v1/pause", &()).await), "TAN0615");
+    });
+}
