@@ -29,6 +29,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     // nodes that its stage sets up.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
     ("model", &["cluster"]),
+    ("fuzz", &["proxy", "postgres", "route", "wire", "cluster"]),
     // Amazon, for tests: it must share no mistake with our client.
     ("fake-aws", &[]),
     ("drill", &["checker", "api", "peers", "postgres", "cluster"]),

@@ -1,0 +1,74 @@
+//! The target for PostgreSQL's wire protocol. The first byte of an input selects the phase of a connection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use route::session::{Heard, Step};
+use route::{Backend, Out, Rules, Session, Shelf};
+use wire::scram::server::{Offer, Server};
+use wire::scram::{Mechanism, NONCE_BYTES, Nonce, Verifier};
+use wire::start::{First, Look};
+
+/// Separates the messages of an input.
+const SEPARATOR: u8 = 0xFE;
+
+/// Feeds a startup packet, a SCRAM exchange, or the messages of both sides of a session.
+pub fn wire(input: &[u8]) {
+    match input {
+        [b'S', packet @ ..] => startup(packet),
+        [b'A', exchange @ ..] => scram(exchange),
+        [rules, messages @ ..] => session(*rules, messages),
+        [] => {}
+    }
+}
+
+fn startup(packet: &[u8]) {
+    let _ = wire::proxy_header::look(packet);
+    if let Ok(Look::Found { what, bytes_consumed }) = First::look(packet) {
+        assert!(bytes_consumed <= packet.len());
+        if let First::Startup(startup) = what {
+            let _ = startup.settings();
+            wire::start::negotiate(&startup).encode(&mut Vec::new());
+        }
+    }
+}
+
+fn scram(exchange: &[u8]) {
+    let _ = Verifier::parse(&String::from_utf8_lossy(exchange));
+    let mut messages = exchange.split(|byte| *byte == SEPARATOR);
+    let (verifier, nonce) = (Verifier::mock(b"user", b"secret"), Nonce::from_random([0; NONCE_BYTES]));
+    let offer = Offer { chosen: Mechanism::Plain, end_point: None };
+    if let Ok((server, _)) = Server::begin(&verifier, offer, &nonce, messages.next().unwrap_or_default()) {
+        let accepted = server.finish(messages.next().unwrap_or_default());
+        assert!(accepted.is_err(), "a login succeeded without the password");
+    }
+}
+
+/// Each message is `>` for the client or `<` for the server, then its type and body.
+fn session(rules: u8, messages: &[u8]) {
+    let [rides, settle_commits, settle_autocommit] = [1, 2, 4].map(|bit| rules & bit != 0);
+    let rules = Rules { rides, settle_commits, settle_autocommit, ..Rules::default() };
+    let mut session = Session::new(rules, Arc::default(), Arc::default());
+    let (mut backend, mut shelf) = (Backend::new(1, BTreeMap::new(), 2), Shelf::new(0, 1));
+    let (mut from_client, mut from_server) = (Vec::new(), Vec::new());
+    for message in messages.split(|byte| *byte == SEPARATOR) {
+        let [side, tag, body @ ..] = message else { continue };
+        let input = if *side == b'<' { &mut from_server } else { &mut from_client };
+        wire::put::message(input, *tag, |to| to.extend_from_slice(body));
+
+        let mut out = Out::default();
+        let (used, heard) = session.back(&mut backend, &from_server, &mut out);
+        out.to_client.slices(&from_server).for_each(drop);
+        from_server.drain(..used);
+        if !matches!(heard, Heard::More | Heard::Whole(_)) {
+            return;
+        }
+        out.clear();
+        let taken = session.front(&mut shelf, Some(&mut backend), &from_client, &mut out);
+        out.to_server.slices(&from_client).for_each(drop);
+        from_client.drain(..taken.bytes);
+        if taken.step == Step::End {
+            return;
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Targets for the parsers of text: SQL, `pgbouncer.ini` and `pg_hba.conf`.
+
+use route::sql;
+
+/// The proxy's SQL lexer, through every function that uses it, and the console's commands.
+pub fn sql(text: &[u8]) {
+    let _ = (sql::look(text), sql::administration(text), sql::dependence(text), sql::depends_on_syntax(text));
+    let _ =
+        (sql::can_follow(text), sql::assignments(text), sql::own_settings(text), sql::may_change_input(text));
+    let _ = (sql::asks_lsn(text), sql::sets_read_after(text), sql::only_reads(text));
+    if let Some(name) = sql::prepared_name(text) {
+        assert!(text.get(name).is_some(), "the name lies outside the text");
+    }
+    let _ = proxy::admin::command::read(&String::from_utf8_lossy(text));
+}
+
+/// The import of a `pgbouncer.ini`.
+pub fn ini(text: &[u8]) {
+    // Only the input itself may be read: the import follows `%include`, and opens some of the files that it names.
+    let lower = String::from_utf8_lossy(text).to_lowercase();
+    if text.contains(&0) || lower.contains("%include") || lower.contains("_file") {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    std::fs::write(&file, text).expect("room for it");
+    let _ = proxy::pgbouncer::import(file.path());
+}
+
+/// Access rules and user name maps.
+pub fn hba(text: &[u8]) {
+    let text = String::from_utf8_lossy(text);
+    let _ = proxy::hba::read::rules(&text);
+    if let Ok(maps) = proxy::hba::ident::Maps::read(&text) {
+        let _ = maps.allow(Some("map"), "system", "user");
+    }
+}
