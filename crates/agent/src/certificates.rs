@@ -23,8 +23,9 @@ use tokio::time::Instant;
 
 use crate::calls::{Call, ask};
 use crate::clock;
+use crate::server_tls;
 use crate::shared::Shared;
-use crate::start::{server_dir, server_tls};
+use crate::start::server_dir;
 use crate::turn::Turn;
 
 /// Between two looks at the files.
@@ -70,8 +71,7 @@ impl Certificates {
                 }
             }
             // To load a key is to reckon with it, which is not done for one that is in force.
-            let tls = &self.config.tls;
-            let files = Some([&tls.ca, &tls.cert, &tls.key].map(|path| std::fs::read(path).ok()));
+            let files = Some(server_tls::sources(&self.config));
             if files != taken && self.take().await {
                 taken = files;
             }
@@ -96,7 +96,8 @@ impl Certificates {
     /// What differs in the files is in force afterwards, everywhere on this host; whether they could be read.
     async fn take(&self) -> bool {
         match self.identity.refresh() {
-            Ok(false) => return true,
+            Ok(false) if self.config.postgres_tls.is_none() => return true,
+            Ok(false) => {}
             Ok(true) => tracing::info!("new certificates are in force"),
             // A file that is being written is whole a moment later.
             Err(why) => {
@@ -109,7 +110,7 @@ impl Certificates {
         }
         let given = async {
             let dir = server_dir(&self.config)?;
-            server_tls(&self.config, &dir, self.hands.site().run_as)?;
+            server_tls::install(&self.config, &dir, self.hands.site().run_as)?;
             self.hands.keep_configured(true).await
         };
         if let Err(why) = given.await {

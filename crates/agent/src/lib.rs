@@ -33,6 +33,7 @@ pub mod routing;
 pub mod run;
 pub mod seat;
 mod secrets;
+mod server_tls;
 pub mod settings;
 pub mod shared;
 mod shutdown;

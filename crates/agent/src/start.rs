@@ -1,7 +1,7 @@
 //! Puts an agent together from its configuration, and runs it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use api::HostConfig;
@@ -11,7 +11,7 @@ use cluster::{ClusterState, NodeId, Time};
 use failover::facts::Facts;
 use failover::{Controller, Event};
 use peers::{Bearer, Identity, Peers, Subscribers};
-use postgres::config::{Floor, ServerConfig, Tls, Transport};
+use postgres::config::{Floor, ServerConfig, Transport};
 use postgres::guard::client::Client as Guard;
 use postgres::guard::second_hand;
 use postgres::perform::{Hands, Site};
@@ -25,7 +25,6 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 
 use crate::address::Addresses;
-use crate::build;
 use crate::calls::Callee;
 use crate::certificates::{Certificates, ROTATION_LIMIT};
 use crate::disk_watch::DiskWatch;
@@ -49,6 +48,7 @@ use crate::source::Source;
 use crate::traces;
 use crate::turn::Turn;
 use crate::wal_witness::WalHands;
+use crate::{build, server_tls};
 use crate::{incidents, listen, observer, proxy_troubles, standby, wal_house, watchers, welcome};
 
 /// Why an agent can't start.
@@ -119,7 +119,7 @@ fn keep_deadline(hands: Arc<Hands>, deadline: watch::Receiver<Option<Time>>) -> 
 }
 
 pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
-    let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
+    let identity = server_tls::identity(config)?;
     if *identity.bearer() == Bearer::Node(config.name.clone()) {
         return Ok(identity);
     }
@@ -346,28 +346,15 @@ fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, 
         promotion: cluster::Promotion::Auto,
         floor: Floor::default(),
     };
-    let tls = if server.listens_beyond_loopback() { Some(server_tls(config, &dir, run_as)?) } else { None };
+    let tls = if server.listens_beyond_loopback() {
+        Some(server_tls::install(config, &dir, run_as)?)
+    } else {
+        None
+    };
     let transport = tls.as_ref().map_or(Transport::Plain, |t| Transport::Tls { ca: t.ca.clone() });
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
     Ok(Hands::new(Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log }, server))
-}
-
-/// Certificate, key and CA where the server's user can read them, and nobody
-/// else: the host's own may belong to root, and PostgreSQL takes no key that is
-/// not its user's.
-pub(crate) fn server_tls(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
-    let copy = |from: &Path, name: &str| {
-        let text = std::fs::read(from).map_err(postgres::Error::file("read", from))?;
-        let to = dir.secrets().join(name);
-        durable::replace_if_other(&to, &text, run_as).map(|_| to)
-    };
-    let tls = &config.tls;
-    Ok(Tls {
-        cert: copy(&tls.cert, "server.crt")?,
-        key: copy(&tls.key, "server.key")?,
-        ca: copy(&tls.ca, "server-ca.crt")?,
-    })
 }
 
 type Seat = (Store, Option<Wire>, Arc<Keeper>, mpsc::Receiver<peers::Incoming>);

@@ -245,7 +245,7 @@ pub(crate) async fn connect(
     }
     let secured = identity.secure(socket, &address).await;
     let (stream, who) = secured.map_err(|e| HandsError::Unreachable(e.to_string()))?;
-    if who != leader.node {
+    if let Some(who) = who.filter(|who| *who != leader.node) {
         return Err(HandsError::Unreachable(format!("{who} answers at {address} for {leader}")));
     }
     Ok(Box::new(stream))

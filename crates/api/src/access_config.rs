@@ -1,4 +1,4 @@
-//! The `[api]` table of a host's configuration: who may use the HTTP API, and how.
+//! The `[api]` and `[postgres_tls]` tables of a host's configuration: how clients reach the API and the server.
 
 use std::path::PathBuf;
 
@@ -26,10 +26,36 @@ impl ApiAccess {
     }
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        if self.cert.is_some() != self.key.is_some() {
-            return Err("cert and key must be set together");
-        }
-        let mut files = [&self.read_token_file, &self.cert, &self.key].into_iter().flatten();
-        if files.all(|file| file.is_absolute()) { Ok(()) } else { Err("file names must be absolute paths") }
+        check_files(self.cert.as_ref(), self.key.as_ref(), self.read_token_file.as_ref())
     }
+}
+
+/// The operator's own certificate on PostgreSQL's port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PostgresTls {
+    /// The CA that signs the certificates of all members' servers, PEM.
+    pub ca: PathBuf,
+    /// The certificate chain of this host's server, PEM; by default the member's own certificate is used.
+    pub cert: Option<PathBuf>,
+    /// Its key, PEM.
+    pub key: Option<PathBuf>,
+}
+
+impl PostgresTls {
+    pub(crate) fn check(&self) -> Result<(), &'static str> {
+        check_files(self.cert.as_ref(), self.key.as_ref(), Some(&self.ca))
+    }
+}
+
+fn check_files(
+    cert: Option<&PathBuf>,
+    key: Option<&PathBuf>,
+    other: Option<&PathBuf>,
+) -> Result<(), &'static str> {
+    if cert.is_some() != key.is_some() {
+        return Err("cert and key must be set together");
+    }
+    let mut files = [cert, key, other].into_iter().flatten();
+    if files.all(|file| file.is_absolute()) { Ok(()) } else { Err("file names must be absolute paths") }
 }

@@ -28,8 +28,8 @@ pub struct Checkup {
     pub replaces_secrets: bool,
     /// Its API can be reached from other hosts, and accepts tokens without TLS.
     pub plain_tokens: bool,
-    /// Why a file in its `[api]` table is not in use.
-    pub api_problem: Option<String>,
+    /// Why a file in its `[api]` or `[postgres_tls]` table is not in use.
+    pub file_problem: Option<String>,
     /// Proxies that follow this agent now.
     pub proxies: Vec<String>,
     /// Room where `pg_wal` is, in bytes.

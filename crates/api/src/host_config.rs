@@ -10,7 +10,7 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
-pub use crate::access_config::ApiAccess;
+pub use crate::access_config::{ApiAccess, PostgresTls};
 pub use crate::address::check_address;
 use crate::client::Trust;
 use crate::replica::Replica;
@@ -72,6 +72,9 @@ pub struct HostConfig {
     /// Our server; not on a witness.
     #[serde(default)]
     pub postgres: Option<Postgres>,
+    /// The operator's certificates for the servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgres_tls: Option<PostgresTls>,
     /// A proxy on this host; none without it.
     #[serde(default)]
     pub proxy: Option<ProxyPorts>,
@@ -312,6 +315,10 @@ impl HostConfig {
             checked.map_err(|why| format!("{key} = \"{all}\": {why}"))?;
         }
         self.hooks.check()?;
+        self.postgres_tls
+            .iter()
+            .try_for_each(PostgresTls::check)
+            .map_err(|why| format!("[postgres_tls]: {why}"))?;
         self.api.check().map_err(|why| format!("[api]: {why}"))?;
         if let Some(unit) = self.postgres.as_ref().and_then(|p| p.unit.as_ref()) {
             check_unit(unit).map_err(|why| format!("postgres.unit = \"{unit}\": {why}"))?;

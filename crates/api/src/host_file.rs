@@ -74,6 +74,11 @@ pub fn text(config: &HostConfig) -> String {
     if let Some(p) = &config.postgres {
         section("The server, which is run and configured by the agent.", "postgres", &of_postgres(p));
     }
+    if let Some(t) = &config.postgres_tls {
+        let files = [("ca", Some(&t.ca)), ("cert", t.cert.as_ref()), ("key", t.key.as_ref())];
+        let keys: Vec<_> = files.into_iter().filter_map(|(key, file)| Some((key, value(file?)))).collect();
+        section("Your own certificate on PostgreSQL's port.", "postgres_tls", &keys);
+    }
     if let Some(p) = &config.proxy {
         section("Clients come here, on any host: the proxy knows who leads.", "proxy", &of_proxy(p));
     }
@@ -125,7 +130,7 @@ fn of_etcd(s: &Store) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host_config::{ApiAccess, Hooks, Listen, Postgres, Tls};
+    use crate::host_config::{ApiAccess, Hooks, Listen, Postgres, PostgresTls, Tls};
     use crate::virtual_ip::VirtualIp;
 
     #[test]
@@ -150,6 +155,7 @@ mod tests {
             wal_max_mb: crate::host_config::wal_max_mb(),
             listen: Listen { api: "[fd00::1]:8008, 127.0.0.1:8008".into(), peers: "[fd00::1]:8009".into() },
             api: ApiAccess { require_tls: true, ..ApiAccess::default() },
+            postgres_tls: Some(PostgresTls { ca: "/own".into(), cert: None, key: None }),
             tls: Tls { ca: "/ca".into(), cert: "/c".into(), key: "/k".into() },
             store: Some(Store {
                 user: Some("tanist".into()),

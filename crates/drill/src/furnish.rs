@@ -108,6 +108,7 @@ impl Stage {
             wal_max_mb: api::host_config::wal_max_mb(),
             listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },
             api: api::host_config::ApiAccess::default(),
+            postgres_tls: None,
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cluster::NodeId;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
@@ -15,6 +15,7 @@ use crate::authorities;
 use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
 use crate::error::PeersError;
 use crate::newest::{Material, Newest, WithAuthorities};
+use crate::server_ca::{Either, ServerCa};
 use crate::welcome::WELCOME;
 
 /// Whose a certificate is, and so what its bearer may say.
@@ -41,6 +42,8 @@ impl fmt::Display for Bearer {
 pub struct Identity {
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+    /// For connections to PostgreSQL.
+    database: Arc<ClientConfig>,
     /// For those who have no certificate yet.
     pub(crate) welcome: Arc<ServerConfig>,
     files: Arc<Files>,
@@ -86,7 +89,26 @@ impl Identity {
             .with_custom_certificate_verifier(Arc::new(newest.clone()))
             .with_client_cert_resolver(Arc::new(newest.clone()));
         let (server, client, welcome) = (Arc::new(believers), Arc::new(client), Arc::new(welcome));
-        Ok(Identity { server, client, welcome, files: Arc::new(files), newest, bearer })
+        Ok(Identity {
+            server,
+            database: client.clone(),
+            client,
+            welcome,
+            files: Arc::new(files),
+            newest,
+            bearer,
+        })
+    }
+
+    /// Also trusts PostgreSQL servers whose certificate the CA in this file has signed.
+    ///
+    /// # Errors
+    /// `File` or `Material`.
+    pub fn trust_servers_of(&mut self, ca: &Path) -> Result<(), PeersError> {
+        let either =
+            Either(Arc::new(self.newest.clone()), ServerCa::new(chain(ca)?).map_err(material_error)?);
+        Arc::make_mut(&mut self.database).dangerous().set_certificate_verifier(Arc::new(either));
+        Ok(())
     }
 
     /// Reads the files again; whether they had changed.
@@ -105,10 +127,10 @@ impl Identity {
         Ok(self.newest.replace(material))
     }
 
-    /// For TLS to the cluster's servers, which have certificates of the same authority.
+    /// For TLS to the cluster's PostgreSQL servers.
     #[must_use]
     pub fn connector(&self) -> tokio_rustls::TlsConnector {
-        tokio_rustls::TlsConnector::from(self.client.clone())
+        tokio_rustls::TlsConnector::from(self.database.clone())
     }
 
     /// The certificate and key in force, for other listeners of this host.
@@ -201,6 +223,16 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
 pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, PeersError> {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain(certificate)?, read_key(key)?, &provider).map_err(material_error)
+}
+
+/// Checks that a server's certificate belongs to its key, is valid now, and is signed by `ca`.
+///
+/// # Errors
+/// `File` or `Material`.
+pub fn check_server_certificate(ca: &Path, certificate: &Path, key: &Path) -> Result<(), PeersError> {
+    let own = certified_key(certificate, key)?.cert;
+    let ca = ServerCa::new(chain(ca)?).map_err(material_error)?;
+    ca.verify(&own[0], &own[1..], UnixTime::now()).map_err(material_error)
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {

@@ -22,6 +22,7 @@ pub mod frame;
 pub mod identity;
 mod line;
 mod newest;
+mod server_ca;
 pub mod subscribers;
 pub mod subscription;
 mod told;

@@ -322,23 +322,34 @@ pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsSt
     let gone = |e: std::io::Error| unreachable_at(address, e);
     let socket = TcpStream::connect(address).await.map_err(gone)?;
     tune(&socket);
-    identity.secure(socket, address).await
+    let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
+    who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))
 }
 
 impl Identity {
-    /// TLS over a connection that somebody else has opened and that may have said
-    /// something already, as PostgreSQL's clients do; and whose it is, by certificate.
+    /// Starts TLS on a connection to PostgreSQL. Also returns the member that the certificate names; one of the
+    /// operator's names none.
     ///
     /// # Errors
-    /// `Unreachable`: it is no node of this cluster's.
-    pub async fn secure(&self, socket: TcpStream, address: &str) -> Result<(TlsStream, NodeId), PeersError> {
-        let name = ServerName::try_from(COMMON_NAME).map_err(|e| unreachable_at(address, e))?;
-        let stream = TlsConnector::from(self.client.clone()).connect(name, socket).await;
-        let stream = stream.map_err(|e| of_handshake(address, e))?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(|c| c.first());
-        let who = certificate.and_then(node_of);
-        who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))
+    /// `Unreachable`: the certificate is not trusted.
+    pub async fn secure(
+        &self,
+        socket: TcpStream,
+        address: &str,
+    ) -> Result<(TlsStream, Option<NodeId>), PeersError> {
+        handshake(self.connector(), socket, address).await
     }
+}
+
+async fn handshake(
+    connector: TlsConnector,
+    socket: TcpStream,
+    address: &str,
+) -> Result<(TlsStream, Option<NodeId>), PeersError> {
+    let name = ServerName::try_from(COMMON_NAME).map_err(|e| unreachable_at(address, e))?;
+    let stream = connector.connect(name, socket).await.map_err(|e| of_handshake(address, e))?;
+    let who = stream.get_ref().1.peer_certificates().and_then(|c| c.first()).and_then(node_of);
+    Ok((stream, who))
 }
 
 /// Small messages go at once, and a silent cut breaks the connection.

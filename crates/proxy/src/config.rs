@@ -195,6 +195,9 @@ pub struct Cluster {
     /// Connections to servers speak TLS, checked against the cluster's CA.
     #[serde(default)]
     pub server_tls: bool,
+    /// Another CA that is trusted for the servers' certificates: the members' `postgres_tls.ca`.
+    #[serde(default)]
+    pub server_ca: Option<PathBuf>,
 }
 
 /// Where clients connect, in a way of its own.
@@ -326,6 +329,7 @@ impl Config {
             cert: host.tls.cert.clone(),
             key: host.tls.key.clone(),
             server_tls: !local && host.address != "localhost",
+            server_ca: host.postgres_tls.as_ref().map(|own| own.ca.clone()),
         };
         let config = Config {
             path: None,

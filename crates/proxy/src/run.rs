@@ -253,7 +253,12 @@ pub(crate) fn deal(door: &Door, socket: Stream) {
 }
 
 fn identity(cluster: &Cluster) -> Result<peers::Identity, RunError> {
-    peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key).map_err(|e| RunError::File(e.to_string()))
+    let unusable = |e: peers::PeersError| RunError::File(e.to_string());
+    let mut identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key).map_err(unusable)?;
+    if let Some(ca) = &cluster.server_ca {
+        identity.trust_servers_of(ca).map_err(unusable)?;
+    }
+    Ok(identity)
 }
 
 /// Where servers are that no cluster manages, without those standbys that can't be reached.

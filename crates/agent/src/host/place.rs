@@ -152,6 +152,7 @@ impl Place {
             wal_max_mb: host_config::wal_max_mb(),
             listen: Listen { api: at(&near, self.ports.api), peers: at(&hosts, self.ports.peers) },
             api: host_config::ApiAccess::default(),
+            postgres_tls: None,
             tls: Tls { ca: tls("ca.crt"), cert: tls("node.crt"), key: tls("node.key") },
             store: None,
             postgres: if data { Some(server(bin_dir.ok_or(HostError::NoPostgres)?)) } else { None },

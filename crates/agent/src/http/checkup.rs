@@ -69,7 +69,7 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         proxies: desk.shared.proxies(),
         replaces_secrets: desk.callee.secrets.vault.known().other.is_some(),
         plain_tokens: !desk.config.api.require_tls && !listens_on_loopback(&desk.config),
-        api_problem: desk.credentials.problem(),
+        file_problem: desk.credentials.problem().or_else(|| crate::server_tls::problem(&desk.config)),
         ..Checkup::default()
     };
     let config = || HostConfig::clone(&desk.config);
@@ -228,7 +228,7 @@ async fn logins(config: HostConfig, member: MemberId, address: String) -> Checku
 
 /// As they are on disk now, which is what the agent's next start takes.
 fn credentials(config: &HostConfig) -> Result<(Identity, Secrets), String> {
-    let identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key);
+    let identity = crate::server_tls::identity(config);
     let secrets = server_dir(config).and_then(|dir| Secrets::load(&dir.secrets()));
     let secrets = secrets.map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
     Ok((identity.map_err(|e| e.to_string())?, secrets))

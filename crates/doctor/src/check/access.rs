@@ -6,11 +6,11 @@ use crate::{Facts, Finding, Level};
 /// Agents that accept the token without TLS, or cannot use their configured files.
 pub fn unprotected(facts: &Facts) -> Vec<Finding> {
     let unusable = facts.hosts.iter().filter_map(|(name, host)| {
-        let why = host.checkup.api_problem.as_ref()?;
+        let why = host.checkup.file_problem.as_ref()?;
         Some(Finding::new(
             "TAN0679",
             Level::Harm,
-            format!("the agent of {name} cannot use a file of its API ({why})"),
+            format!("the agent of {name} cannot use a certificate or token file ({why})"),
             "Clients that depend on that certificate or token may be refused.",
             "repair the file; the agent reads it again within seconds",
         ))
@@ -38,7 +38,8 @@ mod tests {
     fn plain_tokens_and_unusable_files_are_reported() {
         let plain = |on| move |f: &mut Facts| f.host("n2").checkup.plain_tokens = on;
         fires(unprotected, "TAN0677", plain(true), plain(false));
-        let problem = |on: bool| move |f: &mut Facts| f.host("n2").checkup.api_problem = on.then(String::new);
+        let problem =
+            |on: bool| move |f: &mut Facts| f.host("n2").checkup.file_problem = on.then(String::new);
         fires(unprotected, "TAN0679", problem(true), problem(false));
     }
 }

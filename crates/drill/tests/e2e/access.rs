@@ -1,10 +1,11 @@
-//! Who may use the API, over which transport, and what it reveals.
+//! Who may use the API, over which transport, and what it reveals; the operator's own certificates.
 
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use api::verbs::Done;
 use api::{Client, ClientError, Status, Trust};
@@ -135,6 +136,19 @@ fn the_api_is_closed_by_default_and_keeps_secrets() {
     });
 }
 
+/// Writes `ca.crt`, `node.crt` and `node.key` of the operator's for a member, and returns their directory.
+fn issue(authority: &Authority, story: &Story, node: &PlannedNode) -> PathBuf {
+    let own = story.stage.plan.node_dir(node).join("own");
+    fs::create_dir_all(&own).unwrap();
+    authority.save(&own).unwrap();
+    authority.issue(&node.name, std::slice::from_ref(&node.address)).unwrap().save(&own).unwrap();
+    own
+}
+
+fn append(file: &Path, text: &str) {
+    fs::write(file, fs::read_to_string(file).unwrap() + text).unwrap();
+}
+
 fn code<T>(answer: Result<T, ClientError>) -> String {
     answer.err().map_or(String::new(), |error| error.to_string()[..7].to_string())
 }
@@ -152,17 +166,13 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         assert_eq!(plain(&node, "POST /v1/reload", &bearer(&token), b"").0, 200, "as older clients send it");
         assert!(admin.get::<api::Checkup>("/v1/checkup").await.unwrap().plain_tokens);
 
-        let (authority, own) = (Authority::create("operator").unwrap(), dir.join("own"));
-        fs::create_dir(&own).unwrap();
-        authority.save(&own).unwrap();
-        authority.issue(&node.name, std::slice::from_ref(&node.address)).unwrap().save(&own).unwrap();
+        let own = issue(&Authority::create("operator").unwrap(), &story, &node);
         fs::write(own.join("token"), READ_TOKEN).unwrap();
         let table = format!(
             "[api]\nrequire_tls = true\nread_token_file = '{0}/token'\ncert = '{0}/node.crt'\nkey = '{0}/node.key'\n",
             own.display()
         );
-        let config = dir.join("tanist.toml");
-        fs::write(&config, fs::read_to_string(&config).unwrap() + &table).unwrap();
+        append(&dir.join("tanist.toml"), &table);
         // As an older version leaves it.
         let store = dir.join("store/raft.redb");
         fs::set_permissions(&store, fs::Permissions::from_mode(0o644)).unwrap();
@@ -185,5 +195,49 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         let reader = Client { token: Some(READ_TOKEN.into()), ..admin };
         reader.get_public::<Status>("/v1/status").await.unwrap();
         assert_eq!(code(reader.send::<Done>("POST", "/v1/pause", &()).await), "TAN0615");
+    });
+}
+
+/// Whether libpq, trusting only this CA, gets as far as the login.
+fn verifies(node: &PlannedNode, ca: &Path) -> bool {
+    let target = format!(
+        "host={} port={} user=nobody sslmode=verify-ca sslrootcert={}",
+        node.address,
+        node.postgres,
+        ca.display()
+    );
+    let said = Command::new("psql").args(["--no-password", &target]).output().unwrap().stderr;
+    String::from_utf8_lossy(&said).contains("no password supplied")
+}
+
+#[test]
+fn servers_can_show_the_operators_certificate() {
+    if !may_be_root("servers with the operator's certificate") {
+        return;
+    }
+    told(async {
+        let mut story =
+            Story::begin_with("own-ca", |options| (options.isolate, options.nodes) = (true, Some(3))).await;
+        story.load.take().unwrap().finish().await;
+        let (authority, nodes) = (Authority::create("operator").unwrap(), story.stage.plan.nodes.clone());
+        let dir = |node| story.stage.plan.node_dir(node);
+        story.stage.stop_all();
+        for node in &nodes {
+            let own = issue(&authority, &story, node).display().to_string();
+            let table = format!(
+                "[postgres_tls]\nca = '{own}/ca.crt'\ncert = '{own}/node.crt'\nkey = '{own}/node.key'\n"
+            );
+            append(&dir(node).join("tanist.toml"), &table);
+            story.stage.start(node).unwrap();
+        }
+        story.whole().await;
+        assert!(nodes.iter().all(|node| verifies(node, &dir(node).join("own/ca.crt"))));
+        let checkup = story.stage.client().get::<api::Checkup>("/v1/checkup").await.unwrap();
+        assert!(!checkup.logins.is_empty() && checkup.logins.iter().all(|login| login.refused.is_none()));
+
+        // A certificate that the other members would refuse is replaced by the member's own.
+        let (node, stranger) = (&nodes[0], Authority::create("stranger").unwrap());
+        stranger.issue(&node.name, &[]).unwrap().save(&dir(node).join("own")).unwrap();
+        wait_until(|| verifies(node, &dir(node).join("ca.crt")), "the member's own certificate").await;
     });
 }

@@ -181,6 +181,7 @@ fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
     if let Some(c) = own.cluster {
         let mut keys = vec![("ca", name(&c.ca)), ("cert", name(&c.cert)), ("key", name(&c.key))];
         keys.extend([("agents", c.agents.into()), ("server_tls", c.server_tls.into())]);
+        keys.extend(c.server_ca.map(|ca| ("server_ca", name(&ca))));
         all.push(("cluster", table(keys).into()));
     }
     if let Some(tls) = own.tls {

@@ -1,0 +1,64 @@
+//! Chooses the certificate that PostgreSQL shows, and the CAs that its clients on this host trust.
+//!
+//! An operator's certificate that other members would refuse is not used: replication matters more than the
+//! clients that insist on it.
+
+use std::path::Path;
+
+use api::HostConfig;
+use peers::{Identity, PeersError, identity};
+use postgres::config::Tls;
+use postgres::{NodeDir, RunAs, durable};
+
+/// This member's identity, which also trusts the operator's server certificates.
+pub fn identity(config: &HostConfig) -> Result<Identity, PeersError> {
+    let mut identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
+    if let Some(own) = &config.postgres_tls {
+        // `problem` reports a failure.
+        let _ = identity.trust_servers_of(&own.ca);
+    }
+    Ok(identity)
+}
+
+/// Why the files of `[postgres_tls]` cannot be used.
+pub fn problem(config: &HostConfig) -> Option<String> {
+    let own = config.postgres_tls.as_ref()?;
+    let checked = match own.cert.as_ref().zip(own.key.as_ref()) {
+        Some((cert, key)) => identity::check_server_certificate(&own.ca, cert, key),
+        None => identity::chain(&own.ca).map(drop),
+    };
+    checked.err().map(|why| format!("postgres_tls: {why}"))
+}
+
+/// Everything that [`install`] depends on.
+pub fn sources(config: &HostConfig) -> (Vec<Option<Vec<u8>>>, Option<String>) {
+    let own = config.postgres_tls.iter().flat_map(|own| [Some(&own.ca), own.cert.as_ref(), own.key.as_ref()]);
+    let files = [&config.tls.ca, &config.tls.cert, &config.tls.key].into_iter().chain(own.flatten());
+    (files.map(|path| std::fs::read(path).ok()).collect(), problem(config))
+}
+
+/// Copies certificate, key and CAs to where only the server's user can read them: the originals may belong to root,
+/// and PostgreSQL takes no key that is not its user's.
+pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
+    let read = |from: &Path| std::fs::read(from).map_err(postgres::Error::file("read", from));
+    let write = |text: &[u8], name: &str| {
+        let to = dir.secrets().join(name);
+        durable::replace_if_other(&to, text, run_as).map(|_| to)
+    };
+    let (member, problem) = (&config.tls, problem(config));
+    if let Some(why) = &problem {
+        tracing::error!(%why, "TAN0679: PostgreSQL uses the member's own certificate");
+    }
+    let own = config.postgres_tls.as_ref();
+    let pair = own.filter(|_| problem.is_none()).and_then(|own| own.cert.as_ref().zip(own.key.as_ref()));
+    let (cert, key) = pair.unwrap_or((&member.cert, &member.key));
+    let mut authorities = read(&member.ca)?;
+    if let Some(own) = own.filter(|own| identity::chain(&own.ca).is_ok()) {
+        authorities.extend([b"\n", &read(&own.ca)?[..]].concat());
+    }
+    Ok(Tls {
+        cert: write(&read(cert)?, "server.crt")?,
+        key: write(&read(key)?, "server.key")?,
+        ca: write(&authorities, "server-ca.crt")?,
+    })
+}
