@@ -69,7 +69,7 @@ impl FromStr for Token {
     type Err = NoToken;
 
     fn from_str(text: &str) -> Result<Token, NoToken> {
-        let text = text.trim().strip_prefix(PREFIX).ok_or(NoToken)?;
+        let text = text.trim_start_matches('\u{feff}').trim().strip_prefix(PREFIX).ok_or(NoToken)?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| NoToken)?;
         let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(NoToken)?;
         if crc32c::crc32c(bytes).to_be_bytes() != *sum {
@@ -96,6 +96,7 @@ mod tests {
         assert!(line.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)), "{line}");
         assert_eq!(line.parse(), Ok(token.clone()));
         assert_eq!(format!(" {line}\n").parse(), Ok(token.clone()));
+        assert_eq!(format!("\u{feff}{line}\r\n").parse(), Ok(token.clone()));
         for bad in [&line[..line.len() - 3], &line[8..], "", "tanist1-", "tanist1-AAAA"] {
             assert_eq!(bad.parse::<Token>(), Err(NoToken), "{bad}");
         }

@@ -35,9 +35,35 @@ pub fn write_section(cluster: &str) -> String {
     format!("{cluster}_write")
 }
 
+/// Checks the name of a section or a server. HAProxy has no way to quote other characters in one.
+///
+/// # Errors
+/// The name is not valid.
+pub fn check_name(name: &str) -> Result<(), String> {
+    if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c)) {
+        return Err(format!("HAProxy allows only letters, digits and -_.: in the name {name:?}"));
+    }
+    Ok(())
+}
+
+/// The path of a socket as one word. HAProxy splits addresses at commas and expands `$` even inside quotes.
+fn socket_word(path: &str) -> Result<String, String> {
+    if path.is_empty() || path.contains(|c: char| c.is_control() || ",$".contains(c)) {
+        return Err(format!(
+            "the socket path {path:?} is empty or contains a comma, $ or a control character"
+        ));
+    }
+    let is_plain = !path.contains([' ', '#', '"', '\'', '\\']);
+    Ok(if is_plain { path.to_string() } else { format!("'{}'", path.replace('\'', r"'\''")) })
+}
+
 /// Two `listen` sections that stand by themselves in any configuration.
-#[must_use]
-pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -> String {
+///
+/// # Errors
+/// A name or a path cannot be written in HAProxy's syntax.
+pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -> Result<String, String> {
+    check_name(cluster)?;
+    servers.iter().try_for_each(|server| check_name(&server.name))?;
     let write = write_section(cluster);
     let mut out = format!(
         "# Clients of the cluster {cluster}: {} for those who write, {} for those who read.\n",
@@ -52,6 +78,7 @@ pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -
         );
     }
     if let Some(socket) = &doors.socket {
+        let socket = socket_word(socket)?;
         let _ = write!(out, "global\n    stats socket {socket} mode 660 level admin\n");
     }
     for (section, address) in [(&write, &doors.write), (&format!("{cluster}_read"), &doors.read)] {
@@ -85,7 +112,7 @@ pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -
             }
         }
     }
-    out
+    Ok(out)
 }
 
 /// The lines that say what a server is asked.
@@ -124,4 +151,26 @@ fn hex(bytes: &[u8]) -> String {
         let _ = write!(all, "{byte:02x}");
         all
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_and_paths_are_quoted_or_refused() {
+        let export = |cluster: &str, socket: &str| {
+            let at = Address::parse("*:5000").unwrap();
+            config(
+                cluster,
+                &[],
+                &Check::Http,
+                &Doors { write: at.clone(), read: at, socket: Some(socket.into()) },
+            )
+        };
+        assert!(export("shop", "/run/it's #1").unwrap().contains(r"socket '/run/it'\''s #1' mode"));
+        for (cluster, socket) in [("a b", "/s"), ("a\nglobal", "/s"), ("a", "/s\nglobal"), ("a", "/s,:80")] {
+            assert!(export(cluster, socket).is_err(), "{cluster} {socket}");
+        }
+    }
 }

@@ -10,6 +10,7 @@ pub mod libpq;
 pub mod pgbouncer;
 mod server;
 mod steer;
+pub mod text;
 
 pub use server::{Address, Server};
 pub use steer::{Drained, Scene, Standing, Steered, all_drained};

@@ -31,7 +31,9 @@ pub struct ConnectionString {
 #[must_use]
 pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Vec<ConnectionString> {
     let hosts = list(servers, ToString::to_string);
+    let uri_hosts = hosts.replace('%', "%25");
     let (user_part, name) = (encoded(user), encoded(database));
+    let (user, database) = (ado_net(user), ado_net(database));
     let libpq = match want {
         Want::Write => "read-write",
         Want::Read => "prefer-standby",
@@ -48,7 +50,7 @@ pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Ve
         one(
             "libpq",
             "psql, psycopg, Ruby's pg, PHP, Perl's DBD::Pg",
-            format!("postgresql://{user_part}@{hosts}/{name}?target_session_attrs={libpq}&{patience}"),
+            format!("postgresql://{user_part}@{uri_hosts}/{name}?target_session_attrs={libpq}&{patience}"),
         ),
         one(
             "jdbc",
@@ -67,13 +69,21 @@ pub fn strings(servers: &[Server], want: Want, user: &str, database: &str) -> Ve
         one(
             "pgx",
             "Go",
-            format!("postgresql://{user_part}@{hosts}/{name}?target_session_attrs={libpq}&connect_timeout=2"),
+            format!(
+                "postgresql://{user_part}@{uri_hosts}/{name}?target_session_attrs={libpq}&connect_timeout=2"
+            ),
         ),
     ]
 }
 
 fn list(servers: &[Server], text: impl Fn(&crate::Address) -> String) -> String {
     servers.iter().map(|s| text(&s.postgres)).collect::<Vec<_>>().join(",")
+}
+
+/// A value in a connection string of .NET.
+fn ado_net(text: &str) -> String {
+    let is_plain = text == text.trim() && !text.contains(|c: char| c.is_control() || ";=\"'".contains(c));
+    if is_plain { text.to_string() } else { format!("\"{}\"", text.replace('"', "\"\"")) }
 }
 
 /// For a URI (RFC 3986, 2.1): everything but unreserved characters.
@@ -106,5 +116,8 @@ mod tests {
         assert!(all.iter().all(|s| s.text.contains("db1:5432,[fd00::2]:5433")), "{all:?}");
         assert!(all[0].text.starts_with("postgresql://shop%20app@"), "{}", all[0].text);
         assert!(all[2].text.contains("Username=shop app;"), "{}", all[2].text);
+        let all = strings(&servers, Want::Write, "a;Host=\"b\"", "c?d&e=f");
+        assert!(all[2].text.contains(r#"Username="a;Host=""b""";Database="c?d&e=f";"#), "{}", all[2].text);
+        assert!(all[1].text.contains("/c%3Fd%26e%3Df?user=a%3BHost%3D%22b%22&"), "{}", all[1].text);
     }
 }

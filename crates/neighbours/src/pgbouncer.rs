@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use crate::Address;
+use crate::text::one_line;
 
 pub use console::steer;
 
@@ -28,6 +29,24 @@ pub struct PgBouncer {
     pub hold_s: u64,
 }
 
+impl PgBouncer {
+    /// Checks that every database can be written as one line of a `pgbouncer.ini`.
+    ///
+    /// # Errors
+    /// The first that cannot. Its settings are not quoted, since they may contain a password.
+    pub fn check(&self) -> Result<(), String> {
+        for (name, settings) in &self.databases {
+            if name.is_empty() || name.contains(|c: char| c.is_control() || c == '\'') {
+                return Err(format!("pgbouncer.databases: PgBouncer cannot read the name {name:?}"));
+            }
+            if settings.trim_end().contains(|c: char| c.is_control() && c != '\t') {
+                return Err(format!("pgbouncer.databases: the settings of {name:?} must be on one line"));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Whatever a client asks for, as on the server.
 fn all() -> BTreeMap<String, String> {
     BTreeMap::from([("*".to_string(), String::new())])
@@ -40,12 +59,39 @@ fn hold_s() -> u64 {
 /// What `pgbouncer.ini` includes while `leader` leads; `None` for all databases as they are.
 #[must_use]
 pub fn ini(cluster: &str, leader: &Address, databases: Option<&BTreeMap<String, String>>) -> String {
+    let cluster = one_line(cluster);
     let mut out = format!(
         "; Where the leader of the cluster {cluster} is: 'tanist steer' writes this anew.\n[databases]\n"
     );
     for (name, more) in databases.cloned().unwrap_or_else(all) {
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-*".contains(c));
+        let name = if is_plain { name } else { format!("'{name}'") };
         let line = format!("{name} = host={} port={} {more}", leader.host, leader.port);
         let _ = writeln!(out, "{}", line.trim_end());
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_quoted_or_refused() {
+        let with = |name: &str, settings: &str| PgBouncer {
+            file: PathBuf::new(),
+            console: String::new(),
+            databases: BTreeMap::from([(name.to_string(), settings.to_string())]),
+            hold_s: 1,
+        };
+        let leader = Address::parse("db1:5432").unwrap();
+        let text = ini("a\n[users]", &leader, Some(&with("; my shop", "").databases));
+        assert_eq!(
+            text.lines().skip(1).collect::<Vec<_>>(),
+            ["[databases]", "'; my shop' = host=db1 port=5432"]
+        );
+        for (name, settings) in [("it's", ""), ("a\nb", ""), ("a", "password=hush\n[users]")] {
+            assert!(!with(name, settings).check().unwrap_err().contains("hush"));
+        }
+    }
 }

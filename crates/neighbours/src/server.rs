@@ -16,7 +16,9 @@ impl Address {
     #[must_use]
     pub fn parse(text: &str) -> Option<Address> {
         let (host, port) = cluster::address::host_and_port(text)?;
-        (!host.is_empty()).then(|| Address { host: host.to_string(), port })
+        // Hosts are written unquoted into other programs' files. `*` means all addresses; `%` precedes an IPv6 zone.
+        let is_plain = host.chars().all(|c| c.is_alphanumeric() || ".-_:*%".contains(c));
+        (!host.is_empty() && is_plain).then(|| Address { host: host.to_string(), port })
     }
 }
 
@@ -51,6 +53,10 @@ mod tests {
         for text in ["db1:5432", "10.0.0.1:5432", "[fd00::1]:5432"] {
             assert_eq!(Address::parse(text).unwrap().to_string(), text);
         }
-        assert!(["db1", ":5432", "db1:port", ""].iter().all(|text| Address::parse(text).is_none()));
+        assert!(
+            ["db1", ":5432", "db1:port", "", "a b:1", "a\nb:1", "a;b:1", "a,b:1", "u@h:1"]
+                .iter()
+                .all(|text| Address::parse(text).is_none())
+        );
     }
 }

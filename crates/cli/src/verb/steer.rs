@@ -68,11 +68,9 @@ impl Config {
     fn load(path: &Path) -> Result<Config, ConfigError> {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
-        let text = io::read_to_string(&file).map_err(unreadable)?;
+        let text = api::text_file::read(path).map_err(unreadable)?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: Config =
-            // Not the whole of it: that quotes the line, which may hold a password.
-            toml::from_str(&text).map_err(|e| wrong(e.message().to_string()))?;
+        let config: Config = toml::from_str(&text).map_err(|e| wrong(without_values(&e, &text)))?;
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
@@ -85,6 +83,8 @@ impl Config {
                     .to_string(),
             ));
         }
+        haproxy.as_ref().map_or(Ok(()), |backend| haproxy::check_name(&backend.section)).map_err(wrong)?;
+        pgbouncer.as_ref().map_or(Ok(()), pgbouncer::PgBouncer::check).map_err(wrong)?;
         dns.as_ref().map_or(Ok(()), dns::Dns::check).map_err(wrong)?;
         dns_update.as_ref().map_or(Ok(()), dns::DnsUpdate::check).map_err(wrong)?;
         Ok(config)
@@ -102,9 +102,19 @@ impl Config {
                 format!("it is a key, and its mode is {mode}: make it 0600"),
             ));
         }
-        let key = dns::Key::parse(&io::read_to_string(&file).map_err(unreadable)?);
+        let key = dns::Key::parse(&api::text_file::read(path).map_err(unreadable)?);
         Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
     }
+}
+
+/// The line and the cause of a TOML error, without the offending value, which may contain a password.
+fn without_values(error: &toml::de::Error, text: &str) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let cause = match error.message().rsplit_once(", expected ") {
+        Some((found, expected)) if !found.starts_with("unknown field") => format!("expected {expected}"),
+        _ => error.message().to_string(),
+    };
+    format!("line {}: {cause}", before.split('\n').count())
 }
 
 /// Tells them until it is told to end.
@@ -173,5 +183,24 @@ fn as_scene(merged: &Merged) -> Scene {
         leaving: merged.handing_over,
         is_heard: merged.heard.values().any(|age| *age <= WORD_AGE_MAX),
         servers: data.filter_map(standing).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_accepted_and_errors_quote_no_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let load = |text: &str| {
+            std::fs::write(file.path(), format!("\u{feff}cluster = '/proxy.toml'\n{text}")).unwrap();
+            Config::load(file.path()).map_err(|e| e.to_string())
+        };
+        load("pgbouncer = { file = '/a', console = 'password=hush' }").unwrap();
+        for text in ["pgbouncer = 'password=hush'", "pgbouncer.console = 'password=hush"] {
+            let said = load(text).unwrap_err();
+            assert!(said.contains("line 2: ") && !said.contains("hush"), "{said}");
+        }
     }
 }

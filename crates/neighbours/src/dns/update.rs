@@ -98,8 +98,10 @@ impl Key {
             "hmac-sha256" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha256,
             "hmac-sha384" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha384,
             "hmac-sha512" => hickory_proto::rr::rdata::tsig::TsigAlgorithm::HmacSha512,
-            other => {
-                return Err(format!("'{other}' is not taken: use hmac-sha256, hmac-sha384 or hmac-sha512"));
+            _ => {
+                return Err(
+                    "its algorithm is not supported: use hmac-sha256, hmac-sha384 or hmac-sha512".into()
+                );
             }
         };
         let secret = base64::engine::general_purpose::STANDARD.decode(after("secret")?);

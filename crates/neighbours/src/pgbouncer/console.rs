@@ -165,7 +165,7 @@ async fn within(done: impl Future<Output = Result<(), String>>) -> Result<(), St
 /// Says them one after the other. RESUME of what is not paused is as good as done.
 async fn commands(console: &str, all: &[String]) -> Result<(), String> {
     let mut config: tokio_postgres::Config =
-        console.parse().map_err(|e| format!("its console's address: {e}"))?;
+        console.parse().map_err(|_| "pgbouncer.console is not a valid connection string")?;
     config.dbname("pgbouncer").connect_timeout(COMMAND_LIMIT);
     let words =
         |e: tokio_postgres::Error| e.as_db_error().map_or_else(|| e.to_string(), |e| e.message().to_string());

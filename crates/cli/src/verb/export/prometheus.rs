@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use api::{Client, Status};
+use neighbours::text::{one_line, yaml};
 use serde::Serialize;
 
 use crate::verb::change::current;
@@ -57,12 +58,11 @@ fn groups(status: &Status, proxies: &[String]) -> Vec<Group> {
     jobs.into_iter().map(group).filter(|g| !g.targets.is_empty()).collect()
 }
 
-/// Text of ours in quotes is JSON, which YAML reads.
 fn scrape(status: &Status, groups: &[Group]) -> String {
     let mut out = vec![
         format!(
             "# Figures of the cluster {}. For prometheus.yml, or a file that scrape_config_files names.",
-            status.cluster
+            one_line(&status.cluster)
         ),
         "# The alert rules that go with it: tanist export prometheus --alerts".to_string(),
     ];
@@ -70,7 +70,11 @@ fn scrape(status: &Status, groups: &[Group]) -> String {
     for m in status.members.iter().filter(|m| local(&m.api) && !m.postgres.is_empty() && !local(&m.postgres))
     {
         let how = "'listen.api' in its configuration, or a Prometheus on that host, makes it reachable";
-        out.push(format!("# {} answers on its own host only, at {}: {how}.", m.name, m.api));
+        out.push(format!(
+            "# {} answers on its own host only, at {}: {how}.",
+            one_line(&m.name),
+            one_line(&m.api)
+        ));
     }
     out.push("scrape_configs:".to_string());
     for group in groups {
@@ -80,8 +84,9 @@ fn scrape(status: &Status, groups: &[Group]) -> String {
         // An agent names its cluster itself; of one that is down, and of proxies, Prometheus must.
         out.push("    honor_labels: true".to_string());
         out.push("    static_configs:".to_string());
-        out.push(format!("      - targets: {:?}", group.targets));
-        out.push(format!("        labels: {{ cluster: {:?} }}", group.labels.cluster));
+        let targets: Vec<String> = group.targets.iter().map(|target| yaml(target)).collect();
+        out.push(format!("      - targets: [{}]", targets.join(", ")));
+        out.push(format!("        labels: {{ cluster: {} }}", yaml(&group.labels.cluster)));
     }
     out.join("\n")
 }
@@ -114,6 +119,17 @@ mod tests {
         assert_eq!(all, expected);
         assert!(!text.contains("own host only"), "{text}");
         assert_eq!(groups(&status, &[]).len(), 1);
+    }
+
+    #[test]
+    fn names_and_targets_stay_text() {
+        let odd = "a\nrule_files: [\"\u{7}\u{2028}'";
+        let status = Status { cluster: odd.to_string(), ..Status::default() };
+        let text = scrape(&status, &groups(&status, &[odd.to_string()]));
+        let read = &yaml_rust2::YamlLoader::load_from_str(&text).unwrap()[0];
+        let group = &read["scrape_configs"][0]["static_configs"][0];
+        assert_eq!([group["targets"][0].as_str(), group["labels"]["cluster"].as_str()], [Some(odd); 2]);
+        assert!(read["rule_files"].is_badvalue());
     }
 
     #[test]

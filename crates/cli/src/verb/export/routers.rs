@@ -1,6 +1,6 @@
 //! Who stands between clients and servers: HAProxy, PgBouncer, or a driver that finds its way itself.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use api::{Client, Status};
 use neighbours::haproxy::{Check, Doors};
 use neighbours::libpq::{Want, strings};
@@ -45,7 +45,14 @@ pub struct LibpqArgs {
 }
 
 fn address(text: &str) -> Result<Address, String> {
-    Address::parse(text).ok_or_else(|| "it is no host:port".to_string())
+    // HAProxy allows an address family before the host.
+    let family = ["ipv4@", "ipv6@"].into_iter().find(|family| text.starts_with(family)).unwrap_or_default();
+    let address = Address::parse(&text[family.len()..]).ok_or("it is no host:port")?;
+    Ok(Address { host: format!("{family}{}", address.host), ..address })
+}
+
+fn unwritable(why: &str) -> anyhow::Error {
+    anyhow!("TAN0094: a value cannot be written in the exported format: {why}. Change it and export again")
 }
 
 /// A role's name as it stands in a configuration without quotes.
@@ -68,6 +75,9 @@ fn servers(status: &Status) -> Result<Vec<Server>> {
         );
     }
     let data = status.members.iter().filter(|m| matches!(m.role.as_str(), "leader" | "standby"));
+    if let Some(m) = data.clone().find(|m| !m.postgres.is_empty() && Address::parse(&m.postgres).is_none()) {
+        return Err(unwritable(&format!("the address {:?} of {} is not a host:port", m.postgres, m.name)));
+    }
     let server = |m: &api::status::MemberStatus| {
         let postgres = Address::parse(&m.postgres)?;
         let api = Address::parse(&m.api).filter(|api| !is_local(api) || is_local(&postgres));
@@ -94,7 +104,8 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
         );
     }
     let doors = Doors { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
-    let text = neighbours::haproxy::config(&status.cluster, &servers, &check, &doors);
+    let text = neighbours::haproxy::config(&status.cluster, &servers, &check, &doors)
+        .map_err(|why| unwritable(&why))?;
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }
 
@@ -115,6 +126,9 @@ pub async fn libpq(client: &Client, args: &LibpqArgs, json: bool) -> Result<Stri
     let want = if args.read { Want::Read } else { Want::Write };
     let all = strings(&servers(&status)?, want, &args.user, &args.database);
     let chosen: Vec<_> = all.iter().filter(|s| args.driver.as_ref().is_none_or(|d| d == s.driver)).collect();
+    if chosen.iter().any(|s| s.text.contains(char::is_control)) {
+        return Err(unwritable("Npgsql has no escape for the control character in --user or --database"));
+    }
     Ok(match (&args.driver, json) {
         (_, true) => {
             json!(chosen.iter().map(|s| (s.driver, &s.text)).collect::<std::collections::BTreeMap<_, _>>())
@@ -150,5 +164,8 @@ mod tests {
         let asked: Vec<bool> = found.iter().map(|s| s.api.is_some()).collect();
         assert_eq!((asked, found[0].leads, found[1].leads), (vec![false, true], true, false));
         assert!(servers(&Status::default()).is_err());
+        let members = vec![member("n1", "leader", "db1 user=x:5432", "")];
+        let said = servers(&Status { members, ..Status::default() }).unwrap_err().to_string();
+        assert!(said.starts_with("TAN0094"), "{said}");
     }
 }
