@@ -1,12 +1,18 @@
 //! A `patroni.yml` from which values are taken one by one, and what is said of the rest.
 
+use std::collections::BTreeMap;
+
+use neighbours::text::one_line;
 use serde_json::{Map, Value};
-use yaml_rust2::{Yaml, YamlLoader};
 
 use super::secrets;
+use super::source::Configuration;
 
 /// Said of a value that is not printed.
 pub const SECRET: &str = "it may hold a password, and is not printed: carry it over by hand";
+
+/// The longest key that is printed in full.
+const KEY_CHARS_MAX: usize = 120;
 
 /// Why keys have no counterpart, by how they begin; the first that fits.
 const REASONS: [(&[&str], &str); 14] = [
@@ -20,7 +26,7 @@ const REASONS: [(&[&str], &str); 14] = [
         "Tanist makes its own roles and passwords; yours stay in the database",
     ),
     (&["restapi.auth", "ctl."], "the API takes the cluster's token"),
-    (&["restapi."], "the API is plain HTTP, for everybody who reaches it; changes take the token"),
+    (&["restapi."], "the API is configured in tanist.toml; changes require the cluster's token"),
     (&["etcd"], "the agents keep the cluster state; 'tanist adopt --store etcd=URL' keeps it in an etcd"),
     (
         &["consul", "zookeeper", "exhibitor", "kubernetes", "raft", "namespace"],
@@ -44,38 +50,6 @@ const REASONS: [(&[&str], &str); 14] = [
     (&["bootstrap."], "it was for making the database, which is taken over as it is"),
 ];
 
-/// Reads YAML that is a mapping.
-pub fn parse(text: &str) -> Result<Value, String> {
-    // The parser's own words may quote the text.
-    let documents = YamlLoader::load_from_str(text)
-        .map_err(|e| format!("it is no YAML, or has a key twice, at line {}", e.marker().line()))?;
-    match documents.as_slice() {
-        [only @ Yaml::Hash(_)] => Ok(json(only)),
-        _ => Err("it is not one mapping of keys to values".to_string()),
-    }
-}
-
-fn json(yaml: &Yaml) -> Value {
-    match yaml {
-        Yaml::String(text) | Yaml::Real(text) => text.as_str().into(),
-        Yaml::Integer(number) => (*number).into(),
-        Yaml::Boolean(set) => (*set).into(),
-        Yaml::Array(all) => all.iter().map(json).collect(),
-        Yaml::Hash(all) => {
-            let pair = |(key, value)| (scalar(&json(key)).unwrap_or_default(), json(value));
-            let mut map: Map<String, Value> = all.iter().map(pair).collect();
-            // Merge keys are of YAML 1.1, which Patroni reads.
-            let merged = map.remove("<<").unwrap_or_default();
-            let merged = merged.as_array().map_or(std::slice::from_ref(&merged), Vec::as_slice);
-            for (key, value) in merged.iter().filter_map(Value::as_object).flatten() {
-                map.entry(key).or_insert(value.clone());
-            }
-            map.into()
-        }
-        Yaml::Alias(_) | Yaml::Null | Yaml::BadValue => Value::Null,
-    }
-}
-
 /// A single value as PostgreSQL would be told it.
 pub fn scalar(value: &Value) -> Option<String> {
     match value {
@@ -98,6 +72,10 @@ pub fn truth(value: &Value) -> Option<bool> {
 /// A host's file laid over the cluster's dynamic configuration, as Patroni does.
 pub struct Document {
     rest: Value,
+    /// Where each key is set, for messages.
+    places: BTreeMap<String, String>,
+    /// Whether the dynamic configuration was given.
+    pub has_dynamic: bool,
     /// The passwords that stand in it.
     pub passwords: Vec<String>,
     left_out: Vec<String>,
@@ -106,14 +84,31 @@ pub struct Document {
 
 impl Document {
     /// `dynamic` takes the place of `bootstrap.dcs`.
-    pub fn new(file: Value, dynamic: Option<Value>) -> Document {
-        let passwords = dynamic.iter().chain([&file]).flat_map(secrets::all_in).collect();
-        let mut it = Document { rest: file, passwords, left_out: Vec::new(), notes: Vec::new() };
-        let first = it.take("bootstrap.dcs", |v| v.is_object().then(|| v.clone()));
+    pub fn new(mut file: Configuration, mut dynamic: Option<Configuration>) -> Document {
+        file.fold_parameters("postgresql.parameters");
+        file.fold_parameters("bootstrap.dcs.postgresql.parameters");
+        dynamic.iter_mut().for_each(|dynamic| dynamic.fold_parameters("postgresql.parameters"));
+        let places = places(&file, dynamic.as_ref());
+        let (file, dynamic) = (Value::from(file.value), dynamic.map(|dynamic| Value::from(dynamic.value)));
+        let mut passwords: Vec<String> = dynamic.iter().chain([&file]).flat_map(secrets::all_in).collect();
+        // The scope and the name are printed anyway, and commands often contain them.
+        let public = [&file["scope"], &file["name"]].map(scalar);
+        passwords.retain(|password| !public.iter().flatten().any(|name| name == password));
+        passwords.sort();
+        passwords.dedup();
+        let (left_out, notes) = (Vec::new(), Vec::new());
+        let mut it =
+            Document { rest: file, places, has_dynamic: dynamic.is_some(), passwords, left_out, notes };
+        let mut first = it.take("bootstrap.dcs", |v| v.is_object().then(|| v.clone()));
         match (&dynamic, &first) {
             (Some(_), Some(_)) => it.leave("bootstrap.dcs", "--dynamic takes its place"),
             (Some(_), None) => {}
             (None, _) => it.note("bootstrap.dcs is how the cluster began. For what is in force, give the output of 'patronictl show-config' with --dynamic"),
+        }
+        if let (true, Value::Object(first)) =
+            (it.rest["citus"].is_object(), first.get_or_insert(Map::new().into()))
+        {
+            first.entry("synchronous_mode").or_insert("quorum".into());
         }
         let more = ["max_replication_slots", "wal_level", "track_commit_timestamp", "wal_keep_size"];
         let parameters =
@@ -128,8 +123,21 @@ impl Document {
                 );
             }
         }
-        lay_under(&mut it.rest, dynamic.or(first).unwrap_or_default());
+        lay_under(&mut it.rest, dynamic.or(first).unwrap_or_default(), &["postgresql", "parameters"]);
         it
+    }
+
+    /// A refusal of the value at `key`, with its line.
+    pub fn wrong(&self, key: &str, problem: &str) -> String {
+        // A key that an alias brought in has the line of its parent.
+        let mut paths = std::iter::successors(Some(key), |path| Some(path.rsplit_once('.')?.0));
+        let place = paths.find_map(|path| self.places.get(path));
+        format!("{}{key} {problem}", place.map(|place| format!("{place}: ")).unwrap_or_default())
+    }
+
+    /// Whether `key` has a value that was not taken yet.
+    pub fn has(&self, key: &str) -> bool {
+        !key.split('.').fold(&self.rest, |value, part| &value[part]).is_null()
     }
 
     /// Takes the value at `key` out, which has dots between its parts; lists one that `read` refuses.
@@ -152,33 +160,36 @@ impl Document {
 
     /// Takes a list of single values.
     pub fn list(&mut self, key: &str) -> Option<Vec<String>> {
-        self.take(key, |value| value.as_array()?.iter().map(scalar).collect())
+        self.take(key, |value| value.as_array()?.iter().filter(|v| !v.is_null()).map(scalar).collect())
     }
 
     /// Takes a command line, unless it may hold a password.
     pub fn command(&mut self, key: &str) -> Option<String> {
-        let line = self.text(key)?;
+        let line = self.text(key)?.trim().to_string();
         let secret = secrets::in_command(&line, &self.passwords);
         if secret {
             self.leave(key, SECRET);
         }
-        (!secret && !line.trim().is_empty()).then_some(line)
+        (!secret && !line.is_empty()).then_some(line)
     }
 
     /// Lists a key as left out.
     pub fn leave(&mut self, key: &str, why: &str) {
         // Without a blank behind the colon, YAML takes `password:value` for a key.
-        self.left_out.push(format!("{}: {why}", key.split([':', '=']).next().unwrap_or_default()));
+        let key: String = key.chars().take_while(|c| !":=".contains(*c)).take(KEY_CHARS_MAX).collect();
+        self.left_out.push(one_line(&format!("{key}: {why}")));
     }
 
     /// Tells the operator something.
     pub fn note(&mut self, note: &str) {
-        self.notes.push(note.to_string());
+        self.notes.push(one_line(note));
     }
 
     /// What is left out, with all that nobody took; and the notes.
     pub fn finish(mut self) -> (Vec<String>, Vec<String>) {
-        for key in keys(&self.rest) {
+        let mut all = Vec::new();
+        keys(&self.rest, "", &mut all);
+        for key in all {
             self.leave(&key, reason(&key).unwrap_or("Tanist has nothing that stands for it"));
         }
         self.left_out.sort();
@@ -190,22 +201,46 @@ fn reason(key: &str) -> Option<&'static str> {
     REASONS.iter().find(|(starts, _)| starts.iter().any(|start| key.starts_with(start))).map(|(_, why)| *why)
 }
 
-fn lay_under(upper: &mut Value, lower: Value) {
+fn places(file: &Configuration, dynamic: Option<&Configuration>) -> BTreeMap<String, String> {
+    let place = |(line, file): &(usize, Option<String>), otherwise: &str| match file {
+        Some(file) => format!("line {line} of {file}"),
+        None => format!("line {line}{otherwise}"),
+    };
+    let mut all: BTreeMap<String, String> = match dynamic {
+        Some(dynamic) => {
+            dynamic.places.iter().map(|(key, at)| (key.clone(), place(at, " of --dynamic"))).collect()
+        }
+        None => {
+            let below =
+                |(key, at): (&String, _)| Some((key.strip_prefix("bootstrap.dcs.")?.into(), place(at, "")));
+            file.places.iter().filter_map(below).collect()
+        }
+    };
+    all.extend(file.places.iter().map(|(key, at)| (key.clone(), place(at, ""))));
+    all
+}
+
+/// Adds the keys that `upper` lacks. As in Patroni, only the mappings along the path `merged` are combined.
+fn lay_under(upper: &mut Value, lower: Value, merged: &[&str]) {
     match (upper, lower) {
         (Value::Object(upper), Value::Object(lower)) => {
-            lower
-                .into_iter()
-                .for_each(|(key, value)| lay_under(upper.entry(key).or_insert(Value::Null), value));
+            for (key, value) in lower {
+                match upper.get_mut(&key) {
+                    Some(own) if merged.first() == Some(&key.as_str()) => lay_under(own, value, &merged[1..]),
+                    Some(_) => {}
+                    None => drop(upper.insert(key, value)),
+                }
+            }
         }
         (upper @ Value::Null, lower) => *upper = lower,
         _ => {}
     }
 }
 
-fn keys(value: &Value) -> Vec<String> {
-    let below = |(key, value): (&String, &Value)| match value {
-        Value::Object(_) => keys(value).iter().map(|rest| format!("{key}.{rest}")).collect(),
-        _ => vec![key.clone()],
-    };
-    value.as_object().into_iter().flatten().flat_map(below).collect()
+/// Collects the path of every value.
+fn keys(value: &Value, prefix: &str, all: &mut Vec<String>) {
+    for (key, value) in value.as_object().into_iter().flatten() {
+        let path: String = prefix.chars().chain(key.chars()).take(KEY_CHARS_MAX).collect();
+        if value.is_object() { keys(value, &(path + "."), all) } else { all.push(path) }
+    }
 }

@@ -9,6 +9,7 @@ use api::settings::{Document, HIDDEN};
 use api::status::MemberStatus;
 use api::{Client, HostConfig};
 use cluster::{Durability, Settings};
+use neighbours::text::{self, one_line};
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlEmitter};
 
@@ -84,7 +85,7 @@ pub(super) fn render(
     ];
     left.extend(lacking.iter().filter(|(has, _)| *has).map(|(_, what)| what.to_string()));
     let mut text = "# Make the role 'replicator'. Passwords go into PATRONI_SUPERUSER_PASSWORD and PATRONI_REPLICATION_PASSWORD.\n".to_string();
-    text.extend(left.iter().map(|what| format!("# left out: {what}\n")));
+    text.extend(left.iter().map(|what| format!("# left out: {}\n", one_line(what))));
     YamlEmitter::new(&mut text).dump(&yaml(&all)).expect("a String takes all that is written");
     text
 }
@@ -147,15 +148,21 @@ fn tags(member: &MemberStatus, all: &mut Value, left: &mut Vec<String>) {
     }
 }
 
+/// The emitter quotes by the rules of YAML 1.2, so Patroni would read `1_000` or `2030-01-01` as another type.
+fn string(value: &str) -> Yaml {
+    let is_word = value.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
+        && value.chars().all(|c| c.is_ascii_alphanumeric() || "_-./ ".contains(c));
+    // The emitter writes a `Real` verbatim.
+    if is_word { Yaml::String(value.to_string()) } else { Yaml::Real(text::yaml(value)) }
+}
+
 fn yaml(value: &Value) -> Yaml {
     match value {
         Value::Null => Yaml::Null,
         Value::Bool(set) => Yaml::Boolean(*set),
         Value::Number(number) => Yaml::from_str(&number.to_string()),
-        Value::String(text) => Yaml::String(text.clone()),
+        Value::String(text) => string(text),
         Value::Array(all) => Yaml::Array(all.iter().map(yaml).collect()),
-        Value::Object(all) => {
-            Yaml::Hash(all.iter().map(|(k, v)| (Yaml::String(k.clone()), yaml(v))).collect())
-        }
+        Value::Object(all) => Yaml::Hash(all.iter().map(|(k, v)| (string(k), yaml(v))).collect()),
     }
 }

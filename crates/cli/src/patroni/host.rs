@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use agent::host::{Place, Ports};
 use api::HostConfig;
+use api::checkup::shell_word;
 use api::host_config::{check_address, host_port};
 use cluster::NodeId;
 use cluster::command::Kind;
@@ -12,19 +13,24 @@ use serde_json::Value;
 use super::document::{Document, scalar, truth};
 use super::replica::replica;
 
+/// The longest name of a member.
+const NAME_BYTES_MAX: usize = 40;
+const NO_ADDRESS: &str = "is not a valid host:port";
+
 /// Takes the host's configuration out of the document.
 pub fn config(document: &mut Document) -> Result<HostConfig, String> {
-    let lacks =
-        |key: &str| format!("it has no '{key}'; what Patroni gets from its environment must be written in");
-    let scope = document.text("scope").ok_or_else(|| lacks("scope"))?;
-    let name = node(&document.text("name").ok_or_else(|| lacks("name"))?, document)?;
+    let scope = required(document, "scope", "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
+    let key =
+        if !document.has("name") && document.has("postgresql.name") { "postgresql.name" } else { "name" };
+    let name = required(document, key, "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
+    let name = node(&name, document);
     let usual = Ports::default();
-    let listen = document.take("postgresql.listen", |v| hosts_and_port(v, usual.postgres));
-    let (listen, postgres) = listen.ok_or_else(|| lacks("postgresql.listen"))?;
+    let (listen, postgres) =
+        required(document, "postgresql.listen", NO_ADDRESS, |v| hosts_and_port(v, usual.postgres))?;
     let api = document.take("restapi.listen", |v| hosts_and_port(v, usual.api));
     let ports = Ports { postgres, api: api.as_ref().map_or(usual.api, |(_, port)| *port), ..usual };
     let place = Place {
-        address: address(document, &listen, ports).ok_or_else(|| lacks("postgresql.connect_address"))?,
+        address: address(document, &listen, ports)?,
         dir: "/etc/tanist".into(),
         data_dir: "/var/lib/tanist".into(),
         pg_bin: Some(bin_dir(document)),
@@ -43,18 +49,42 @@ pub fn config(document: &mut Document) -> Result<HostConfig, String> {
     config.hooks.pre_promote = hook(document, "postgresql.pre_promote", "");
     config.replica = replica(document, &scope);
     if let Some(pgdata) = document.text("postgresql.data_dir") {
+        let pgdata = shell_word(&pgdata);
         document.note(&format!("give --pgdata {pgdata} to 'tanist adopt' or 'tanist join', which also make the certificates and the token"));
     }
     tags(document, &name);
     Ok(config)
 }
 
-/// Patroni takes any name.
-fn node(name: &str, document: &mut Document) -> Result<NodeId, String> {
-    NodeId::new(name).or_else(|_| {
+fn required<T>(
+    document: &mut Document,
+    key: &str,
+    problem: &str,
+    read: impl FnOnce(&Value) -> Option<T>,
+) -> Result<T, String> {
+    if !document.has(key) {
+        return Err(format!("{key} is missing; PATRONI_* environment variables are not read"));
+    }
+    document.take(key, read).ok_or_else(|| document.wrong(key, problem))
+}
+
+/// A member's name for any name of Patroni's. The same name always gives the same result.
+fn node(name: &str, document: &mut Document) -> NodeId {
+    NodeId::new(name).unwrap_or_else(|_| {
         let plain = name.to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+        let mut plain = plain.trim_matches('-').to_string();
+        if !plain.starts_with(|c: char| c.is_ascii_lowercase()) {
+            plain.insert_str(0, "node-");
+        }
+        if plain.len() > NAME_BYTES_MAX || plain.ends_with('-') {
+            // An FNV-1a hash keeps names apart that differ only in the part that is cut off.
+            let hash =
+                name.bytes().fold(0x811c_9dc5_u32, |h, byte| (h ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+            plain.truncate(NAME_BYTES_MAX - 9);
+            plain = format!("{}-{hash:08x}", plain.trim_end_matches('-'));
+        }
         document.note(&format!("'{name}' can't be a member's name, and becomes '{plain}'"));
-        NodeId::new(&plain).map_err(|why| why.to_string())
+        NodeId::new(&plain).expect("it is short, begins with a letter and does not end with a dash")
     })
 }
 
@@ -62,7 +92,7 @@ fn node(name: &str, document: &mut Document) -> Result<NodeId, String> {
 fn hosts_and_port(value: &Value, usual: u16) -> Option<(Vec<String>, u16)> {
     let text = scalar(value)?;
     let (hosts, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((hosts, port)) => (hosts, port.parse().ok()?),
+        Some((hosts, port)) => (hosts, port.trim().parse().ok()?),
         None => (text.as_str(), usual),
     };
     let host = |host: &str| match host.trim().trim_matches(['[', ']']) {
@@ -72,8 +102,10 @@ fn hosts_and_port(value: &Value, usual: u16) -> Option<(Vec<String>, u16)> {
     Some((hosts.split(',').map(host).collect::<Option<_>>()?, port))
 }
 
-fn address(document: &mut Document, listen: &[String], ports: Ports) -> Option<String> {
+fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<String, String> {
     let mut address = None;
+    let given =
+        ["postgresql.connect_address", "restapi.connect_address"].into_iter().find(|key| document.has(key));
     for (key, listens) in
         [("postgresql.connect_address", ports.postgres), ("restapi.connect_address", ports.api)]
     {
@@ -82,7 +114,14 @@ fn address(document: &mut Document, listen: &[String], ports: Ports) -> Option<S
             document.leave(key, "a host is reached at one address, and at the ports on which it listens");
         }
     }
-    address.or_else(|| listen.iter().find(|host| !matches!(host.as_str(), "0.0.0.0" | "::")).cloned())
+    let address =
+        address.or_else(|| listen.iter().find(|h| !matches!(h.as_str(), "0.0.0.0" | "::")).cloned());
+    address.ok_or_else(|| match given {
+        Some(key) => document.wrong(key, NO_ADDRESS),
+        None => {
+            document.wrong("postgresql.listen", "names no particular address: add postgresql.connect_address")
+        }
+    })
 }
 
 fn bin_dir(document: &mut Document) -> PathBuf {
@@ -100,12 +139,30 @@ fn hook(document: &mut Document, key: &str, arguments: &str) -> Vec<String> {
     ["/bin/sh", "-c", &format!("exec {line}{arguments}"), "sh"].map(String::from).into()
 }
 
+/// Whether a tag, or else a priority of 0 or less, excludes the member; and that priority.
+fn exclusion(document: &mut Document, tag: &str, priority: &str) -> (bool, Option<i32>) {
+    let priority = document.take(priority, |v| scalar(v)?.parse::<i32>().ok());
+    let value = document.take(tag, |v| Some(v.clone()));
+    let excluded = match &value {
+        Some(Value::String(text)) => !text.is_empty(),
+        Some(other) => truth(other).unwrap_or(true),
+        None => priority.is_some_and(|priority| priority <= 0),
+    };
+    if excluded && value.as_ref().and_then(truth) == Some(false) {
+        document.note(&format!("{tag} is a quoted string, which Patroni treats as true"));
+    }
+    (excluded, priority)
+}
+
 /// They are agreed, not configured, so they become a command.
 fn tags(document: &mut Document, name: &NodeId) {
-    let priority = document.take("tags.failover_priority", |v| scalar(v)?.parse::<i32>().ok());
-    let never = document.take("tags.nofailover", truth).unwrap_or(priority.is_some_and(|p| p <= 0));
-    let upstream =
-        document.text("tags.replicatefrom").map(|from| node(&from, document).map_or(from, |n| n.to_string()));
+    let (never, priority) = exclusion(document, "tags.nofailover", "tags.failover_priority");
+    let (no_sync, sync_priority) = exclusion(document, "tags.nosync", "tags.sync_priority");
+    if sync_priority.is_some_and(|priority| priority > 1) {
+        document.leave("tags.sync_priority", "synchronous standbys have no priorities");
+    }
+    let upstream = document.text("tags.replicatefrom").filter(|from| !from.is_empty());
+    let upstream = upstream.map(|from| node(&from, document));
     let delay = document.take("postgresql.recovery_conf.recovery_min_apply_delay", |value| {
         let text = scalar(value)?.replace(' ', "");
         Some(text.trim_end_matches("ms").parse::<u64>().map_or(text, |ms| format!("{}s", ms.div_ceil(1000))))
@@ -114,9 +171,9 @@ fn tags(document: &mut Document, name: &NodeId) {
         never.then(|| "--no-failover".to_string()),
         // Where none is given Patroni's is 1, and ours 0.
         priority.filter(|p| *p > 1).map(|p| format!("--priority {}", p - 1)),
-        (document.take("tags.nosync", truth) == Some(true)).then(|| "--no-sync".to_string()),
+        no_sync.then(|| "--no-sync".to_string()),
         upstream.map(|from| format!("--upstream {from}")),
-        delay.map(|delay| format!("--delay {delay}")),
+        delay.map(|delay| format!("--delay {}", shell_word(&delay))),
     ];
     let flags: Vec<String> = flags.into_iter().flatten().collect();
     if !flags.is_empty() {

@@ -8,16 +8,20 @@
 mod document;
 pub mod export;
 mod host;
+#[cfg(test)]
+mod input_tests;
 mod replica;
+mod rules;
 mod secrets;
 mod settings;
+mod source;
 #[cfg(test)]
 mod tests;
+mod yaml;
 
-pub use document::parse;
+pub use source::Configuration;
 
 use document::Document;
-use serde_json::Value;
 
 /// What a `patroni.yml` comes to.
 #[derive(Debug, serde::Serialize)]
@@ -33,11 +37,11 @@ pub struct Import {
 }
 
 /// Translates a host's file; `dynamic` is what `patronictl show-config` printed.
-pub fn import(file: Value, dynamic: Option<Value>) -> Result<Import, String> {
+pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Import, String> {
     let mut document = Document::new(file, dynamic);
     let config = host::config(&mut document)?;
     config.check()?;
-    let settings = settings::settings(&mut document);
+    let settings = settings::settings(&mut document)?;
     settings.check()?;
     // Without the line that names a revision: it would be held against the cluster's.
     let text = api::settings::to_text(&settings, 0);

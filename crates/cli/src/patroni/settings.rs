@@ -1,54 +1,83 @@
 //! What of Patroni's configuration concerns the whole cluster.
 
 use cluster::{Durability, Settings};
-use postgres::config::{hba, parameters};
+use postgres::config::parameters;
+use serde_json::{Map, Value};
 
 use super::document::{Document, SECRET, scalar, truth};
-use super::{replica, secrets};
+use super::{replica, rules, secrets};
 
 /// Takes the cluster's settings out of the document.
-pub fn settings(document: &mut Document) -> Settings {
-    let mut settings = Settings { durability: durability(document), ..Settings::default() };
-    if let Some(acks) = document.take("synchronous_node_count", |v| scalar(v)?.parse().ok()) {
-        settings.acks = acks;
-    }
+pub fn settings(document: &mut Document) -> Result<Settings, String> {
     for key in ["postgresql.use_pg_rewind", "postgresql.use_slots"] {
         document.take(key, |value| truth(value).filter(|used| *used));
     }
-    for (name, value) in
-        document.take("postgresql.parameters", |v| v.as_object().cloned()).unwrap_or_default()
-    {
-        let name = name.to_ascii_lowercase();
-        match parameter(&name, scalar(&value), &document.passwords) {
-            Ok(value) => drop(settings.parameters.insert(name, value)),
+    let given = match document.take("postgresql.parameters", |v| Some(v.clone())) {
+        Some(Value::Object(given)) => given,
+        Some(Value::Array(none)) if none.is_empty() => Map::new(),
+        Some(_) => return Err(document.wrong("postgresql.parameters", "is not a mapping of names to values")),
+        None => Map::new(),
+    };
+    let mut settings = Settings::default();
+    durability(document, &given, &mut settings)?;
+    for (name, value) in &given {
+        match parameter(name, scalar(value), &document.passwords) {
+            Ok(value) => drop(settings.parameters.insert(name.clone(), value)),
             Err(why) => document.leave(&format!("postgresql.parameters.{name}"), &why),
         }
     }
+    let is_lost = |name: &str| given.contains_key(name) && !settings.parameters.contains_key(name);
+    if (is_lost("archive_command") || is_lost("archive_library"))
+        && settings.parameters.remove("archive_mode").is_some()
+    {
+        let why = "without its command WAL would fill the disk: set both by hand, or nothing is archived";
+        document.leave("postgresql.parameters.archive_mode", why);
+    }
+    if given.contains_key("hba_file") {
+        document.note("hba_file is set, so the server uses that file instead of pg_hba. Compare hba with it");
+    }
     settings.clone_rate_mb = replica::rate_mb(document);
-    settings.hba = rules(document, "postgresql.pg_hba", hba::File::Hba)
-        .or_else(|| rules(document, "bootstrap.pg_hba", hba::File::Hba))
-        .unwrap_or_default();
-    settings.ident = rules(document, "postgresql.pg_ident", hba::File::Ident).unwrap_or_default();
-    document.note(
-        "whoever has a password may log in by TLS, unless the last line of hba is 'host all all all reject'",
-    );
-    settings
+    settings.hba = rules::hba(document)?;
+    settings.ident = rules::ident(document)?;
+    Ok(settings)
 }
 
-fn durability(document: &mut Document) -> Durability {
-    let mode = document.take("synchronous_mode", |v| if v == "quorum" { Some(true) } else { truth(v) });
-    match (mode, document.take("synchronous_mode_strict", truth)) {
-        (Some(true), Some(true)) => Durability::Quorum,
-        (Some(true), _) => Durability::QuorumRelaxed,
+fn durability(
+    document: &mut Document,
+    parameters: &Map<String, Value>,
+    settings: &mut Settings,
+) -> Result<(), String> {
+    let is_quorum = |v: &Value| v.as_str().is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
+    let mode = document.take("synchronous_mode", |v| if is_quorum(v) { Some(true) } else { truth(v) });
+    let strict = document.take("synchronous_mode_strict", truth);
+    let mut key = "synchronous_node_count";
+    let mut count = document.take(key, |v| scalar(v)?.trim().parse::<i64>().ok()).unwrap_or(1);
+    let by_hand =
+        parameters.get("synchronous_standby_names").and_then(scalar).filter(|n| !n.trim().is_empty());
+    settings.durability = match (mode, strict, by_hand) {
+        (Some(true), Some(true), _) => Durability::Quorum,
+        (Some(true), ..) => Durability::QuorumRelaxed,
+        (_, _, Some(names)) => {
+            key = "postgresql.parameters.synchronous_standby_names";
+            let before_list = names.split_once('(').map_or("", |(before, _)| before);
+            count = before_list.split_whitespace().last().and_then(|n| n.parse().ok()).unwrap_or(1);
+            document.note("synchronous_standby_names is set, so durability is \"quorum\". Any standby without --no-sync may acknowledge commits");
+            Durability::Quorum
+        }
         _ => {
             document.note("synchronous_mode is off, so durability is \"async\": a failover may lose commits. With \"quorum\" it loses none");
             Durability::Async
         }
-    }
+    };
+    let too_many = || document.wrong(key, "asks for more synchronous standbys than the 8 that are supported");
+    settings.acks = count.max(1).try_into().map_err(|_| too_many())?;
+    settings.check().map_err(|_| too_many())
 }
 
 fn parameter(name: &str, value: Option<String>, passwords: &[String]) -> Result<String, String> {
     let mut value = value.ok_or("its value is neither text nor number")?;
+    // A block scalar ends with a line break.
+    value.truncate(value.trim_end_matches('\n').len());
     if secrets::in_parameter(name, &value, passwords) {
         return Err(SECRET.to_string());
     }
@@ -59,29 +88,21 @@ fn parameter(name: &str, value: Option<String>, passwords: &[String]) -> Result<
         );
     }
     // Names from before 9.6, which Patroni's samples still have.
+    if name == "wal_level" {
+        value.make_ascii_lowercase();
+    }
     if name == "wal_level" && matches!(value.as_str(), "hot_standby" | "archive") {
         value = "replica".to_string();
     }
-    // These are octal, and YAML has taken the zero away.
-    if (name.ends_with("_permissions") || name == "log_file_mode")
-        && value.len() == 3
-        && value.starts_with(['6', '7'])
-    {
-        value.insert(0, '0');
-    }
-    parameters::check(name, &value).map(|()| value).map_err(only_why)
-}
-
-fn rules(document: &mut Document, key: &str, file: hba::File) -> Option<Vec<String>> {
-    let mut taken = Vec::new();
-    for (nth, line) in document.list(key)?.into_iter().enumerate() {
-        let fits = if secrets::in_rule(&line) { Err(SECRET.to_string()) } else { file.fits(&line) };
-        match fits {
-            Ok(()) => taken.push(line),
-            Err(why) => document.leave(&format!("{key}, line {}", nth + 1), &why),
+    if (name.ends_with("_permissions") || name == "log_file_mode") && !value.starts_with('0') {
+        match value.parse::<u32>() {
+            Ok(mode @ ..=0o777) => value = format!("{mode:04o}"),
+            // Too large as a decimal number, so the leading zero was forgotten.
+            Ok(600..=777) => value.insert(0, '0'),
+            _ => {}
         }
     }
-    Some(taken)
+    parameters::check(name, &value).map(|()| value).map_err(only_why)
 }
 
 fn only_why(error: postgres::Error) -> String {

@@ -6,7 +6,11 @@ use api::settings::{from_text, revision_of};
 use api::status::MemberStatus;
 use cluster::Durability;
 
-use super::{Import, export, import, parse};
+use super::{Configuration, Import, export, import};
+
+fn parse(text: &str) -> Result<Configuration, String> {
+    Configuration::parse(text)
+}
 
 fn sample(dynamic: Option<&str>) -> Import {
     import(parse(include_str!("sample.yml")).unwrap(), dynamic.map(|text| parse(text).unwrap())).unwrap()
@@ -29,7 +33,9 @@ fn what_is_printed_is_read_back_and_means_the_same() {
         all.join(" "),
         "jit=off log_file_mode=0640 max_connections=300 wal_level=replica work_mem=8MB"
     );
-    assert_eq!((settings.hba.len(), revision_of(&found.settings)), (1, None));
+    assert_eq!(revision_of(&found.settings), None);
+    let rules = ["host all all 10.0.0.0/24 md5", "host all all all reject", "local all all reject"];
+    assert_eq!(settings.hba, rules);
     assert!(found.notes.iter().any(|note| note.ends_with("member set db-2 --priority 2 --no-sync")));
 }
 
@@ -72,6 +78,12 @@ fn what_is_no_configuration_is_refused_without_being_quoted() {
 fn what_is_exported_is_imported_again() {
     let first = sample(None);
     let (host, settings) = (toml::from_str(&first.host).unwrap(), from_text(&first.settings).unwrap());
+    let mut settings: cluster::Settings = settings;
+    for (nth, value) in
+        ["1_000", "0b1", "0644", "1:30", "No", "a: b # \"c\" \\", "x\u{2028}y"].iter().enumerate()
+    {
+        settings.parameters.insert(format!("app.v{nth}"), value.to_string());
+    }
     let mut secret = settings.clone();
     secret.parameters.insert("archive_command".into(), "put --key hush %p".into());
     let text = export::render(&host, &MemberStatus::default(), &secret, &["etcd:2379".to_string()]);

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
+use neighbours::text::one_line;
 
 use crate::{patroni, say};
 
@@ -26,7 +27,7 @@ enum From {
 
 #[derive(clap::Args)]
 struct PatroniArgs {
-    /// One host's patroni.yml.
+    /// One host's patroni.yml, or its configuration directory.
     file: PathBuf,
     /// What 'patronictl show-config' printed; it takes the place of bootstrap.dcs.
     #[arg(long, value_name = "FILE")]
@@ -57,14 +58,10 @@ pub fn run(args: &Args, json: bool) -> Result<ExitCode> {
 
 fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
     let wrong = |file: &Path, why: String| {
-        anyhow!("TAN0090: '{}' can't be imported: {why}. Mend a copy of it, and give that", file.display())
+        let problem = one_line(&format!("'{}' can't be imported: {why}", file.display()));
+        anyhow!("TAN0090: {problem}. Correct a copy of the file and import that")
     };
-    let read = |file: &Path| {
-        let text = std::fs::read_to_string(file).map_err(|e| {
-            anyhow!("TAN0090: '{}' can't be read: {e}. Give an existing file", file.display())
-        })?;
-        patroni::parse(&text).map_err(|why| wrong(file, why))
-    };
+    let read = |file: &Path| patroni::Configuration::read(file).map_err(|why| wrong(file, why));
     let import = patroni::import(read(&args.file)?, args.dynamic.as_deref().map(read).transpose()?);
     let import = import.map_err(|why| wrong(&args.file, why))?;
     if json {
