@@ -62,6 +62,7 @@ pub mod strict;
 pub mod target;
 pub mod threads;
 pub mod timeouts;
+pub mod tls_policy;
 mod trouble;
 pub mod unix_door;
 pub mod verifiers;

@@ -5,6 +5,7 @@
 //! warning; what would be less safe, or answer clients otherwise, is an error.
 //! All errors are told at once.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use api::host_config::ConfigError as FileError;
@@ -18,6 +19,11 @@ pub mod doors;
 pub mod ini;
 pub mod peers;
 pub mod settings;
+mod tls;
+mod value;
+
+/// The most errors that are reported at once.
+const ERRORS_MAX: usize = 20;
 
 /// A configuration of PgBouncer, in ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +43,8 @@ pub struct Draft {
     pub warnings: Vec<String>,
     /// What can't be left out.
     pub errors: Vec<String>,
+    /// The line of each key of `[pgbouncer]`.
+    places: BTreeMap<String, String>,
 }
 
 impl Draft {
@@ -69,6 +77,24 @@ impl Draft {
     pub fn fail(&mut self, words: impl Into<String>) {
         self.errors.push(words.into());
     }
+
+    /// As `fail`, with the line of a key of `[pgbouncer]` if the file sets it.
+    pub fn fail_at(&mut self, key: &str, words: impl Into<String>) {
+        let place = self.places.get(key).map(|place| format!("{place}: ")).unwrap_or_default();
+        self.fail(place + &words.into());
+    }
+}
+
+/// Describes an unusable value. Only its first word is quoted: the rest may be a comment or another setting.
+fn invalid(key: &str, value: &str, problem: &str) -> String {
+    let word = ini::shown(value.split([' ', '\t', ';', '#']).next().unwrap_or_default());
+    if value.contains([';', '#']) {
+        format!("{key} = {word} is followed by a comment, which PgBouncer reads as part of the value")
+    } else if value.starts_with(['"', '\'']) {
+        format!("the value of {key} is in quotes, which PgBouncer reads as part of the value")
+    } else {
+        format!("{key} = {word}{} {problem}", if word == value || word == "..." { "" } else { " ..." })
+    }
 }
 
 /// Reads a file of PgBouncer's.
@@ -77,26 +103,27 @@ impl Draft {
 /// `Unreadable`, `Wrong` for what PgBouncer would not take either, `Foreign` for what can't be done here.
 pub fn import(path: &Path) -> Result<Import, ConfigError> {
     let file = ini::read(path)?;
-    let mut draft = Draft::default();
+    let places = file.of("pgbouncer").map(|entry| (entry.key.clone(), entry.place.clone())).collect();
+    let mut draft = Draft { places, ..Draft::default() };
     settings::translate(&file, &mut draft);
     database::translate(&file, &mut draft);
     peers::translate(&file, &mut draft);
-    for section in file.sections() {
-        match section {
-            "pgbouncer" | "databases" | "users" | "peers" => {}
-            other => draft.fail(format!("[{other}] is no section of PgBouncer's")),
-        }
-    }
     if !draft.errors.is_empty() {
+        let more = draft.errors.len().saturating_sub(ERRORS_MAX);
+        draft.errors.truncate(ERRORS_MAX);
+        draft.errors.extend((more > 0).then(|| format!("and {more} more")));
         return Err(ConfigError::Foreign { path: path.to_owned(), why: draft.errors.join("; ") });
     }
     let body = toml::to_string(&draft.table).map_err(|e| FileError::wrong(path, e.to_string()))?;
     let left_out: String = draft.warnings.iter().map(|w| format!("# Left out: {w}\n")).collect();
-    let toml = format!("# Made from {}.\n{left_out}\n{body}", path.display());
+    let toml = format!("# Made from {}.\n{left_out}\n{body}", path.to_string_lossy().escape_debug());
     // What comes out must be taken in again: a slip here is told now and not at the start.
     crate::config::Config::parse(&toml, path)?;
     Ok(Import { toml, warnings: draft.warnings })
 }
+
+#[cfg(test)]
+mod input_tests;
 
 #[cfg(test)]
 mod tests {
@@ -105,7 +132,7 @@ mod tests {
     use crate::hba::Method;
     use std::time::Duration;
 
-    fn imported(text: &str) -> Result<(Config, Vec<String>), String> {
+    pub(super) fn imported(text: &str) -> Result<(Config, Vec<String>), String> {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("pgbouncer.ini");
         std::fs::write(&path, text).expect("a file");
@@ -115,7 +142,7 @@ mod tests {
         Ok((config, import.warnings))
     }
 
-    const LEAST: &str =
+    pub(super) const LEAST: &str =
         "[databases]\n* = host=db port=5433\n[pgbouncer]\nlisten_addr = 127.0.0.1\nauth_type = trust\n";
 
     #[test]
@@ -204,9 +231,8 @@ mod tests {
             ("server_tls_sslmode = verify-ca\n", "needs server_tls_ca_file"),
             ("server_tls_sslmode = maybe\n", "server_tls_sslmode = maybe"),
             ("server_tls_cert_file = /a\n", "must be set together"),
-            ("nonsense = 1\n", "nonsense is no setting"),
+            ("nonsense = 1\n", "line 6: unknown setting nonsense"),
             ("max_client_conn = many\n", "max_client_conn = many"),
-            ("[databases]\nb = dbname=b\n", "has no host"),
             ("[databases]\nb = host=@tmp\n", "without a file"),
             ("[databases]\nb = host=db,db2 port=5433\n", "several hosts"),
             ("[databases]\nb = host=db port=5433 colour=red\n", "colour"),
@@ -217,8 +243,7 @@ mod tests {
             let said = imported(&format!("{LEAST}{more}")).expect_err(more);
             assert!(said.contains(why) && said.contains("pgbouncer.ini"), "{more}: {said}");
         }
-        let said =
-            imported("[databases]\n* = host=db\n[pgbouncer]\nauth_type = trust\n").expect_err("no address");
+        let said = imported(&format!("{LEAST}listen_addr =\nunix_socket_dir =\n")).expect_err("no address");
         assert!(said.contains("listen_addr"), "{said}");
     }
 
@@ -255,7 +280,7 @@ mod tests {
         assert_eq!(config.clients_max, 7);
         std::fs::write(&more, format!("%include {}\n", more.display())).expect("a file");
         let said = imported(&format!("%include {}\n", more.display())).expect_err("a circle");
-        assert!(said.contains("included too deep"), "{said}");
+        assert!(said.contains("nested more than 10 deep"), "{said}");
         for (bad, line) in
             [("[pgbouncer\n", "line 1"), ("[pgbouncer]\nno equals sign\n", "line 2"), ("a = b\n", "line 1")]
         {

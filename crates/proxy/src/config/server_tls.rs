@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use super::Config;
+use crate::tls_policy::TlsPolicy;
 
 /// TLS to servers outside a cluster. Unix sockets never use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -21,6 +22,9 @@ pub struct ServerTls {
     /// Its private key, PEM.
     #[serde(default)]
     pub key: Option<PathBuf>,
+    /// The versions and algorithms that may be negotiated.
+    #[serde(default)]
+    pub policy: TlsPolicy,
 }
 
 /// The values of libpq's `sslmode`.
@@ -94,6 +98,6 @@ impl ServerTls {
         if self.cert.is_some() != self.key.is_some() {
             return Err("server_tls.cert and server_tls.key must be set together".into());
         }
-        Ok(())
+        self.policy.provider().map(drop).map_err(|why| format!("server_tls.{why}"))
     }
 }

@@ -18,19 +18,21 @@ use crate::config::{ServerTls, SslMode};
 use crate::liveness;
 use crate::reactor::Reactor;
 use crate::stream::{self, Stream};
+use crate::tls_policy::TlsPolicy;
 
 /// `[server_tls]` with its files loaded.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
     mode: SslMode,
+    policy: TlsPolicy,
     /// The roots and the client's chain, to notice whether a reload changed them.
     certificates: Arc<[CertificateDer<'static>]>,
 }
 
 impl PartialEq for Connector {
     fn eq(&self, other: &Connector) -> bool {
-        self.mode == other.mode && self.certificates == other.certificates
+        self.mode == other.mode && self.policy == other.policy && self.certificates == other.certificates
     }
 }
 
@@ -58,7 +60,7 @@ impl Connector {
             (false, _) => None,
         };
         let mut certificates = roots.as_ref().map(|roots| roots.certificates.clone()).unwrap_or_default();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = Arc::new(config.policy.provider()?);
         let algorithms = provider.signature_verification_algorithms;
         let verifier = ServerVerifier { roots, checks_host: mode == SslMode::VerifyFull, algorithms };
         let builder = rustls::ClientConfig::builder_with_provider(provider.clone());
@@ -72,7 +74,8 @@ impl Connector {
             }
             None => builder.with_no_client_auth(),
         };
-        Ok(Some(Connector { tls: Arc::new(client).into(), mode, certificates: certificates.into() }))
+        let policy = config.policy.clone();
+        Ok(Some(Connector { tls: Arc::new(client).into(), mode, policy, certificates: certificates.into() }))
     }
 
     async fn secure(&self, mut socket: TcpStream, address: &str) -> io::Result<Stream> {

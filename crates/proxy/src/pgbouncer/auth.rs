@@ -1,8 +1,8 @@
 //! How PgBouncer's clients prove themselves.
 
-use super::Draft;
 use super::doors::Get;
-use super::ini::{File, connection};
+use super::ini::{Entry, File, connection};
+use super::{Draft, invalid};
 
 /// PgBouncer's own query, where its file names none.
 const QUERY_THEIRS: &str = "SELECT rolname, CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END FROM pg_authid WHERE rolname=$1 AND rolcanlogin";
@@ -11,17 +11,19 @@ const QUERY_THEIRS: &str = "SELECT rolname, CASE WHEN rolvaliduntil < now() THEN
 pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
     let kind = get("auth_type").unwrap_or("md5");
     let method = match kind {
-        "trust" | "md5" | "cert" | "scram-sha-256" => kind,
+        "trust" | "md5" | "cert" | "scram-sha-256" | "hba" => kind,
         "plain" => "password",
-        "hba" => "hba",
+        "any" => return any(file, get, draft),
         other => {
-            return draft.fail(format!(
-                "auth_type = {other} can't be done: trust, plain, md5, scram-sha-256, cert and hba can"
-            ));
+            let known = "use any, trust, plain, md5, scram-sha-256, cert or hba";
+            return draft.fail_at(
+                "auth_type",
+                format!("{}: {known}", invalid("auth_type", other, "is not supported")),
+            );
         }
     };
     if kind == "cert" && !matches!(get("client_tls_sslmode"), Some("verify-ca" | "verify-full")) {
-        draft.fail("auth_type = cert needs client_tls_sslmode = verify-full");
+        draft.fail_at("auth_type", "auth_type = cert needs client_tls_sslmode = verify-full");
     }
     match (kind, get("auth_hba_file")) {
         ("hba", Some(rules)) => {
@@ -30,7 +32,7 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
                 draft.set("auth", "ident_file", maps);
             }
         }
-        ("hba", None) => draft.fail("auth_type = hba needs auth_hba_file"),
+        ("hba", None) => draft.fail_at("auth_type", "auth_type = hba needs auth_hba_file"),
         (_, Some(_)) => draft.warn("auth_hba_file: it counts with auth_type = hba only"),
         (_, None) => {}
     }
@@ -54,6 +56,7 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
     match asks_a_server(file, get) {
         true => {
             draft.set("auth", "kind", "query");
+            check_lookup(file, get, draft);
             draft.set("auth", "query", get("auth_query").unwrap_or(QUERY_THEIRS));
             for (key, ours) in [("auth_user", "query_user"), ("auth_dbname", "query_database")] {
                 if let Some(value) = get(key) {
@@ -65,17 +68,43 @@ pub fn translate(file: &File, get: &Get<'_>, draft: &mut Draft) {
         false => {
             draft.set("auth", "kind", "file");
             if get("auth_file").is_none() {
-                draft.fail("auth_file is missing, and so is auth_user");
+                draft.fail_at(
+                    "auth_type",
+                    format!("auth_file is missing: auth_type = {kind} needs it or auth_user"),
+                );
             }
         }
     }
 }
 
+/// Admits every user name. As in PgBouncer, each database must then name the user that logs in at the server.
+fn any(file: &File, get: &Get<'_>, draft: &mut Draft) {
+    for entry in file.of("databases").filter(|entry| connection(&entry.value).is_ok() && !has(entry, "user"))
+    {
+        draft.fail(format!("{}: auth_type = any requires user= for every database", entry.place));
+    }
+    draft.set("auth", "kind", "trust");
+    if let Some(file) = get("auth_file") {
+        draft.set("auth", "file", file);
+    }
+}
+
+fn check_lookup(file: &File, get: &Get<'_>, draft: &mut Draft) {
+    if get("auth_query").is_some_and(|query| !query.contains("$1")) {
+        draft.fail_at("auth_query", "auth_query must contain $1, the user name");
+    }
+    if get("auth_dbname").is_some_and(|name| !file.of("databases").any(|e| e.key == name || e.key == "*")) {
+        draft.fail_at("auth_dbname", "auth_dbname names a database that is not in [databases]");
+    }
+}
+
 /// Whether users that are not in the file are looked up.
 fn asks_a_server(file: &File, get: &Get<'_>) -> bool {
-    let of_database =
-        |value: &str| connection(value).is_ok_and(|pairs| pairs.iter().any(|(key, _)| key == "auth_user"));
-    get("auth_user").is_some() || file.of("databases").any(|e| of_database(&e.value))
+    get("auth_user").is_some() || file.of("databases").any(|entry| has(entry, "auth_user"))
+}
+
+fn has(database: &Entry, key: &str) -> bool {
+    connection(&database.value).is_ok_and(|pairs| pairs.iter().any(|(other, _)| other == key))
 }
 
 /// Whether the file's databases may have their own way of looking users up.

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use api::host_config::host_port;
 use toml::{Table, Value};
 
-use super::ini::{Entry, File, connection};
-use super::settings::{mode, number, time};
-use super::{Draft, auth};
+use super::ini::{Entry, File, connection, shown};
+use super::value::{leading_integer, mode, size, time};
+use super::{Draft, auth, doors, invalid};
 
 /// Keys that mean nothing here, and why.
-const IDLE: [(&str, &str); 2] =
-    [("application_name", "clients name themselves"), ("load_balance_hosts", "there is one host")];
+const IDLE: [(&str, &str); 3] = [
+    ("application_name", "clients name themselves"),
+    ("load_balance_hosts", "there is one host"),
+    ("query_wait_timeout", "the setting in [pgbouncer] applies to all clients"),
+];
 
 /// Timeouts that a user may have of its own; ours are named alike, with `_s` for `_timeout`.
 const TIMEOUTS: [&str; 4] =
@@ -18,38 +22,58 @@ const TIMEOUTS: [&str; 4] =
 
 /// Translates both sections.
 pub fn translate(file: &File, draft: &mut Draft) {
-    let databases: Vec<_> = file.of("databases").map(|entry| database(entry, draft)).collect();
-    if databases.is_empty() {
+    if file.of("databases").next().is_none() {
         draft.fail("[databases] has no database");
     }
-    let servers: BTreeSet<String> = databases.iter().filter_map(|(_, server)| server.clone()).collect();
+    let socket_dir = file.of("pgbouncer").find(|entry| entry.key == "unix_socket_dir");
+    let socket_dir = socket_dir.map_or(doors::SOCKET_DIR, |entry| &entry.value);
+    let mut databases = Vec::new();
+    for entry in file.of("databases") {
+        match database(entry, socket_dir, draft) {
+            Ok(database) => databases.push(database),
+            Err(why) => draft.fail(format!("{}: {why}", entry.place)),
+        }
+    }
+    let servers: BTreeSet<String> = databases.iter().map(|(_, server)| server.clone()).collect();
     // A single server becomes a [[server]], which is easy to replace with a [cluster] later.
     let only = servers.first().filter(|_| servers.len() == 1);
     if let Some(server) = only {
         draft.push("server", Table::from_iter([("address".to_string(), Value::from(server.as_str()))]));
     }
     for (mut table, server) in databases {
-        if let Some(server) = server.filter(|_| only.is_none()) {
+        if only.is_none() {
             table.insert("server".to_string(), server.into());
         }
         draft.push("database", table);
     }
-    users(file, draft);
+    for entry in file.of("users") {
+        match user(entry, draft) {
+            Ok(user) => draft.push("user", user),
+            Err(why) => draft.fail(format!("{}: {why}", entry.place)),
+        }
+    }
 }
 
-fn database(entry: &Entry, draft: &mut Draft) -> (Table, Option<String>) {
+/// A `[[database]]` and the address of its server. Without a host, that is the socket in `socket_dir`.
+fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table, String), String> {
     let name = entry.key.as_str();
+    if crate::admin::is_console(name.as_bytes()) {
+        return Err(format!("the database name {name} is reserved for the console: remove the line"));
+    }
     let mut table = Table::from_iter([("name".to_string(), Value::from(name))]);
-    let pairs = connection(&entry.value).unwrap_or_else(|why| {
-        draft.fail(format!("database {name}: {why}"));
-        Vec::new()
-    });
-    let (mut host, mut port) = (None, "5432".to_string());
+    let (mut host, mut port) = (None, "5432");
     let mut statements = Vec::new();
-    for (key, value) in &pairs {
-        let at = format!("database {name}: {key}");
+    let pairs = connection(&entry.value)?;
+    for (nth, (key, value)) in pairs.iter().enumerate() {
+        let mut set = |ours: &str, value: Value| drop(table.insert(ours.to_string(), value));
         match key.as_str() {
-            "user" | "password" => drop(table.insert(key.clone(), Value::from(value.as_str()))),
+            "dbname" if name == "*" => {
+                return Err("dbname= is not supported for *: list the databases".into());
+            }
+            "password" if !pairs.iter().any(|(key, _)| key == "user") => {
+                draft.warn(format!("{}: password: it is used only together with user=", entry.place));
+            }
+            "user" | "password" | "dbname" => set(key, value.as_str().into()),
             "connect_query" => statements.push(value.clone()),
             // PgBouncer sends these at login, before its connect_query.
             "client_encoding" | "datestyle" | "timezone" => {
@@ -57,105 +81,90 @@ fn database(entry: &Entry, draft: &mut Draft) -> (Table, Option<String>) {
                 route::settings::literal(&mut set, value);
                 statements.insert(0, String::from_utf8_lossy(&set).into_owned());
             }
-            "dbname" => drop(table.insert("dbname".to_string(), Value::from(value.as_str()))),
             "host" => host = Some(value.clone()),
-            "port" => port.clone_from(value),
-            "pool_size" => {
-                drop(number(&at, value, draft).map(|n| table.insert("pool_size".to_string(), n.into())))
-            }
-            "min_pool_size" | "reserve_pool_size" => {
-                drop(number(&at, value, draft).map(|n| table.insert(key.clone(), n.into())))
-            }
+            "port" => port = value,
+            "pool_size" | "min_pool_size" | "reserve_pool_size" => limit(&mut table, key, key, value)?,
             // Its name before PgBouncer 1.24.
-            "reserve_pool" => drop(
-                number(&at, value, draft).map(|n| table.insert("reserve_pool_size".to_string(), n.into())),
-            ),
-            "server_lifetime" => {
-                drop(time(&at, value, draft).map(|s| table.insert("lifetime_s".to_string(), s.into())))
+            "reserve_pool" => limit(&mut table, "reserve_pool_size", key, value)?,
+            "max_db_connections" => limit(&mut table, "max_connections", key, value)?,
+            "max_db_client_connections" => limit(&mut table, "max_clients", key, value)?,
+            "server_lifetime" => set("lifetime_s", time(key, value)?.into()),
+            "pool_mode" => set("mode", mode(value)?.into()),
+            "auth_user" | "auth_dbname" | "auth_query" if !auth::looks_up(draft) => {
+                draft.warn(format!("{}: {key}: users are not looked up", entry.place));
             }
-            "pool_mode" => drop(mode(&at, value, draft).map(|m| table.insert("mode".to_string(), m.into()))),
-            "max_db_connections" | "max_db_client_connections" => {
-                let ours = if key == "max_db_connections" { "max_connections" } else { "max_clients" };
-                drop(number(&at, value, draft).map(|n| table.insert(ours.to_string(), n.into())))
-            }
-            "auth_user" | "auth_dbname" | "auth_query" => match auth::looks_up(draft) {
-                true => drop(table.insert(lookup(key).to_string(), Value::from(value.as_str()))),
-                false => draft.warn(format!("{at}: no auth_user is set")),
-            },
-            other => left_out(name, other, draft),
+            "auth_user" => set("query_user", value.as_str().into()),
+            "auth_dbname" => set("query_database", value.as_str().into()),
+            "auth_query" => set("query", value.as_str().into()),
+            _ => left_out(entry, &pairs[..nth], key, draft)?,
         }
     }
     if !statements.is_empty() {
         table.insert("connect_query".to_string(), statements.join("; ").into());
     }
-    (table, server(name, host.as_deref(), &port, draft))
+    let host = host.or_else(|| (!socket_dir.is_empty()).then(|| doors::absolute(socket_dir)));
+    let host = host.ok_or("the database has no host=, and unix_socket_dir is empty")?;
+    Ok((table, address(&host, port)?))
 }
 
-/// Our name of PgBouncer's key.
-fn lookup(key: &str) -> &'static str {
-    match key {
-        "auth_user" => "query_user",
-        "auth_dbname" => "query_database",
-        _ => "query",
+/// Sets a size or a limit. A negative one means that the setting in `[pgbouncer]` applies.
+fn limit(table: &mut Table, ours: &str, key: &str, value: &str) -> Result<(), String> {
+    let number = leading_integer(key, value)?;
+    if number >= 0 {
+        table.insert(ours.to_string(), size(key, number).into());
     }
+    Ok(())
 }
 
-fn left_out(name: &str, key: &str, draft: &mut Draft) {
+fn left_out(entry: &Entry, before: &[(String, String)], key: &str, draft: &mut Draft) -> Result<(), String> {
     if let Some((_, why)) = IDLE.iter().find(|(k, _)| *k == key) {
-        draft.warn(format!("database {name}: {key}: {why}"));
-    } else {
-        draft.fail(format!("database {name}: {key}= is nothing that PgBouncer has"));
+        draft.warn(format!("{}: {key}: {why}", entry.place));
+        return Ok(());
     }
+    Err(if key.starts_with("ssl") && ["mode", "cert", "key", "rootcert"].contains(&&key[3..]) {
+        format!("PgBouncer has no connection parameter {key}: use the server_tls settings in [pgbouncer]")
+    } else if before.iter().any(|(key, _)| key == "password") {
+        // The word may be the rest of a password that lacks its quotes.
+        format!("connection parameter number {} is unknown", before.len() + 1)
+    } else {
+        format!("unknown connection parameter {}", shown(key))
+    })
 }
 
-fn server(name: &str, host: Option<&str>, port: &str, draft: &mut Draft) -> Option<String> {
-    let Some(host) = host else {
-        draft.fail(format!("database {name} has no host, which means a unix socket somewhere: say host=/run/postgresql, or where it is"));
-        return None;
-    };
-    if host.contains(',') {
-        draft.fail(format!("database {name} has several hosts: name each as a [[server]] of our own configuration, replicas with replica = true"));
-        return None;
+/// The address of a server or a peer.
+pub(super) fn address(host: &str, port: &str) -> Result<String, String> {
+    if host.contains(',') && !host.starts_with('/') {
+        return Err("several hosts are not supported: name the primary, or use a [cluster] section in the converted file".into());
     }
     if host.starts_with('@') {
-        draft.fail(format!("database {name}: sockets without a file are not known here"));
-        return None;
+        return Err("abstract sockets, without a file, are not supported: name a directory or a host".into());
     }
-    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    let number = u16::try_from(leading_integer("port", port)?);
+    let address = host_port(host, number.map_err(|_| invalid("port", port, "is not a port number"))?);
+    crate::stream::check_address(&address).map_err(|why| format!("host= is not valid: {why}"))?;
+    Ok(address)
 }
 
-fn users(file: &File, draft: &mut Draft) {
-    for entry in file.of("users") {
-        let name = entry.key.as_str();
-        let (mut own, mut timeouts) = (Table::new(), Table::new());
-        let pairs = connection(&entry.value).unwrap_or_else(|why| {
-            draft.fail(format!("user {name}: {why}"));
-            Vec::new()
-        });
-        for (key, value) in &pairs {
-            let at = format!("user {name}: {key}");
-            match key.as_str() {
-                "max_user_connections" | "max_user_client_connections" => {
-                    let ours = if key == "max_user_connections" { "max_connections" } else { "max_clients" };
-                    drop(number(&at, value, draft).map(|n| own.insert(ours.to_string(), n.into())));
-                }
-                "pool_mode" => {
-                    drop(mode(&at, value, draft).map(|m| own.insert("mode".to_string(), m.into())))
-                }
-                "pool_size" | "reserve_pool_size" => {
-                    drop(number(&at, value, draft).map(|n| own.insert(key.clone(), n.into())));
-                }
-                other if TIMEOUTS.contains(&other) => {
-                    let ours = other.replace("_timeout", "_s");
-                    drop(time(&at, value, draft).map(|s| timeouts.insert(ours, s.into())));
-                }
-                other => draft.fail(format!("user {name}: {other}= is nothing that PgBouncer has")),
+fn user(entry: &Entry, draft: &mut Draft) -> Result<Table, String> {
+    let mut own = Table::from_iter([("name".to_string(), Value::from(entry.key.as_str()))]);
+    let mut timeouts = Table::new();
+    // A password is a common mistake here, so no word of a malformed line is quoted.
+    let pairs =
+        connection(&entry.value).map_err(|_| "expected key=value settings; passwords belong in auth_file")?;
+    for (nth, (key, value)) in pairs.iter().enumerate() {
+        match key.as_str() {
+            "max_user_connections" => limit(&mut own, "max_connections", key, value)?,
+            "max_user_client_connections" => limit(&mut own, "max_clients", key, value)?,
+            "pool_size" | "reserve_pool_size" => limit(&mut own, key, key, value)?,
+            "pool_mode" => drop(own.insert("mode".to_string(), mode(value)?.into())),
+            timeout if TIMEOUTS.contains(&timeout) => {
+                timeouts.insert(timeout.replace("_timeout", "_s"), time(key, value)?.into());
             }
+            _ => left_out(entry, &pairs[..nth], key, draft)?,
         }
-        if !timeouts.is_empty() {
-            own.insert("timeouts".to_string(), timeouts.into());
-        }
-        own.insert("name".to_string(), Value::from(name));
-        draft.push("user", own);
     }
+    if !timeouts.is_empty() {
+        own.insert("timeouts".to_string(), timeouts.into());
+    }
+    Ok(own)
 }

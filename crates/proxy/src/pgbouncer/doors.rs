@@ -1,77 +1,107 @@
 //! Where PgBouncer listens, and TLS towards its clients.
 
-use toml::Value;
+use api::host_config::{check_address, host_port};
 
-use super::Draft;
+use super::value::integer;
+use super::{Draft, invalid};
+
+/// Where PgBouncer's Unix sockets are unless `unix_socket_dir` is set.
+pub const SOCKET_DIR: &str = "/tmp";
+
+/// The most addresses in `listen_addr`.
+const ADDRESSES_MAX: usize = 1000;
 
 /// What a key of [pgbouncer] says.
 pub type Get<'a> = dyn Fn(&str) -> Option<&'a str> + 'a;
 
-/// TCP and unix sockets.
-pub fn listen(get: &Get<'_>, draft: &mut Draft) {
-    let port = get("listen_port").unwrap_or("6432");
+/// TCP and Unix sockets. `default_socket`: the file does not mention `unix_socket_dir`.
+pub fn listen(get: &Get<'_>, default_socket: bool, draft: &mut Draft) {
+    let text = get("listen_port").unwrap_or("6432");
+    let Some(port) = integer(text).and_then(|port| u16::try_from(port).ok()) else {
+        return draft.fail_at("listen_port", invalid("listen_port", text, "is not a port number"));
+    };
     let hosts = get("listen_addr").unwrap_or_default();
-    if hosts.is_empty() && get("unix_socket_dir").is_none() {
-        draft.fail("listen_addr is missing, and so is unix_socket_dir: nobody could connect, say 127.0.0.1");
-        return;
+    let dir = get("unix_socket_dir").or((hosts.is_empty() && default_socket).then_some(SOCKET_DIR));
+    if hosts.is_empty() && dir.is_none() {
+        return draft
+            .fail_at("unix_socket_dir", "listen_addr and unix_socket_dir are both empty: set one of them");
     }
     let mut addresses = Vec::new();
     for host in hosts.split(',').map(str::trim).filter(|h| !h.is_empty()) {
-        addresses.push(match host {
-            "*" => {
-                draft.warn(
-                    "listen_addr = *: it listens on all addresses of IPv4; add \"[::]\" to `listen` for IPv6",
-                );
-                Value::from(format!("0.0.0.0:{port}"))
-            }
-            v6 if v6.contains(':') => Value::from(format!("[{v6}]:{port}")),
-            host => Value::from(format!("{host}:{port}")),
-        });
+        if host == "*" {
+            draft.warn(
+                "listen_addr = *: it listens on all addresses of IPv4; add \"[::]\" to `listen` for IPv6",
+            );
+        }
+        let address = host_port(if host == "*" { "0.0.0.0" } else { host }, port);
+        if check_address(&address).is_err() {
+            return draft
+                .fail_at("listen_addr", invalid("listen_addr", host, "is not a host name or an IP address"));
+        }
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+        if addresses.len() > ADDRESSES_MAX {
+            return draft
+                .fail_at("listen_addr", format!("listen_addr has more than {ADDRESSES_MAX} addresses"));
+        }
     }
     draft.set("", "listen", addresses);
-    unix_socket(get, port, draft);
-}
-
-fn unix_socket(get: &Get<'_>, port: &str, draft: &mut Draft) {
-    match get("unix_socket_dir") {
+    match dir {
+        Some(dir) => unix_socket(get, dir, port, draft),
         None => {
-            for key in ["unix_socket_mode", "unix_socket_group"] {
-                if get(key).is_some() {
-                    draft.warn(format!("{key}: there is no unix_socket_dir"));
-                }
-            }
-        }
-        Some(abstracted) if abstracted.starts_with('@') => {
-            draft.fail(format!("unix_socket_dir = {abstracted}: sockets without a file are not known here"));
-        }
-        Some(dir) => {
-            draft.set("unix_socket", "dir", dir);
-            match port.parse::<u16>() {
-                Ok(port) => draft.set("unix_socket", "port", i64::from(port)),
-                Err(_) => draft.fail(format!("listen_port = {port} is no port")),
-            }
-            for (key, ours) in [("unix_socket_mode", "mode"), ("unix_socket_group", "group")] {
-                if let Some(value) = get(key) {
-                    draft.set("unix_socket", ours, value);
-                }
+            for key in ["unix_socket_mode", "unix_socket_group"].into_iter().filter(|key| get(key).is_some())
+            {
+                draft.warn(format!("{key}: there is no unix_socket_dir"));
             }
         }
     }
 }
 
-/// TLS towards clients.
-pub fn client_tls(get: &Get<'_>, draft: &mut Draft) {
-    let mode = get("client_tls_sslmode").unwrap_or("disable");
+/// A socket directory as an absolute path. PgBouncer resolves a relative one in its working directory.
+pub fn absolute(dir: &str) -> String {
+    let path = std::path::absolute(dir).ok().filter(|_| !dir.starts_with(['/', '@']));
+    path.map_or(dir.to_string(), |path| path.to_string_lossy().into_owned())
+}
+
+fn unix_socket(get: &Get<'_>, dir: &str, port: u16, draft: &mut Draft) {
+    if dir.starts_with('@') {
+        let why = "unix_socket_dir: abstract sockets, without a file, are not supported; name a directory";
+        return draft.fail_at("unix_socket_dir", why);
+    }
+    draft.set("unix_socket", "dir", absolute(dir));
+    draft.set("unix_socket", "port", i64::from(port));
+    if let Some(group) = get("unix_socket_group") {
+        draft.set("unix_socket", "group", group);
+    }
+    let Some(text) = get("unix_socket_mode") else { return };
+    let Some(mode) = integer(text).map(|mode| format!("{:04o}", mode & 0o777)) else {
+        return draft
+            .fail_at("unix_socket_mode", invalid("unix_socket_mode", text, "is not a mode such as 0770"));
+    };
+    if !text.starts_with('0') {
+        draft.warn(format!("unix_socket_mode = {text}: without a leading 0 it is decimal, and means {mode}"));
+    }
+    draft.set("unix_socket", "mode", mode);
+}
+
+/// TLS towards clients. Returns whether it is enabled.
+pub fn client_tls(get: &Get<'_>, draft: &mut Draft) -> bool {
+    const KEY: &str = "client_tls_sslmode";
+    let mode = get(KEY).unwrap_or("disable");
     let (required, verify) = match mode {
-        "disable" => return,
+        "disable" => return false,
         "allow" | "prefer" => (false, false),
         "require" => (true, false),
         "verify-ca" | "verify-full" => (true, true),
-        other => return draft.fail(format!("client_tls_sslmode = {other} is no mode")),
+        other => {
+            draft.fail_at(KEY, invalid(KEY, other, "is not an SSL mode"));
+            return false;
+        }
     };
     let (Some(cert), Some(key)) = (get("client_tls_cert_file"), get("client_tls_key_file")) else {
-        return draft
-            .fail(format!("client_tls_sslmode = {mode} needs client_tls_cert_file and client_tls_key_file"));
+        draft.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_cert_file and client_tls_key_file"));
+        return false;
     };
     draft.set("tls", "cert", cert);
     draft.set("tls", "key", key);
@@ -81,7 +111,8 @@ pub fn client_tls(get: &Get<'_>, draft: &mut Draft) {
             draft.set("tls", "client_ca", ca);
             draft.set("tls", "verify", if verify { "required" } else { "optional" });
         }
-        None if verify => draft.fail(format!("client_tls_sslmode = {mode} needs client_tls_ca_file")),
+        None if verify => draft.fail_at(KEY, format!("{KEY} = {mode} needs client_tls_ca_file")),
         None => {}
     }
+    true
 }

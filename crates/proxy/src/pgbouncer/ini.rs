@@ -1,40 +1,56 @@
 //! The syntax of PgBouncer's files: sections, keys, `%include`, connection strings.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use api::host_config::ConfigError as FileError;
+use api::text_file;
 
-/// Files that include one another, at most: PgBouncer's `MAX_INCLUDE`.
+/// The deepest nesting of `%include`, as in PgBouncer.
 pub const INCLUDES_MAX: usize = 10;
+/// The most files that are read for one configuration.
+const FILES_MAX: usize = 1000;
+/// The most bytes that are read for one configuration.
+const BYTES_MAX: u64 = 4 << 20;
+/// The most keys in one configuration.
+const ENTRIES_MAX: usize = 50_000;
+const SECTIONS: [&str; 4] = ["pgbouncer", "databases", "users", "peers"];
 
 /// One `key = value`, and its section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The section that it stands in.
-    pub section: String,
+    pub section: &'static str,
     /// Its key, unquoted.
     pub key: String,
     /// Its value, as it stands there.
     pub value: String,
+    /// Its line, and its file if that is an included one: `line 3 of 'more.ini'`.
+    pub place: String,
+    /// How many `[pgbouncer]` headers precede it.
+    headers: usize,
 }
 
 /// What stands in a file, and in those that it includes.
 #[derive(Clone, Debug, Default)]
-pub struct File(Vec<Entry>);
+pub struct File {
+    entries: Vec<Entry>,
+    /// The number of `[pgbouncer]` headers.
+    headers: usize,
+}
 
 impl File {
     /// The entries of a section, in their order. Of a key that is there twice the last counts.
     pub fn of<'a>(&'a self, section: &'a str) -> impl Iterator<Item = &'a Entry> {
         let mut seen = BTreeSet::new();
-        let ours = self.0.iter().rev().filter(move |e| e.section == section && seen.insert(e.key.as_str()));
+        let ours =
+            self.entries.iter().rev().filter(move |e| e.section == section && seen.insert(e.key.as_str()));
         ours.collect::<Vec<_>>().into_iter().rev()
     }
 
-    /// The sections that have an entry.
-    #[must_use]
-    pub fn sections(&self) -> BTreeSet<&str> {
-        self.0.iter().map(|e| e.section.as_str()).collect()
+    /// The settings that PgBouncer would reset to their defaults, because `[pgbouncer]` begins again after them.
+    pub fn before_last_header(&self) -> impl Iterator<Item = &Entry> {
+        self.of("pgbouncer").filter(|entry| entry.headers < self.headers)
     }
 }
 
@@ -43,43 +59,105 @@ impl File {
 /// # Errors
 /// `Unreadable`, or `Wrong` with the number of the line.
 pub fn read(path: &Path) -> Result<File, FileError> {
-    let mut file = File::default();
-    let mut section = String::new();
-    include(path, 0, &mut section, &mut file)?;
-    Ok(file)
+    let bytes = text_file::read_bytes(path, BYTES_MAX).map_err(|e| FileError::unreadable(path, &e))?;
+    let mut reader = Reader { files: 1, bytes: bytes.len() as u64, ..Reader::default() };
+    reader.read(&bytes, "", 0).map_err(|why| FileError::wrong(path, why))?;
+    Ok(reader.file)
 }
 
-fn include(path: &Path, depth: usize, section: &mut String, file: &mut File) -> Result<(), FileError> {
-    let unreadable = |e: std::io::Error| FileError::unreadable(path, &e);
-    let wrong = |why: String| FileError::wrong(path, why);
-    if depth >= INCLUDES_MAX {
-        return Err(wrong("it is included too deep".to_string()));
-    }
-    let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    for (number, line) in text.lines().enumerate().map(|(i, l)| (i + 1, l.trim())) {
-        let bad = |why: &str| wrong(format!("line {number}: {why}"));
-        if line.is_empty() || line.starts_with([';', '#']) {
-            continue;
-        }
-        if let Some(other) = line.strip_prefix("%include") {
-            include(&PathBuf::from(other.trim()), depth + 1, section, file)?;
-        } else if let Some(name) = line.strip_prefix('[') {
-            *section = name.strip_suffix(']').ok_or_else(|| bad("a section ends with ]"))?.trim().to_string();
-        } else {
-            let (key, value) = pair(line).ok_or_else(|| bad("it is no key = value"))?;
-            if section.is_empty() {
-                return Err(bad("it stands in no section"));
+#[derive(Default)]
+struct Reader {
+    file: File,
+    section: Option<&'static str>,
+    files: usize,
+    bytes: u64,
+}
+
+impl Reader {
+    /// `of` follows the line number in messages.
+    fn read(&mut self, bytes: &[u8], of: &str, depth: usize) -> Result<(), String> {
+        for (nth, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
+            let place = || format!("line {}{of}", nth + 1);
+            let bad = |why: String| format!("{}: {why}", place());
+            let line = self.statement(line).map_err(bad)?;
+            if let Some(path) = line.strip_prefix("%include").map(str::trim) {
+                let bytes = self.include(path, depth).map_err(bad)?;
+                self.read(&bytes, &format!(" of '{}'", path.escape_debug()), depth + 1)?;
+            } else if !line.is_empty() {
+                self.entry(line, place()).map_err(bad)?;
             }
-            file.0.push(Entry { section: section.clone(), key, value });
         }
+        Ok(())
     }
-    Ok(())
+
+    /// What is left of a line without section headers and comments. Comments may be in any encoding.
+    fn statement<'a>(&mut self, line: &'a [u8]) -> Result<&'a str, String> {
+        let mut line = line.trim_ascii();
+        while let Some(rest) = line.strip_prefix(b"[") {
+            let end =
+                rest.iter().position(|byte| *byte == b']').ok_or("the section header has no closing ]")?;
+            let name = String::from_utf8_lossy(rest[..end].trim_ascii());
+            self.section = SECTIONS.into_iter().find(|section| *section == name);
+            if self.section.is_none() {
+                let name = shown(&name);
+                return Err(format!(
+                    "unknown section [{name}]: use [pgbouncer], [databases], [users] or [peers]"
+                ));
+            }
+            self.file.headers += usize::from(name == "pgbouncer");
+            line = rest[end + 1..].trim_ascii();
+        }
+        if matches!(line.first(), Some(b';' | b'#')) {
+            return Ok("");
+        }
+        let text = std::str::from_utf8(line).map_err(|_| "the line is not valid UTF-8: convert the file")?;
+        if text.contains(|c: char| c.is_control() && c != '\t') {
+            return Err("the line contains a control character".to_string());
+        }
+        Ok(text.trim())
+    }
+
+    fn include(&mut self, path: &str, depth: usize) -> Result<Vec<u8>, String> {
+        if depth >= INCLUDES_MAX {
+            return Err(format!(
+                "%include is nested more than {INCLUDES_MAX} deep: does a file include itself?"
+            ));
+        }
+        let bytes = text_file::read_bytes(Path::new(path), BYTES_MAX).map_err(|e| {
+            let hint =
+                if path.starts_with('/') { "" } else { "; the path is relative to the working directory" };
+            format!("could not read the included file '{}': {e}{hint}", path.escape_debug())
+        })?;
+        self.files += 1;
+        self.bytes += bytes.len() as u64;
+        if self.files > FILES_MAX || self.bytes > BYTES_MAX {
+            return Err(format!("the included files exceed {FILES_MAX} files or {} MB", BYTES_MAX >> 20));
+        }
+        Ok(bytes)
+    }
+
+    fn entry(&mut self, line: &str, place: String) -> Result<(), String> {
+        let (key, value) = pair(line).ok_or("expected key = value")?;
+        let section = self.section.ok_or("the setting precedes the first section header")?;
+        if self.file.entries.len() >= ENTRIES_MAX {
+            return Err(format!("there are more than {ENTRIES_MAX} settings"));
+        }
+        self.file.entries.push(Entry { section, key, value, place, headers: self.file.headers });
+        Ok(())
+    }
+}
+
+/// A word of the input for a message. Anything but a plain name is hidden, because it may contain a password.
+#[must_use]
+pub fn shown(word: &str) -> &str {
+    let is_name = word.len() < 64 && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+    if is_name { word } else { "..." }
 }
 
 fn pair(line: &str) -> Option<(String, String)> {
-    let (key, rest) = match line.strip_prefix('"') {
-        Some(quoted) => unquote(quoted, '"')?,
-        None => {
+    let (key, rest) = match line.chars().next()? {
+        quote @ ('"' | '\'') => unquote(&line[1..], quote)?,
+        _ => {
             let end = line.find(|c: char| c == '=' || c.is_whitespace())?;
             (line[..end].to_string(), &line[end..])
         }
@@ -107,12 +185,24 @@ fn unquote(quoted: &str, quote: char) -> Option<(String, &str)> {
 /// Keys and values of a connection string: `host=db dbname='my shop'`.
 ///
 /// # Errors
-/// What is none, in words.
+/// The syntax error. It quotes no value.
 pub fn connection(text: &str) -> Result<Vec<(String, String)>, String> {
-    let mut pairs = Vec::new();
+    let mut pairs: Vec<(String, String)> = Vec::new();
     let mut rest = text.trim();
+    if rest.starts_with("postgres://") || rest.starts_with("postgresql://") {
+        return Err("PgBouncer does not accept a URI: write host=... port=... dbname=...".to_string());
+    }
     while !rest.is_empty() {
-        let bad = || format!("'{rest}' is no key=value");
+        let bad = || match (pairs.iter().any(|(key, _)| key == "password"), rest.starts_with([';', '#'])) {
+            (_, true) => "PgBouncer does not allow a comment after a value".to_string(),
+            (true, _) => {
+                "expected key=value after the password: put a password with spaces in single quotes".into()
+            }
+            (false, _) => {
+                let word = rest.split(['=', ' ', '\t']).next().unwrap_or_default();
+                format!("expected key=value or key='value' at \"{}\"", shown(word))
+            }
+        };
         let (key, behind) = rest.split_once('=').ok_or_else(bad)?;
         let (key, behind) = (key.trim(), behind.trim_start());
         if key.is_empty() || key.contains(char::is_whitespace) {

@@ -1,9 +1,9 @@
 //! The section [pgbouncer]: which of its keys are ours, which mean nothing here, which can't be done.
 
-use toml::Value;
+use std::collections::BTreeMap;
 
-use super::ini::File;
-use super::{Draft, auth, doors};
+use super::ini::{File, shown};
+use super::{Draft, auth, doors, invalid, tls, value};
 use crate::config::SslMode;
 
 /// Numbers and times: PgBouncer's key, our section and key, PgBouncer's default where ours is another.
@@ -39,7 +39,7 @@ const BOUNDED: [&str; 4] =
 const LONGEST_S: f64 = 86_400.0;
 
 /// Keys that are read by name below.
-const READ: [&str; 26] = [
+const READ: [&str; 33] = [
     "listen_addr",
     "listen_port",
     "auth_type",
@@ -66,10 +66,20 @@ const READ: [&str; 26] = [
     "server_tls_key_file",
     "admin_users",
     "stats_users",
+    "client_tls_protocols",
+    "client_tls_ciphers",
+    "client_tls13_ciphers",
+    "client_tls_ecdhcurve",
+    "server_tls_protocols",
+    "server_tls_ciphers",
+    "server_tls13_ciphers",
 ];
 
+/// Keys whose values PgBouncer compares without regard to case.
+const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];
+
 /// Keys that mean nothing here, and why leaving them out does no harm. The value that says nothing is not worth a word.
-const IDLE: [(&str, &str, &str); 36] = [
+const IDLE: [(&str, &str, &str); 40] = [
     ("pkt_buf", "", "its buffers are of another kind"),
     ("ignore_startup_parameters", "", "every setting of a startup message is applied"),
     ("track_extra_parameters", "", "every setting of a client is followed"),
@@ -104,68 +114,102 @@ const IDLE: [(&str, &str, &str); 36] = [
     ("sbuf_loopcnt", "", "its buffers are of another kind"),
     ("resolv_conf", "", "the system's resolver is asked"),
     ("tcp_user_timeout", "", "a host that falls silent is noticed within 5 s"),
+    ("pool_idle_timeout", "0", "idle server connections are closed after server_idle_timeout"),
+    ("login_notify_message", "", "no notice is sent at login"),
+    ("service_name", "", "it is a service of Windows"),
+    ("client_tls_dheparams", "auto", "only elliptic curves are used for key exchange"),
     ("conffile", "", "it is this file"),
     ("load_balance_hosts", "", "there is one host"),
 ];
 
 /// The same for whole families of keys.
-const IDLE_FAMILIES: [(&str, &str); 4] = [
-    ("dns_", "the system's resolver is asked"),
-    ("tcp_", "sockets are kept alive in a way of their own"),
-    ("client_tls", "TLS 1.2 and 1.3 are spoken with safe ciphers only"),
-    ("server_tls", "only TLS 1.2 and 1.3 with safe ciphers are used"),
-];
+const IDLE_FAMILIES: [(&str, &str); 2] =
+    [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
 
 /// Translates the section.
 pub fn translate(file: &File, draft: &mut Draft) {
-    let get = |key: &str| {
-        file.of("pgbouncer").find(|e| e.key == key).map(|e| e.value.as_str()).filter(|v| !v.is_empty())
-    };
+    let mut values = BTreeMap::new();
     for entry in file.of("pgbouncer") {
-        other(&entry.key, &entry.value, draft);
+        let (key, value) = (entry.key.as_str(), &entry.value);
+        other(key, value, draft);
+        values.insert(key, if CASELESS.contains(&key) { value.to_ascii_lowercase() } else { value.clone() });
     }
-    for (key, section, ours, default) in NUMBERS {
-        if let Some(n) = get(key).and_then(|v| number(key, v, draft)).or(default) {
-            draft.set(section, ours, n);
-        }
+    let get = |key: &str| values.get(key).map(String::as_str).filter(|v| !v.is_empty());
+    let reset: Vec<&str> = file.before_last_header().map(|entry| shown(&entry.key)).collect();
+    if !reset.is_empty() {
+        let keys = reset.join(", ");
+        draft.warn(format!(
+            "[pgbouncer] appears again: PgBouncer may reset earlier settings, which are kept here: {keys}"
+        ));
     }
-    for (key, section, ours, default) in TIMES {
-        if let Some(s) = get(key).and_then(|v| time(key, v, draft)).or(default) {
-            let s = bounded(key, s, draft);
-            draft.set(section, ours, s);
-        }
-    }
+    limits(&get, draft);
     draft.set("", "sigterm", "wait-for-clients");
-    doors::listen(&get, draft);
+    doors::listen(&get, !values.contains_key("unix_socket_dir"), draft);
     auth::translate(file, &get, draft);
-    doors::client_tls(&get, draft);
-    if let Some(id) = get("peer_id").and_then(|v| number("peer_id", v, draft)).filter(|id| *id != 0) {
+    if doors::client_tls(&get, draft) && tls::policy("client", &get, draft).is_some() {
+        let keys =
+            ["client_tls_protocols", "client_tls_ciphers", "client_tls13_ciphers", "client_tls_ecdhcurve"];
+        let key = keys.into_iter().find(|key| get(key).is_some()).unwrap_or_default();
+        draft.fail_at(key, format!("{key}: TLS versions and ciphers cannot be restricted for clients"));
+    }
+    if let Some(id) = number("peer_id", &get, draft).filter(|id| *id != 0) {
         draft.set("", "peer_id", id);
     }
-    if get("so_reuseport") == Some("1") {
+    if get("so_reuseport").and_then(value::integer).is_some_and(|n| n != 0) {
         draft.set("", "reuse_port", true);
+    }
+    if get("disable_pqexec").and_then(value::integer).is_some_and(|n| n != 0) {
+        let why = "disable_pqexec cannot be enforced: remove it to allow the simple query protocol";
+        draft.fail_at("disable_pqexec", why);
     }
     server_tls(&get, draft);
     for (key, ours) in [("admin_users", "users"), ("stats_users", "stats_users")] {
-        let names = get(key).unwrap_or_default().split(',').map(str::trim).filter(|n| !n.is_empty());
-        draft.set("admin", ours, names.map(Value::from).collect::<Vec<_>>());
+        draft.set("admin", ours, user_names(get(key).unwrap_or_default()));
     }
-    match get("max_prepared_statements").and_then(|v| number("max_prepared_statements", v, draft)) {
+    match number("max_prepared_statements", &get, draft) {
         Some(0) => draft.warn("max_prepared_statements = 0: prepared statements follow their clients anyway"),
         Some(n) => draft.set("pool", "prepared_max", n),
         None => {}
     }
-    let pool_mode = get("pool_mode").unwrap_or("session").to_string();
-    if let Some(mode) = mode("pool_mode", &pool_mode, draft) {
-        draft.set("pool", "mode", mode);
+    match value::mode(get("pool_mode").unwrap_or("session")) {
+        Ok(mode) => draft.set("pool", "mode", mode),
+        Err(why) => draft.fail_at("pool_mode", why),
     }
+}
+
+fn limits(get: &doors::Get<'_>, draft: &mut Draft) {
+    for (key, section, ours, default) in NUMBERS {
+        if let Some(n) = number(key, get, draft).or(default) {
+            draft.set(section, ours, n);
+        }
+    }
+    for (key, section, ours, default) in TIMES {
+        let seconds = get(key).and_then(|v| value::time(key, v).map_err(|why| draft.fail_at(key, why)).ok());
+        if let Some(s) = seconds.or(default) {
+            let s = bounded(key, s, draft);
+            draft.set(section, ours, s);
+        }
+    }
+}
+
+/// PgBouncer accepts commas and spaces between names, and also finds a name that contains a space.
+fn user_names(list: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        names.push(item);
+        // The words of a trailing comment must not become administrators.
+        let words = item.split_whitespace().take_while(|word| !word.starts_with([';', '#']));
+        names.extend(words.filter(|word| *word != item));
+    }
+    names
 }
 
 /// Why a key means nothing here; `None` for those that mean something, or are none.
 #[must_use]
 pub fn idle(key: &str) -> Option<&'static str> {
+    let restricts_tls = ["_protocols", "_ciphers", "_ecdhcurve"].iter().any(|end| key.ends_with(end));
     if READ.contains(&key) {
-        return None;
+        return restricts_tls.then_some("it is read from the configuration file only");
     }
     let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(.., why)| *why);
     one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| *why))
@@ -181,20 +225,19 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
     let family = || IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| ("", *why));
     match one.or_else(family) {
         Some((nothing, _)) if value == nothing || value.is_empty() => {}
-        Some((_, why)) => draft.warn(format!("{key}: {why}")),
-        None => draft.fail(format!("{key} is no setting of PgBouncer's that is known here")),
+        Some((_, why)) => draft.warn(format!("{}: {why}", shown(key))),
+        None => draft.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
     }
 }
 
-/// A whole number from 0 on.
-pub fn number(key: &str, value: &str, draft: &mut Draft) -> Option<i64> {
-    match value.parse::<u32>() {
-        Ok(n) => Some(n.into()),
-        Err(_) => {
-            draft.fail(format!("{key} = {value} is no number"));
-            None
-        }
+/// The value of an integer setting. PgBouncer treats a negative one like 0.
+fn number(key: &str, get: &doors::Get<'_>, draft: &mut Draft) -> Option<i64> {
+    let text = get(key)?;
+    let number = value::integer(text);
+    if number.is_none() {
+        draft.fail_at(key, invalid(key, text, "is not an integer"));
     }
+    number.map(|n| value::size(key, n.max(0)))
 }
 
 fn bounded(key: &str, seconds: f64, draft: &mut Draft) -> f64 {
@@ -205,43 +248,25 @@ fn bounded(key: &str, seconds: f64, draft: &mut Draft) -> f64 {
     LONGEST_S
 }
 
-/// A time in seconds from 0 on.
-pub fn time(key: &str, value: &str, draft: &mut Draft) -> Option<f64> {
-    match value.parse::<f64>() {
-        Ok(s) if s.is_finite() && s >= 0.0 => Some(s),
-        _ => {
-            draft.fail(format!("{key} = {value} is no time in seconds"));
-            None
-        }
-    }
-}
-
-/// The word of a pool mode.
-pub fn mode(key: &str, value: &str, draft: &mut Draft) -> Option<String> {
-    let value = value.to_ascii_lowercase();
-    if ["session", "transaction", "statement"].contains(&value.as_str()) {
-        return Some(value);
-    }
-    draft.fail(format!("{key} = {value} is no pool mode"));
-    None
-}
-
 fn server_tls(get: &doors::Get<'_>, draft: &mut Draft) {
-    let name = get("server_tls_sslmode").unwrap_or("prefer");
+    const KEY: &str = "server_tls_sslmode";
+    let name = get(KEY).unwrap_or("prefer");
     let Some(mode) = SslMode::from_name(name) else {
-        return draft.fail(format!(
-            "server_tls_sslmode = {name} is not valid: use disable, allow, prefer, require, verify-ca or verify-full"
-        ));
+        let known = "use disable, allow, prefer, require, verify-ca or verify-full";
+        return draft.fail_at(KEY, format!("{}: {known}", invalid(KEY, name, "is not valid")));
     };
     if mode.verifies() && get("server_tls_ca_file").is_none() {
-        draft.fail(format!(
-            "server_tls_sslmode = {name} needs server_tls_ca_file: name the CA's certificate or the system's bundle"
-        ));
+        let remedy = "name the CA's certificate or the system's bundle";
+        draft.fail_at(KEY, format!("{KEY} = {name} needs server_tls_ca_file: {remedy}"));
     }
-    if mode != SslMode::Disable
-        && get("server_tls_cert_file").is_some() != get("server_tls_key_file").is_some()
-    {
-        draft.fail("server_tls_cert_file and server_tls_key_file must be set together");
+    if mode != SslMode::Disable {
+        let files = ["server_tls_cert_file", "server_tls_key_file"];
+        if let [only] = files.into_iter().filter(|key| get(key).is_some()).collect::<Vec<_>>()[..] {
+            draft.fail_at(only, "server_tls_cert_file and server_tls_key_file must be set together");
+        }
+        if let Some(policy) = tls::policy("server", get, draft) {
+            draft.set("server_tls", "policy", policy);
+        }
     }
     draft.set("server_tls", "mode", mode.name());
     for key in ["ca", "cert", "key"] {

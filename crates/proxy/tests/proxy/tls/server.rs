@@ -136,6 +136,12 @@ fn certificates_are_verified_as_far_as_the_mode_says() {
             setup.check("localhost", "verify-ca", other, "was not issued by a CA").await;
             setup.check("localhost", "require", other, "t").await;
         }
+        // The server offers only what PgBouncer's settings exclude.
+        let weak = "ssl_max_protocol_version = 'TLSv1.2'\nssl_ciphers = 'AES128'";
+        setup.serve(TLS_ONLY, "named", weak).await;
+        setup.check("localhost", "require", "server_tls_ciphers = AES128", "t").await;
+        setup.check("localhost", "require", "server_tls_ciphers = AES256", "TAN0820").await;
+        setup.check("localhost", "require", "server_tls_protocols = tlsv1.3", "TAN0820").await;
         issue(dir, "dotted", "db", "ca", "subjectAltName=DNS:127.0.0.1");
         setup.serve(TLS_ONLY, "dotted", "").await;
         setup.check("127.0.0.1", "verify-full", CA_FILE, "t").await;
