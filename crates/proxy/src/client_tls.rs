@@ -10,6 +10,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::certificate::verify::ClientVerifier;
 use crate::certificate::{self, in_file};
 use crate::run::RunError;
+use crate::tls_policy::TlsPolicy;
 
 /// Certificates for clients, PEM.
 #[derive(Clone, Debug, Deserialize)]
@@ -28,6 +29,9 @@ pub struct ClientTls {
     /// Whether they must show one.
     #[serde(default)]
     pub verify: Verify,
+    /// The versions and algorithms that may be negotiated.
+    #[serde(default)]
+    pub policy: TlsPolicy,
 }
 
 /// Whether clients must show a certificate. One that is shown must be good, whatever this says.
@@ -47,6 +51,7 @@ impl ClientTls {
     /// # Errors
     /// In words.
     pub fn check(&self) -> Result<(), String> {
+        self.policy.provider().map_err(|why| format!("tls.{why}"))?;
         match (self.verify, &self.client_ca) {
             (Verify::Required, None) => {
                 Err("tls.verify is \"required\" and tls.client_ca is missing".to_string())
@@ -77,7 +82,7 @@ impl FrontTls {
     /// # Errors
     /// What is wrong with them.
     pub fn load(tls: &ClientTls) -> Result<FrontTls, RunError> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = Arc::new(tls.policy.provider().map_err(RunError::File)?);
         let own = certificate::read_with_key(&tls.cert, &tls.key, &provider).map_err(RunError::File)?;
         let end_point = own.cert.first().and_then(certificate::end_point).map(Arc::from);
         let builder = rustls::ServerConfig::builder_with_provider(provider.clone())

@@ -117,10 +117,8 @@ fn tls_allows_no_version_or_cipher_that_the_source_excludes() {
 #[test]
 fn restrictions_for_clients_are_not_dropped() {
     let tls = "client_tls_sslmode = Require\nclient_tls_cert_file = /a\nclient_tls_key_file = /b\n";
-    imported(&format!("{LEAST}{tls}client_tls_protocols = tlsv1.2\nclient_tls_ciphers = HIGH\n"))
-        .expect("valid");
-    for more in ["client_tls_protocols = tlsv1.3", "client_tls_ecdhcurve = secp384r1"] {
-        let said = imported(&format!("{LEAST}{tls}{more}\n")).expect_err(more);
-        assert!(said.contains("line 9: client_tls_"), "{said}");
-    }
+    let more = "client_tls_protocols = tlsv1.3\nclient_tls_ecdhcurve = secp384r1\n";
+    let (config, _) = imported(&format!("{LEAST}{tls}{more}")).expect("it is valid");
+    let provider = config.tls.expect("it has TLS").policy.provider().expect("it is valid");
+    assert_eq!((provider.cipher_suites.len(), provider.kx_groups.len()), (3, 1));
 }

@@ -146,11 +146,10 @@ pub fn translate(file: &File, draft: &mut Draft) {
     draft.set("", "sigterm", "wait-for-clients");
     doors::listen(&get, !values.contains_key("unix_socket_dir"), draft);
     auth::translate(file, &get, draft);
-    if doors::client_tls(&get, draft) && tls::policy("client", &get, draft).is_some() {
-        let keys =
-            ["client_tls_protocols", "client_tls_ciphers", "client_tls13_ciphers", "client_tls_ecdhcurve"];
-        let key = keys.into_iter().find(|key| get(key).is_some()).unwrap_or_default();
-        draft.fail_at(key, format!("{key}: TLS versions and ciphers cannot be restricted for clients"));
+    if doors::client_tls(&get, draft)
+        && let Some(policy) = tls::policy("client", &get, draft)
+    {
+        draft.set("tls", "policy", policy);
     }
     if let Some(id) = number("peer_id", &get, draft).filter(|id| *id != 0) {
         draft.set("", "peer_id", id);

@@ -33,8 +33,18 @@ fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {
             postgres.port
         );
         let proxy = Process::ini(dir, &lines).await;
-        for version in ["TLSv1.2", "TLSv1.3"] {
-            for (name, is_admitted) in [("client", true), ("forged", false)] {
+        for (version, protocols, is_allowed) in [
+            ("TLSv1.2", "secure", true),
+            ("TLSv1.3", "secure", true),
+            ("TLSv1.2", "tlsv1.3", false),
+            ("TLSv1.3", "tlsv1.3", true),
+        ] {
+            let restricted = match protocols {
+                "secure" => None,
+                _ => Some(Process::ini(dir, &format!("client_tls_protocols = {protocols}\n{lines}")).await),
+            };
+            let proxy = restricted.as_ref().unwrap_or(&proxy);
+            for (name, is_admitted) in [("client", is_allowed), ("forged", false)] {
                 let target = format!(
                     "host=localhost hostaddr=127.0.0.1 port={} user=postgres sslmode=verify-full sslrootcert=ca.crt \
                      sslcert={name}.crt sslkey={name}.key ssl_max_protocol_version={version}",
