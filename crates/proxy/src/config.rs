@@ -316,6 +316,7 @@ impl Config {
                 required: false,
                 client_ca: None,
                 verify: Verify::default(),
+                policy: crate::tls_policy::TlsPolicy::default(),
             }),
             (None, None) => None,
             _ => return Err(wrong("proxy.cert and proxy.key belong together")),

@@ -56,7 +56,6 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ("auth_type = \"md5\"", "line 6: the value of auth_type is in quotes"),
         ("listen_port = ${PORT}", "line 6: listen_port = ... is not a port"),
         ("client_tls_ssl_mode = require", "line 6: unknown setting client_tls_ssl_mode"),
-        ("disable_pqexec = 1", "line 6: disable_pqexec cannot be enforced"),
         ("server_tls_protocols = tls13", "line 6: server_tls_protocols names an unknown protocol"),
         ("server_tls_ciphers = HIGH:@SECLEVEL=3", "line 6: server_tls_ciphers sets a security level"),
         ("server_tls_ciphers = RC4\nserver_tls_protocols = tlsv1.2", "line 6: server_tls_ciphers allows no"),

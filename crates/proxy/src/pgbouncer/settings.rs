@@ -157,10 +157,6 @@ pub fn translate(file: &File, draft: &mut Draft) {
     if get("so_reuseport").and_then(value::integer).is_some_and(|n| n != 0) {
         draft.set("", "reuse_port", true);
     }
-    if get("disable_pqexec").and_then(value::integer).is_some_and(|n| n != 0) {
-        let why = "disable_pqexec cannot be enforced: remove it to allow the simple query protocol";
-        draft.fail_at("disable_pqexec", why);
-    }
     server_tls(&get, draft);
     for (key, ours) in [("admin_users", "users"), ("stats_users", "stats_users")] {
         draft.set("admin", ours, user_names(get(key).unwrap_or_default()));
