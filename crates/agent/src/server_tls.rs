@@ -10,6 +10,8 @@ use peers::{Identity, PeersError, identity};
 use postgres::config::Tls;
 use postgres::{NodeDir, RunAs, durable};
 
+const OPERATOR_CA: &str = "operator-ca.crt";
+
 /// This member's identity, which also trusts the operator's server certificates.
 pub fn identity(config: &HostConfig) -> Result<Identity, PeersError> {
     let mut identity = Identity::load(&config.tls.ca, &config.tls.cert, &config.tls.key)?;
@@ -23,10 +25,7 @@ pub fn identity(config: &HostConfig) -> Result<Identity, PeersError> {
 /// Why the files of `[postgres_tls]` cannot be used.
 pub fn problem(config: &HostConfig) -> Option<String> {
     let own = config.postgres_tls.as_ref()?;
-    let checked = match own.cert.as_ref().zip(own.key.as_ref()) {
-        Some((cert, key)) => identity::check_server_certificate(&own.ca, cert, key),
-        None => identity::chain(&own.ca).map(drop),
-    };
+    let checked = identity::check_server_ca(&own.ca, own.cert.as_ref().zip(own.key.as_ref()));
     checked.err().map(|why| format!("postgres_tls: {why}"))
 }
 
@@ -53,8 +52,13 @@ pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls,
     let pair = own.filter(|_| problem.is_none()).and_then(|own| own.cert.as_ref().zip(own.key.as_ref()));
     let (cert, key) = pair.unwrap_or((&member.cert, &member.key));
     let mut authorities = read(&member.ca)?;
-    if let Some(own) = own.filter(|own| identity::chain(&own.ca).is_ok()) {
-        authorities.extend([b"\n", &read(&own.ca)?[..]].concat());
+    if let Some(own) = own {
+        // The primary may go on showing the operator's certificate, so the last good CA is kept.
+        if identity::check_server_ca(&own.ca, None).is_ok() {
+            write(&read(&own.ca)?, OPERATOR_CA)?;
+        }
+        authorities.push(b'\n');
+        authorities.extend(durable::read_if_there(&dir.secrets().join(OPERATOR_CA))?.unwrap_or_default());
     }
     Ok(Tls {
         cert: write(&read(cert)?, "server.crt")?,

@@ -95,6 +95,13 @@ impl Client {
         Client { urls: vec![url], ..self.clone() }
     }
 
+    /// Whether one of its URLs has the host and port of this one.
+    #[must_use]
+    pub fn has(&self, url: &str) -> bool {
+        let address = |url: &str| Endpoint::parse(url).map(|endpoint| endpoint.authority());
+        self.urls.iter().any(|known| address(known) == address(url))
+    }
+
     /// The URL of the member whose API is at `host:port`, with the scheme that this client was given.
     #[must_use]
     pub fn url_of(&self, address: &str) -> String {

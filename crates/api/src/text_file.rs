@@ -63,7 +63,7 @@ pub fn read_token(path: &Path) -> io::Result<String> {
 /// Describes an error in TOML `text` by its line and key, without the value, which may be a secret.
 #[must_use]
 pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
-    let message = without_strings(error.message().trim()).replace('\n', " ");
+    let message = without_values(error.message().trim()).replace('\n', " ");
     let Some(before) = error.span().and_then(|span| text.get(..span.start)) else { return message };
     let line = before.split('\n').count();
     let assignment = before.rsplit('\n').next().and_then(|line| line.split_once('='));
@@ -73,13 +73,11 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     }
 }
 
-/// A message of serde's without the string that it quotes from its input.
+/// A message of serde's without the value that it quotes from its input.
 #[must_use]
-pub fn without_strings(message: &str) -> String {
-    match (message.find("string \""), message.rfind("\", expected")) {
-        (Some(start), Some(end)) if start < end => {
-            format!("{}string{}", &message[..start], &message[end + 1..])
-        }
+pub fn without_values(message: &str) -> String {
+    match message.rsplit_once(", expected ") {
+        Some((found, expected)) if found.starts_with("invalid ") => format!("expected {expected}"),
         _ => message.to_string(),
     }
 }

@@ -48,18 +48,20 @@ pub fn client(flags: &Flags<'_>) -> Result<Client> {
     Ok(client)
 }
 
-/// Agents that the user named. They may belong to any cluster, so the host's CA cannot be demanded of them.
+/// Agents that the user named. This host's CA can be demanded only of those known to be in its cluster.
 fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig>) -> Client {
     let urls: Vec<String> = list.split(',').map(|url| url.trim().to_string()).collect();
-    match (playground, host.map(of_host)) {
-        (Some(playground), own) if own.is_none() || urls.iter().all(|url| playground.urls.contains(url)) => {
-            Client { urls, ..playground }
+    let own = host.map(of_host).unwrap_or_default();
+    let are_among = |client: &Client| urls.iter().all(|url| client.has(url));
+    let client = match (playground, own) {
+        (Some(playground), own) if are_among(&playground) || !are_among(&own) => playground,
+        (_, own) if are_among(&own) => own,
+        (_, Client { token, trust: Trust::Verify(ca) | Trust::Require(ca), .. }) => {
+            Client { token, trust: Trust::PreferWith(ca), ..Client::default() }
         }
-        (_, Some(Client { token, trust: Trust::Verify(ca) | Trust::Require(ca), .. })) => {
-            Client { urls, token, trust: Trust::PreferWith(ca) }
-        }
-        (_, own) => Client { urls, ..own.unwrap_or_default() },
-    }
+        (_, own) => own,
+    };
+    Client { urls, ..client }
 }
 
 /// The client of this host's cluster, with the strongest token that this user can read.

@@ -44,6 +44,7 @@ pub struct Identity {
     pub(crate) client: Arc<ClientConfig>,
     /// For connections to PostgreSQL.
     database: Arc<ClientConfig>,
+    server_ca: Option<Arc<ServerCa>>,
     /// For those who have no certificate yet.
     pub(crate) welcome: Arc<ServerConfig>,
     files: Arc<Files>,
@@ -92,6 +93,7 @@ impl Identity {
         Ok(Identity {
             server,
             database: client.clone(),
+            server_ca: None,
             client,
             welcome,
             files: Arc::new(files),
@@ -103,12 +105,12 @@ impl Identity {
     /// Also trusts PostgreSQL servers whose certificate the CA in this file has signed.
     ///
     /// # Errors
-    /// `File` or `Material`.
-    pub fn trust_servers_of(&mut self, ca: &Path) -> Result<(), PeersError> {
-        let either =
-            Either(Arc::new(self.newest.clone()), ServerCa::new(chain(ca)?).map_err(material_error)?);
+    /// `File` or `Material`. `refresh` then tries the file again.
+    pub fn trust_servers_of(&mut self, file: &Path) -> Result<(), PeersError> {
+        let ca = Arc::new(ServerCa::new(file));
+        let either = Either(Arc::new(self.newest.clone()), ca.clone());
         Arc::make_mut(&mut self.database).dangerous().set_certificate_verifier(Arc::new(either));
-        Ok(())
+        load(self.server_ca.insert(ca))
     }
 
     /// Reads the files again; whether they had changed.
@@ -116,6 +118,8 @@ impl Identity {
     /// # Errors
     /// As `load`, and when they are somebody else's now. What was read before stays in force then.
     pub fn refresh(&self) -> Result<bool, PeersError> {
+        // An unusable file leaves the last good CA in force.
+        let _ = self.server_ca.as_deref().map(load);
         let material = self.files.read()?;
         let bearer = bearer_in(&material, &self.files.certificate)?;
         if bearer != self.bearer {
@@ -225,14 +229,21 @@ pub fn certified_key(certificate: &Path, key: &Path) -> Result<CertifiedKey, Pee
     CertifiedKey::from_der(chain(certificate)?, read_key(key)?, &provider).map_err(material_error)
 }
 
-/// Checks that a server's certificate belongs to its key, is valid now, and is signed by `ca`.
+/// Checks the CA of the operator's servers and, if one is given, that a certificate belongs to its key, is valid now,
+/// and is signed by that CA.
 ///
 /// # Errors
 /// `File` or `Material`.
-pub fn check_server_certificate(ca: &Path, certificate: &Path, key: &Path) -> Result<(), PeersError> {
+pub fn check_server_ca(file: &Path, pair: Option<(&PathBuf, &PathBuf)>) -> Result<(), PeersError> {
+    let ca = ServerCa::new(file);
+    load(&ca)?;
+    let Some((certificate, key)) = pair else { return Ok(()) };
     let own = certified_key(certificate, key)?.cert;
-    let ca = ServerCa::new(chain(ca)?).map_err(material_error)?;
     ca.verify(&own[0], &own[1..], UnixTime::now()).map_err(material_error)
+}
+
+fn load(ca: &ServerCa) -> Result<(), PeersError> {
+    ca.load(chain(&ca.file)?).map_err(material_error)
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {

@@ -255,8 +255,8 @@ pub(crate) fn deal(door: &Door, socket: Stream) {
 fn identity(cluster: &Cluster) -> Result<peers::Identity, RunError> {
     let unusable = |e: peers::PeersError| RunError::File(e.to_string());
     let mut identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key).map_err(unusable)?;
-    if let Some(ca) = &cluster.server_ca {
-        identity.trust_servers_of(ca).map_err(unusable)?;
+    if let Some(Err(why)) = cluster.server_ca.as_ref().map(|ca| identity.trust_servers_of(ca)) {
+        tracing::error!(%why, "TAN0679: only the cluster's CA is trusted for the servers");
     }
     Ok(identity)
 }

@@ -2,9 +2,11 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
@@ -61,19 +63,32 @@ pub struct Policy {
 /// The layer. It also reads the body, so that no handler waits for a slow client.
 pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -> Result<Response, Response> {
     let role = policy.admit(&request)?;
-    if let (Role::Admin, Some(connection)) = (role, request.extensions().get::<Connection>()) {
-        connection.slot.touch(true);
+    if let Some(connection) = request.extensions().get::<Connection>() {
+        connection.slot.touch(role != Role::Anybody);
     }
     let (mut head, body) = request.into_parts();
     head.extensions.insert(role);
     let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
-    let body = timeout(READ_LIMIT, to_bytes(body, BODY_BYTES_MAX))
+    let body = timeout(READ_LIMIT, read(body))
         .await
         .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))?
-        .map_err(|_| {
+        .ok_or_else(|| {
             refuse(StatusCode::PAYLOAD_TOO_LARGE, "the request body is incomplete or larger than 64 kB")
         })?;
     Ok(next.run(Request::from_parts(head, Body::from(body))).await)
+}
+
+/// Copies the body into one buffer: keeping each chunk would let tiny chunks take many times the limit.
+async fn read(mut body: Body) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+        let chunk = frame.ok()?.into_data().unwrap_or_default();
+        if bytes.len() + chunk.len() > BODY_BYTES_MAX {
+            return None;
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Some(bytes)
 }
 
 impl Policy {

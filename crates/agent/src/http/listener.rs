@@ -71,7 +71,6 @@ async fn serve(
     router: Router,
 ) -> Option<()> {
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        connection.slot.touch(false);
         request.extensions_mut().insert(connection.clone());
         router.clone().call(request)
     });

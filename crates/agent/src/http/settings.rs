@@ -148,7 +148,12 @@ fn accepted(judged: &Judged, settings: &Settings, were_in_force: bool) -> Result
     if judged.answered == 0 && !were_in_force {
         let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
         let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
-        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0629", &what, UNCHANGED));
+        return Err(problem(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "TAN0629",
+            &scrubbed(what, settings),
+            UNCHANGED,
+        ));
     }
     let Some((first, _)) = judged.refused.first_key_value() else { return Ok(()) };
     let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
@@ -183,7 +188,14 @@ fn taken(
     judged: Judged,
     dry_run: bool,
 ) -> Taken {
-    let restart = judged.restart.iter().map(|(name, (from, to))| Restart::new(name, from, to)).collect();
+    let restart = judged
+        .restart
+        .iter()
+        .map(|(name, (from, to))| match redact::is_secret_parameter(name) {
+            true => Restart::new(name, HIDDEN, HIDDEN),
+            false => Restart::new(name, from, to),
+        })
+        .collect();
     let said = if dry_run {
         "every member that could be asked would take them".to_string()
     } else {
@@ -195,7 +207,11 @@ fn taken(
         restart,
         proxy_restart: Vec::new(),
         remarks: remarks(before, settings),
-        unasked: judged.unasked.into_iter().map(|(node, why)| (node.to_string(), why)).collect(),
+        unasked: judged
+            .unasked
+            .into_iter()
+            .map(|(node, why)| (node.to_string(), scrubbed(why, settings)))
+            .collect(),
         since: after.settings_since,
         dry_run,
     }

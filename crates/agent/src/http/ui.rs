@@ -77,7 +77,7 @@ fn policy(members: &[&str]) -> String {
     // An address is checked where it is agreed on; one that could end the directive is left out all the same.
     let plain =
         |a: &&&str| !a.is_empty() && a.chars().all(|c| c.is_ascii_alphanumeric() || ".:-[]_".contains(c));
-    let others: String = members.iter().filter(plain).map(|a| format!(" http://{a}")).collect();
+    let others: String = members.iter().filter(plain).map(|a| format!(" http://{a} https://{a}")).collect();
     format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
          connect-src 'self'{others}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -143,6 +143,9 @@ mod tests {
     #[test]
     fn no_address_can_widen_the_policy() {
         let said = policy(&["10.0.0.1:8008", "x; script-src *", ""]);
-        assert!(said.contains("connect-src 'self' http://10.0.0.1:8008; base-uri"), "{said}");
+        assert!(
+            said.contains("connect-src 'self' http://10.0.0.1:8008 https://10.0.0.1:8008; base-uri"),
+            "{said}"
+        );
     }
 }

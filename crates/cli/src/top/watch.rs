@@ -91,16 +91,11 @@ impl Watch {
         let present = status.members.iter().filter(|m| !m.api.is_empty());
         self.members = present.take(AGENTS_MAX).map(|m| self.client.url_of(&m.api)).collect();
         for url in &self.members {
-            let known = self.client.urls.iter().any(|u| address(u) == address(url));
-            if !known && self.client.urls.len() < AGENTS_MAX {
+            if !self.client.has(url) && self.client.urls.len() < AGENTS_MAX {
                 self.client.urls.push(url.clone());
             }
         }
     }
-}
-
-fn address(url: &str) -> &str {
-    url.split_once("://").map_or(url, |(_, address)| address).trim_end_matches('/')
 }
 
 /// What each member says of itself; nothing of those that do not answer.

@@ -70,7 +70,8 @@ impl Config {
         let file = File::open(path).map_err(unreadable)?;
         let text = api::text_file::read(path).map_err(unreadable)?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: Config = toml::from_str(&text).map_err(|e| wrong(without_values(&e, &text)))?;
+        let config: Config =
+            toml::from_str(&text).map_err(|e| wrong(api::text_file::toml_error(&text, &e)))?;
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
@@ -105,16 +106,6 @@ impl Config {
         let key = dns::Key::parse(&api::text_file::read(path).map_err(unreadable)?);
         Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
     }
-}
-
-/// The line and the cause of a TOML error, without the offending value, which may contain a password.
-fn without_values(error: &toml::de::Error, text: &str) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let cause = match error.message().rsplit_once(", expected ") {
-        Some((found, expected)) if !found.starts_with("unknown field") => format!("expected {expected}"),
-        _ => error.message().to_string(),
-    };
-    format!("line {}: {cause}", before.split('\n').count())
 }
 
 /// Tells them until it is told to end.

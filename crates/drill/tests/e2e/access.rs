@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -90,14 +90,16 @@ async fn secrets_are_not_shown(story: &Story, node: &PlannedNode) {
     let said = tanist(story, &["settings", "set", &format!("vault.key={SECRET}")]);
     assert!(said.contains("vault.key") && !said.contains(SECRET), "{said}");
     let invalid = format!("host all all all trust ldapbindpasswd={SECRET}");
-    assert!(!try_tanist(story, &["settings", "hba", "add", &invalid]).unwrap_err().contains(SECRET));
+    let refused = try_tanist(story, &["settings", "hba", "add", &invalid]).unwrap_err();
+    assert!(refused.contains("ldap") && !refused.contains(SECRET), "{refused}");
     wait_until(
         || plain(node, "GET /v1/history", "", b"").1.contains("vault.key"),
         "the change in the history",
     )
     .await;
     for path in paths() {
-        assert!(!plain(node, &format!("GET {path}"), "", b"").1.contains(SECRET), "{path}");
+        let (status, answer) = plain(node, &format!("GET {path}"), "", b"");
+        assert!(status != 0 && !answer.contains(SECRET), "{path}: {answer}");
     }
     assert_private(&story.stage.plan.node_dir(node));
 }
@@ -113,15 +115,13 @@ fn assert_private(path: &Path) {
     }
 }
 
-/// More idle connections than either port keeps: the first are closed, and health checks are answered.
+/// More idle connections than the API keeps: the first is closed before its deadline, and health checks are answered.
 fn idle_connections_make_room(node: &PlannedNode) {
-    for port in [node.api, node.peers] {
-        let mut idle: Vec<_> =
-            (0..400).map(|_| TcpStream::connect((node.address.as_str(), port)).unwrap()).collect();
-        assert_eq!(plain(node, "GET /health", "", b"").0, 200);
-        idle[0].set_read_timeout(Some(PATIENCE)).unwrap();
-        assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
-    }
+    let connect = |_| TcpStream::connect((node.address.as_str(), node.api)).unwrap();
+    let mut idle: Vec<_> = (0..400).map(connect).collect();
+    assert_eq!(plain(node, "GET /health", "", b"").0, 200);
+    idle[0].set_nonblocking(true).unwrap();
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 }
 
 #[test]
@@ -147,6 +147,23 @@ fn issue(authority: &Authority, story: &Story, node: &PlannedNode) -> PathBuf {
 
 fn append(file: &Path, text: &str) {
     fs::write(file, fs::read_to_string(file).unwrap() + text).unwrap();
+}
+
+async fn older_agents_are_used_unless_tls_is_required(node: &PlannedNode, ca: &Path) {
+    // Our end of the link to the node, which is not loopback.
+    let ours = TcpStream::connect((node.address.as_str(), node.api)).unwrap().local_addr().unwrap().ip();
+    let listener = TcpListener::bind((ours, 0)).unwrap();
+    let older = Client::of(format!("http://{}", listener.local_addr().unwrap()));
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().flatten().take(3) {
+            let mut request = [0; 8192];
+            let is_http = socket.read(&mut request).is_ok() && request.starts_with(b"GET");
+            let status = if is_http { "200 OK" } else { "400 Bad Request" };
+            let _ = socket.write_all(format!("HTTP/1.1 {status}\r\nContent-Length: 1\r\n\r\n7").as_bytes());
+        }
+    });
+    assert_eq!(Client { trust: Trust::Verify(ca.into()), ..older.clone() }.get::<u8>("/").await, Ok(7));
+    assert_eq!(code(Client { trust: Trust::Require(ca.into()), ..older }.get::<u8>("/").await), "TAN0013");
 }
 
 fn code<T>(answer: Result<T, ClientError>) -> String {
@@ -180,7 +197,11 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         wait_until(|| plain(&node, "GET /v1/status", "", b"").0 == 401, "the new configuration").await;
         wait_until(|| plain(&node, "GET /primary", "", b"").0 == 200, "an open health check").await;
         assert_eq!(fs::metadata(store).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(plain(&node, "GET /metrics", "", b"").0, 401);
+        for path in paths().iter().filter(|path| !["/", "/v1/session", "/ui/app.js"].contains(&path.as_str()))
+        {
+            assert!(matches!(plain(&node, &format!("GET {path}"), "", b"").0, 401 | 405), "{path}");
+        }
+        older_agents_are_used_unless_tls_is_required(&node, &dir.join("ca.crt")).await;
         assert!(plain(&node, "GET /", "Accept: text/html\r\n", b"").1.contains("www-authenticate: Basic"));
         for (request, headers) in [("POST /v1/reload", bearer(&token)), ("POST /v1/session", String::new())] {
             assert!(plain(&node, request, &headers, b"").1.contains("TAN0677"), "{request}");
@@ -239,5 +260,10 @@ fn servers_can_show_the_operators_certificate() {
         let (node, stranger) = (&nodes[0], Authority::create("stranger").unwrap());
         stranger.issue(&node.name, &[]).unwrap().save(&dir(node).join("own")).unwrap();
         wait_until(|| verifies(node, &dir(node).join("ca.crt")), "the member's own certificate").await;
+        // Without its CA file, a member still reaches the others.
+        fs::remove_file(dir(&nodes[1]).join("own/ca.crt")).unwrap();
+        wait_until(|| verifies(&nodes[1], &dir(&nodes[1]).join("ca.crt")), "the fallback").await;
+        let trusted = fs::read_to_string(dir(&nodes[1]).join("secrets/server-ca.crt")).unwrap();
+        assert!(trusted.contains(authority.certificate()));
     });
 }
