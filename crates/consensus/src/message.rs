@@ -3,6 +3,10 @@
 use raft::eraftpb;
 use serde::{Deserialize, Serialize};
 
+/// Longest change of voters that is accepted; ours have at most 13 bytes. protobuf parses it with unbounded
+/// recursion (RUSTSEC-2024-0437), so a long one could overflow the stack.
+const CONF_CHANGE_BYTES_MAX: usize = 64;
+
 /// One log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
@@ -188,6 +192,9 @@ impl Message {
 
     /// `None` for a kind that the library does not know.
     pub(crate) fn to_raft(&self) -> Option<eraftpb::Message> {
+        if self.entries.iter().any(|e| matches!(e.kind, 1 | 2) && e.data.len() > CONF_CHANGE_BYTES_MAX) {
+            return None;
+        }
         let mut m = eraftpb::Message::default();
         m.set_msg_type(protobuf::ProtobufEnum::from_i32(self.kind)?);
         (m.to, m.from, m.term, m.log_term, m.index) =
@@ -202,5 +209,20 @@ impl Message {
         m.context = self.context.clone().into();
         m.priority = self.priority;
         Some(m)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_with_an_oversized_change_of_voters_is_dropped() {
+        for (kind, length, is_accepted) in [(1, 13, true), (1, 65, false), (2, 65, false), (0, 1000, true)] {
+            let entries = vec![Entry { kind, data: vec![0; length], ..Entry::default() }];
+            let message =
+                Message { kind: eraftpb::MessageType::MsgAppend as i32, entries, ..Message::default() };
+            assert_eq!(message.to_raft().is_some(), is_accepted, "kind {kind}, {length} bytes");
+        }
     }
 }
