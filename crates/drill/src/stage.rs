@@ -35,7 +35,7 @@ const UNFINISHED: &str = "unfinished";
 pub enum StageError {
     /// No PostgreSQL.
     #[error(
-        "TAN0701: no PostgreSQL was found under /usr/lib/postgresql. Install it ('make demo' does), or say where it is with --pg-bin DIR"
+        "TAN0701: no PostgreSQL was found in the usual places. Install it ('make demo' does), or say where it is with --pg-bin DIR"
     )]
     NoPostgres,
     /// A wrong number.

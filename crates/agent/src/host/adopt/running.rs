@@ -1,6 +1,6 @@
 //! A server that runs already, and what it says of itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,10 @@ use serde::Deserialize;
 use super::{no, run};
 use crate::host::HostError;
 
-/// Where the distribution's clusters are.
-const DEBIAN: &str = "/var/lib/postgresql";
+/// Data directories are one or two levels below these: Debian, RPM distributions, Arch, a build from source.
+const HOMES: [&str; 4] = ["/var/lib/postgresql", "/var/lib/pgsql", "/var/lib/postgres", "/usr/local/pgsql"];
+/// Largest `pg_hba.conf` or `pg_ident.conf` that is read.
+const RULES_BYTES_MAX: u64 = 16 << 20;
 /// Values as its files have them, the last of each name, and what it runs with where that needs a restart:
 /// a value that waits for one was never tried.
 const QUESTION: &str = "SELECT json_build_object(
@@ -94,12 +96,18 @@ pub struct Running {
 /// `NotToTake`, where there is none or several.
 pub fn find() -> Result<PathBuf, HostError> {
     let below = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
-    let all = below(Path::new(DEBIAN)).flat_map(|version| below(&version).collect::<Vec<_>>());
-    let running: Vec<PathBuf> = all.filter(|dir| dir.join("postmaster.pid").exists()).collect();
+    let homes = HOMES.map(Path::new);
+    let all = homes.into_iter().flat_map(below).flat_map(|dir| below(&dir).chain([dir]));
+    let mut seen = BTreeSet::new();
+    // One home may be a symbolic link to another.
+    let running: Vec<PathBuf> = all
+        .filter(|dir| dir.join("postmaster.pid").exists() && seen.insert(fs::canonicalize(dir).ok()))
+        .collect();
+    let home = homes.into_iter().find(|home| home.exists()).unwrap_or(homes[0]);
     match running.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err(no(Path::new(DEBIAN), "none runs there; name its data directory with --pgdata")),
-        _ => Err(no(Path::new(DEBIAN), "several run there; name the data directory of one with --pgdata")),
+        [] => Err(no(home, "none runs there; name its data directory with --pgdata")),
+        _ => Err(no(home, "several run there; name the data directory of one with --pgdata")),
     }
 }
 
@@ -197,7 +205,7 @@ impl Running {
                 "it has lines that PostgreSQL does not understand (select * from pg_hba_file_rules)".into(),
             ));
         }
-        let text = fs::read_to_string(path).map_err(|e| no(e.to_string()))?;
+        let text = api::text_file::read_at_most(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
         let mut taken = Vec::new();
         for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
             if line.ends_with('\\') {
