@@ -295,7 +295,8 @@ impl Agent {
 
     /// How the etcd fares that keeps what is agreed, if one does.
     fn etcd(&self) -> Option<EtcdStatus> {
-        self.store.is_elsewhere().then(|| EtcdStatus { trouble: self.store.health().trouble })
+        let health = self.store.is_elsewhere().then(|| self.store.health())?;
+        Some(EtcdStatus { trouble: health.trouble, versions: health.etcd_versions })
     }
 
     /// Whether nothing but the store can say that we still lead.

@@ -99,6 +99,9 @@ pub struct Status {
 pub struct EtcdStatus {
     /// Why nothing can be agreed now, if so: a code, and what it means.
     pub trouble: Option<String>,
+    /// The versions that its endpoints report.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<String>,
 }
 
 /// A commit rule, as people say it.
@@ -310,7 +313,7 @@ fn weakest_rule(state: &ClusterState) -> Option<cluster::Rule> {
 /// rests on the members themselves.
 fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) -> usize {
     match etcd {
-        Some(EtcdStatus { trouble: Some(_) }) => 0,
+        Some(EtcdStatus { trouble: Some(_), .. }) => 0,
         Some(_) if state.settings.durability != Durability::Async => 2 * state.members.len(),
         Some(_) | None => agents,
     }

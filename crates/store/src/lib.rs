@@ -68,6 +68,8 @@ pub struct Health {
     pub write_us: u64,
     /// Why nothing can be written, if so.
     pub trouble: Option<String>,
+    /// The versions that etcd's endpoints report; empty for the embedded store.
+    pub etcd_versions: Vec<String>,
     /// Why this build may not take part (any more): the store has stopped.
     pub unfit: Option<record::Unfit>,
 }

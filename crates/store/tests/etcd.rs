@@ -356,7 +356,7 @@ async fn refused_and_let_in(url: &str) -> (Members, Vec<Store>) {
         h.trouble.as_ref().is_some_and(|t| t.contains("TAN0217") && t.contains("authentication"))
     };
     wait_until_health(&store, "the refusal", trouble).await;
-    std::fs::write(&file, "secret\n").unwrap();
+    std::fs::write(&file, "\u{feff}secret\r\n").unwrap();
     drop(store);
     let stores = members.three().await;
     all_go_on(&stores).await;
@@ -384,8 +384,17 @@ async fn logins_run_out_and_passwords_change() {
     let (members, stores) = refused_and_let_in(&url).await;
     // etcd keeps logins in memory: after its restart none of them is good any more.
     etcd.kill(0);
+    for store in &stores {
+        wait_until_health(store, "the outage", |h| h.trouble.is_some()).await;
+    }
     etcd.run(0);
+    // Nothing is read or written meanwhile: the watch alone has to log in again.
+    for store in &stores {
+        wait_until_health(store, "a new login", |h| h.trouble.is_none()).await;
+    }
     all_go_on(&stores).await;
+    wait_until_health(&stores[0], "the version", |h| h.etcd_versions.iter().any(|v| v.starts_with("3.")))
+        .await;
     // Who changes a password makes every login older than it void.
     let login = ask(&url, "/v3/auth/authenticate", r#"{"name":"root","password":"root"}"#, "");
     let token = login.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
@@ -420,4 +429,17 @@ async fn certificates_are_checked_on_both_sides() {
     drop(stranger);
     members.config.identity = Some((at("client.crt"), at("client.key")));
     all_go_on(&members.three().await).await;
+
+    // With authentication enabled, the gateway refuses the same certificate for its common name.
+    let mut etcd = Etcd::start(1, None);
+    with_users(&etcd.urls()[0]);
+    etcd.restart_with(0, &tls);
+    std::fs::write(at("password"), "secret").unwrap();
+    members.config.endpoints = etcd.urls();
+    members.config.user = Some(("tanist".into(), at("password")));
+    let named = members.open("n4", &Start::Claim(78));
+    wait_until_health(&named, "the reason", |h| {
+        h.trouble.as_ref().is_some_and(|t| t.contains("common name"))
+    })
+    .await;
 }

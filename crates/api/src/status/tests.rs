@@ -45,9 +45,9 @@ fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)
 #[test]
 fn where_an_etcd_agrees_no_majority_of_members_is_needed() {
     let replies = [("n2", 10), ("n3", 10)];
-    let etcd = EtcdStatus { trouble: None };
+    let etcd = EtcdStatus::default();
     assert_eq!(said_with(&replies, Some(&etcd)).problems, []);
-    let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()) };
+    let lost = EtcdStatus { trouble: Some("TAN0217: no endpoint answers".into()), ..etcd };
     let said = said_with(&replies, Some(&lost));
     assert_eq!((said.writable, said.outlook.may_fail), (true, 0), "the leader goes on");
     assert_eq!(said.problems[0].code, "TAN0217");

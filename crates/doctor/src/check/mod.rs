@@ -101,7 +101,7 @@ pub const ALL: [Check; 34] = [
     check("rotations of authority and passwords", Needs::Hosts, certificates::half_rotated),
     check("clocks", Needs::Hosts, clocks::apart),
     check("PostgreSQL versions", Needs::Hosts, versions::postgres),
-    check("agent versions", Needs::Hosts, versions::agents),
+    check("agent versions", Needs::Hosts, versions::agents_and_etcd),
     check("settings that wait for a restart", Needs::Hosts, parameters::pending),
     check("proxies", Needs::Leader, proxies::absent),
 ];

@@ -44,8 +44,42 @@ pub fn postgres(facts: &Facts) -> Vec<Finding> {
     differ.into_iter().chain(replaced).collect()
 }
 
+/// The versions of the programs that keep the cluster state.
+pub fn agents_and_etcd(facts: &Facts) -> Vec<Finding> {
+    let etcd =
+        facts.status.etcd.iter().flat_map(|etcd| &etcd.versions).filter_map(|version| etcd_bug(version));
+    agents(facts).into_iter().chain(etcd).collect()
+}
+
+/// A release of etcd with a known bug that breaks the guarantees on which failover relies.
+fn etcd_bug(version: &str) -> Option<Finding> {
+    let mut numbers = version.split(['.', '-', '+']).map(|number| number.parse::<u32>().ok());
+    let (series, patch) = ((numbers.next()??, numbers.next()??), numbers.next()??);
+    let fixed = match series {
+        (3, 4) => 42,
+        (3, 5) => 28,
+        (3, 6) => 9,
+        _ => return None,
+    };
+    let (level, bug, then) = if series == (3, 5) && patch <= 2 {
+        (
+            Level::Danger,
+            "can lose committed writes in a crash",
+            "A failover could then elect a member that lacks acknowledged commits.",
+        )
+    } else {
+        (
+            Level::Harm,
+            "can return stale data after its process was paused",
+            "A replaced primary could then renew its lease for a short time.",
+        )
+    };
+    let fix = format!("upgrade every etcd member to {}.{}.{fixed} or later", series.0, series.1);
+    (patch < fixed).then(|| Finding::new("TAN0221", level, format!("etcd {version} {bug}"), then, fix))
+}
+
 /// Agents of different versions.
-pub fn agents(facts: &Facts) -> Vec<Finding> {
+fn agents(facts: &Facts) -> Vec<Finding> {
     let found = differing(facts.hosts.iter().map(|(name, h)| (name.as_str(), h.checkup.agent.clone())));
     let finding = |each: String| {
         Finding::new(
@@ -82,6 +116,19 @@ mod tests {
             }
         };
         fires(postgres, "TAN0769", |f| upgrade(f, &["n2"]), |f| upgrade(f, &["n1", "n3"]));
+    }
+
+    #[test]
+    fn etcd_releases_with_known_bugs_are_reported() {
+        let run = |f: &mut Facts, version: &str| {
+            f.status.etcd.get_or_insert_default().versions = vec![version.into()]
+        };
+        for (bad, good) in
+            [("3.4.23", "3.4.42"), ("3.5.27", "3.5.28"), ("3.6.0-rc.1", "3.7.0"), ("3.6.8", "unknown")]
+        {
+            fires(agents_and_etcd, "TAN0221", |f| run(f, bad), |f| run(f, good));
+        }
+        assert_eq!(etcd_bug("3.5.2").map(|finding| finding.level), Some(Level::Danger));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //!
 //! Never logs a password or a token.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -30,6 +31,10 @@ use super::link::Config;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Largest password or PEM file that is read.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// How much of an error response that is not JSON is shown, in characters.
+const PLAIN_TEXT_MAX: usize = 200;
 /// Connections that are kept for the next question.
 const IDLE_MAX: usize = 2;
 /// A host that says nothing for so long, and acknowledges nothing, is gone.
@@ -144,6 +149,22 @@ impl Endpoint {
         Ok(Pieces { _ask: ask, body: answer.into_body(), unread: Vec::new() })
     }
 
+    /// The version of the etcd server. It needs no login.
+    ///
+    /// # Errors
+    /// As `ask`.
+    pub async fn version(&self, config: &Config) -> Result<String, Failure> {
+        let mut ask = self.connection(config).await?;
+        let request = Request::get("/version").header("Host", self.host()).body(Full::default());
+        let answer = ask.send_request(request.map_err(Failure::other)?).await.map_err(Failure::other)?;
+        let version = whole(answer).await?["etcdserver"].as_str().map(one_line);
+        version.ok_or_else(|| Failure::other("it reports no version"))
+    }
+
+    fn host(&self) -> &str {
+        self.url.split_once("://").map_or(self.url.as_str(), |(_, host)| host)
+    }
+
     /// With a new login where the old one is good for nothing any more.
     async fn send(
         &self,
@@ -203,9 +224,8 @@ impl Endpoint {
         token: Option<&str>,
     ) -> Result<(Ask, Response<Incoming>), Failure> {
         let mut ask = self.connection(config).await?;
-        let host = self.url.split_once("://").map_or(self.url.as_str(), |(_, host)| host);
         let mut request = Request::post(path)
-            .header("Host", host)
+            .header("Host", self.host())
             .header("Content-Type", "application/json")
             // A member without a leader is to say so: it would watch in vain.
             .header("Grpc-Metadata-hasleader", "true");
@@ -217,12 +237,11 @@ impl Endpoint {
         match answer.status() {
             StatusCode::OK => Ok((ask, answer)),
             StatusCode::NOT_FOUND => Err(Failure::Other(
-                "it has no HTTP gateway at /v3: this needs etcd 3.4 or newer, without --enable-grpc-gateway=false".into(),
+                "it has no HTTP gateway at /v3: this needs etcd 3.4 or newer with the gateway enabled; in a configuration file, set 'enable-grpc-gateway: true'".into(),
             )),
             status => {
-                let said = whole(answer).await.unwrap_or_default();
-                let said = said["message"].as_str().or(said["error"].as_str()).unwrap_or_default().to_string();
-                let said = if said.is_empty() { format!("it answered with status {status}") } else { said };
+                let secret = token.or(body["password"].as_str());
+                let said = reason(status, &collect(answer).await.unwrap_or_default(), secret);
                 let login = status == StatusCode::UNAUTHORIZED || said.contains("auth");
                 let off = said.contains("authentication is not enabled");
                 Err(if login && !off { Failure::Login(said) } else { Failure::Other(said) })
@@ -286,8 +305,16 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(Failure::other)
 }
 
+/// The file's contents without a UTF-8 byte-order mark.
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|e| Failure::Other(format!("'{}' can't be read: {e}", path.display())))
+    let unreadable = |why: String| Failure::Other(format!("'{}' can't be read: {why}", path.display()));
+    let mut bytes = Vec::new();
+    let read =
+        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|e| unreadable(e.to_string()))? as u64 > FILE_BYTES_MAX {
+        return Err(unreadable("the file is larger than 1 MB".into()));
+    }
+    Ok(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes).to_vec())
 }
 
 /// Has files read on a thread that may wait for a disk, as those that carry heartbeats may not. One at a time:
@@ -305,8 +332,39 @@ async fn aside<T: Send + 'static>(
 }
 
 async fn whole(answer: Response<Incoming>) -> Result<Value, Failure> {
-    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(Failure::other)?;
-    serde_json::from_slice(&body.to_bytes()).map_err(Failure::other)
+    serde_json::from_slice(&collect(answer).await?).map_err(Failure::other)
+}
+
+async fn collect(answer: Response<Incoming>) -> Result<Bytes, Failure> {
+    let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+    Ok(body.map_err(Failure::other)?.to_bytes())
+}
+
+/// The reason in an error response. etcd's HTTP layer and proxies answer in plain text, which is left out if
+/// it repeats the request's `secret`.
+fn reason(status: StatusCode, body: &[u8], secret: Option<&str>) -> String {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    if let Some(said) = json["message"].as_str().or(json["error"].as_str()).filter(|said| !said.is_empty()) {
+        return said.to_string();
+    }
+    let text = String::from_utf8_lossy(body);
+    if text.contains("CommonName") {
+        return "etcd's HTTP gateway refuses client certificates that have a common name (CN) while \
+            authentication is enabled; use a certificate without one, and log in with --etcd-user"
+            .into();
+    }
+    let quotes_secret = |secret: &str| {
+        let in_json = Value::from(secret).to_string();
+        !secret.is_empty() && (text.contains(secret) || text.contains(in_json.trim_matches('"')))
+    };
+    if text.trim().is_empty() || secret.is_some_and(quotes_secret) {
+        return format!("it answered with status {status}");
+    }
+    format!("it answered with status {status}: {}", one_line(&text))
+}
+
+fn one_line(text: &str) -> String {
+    text.trim().chars().take(PLAIN_TEXT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// The outer reasons say "connection error".

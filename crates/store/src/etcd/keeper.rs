@@ -23,6 +23,8 @@ const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 const LATE: Duration = Duration::from_millis(50);
 /// A watch that brought nothing for so long is asked whether there is nothing.
 const QUIET: Duration = Duration::from_secs(30);
+/// Interval between requests for etcd's version: while it is unknown, and afterwards.
+const VERSIONS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -369,6 +371,16 @@ impl Keeper {
         }
     }
 
+    /// Keeps etcd's versions up to date for `tanist doctor`. Never returns.
+    async fn follow_versions(&self) {
+        loop {
+            let versions = self.link.versions().await;
+            let pause = if versions.is_empty() { VERSIONS.0 } else { VERSIONS.1 };
+            self.health.send_modify(|h| h.etcd_versions = versions);
+            sleep(pause).await;
+        }
+    }
+
     /// Whether the disk has all that it ever had: else it has forgotten promises as well.
     async fn compare(&self, reached: Reached) -> Result<(), Stop> {
         let text = self.link.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
@@ -442,6 +454,7 @@ pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf, mut asks: mpsc::Unbou
         };
         tokio::select! {
             () = serving => None,
+            () = keeper.follow_versions() => None,
             ended = keeper.follow() => ended.err(),
         }
     };

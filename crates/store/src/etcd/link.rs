@@ -3,6 +3,7 @@
 //! Each call has a deadline, and each try of it a shorter one, so that an endpoint which accepts and never
 //! answers costs half a second once, and then nobody asks it.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use super::value::Mark;
 
 /// Longest that one endpoint may take to answer before the next is asked.
 pub const TRY: Duration = Duration::from_millis(500);
+/// How long one endpoint may take to report its version.
+const VERSION_LIMIT: Duration = Duration::from_secs(2);
 /// After every endpoint has failed in a row.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -248,12 +251,28 @@ impl Link {
     }
 
     async fn begin_watch(&self, turn: usize, body: &Value) -> Result<Watch, Failure> {
+        // etcd answers a watch that has an expired token with status 200 and cancels it, in some versions for
+        // "permission denied". A read reports the expiry as an error, which renews the login.
+        if self.config.user.is_some() {
+            let read = json!({ "key": encode(self.key.as_bytes()), "count_only": true });
+            self.endpoint(turn).ask(&self.config, "/v3/kv/range", &read).await?;
+        }
         let mut watch = Watch(self.endpoint(turn).follow(&self.config, "/v3/watch", body).await?);
         match watch.next().await? {
             News::Begun => Ok(watch),
             News::Written(_) => Err(Failure::Other("it begins in the middle".into())),
             News::Over(why) => Err(Failure::Other(format!("it does not watch: {why}"))),
         }
+    }
+
+    /// The versions of the endpoints that answer, sorted and without duplicates.
+    pub async fn versions(&self) -> Vec<String> {
+        let mut versions = BTreeSet::new();
+        for endpoint in &self.endpoints {
+            let asked = timeout_at(Instant::now() + VERSION_LIMIT, endpoint.version(&self.config)).await;
+            versions.extend(asked.ok().and_then(Result::ok));
+        }
+        versions.into_iter().collect()
     }
 
     /// Tries one endpoint after the other until the time is over; rests a little when all were asked in vain.

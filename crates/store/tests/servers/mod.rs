@@ -28,6 +28,17 @@ pub struct Tls<'a> {
     pub key: &'a Path,
 }
 
+impl Tls<'_> {
+    fn arguments(&self) -> [String; 4] {
+        [
+            format!("--cert-file={}", self.cert.display()),
+            format!("--key-file={}", self.key.display()),
+            format!("--trusted-ca-file={}", self.ca.display()),
+            "--client-cert-auth".into(),
+        ]
+    }
+}
+
 pub struct Etcd {
     members: Vec<Member>,
     root: TempDir,
@@ -73,12 +84,7 @@ impl Etcd {
                 "--election-timeout=500".into(),
             ];
             if let Some(tls) = tls {
-                arguments.extend([
-                    format!("--cert-file={}", tls.cert.display()),
-                    format!("--key-file={}", tls.key.display()),
-                    format!("--trusted-ca-file={}", tls.ca.display()),
-                    "--client-cert-auth".into(),
-                ]);
+                arguments.extend(tls.arguments());
             }
             Member { url: url(i), arguments, running: None }
         };
@@ -103,6 +109,17 @@ impl Etcd {
         let mut command = Command::new("etcd");
         command.args(&self.members[i].arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.members[i].running = Some(command.spawn().unwrap());
+    }
+
+    /// Restarts a member that was started without TLS so that it requires client certificates.
+    pub fn restart_with(&mut self, i: usize, tls: &Tls) {
+        self.kill(i);
+        let member = &mut self.members[i];
+        let secure = member.url.replace("http:", "https:");
+        member.arguments = member.arguments.iter().map(|a| a.replace(&member.url, &secure)).collect();
+        member.arguments.extend(tls.arguments());
+        member.url = secure;
+        self.run(i);
     }
 
     pub fn kill(&mut self, i: usize) {
