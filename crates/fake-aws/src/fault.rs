@@ -30,6 +30,12 @@ pub enum Fault {
     Unsilence(String),
     /// RDS's own failover of a Multi-AZ instance. The status stays `available`.
     MultiAzFailover(String),
+    /// RDS takes a snapshot, during which a Single-AZ instance does not answer.
+    BackUp(String),
+    /// This replica leaves recovery and stays read-only and listed, like a green instance that replicates logically.
+    Logical(String),
+    /// The engine version that is shown.
+    Version(String, String),
     /// This replica silently receives nothing more.
     CutReplication(String),
     /// It receives again.
@@ -90,6 +96,16 @@ impl Fault {
             Self::Silence(name, text) => set(cloud, &name, |c| c.silent_for.extend([text]))?,
             Self::Unsilence(name) => set(cloud, &name, |c| c.silent_for.clear())?,
             Self::MultiAzFailover(name) => fail_over(cloud, key(&name)?)?,
+            Self::BackUp(name) => transitions::begin(cloud, key(&name)?, Transition::Snapshot),
+            Self::Logical(name) => {
+                let server = server(&name)?;
+                server.sql("ALTER SYSTEM SET default_transaction_read_only = on").await?;
+                server.sql("SELECT pg_reload_conf()").await?;
+                server.promote().await?;
+            }
+            Self::Version(name, version) => {
+                cloud.edit(key(&name)?, |instance| instance.settings.version = Some(version));
+            }
             Self::CutReplication(name) => set(cloud, &name, |c| c.cut = true)?,
             Self::RestoreReplication(name) => set(cloud, &name, |c| c.cut = false)?,
             Self::PauseReplay(name) => _ = server(&name)?.sql("SELECT pg_wal_replay_pause()").await?,

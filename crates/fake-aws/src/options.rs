@@ -59,7 +59,16 @@ pub struct Timings {
     /// From the loss of a Multi-AZ host to the event that its failover has started.
     #[arg(long, default_value_t = 1000)]
     pub failover_notice_ms: u64,
-    /// From that event until the server is started again.
+    /// If not 0, a recovery precedes each failover, which then stays pending for this long.
+    #[arg(long, default_value_t = 0)]
+    pub failover_pending_ms: u64,
+    /// A failover that is requested within this time after the last one is abandoned.
+    #[arg(long, default_value_t = 0)]
+    pub failover_gap_ms: u64,
+    /// If not 0, a promoted instance reboots again after it has taken writes for this long.
+    #[arg(long, default_value_t = 0)]
+    pub second_reboot_ms: u64,
+    /// From the event that a failover has started until the server is started again.
     #[arg(long, default_value_t = 3000)]
     pub failover_ms: u64,
     /// From the end of a failover until Describe shows the new zone.

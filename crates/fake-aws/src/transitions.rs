@@ -1,7 +1,7 @@
 //! What RDS does after it has accepted a call: statuses, events and the real work, in their order.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT};
 
@@ -13,6 +13,7 @@ pub enum Transition {
     Copy { source: Key },
     Promote { backup_days: u32 },
     Modify,
+    Snapshot,
     Reboot,
     Failover { requested: bool },
     ClusterFailover { cluster: usize, target: Option<Key> },
@@ -75,6 +76,7 @@ impl Run {
             Transition::Copy { source } => self.copy(source).await?,
             Transition::Promote { backup_days } => self.promote(backup_days).await?,
             Transition::Modify => self.modify().await?,
+            Transition::Snapshot => self.snapshot().await,
             Transition::Reboot => self.reboot().await?,
             Transition::Failover { requested } => self.fail_over(requested).await?,
             Transition::ClusterFailover { cluster, target } => {
@@ -140,6 +142,10 @@ impl Run {
         });
         self.event("notification", "Promoted Read Replica to a stand-alone database instance");
         self.restart().await?;
+        if cloud.read().options.timings.second_reboot_ms > 0 {
+            self.stay("modifying", |t| t.second_reboot_ms).await;
+            self.reboot().await?;
+        }
         self.back_up().await;
         Ok(())
     }
@@ -184,12 +190,25 @@ impl Run {
     /// The standby has the same blocks, so a crash and a recovery of the one server stand for it.
     async fn fail_over(&self, requested: bool) -> Result<()> {
         let (cloud, key) = (self.cloud.clone(), self.key);
+        let timings = cloud.read().options.timings;
+        let since_last = cloud.instance(key).condition.writable_at.and_then(|at| at.elapsed().ok());
+        if requested && since_last.is_some_and(|since| since < Duration::from_millis(timings.failover_gap_ms))
+        {
+            let message = "Abandoning user requested failover since a failover recently occurred on the database instance.";
+            self.event("failover", message);
+            return Ok(());
+        }
         cloud.edit(key, |instance| {
             instance.condition.lost = true;
             instance.condition.host += 1;
         });
         down(&cloud, key, SIGQUIT).await;
         cloud.pause(|t| t.failover_notice_ms).await;
+        if timings.failover_pending_ms > 0 {
+            self.event("recovery", "Multi-AZ instance recovery started.");
+            self.event("recovery", "Multi-AZ instance recovery completed. Pending failover or activation.");
+            cloud.pause(|t| t.failover_pending_ms).await;
+        }
         self.event("failover", "Multi-AZ instance failover started.");
         cloud.pause(|t| t.failover_ms).await;
         self.restart().await?;
@@ -288,6 +307,16 @@ impl Run {
         up(&self.cloud, self.key).await?;
         self.event("availability", "DB instance restarted");
         Ok(())
+    }
+
+    /// A Single-AZ instance has its I/O suspended meanwhile; here even logins hang.
+    async fn snapshot(&self) {
+        let suspend = |on: bool| {
+            self.cloud.edit(self.key, |i| i.condition.lost = on && i.settings.secondary_zone.is_none());
+        };
+        suspend(true);
+        self.back_up().await;
+        suspend(false);
     }
 
     async fn back_up(&self) {

@@ -109,6 +109,9 @@ pub struct Settings {
     pub managed_password: bool,
     pub database: String,
     pub storage_gib: u32,
+    pub volume: Volume,
+    /// Shown instead of the version of the programs.
+    pub version: Option<String>,
     pub backup_days: u32,
     pub groups: Vec<String>,
     pub subnet_group: String,
@@ -118,6 +121,14 @@ pub struct Settings {
     pub public: bool,
     pub iam: bool,
     pub tags: Vec<(String, String)>,
+}
+
+#[derive(Default, Clone)]
+pub struct Volume {
+    pub kind: String,
+    pub iops: Option<u32>,
+    pub throughput: Option<u32>,
+    pub limit_gib: Option<u32>,
 }
 
 #[derive(Default, Clone, PartialEq)]

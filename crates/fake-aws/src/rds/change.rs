@@ -7,6 +7,7 @@ use crate::transitions::{Transition, begin, regroup};
 use crate::world::{Cloud, Instance, Key, Pending};
 use crate::{Error, Result};
 
+pub const OPERATIONAL: &[&str] = &["available", "storage-optimization"];
 const CHANGEABLE: &[&str] =
     &["available", "backing-up", "storage-optimization", "storage-full", "incompatible-parameters"];
 
@@ -15,7 +16,7 @@ pub fn promote(cloud: &Arc<Cloud>, key: Key, request: &Request) -> Result<()> {
     if cloud.instance(key).source.is_none() {
         return Err(Error::state("DB Instance is not a read replica."));
     }
-    if require(cloud, key, &["available"])?.condition.promoting {
+    if require(cloud, key, OPERATIONAL)?.condition.promoting {
         return Err(Error::state("DB Instance is not in an available state."));
     }
     cloud.edit(key, |instance| instance.condition.promoting = true);

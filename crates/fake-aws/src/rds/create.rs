@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Request;
 use crate::server::{SUPERUSER, Server};
 use crate::transitions::{Transition, begin};
-use crate::world::{Cloud, Cluster, Fleet, Instance, Key, Settings};
+use crate::world::{Cloud, Cluster, Fleet, Instance, Key, Settings, Volume};
 use crate::{ACCOUNT, DATABASE, Error, MASTER_PASSWORD, Result, door, measure};
 
 const DEFAULT_GROUP: &str = "sg-default";
@@ -24,7 +24,7 @@ pub fn replica(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
     let fleet = cloud.read().fleet.clone();
     let source = fleet.find(name.split(':').nth(3).unwrap_or(&request.region), name)?;
     check_room(cloud, &request.region, std::slice::from_ref(&id))?;
-    super::change::require(cloud, source, &["available"])?;
+    super::change::require(cloud, source, super::change::OPERATIONAL)?;
     let mut inherited = fleet[source].settings.clone();
     if std::mem::take(&mut inherited.backup_days) == 0 {
         return Err(Error::state(
@@ -139,7 +139,7 @@ fn fresh(cloud: &Cloud, request: &Request) -> Result<(Settings, String)> {
     Ok((settings(request, base)?, password.into()))
 }
 
-/// IAM, Multi-AZ, protection and tags come from the request alone, never from `base`.
+/// IAM, Multi-AZ, protection, the volume and tags come from the request alone, never from `base`.
 fn settings(request: &Request, base: Settings) -> Result<Settings> {
     let zone = request.parsed("AvailabilityZone")?.unwrap_or(format!("{}a", request.region));
     if !('a'..='f').any(|letter| zone == format!("{}{letter}", request.region)) {
@@ -151,10 +151,12 @@ fn settings(request: &Request, base: Settings) -> Result<Settings> {
         ));
     }
     let tag = |(key, n)| (key, request.get(&format!("Tags.Tag.{n}.Value")).unwrap_or_default().into());
+    let storage_gib = request.parsed("AllocatedStorage")?.unwrap_or(base.storage_gib);
     let mut settings = Settings {
         zone,
         class: request.class()?.unwrap_or(base.class),
-        storage_gib: request.parsed("AllocatedStorage")?.unwrap_or(base.storage_gib),
+        storage_gib,
+        volume: volume(request, storage_gib)?,
         groups: request.groups()?.unwrap_or(base.groups),
         subnet_group: request.parsed("DBSubnetGroupName")?.unwrap_or(base.subnet_group),
         parameter_group: request.parsed("DBParameterGroupName")?.unwrap_or(base.parameter_group),
@@ -166,6 +168,27 @@ fn settings(request: &Request, base: Settings) -> Result<Settings> {
     };
     settings.set_multi_az(request.flag("MultiAZ")?);
     Ok(settings)
+}
+
+/// A gp3 volume is described with IOPS and throughput even where they cannot be chosen.
+fn volume(request: &Request, size_gib: u32) -> Result<Volume> {
+    let (iops, throughput) = (request.parsed::<u32>("Iops")?, request.parsed::<u32>("StorageThroughput")?);
+    let kind = request.get("StorageType").unwrap_or(if iops.is_some() { "io1" } else { "gp3" });
+    let (iops, throughput) = match (kind, iops, throughput) {
+        ("gp3", None, None) if size_gib < 400 => (Some(3000), Some(125)),
+        ("gp3", ..) if size_gib >= 400 => (iops.or(Some(12_000)), throughput.or(Some(500))),
+        ("io1" | "io2", Some(_), None) | ("gp2" | "standard", None, None) => (iops, None),
+        _ => {
+            let message =
+                format!("These IOPS and throughput are not valid for {size_gib} GiB of {kind} storage.");
+            return Err(Error::new(400, "InvalidParameterCombination", message));
+        }
+    };
+    let limit_gib = request.parsed::<u32>("MaxAllocatedStorage")?;
+    if limit_gib.is_some_and(|limit| limit <= size_gib) {
+        return Err(Error::combination("Max storage size must be greater than storage size."));
+    }
+    Ok(Volume { kind: kind.into(), iops, throughput, limit_gib })
 }
 
 fn default_groups(cloud: &Cloud) -> (String, String) {

@@ -116,10 +116,13 @@ fn common(settings: &Settings, version: &str) -> String {
         settings.tags.iter().map(|(key, value)| element("Tag", [text("Key", key), text("Value", value)]));
     String::from_iter([
         text("Engine", "postgres"),
-        text("EngineVersion", version),
+        text("EngineVersion", settings.version.as_deref().unwrap_or(version)),
         text("MasterUsername", &settings.master),
         text("AllocatedStorage", settings.storage_gib),
-        text("StorageType", "gp3"),
+        text("StorageType", &settings.volume.kind),
+        optional("Iops", settings.volume.iops),
+        optional("StorageThroughput", settings.volume.throughput),
+        optional("MaxAllocatedStorage", settings.volume.limit_gib),
         text("BackupRetentionPeriod", settings.backup_days),
         text("StorageEncrypted", settings.kms_key.is_some()),
         optional("KmsKeyId", settings.kms_key.as_ref()),
