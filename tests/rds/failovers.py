@@ -11,6 +11,11 @@ def seconds(moment):
     return moment["secs_since_epoch"] + moment["nanos_since_epoch"] / 1e9
 
 
+def shutdowns(stage, name):
+    events = stage.aws().describe_events(SourceIdentifier=name, SourceType="db-instance")["Events"]
+    return sum(event["Message"] == "DB instance shutdown" for event in events)
+
+
 def must_keep_its_word(shop, primary):
     told = re.findall(r"lacks commits of the last (\d+) s at most", shop.stage.tanist("history"))[-1]
     assert (shop.lost_seconds(primary) or 0) <= int(told)
@@ -189,12 +194,82 @@ def troubles_of_observers_cost_no_write(stage):
     assert not shop.promoted() and shop.lost_seconds("shop") is None
 
 
+def a_backup_and_staging_instances_cause_no_promotion(stage):
+    shop = Observed(stage)
+    fake = shop.fake
+    for name, tags in [("shop-green-x7k2ab", []), ("reports", [{"Key": "tanist:exclude", "Value": "true"}]), ("copy", [])]:
+        stage.aws().create_db_instance_read_replica(
+            DBInstanceIdentifier=name, SourceDBInstanceIdentifier="shop", EnableIAMDatabaseAuthentication=True, Tags=tags
+        )
+        fake.settle()
+    shop.until("the third replica alone", lambda s: streaming(s) == ["copy", "near"])
+    stage.tanist("rds status shop", "shop-green-x7k2ab is the staging instance")
+    fake.fault("logical", "copy")
+    shop.complains("not a physical replica")
+    fake.fault("version", ["copy", "99.1"])
+    shop.until("it to be left out", lambda s: not s["problems"])
+    assert {m["name"] for m in shop.status()["members"]} == {"shop", "near", "o1", "o2", "o3"}
+    # At first only the events show the backup.
+    fake.timings(backup_ms=7000)
+    fake.fault("stale-ms", 5000)
+    fake.fault("back-up", "shop")
+    shop.waits("to finish its backup of shop")
+    shop.led_by("shop")
+    assert not shop.promoted() and shop.lost_seconds("shop") is None
+
+
+def a_pending_failover_is_waited_for_beyond_the_patience(stage):
+    shop = Observed(stage, "--patience 4s", MultiAZ=True)
+    # Longer than the minute for which observers wait after a completed failover.
+    shop.fake.timings(failover_pending_ms=68_000)
+    shop.fake.fault("multi-az-failover", "shop")
+    shop.waits("to end its Multi-AZ failover")
+    shop.led_by("shop")
+    assert not shop.promoted() and shop.lost_seconds("shop") is None
+
+
+def a_failover_during_storage_optimization_keeps_storage_and_protection(stage):
+    like = {"StorageType": "gp3", "Iops": 20000, "StorageThroughput": 800, "MaxAllocatedStorage": 2000}
+    like |= {"AllocatedStorage": 500, "DeletionProtection": True}
+    shop = Observed(stage, f"--fence-group {HOME}=sg-fence", DBParameterGroupName="tuned", **like)
+    fake = shop.fake
+    stage.tanist("rds status shop", "near has no deletion protection")
+    stage.aws().modify_db_instance(DBInstanceIdentifier="shop", DBInstanceClass="db.t4g.large")
+    for name in ["shop", "near"]:
+        fake.fault("status", [name, "storage-optimization"])
+    shop.until("the new status", lambda s: sum("storage-optimization" in m["note"] for m in s["members"]) == 2)
+    stage.tanist("failover --yes", "near leads")
+    shop.writes_flow()
+    wait_until("the fence", lambda: fake.instances().get("shop-deposed-2", {}).get("fenced"))
+    assert not shutdowns(stage, "shop"), "the pending change of class ran before the rename"
+    shop.until("the replacement", lambda s: streaming(s) == ["shop-t2"])
+    assert like.items() <= stage.described("shop-t2").items(), stage.described("shop-t2")
+    stage.tanist(f"rds replica create far --region {FAR} --source near --source-region {HOME} --deletion-protection --yes")
+    assert like.items() <= stage.described("far", FAR).items()
+    shop.complains("far has the default parameter group")
+    assert shop.promoted() == ["near"] and shop.lost_seconds("near") is None
+
+
+def a_second_reboot_after_a_promotion_loses_nothing(stage):
+    shop = Observed(stage)
+    shop.fake.timings(second_reboot_ms=3000)
+    stage.tanist("failover --yes", "near leads")
+    wait_until("the second reboot", lambda: shutdowns(stage, "near") == 2)
+    shop.led_by("near")
+    shop.until("the replacement", streaming)
+    assert shop.promoted() == ["near"] and shop.lost_seconds("near") is None
+
+
 STORIES = [
     a_lost_primary_is_followed_by_the_best_replica_fenced_and_replaced,
     a_multi_az_failover_is_left_to_rds_and_a_rehearsal_loses_nothing,
     nothing_is_promoted_over_a_primary_that_lives_or_beyond_the_bound,
+    a_backup_and_staging_instances_cause_no_promotion,
 ]
 LONG_STORIES = [
+    a_second_reboot_after_a_promotion_loses_nothing,
+    a_pending_failover_is_waited_for_beyond_the_patience,
+    a_failover_during_storage_optimization_keeps_storage_and_protection,
     a_region_goes_with_its_api_and_an_observer,
     a_refused_promotion_leaves_the_way_back_open,
     a_promotion_outlives_all_observers,

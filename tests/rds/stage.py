@@ -107,7 +107,7 @@ class Stage(contextlib.ExitStack):
     def create(self, name, **more):
         master = {"MasterUsername": "master", "MasterUserPassword": "master-password"}
         size = {"DBInstanceClass": "db.t4g.micro", "AllocatedStorage": 20, "BackupRetentionPeriod": 7}
-        self.aws().create_db_instance(DBInstanceIdentifier=name, Engine="postgres", **master, **size, **more)
+        self.aws().create_db_instance(DBInstanceIdentifier=name, Engine="postgres", **master, **size | more)
 
     def described(self, name, region=HOME):
         return self.aws(region=region).describe_db_instances(DBInstanceIdentifier=name)["DBInstances"][0]

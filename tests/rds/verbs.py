@@ -52,6 +52,18 @@ def multi_az_instances_and_clusters_fail_over(stage):
     # The events of the failover before must not count for this one.
     fake.fault("ignore", "RebootDBInstance")
     stage.refuses("rds failover shop --yes --timeout 1s", "RDS accepted the reboot, no zone change seen in")
+    fake.fault("allow", "RebootDBInstance")
+    fake.timings(failover_gap_ms=600_000)
+    stage.refuses("rds failover shop --yes", "TAN0908")
+    fake.settle()
+    # "Recovery completed. Pending failover" is not the end of a failover, whatever the status says.
+    fake.timings(failover_gap_ms=0, failover_pending_ms=1500)
+    fake.fault("status", ["shop", "available"])
+    before = fake.instances()["shop"]["writable_at"]
+    tanist("rds failover shop --yes", "has failed over")
+    assert fake.instances()["shop"]["writable_at"] != before
+    fake.fault("status", ["shop", None])
+    fake.settle()
     tanist("rds multi-az disable shop --yes", "is not Multi-AZ")
     assert not stage.described("shop")["MultiAZ"]
     stage.aws().create_db_cluster(

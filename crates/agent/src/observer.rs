@@ -6,6 +6,7 @@
 //! ```
 //! Decides nothing. No wait for Amazon holds up a turn.
 
+mod listed;
 mod orders;
 mod watch;
 
@@ -96,6 +97,7 @@ impl Observer {
                 let mut set = JoinSet::new();
                 set.spawn(self.clone().probe(name.clone()));
                 set.spawn(self.clone().describe(name.clone()));
+                set.spawn(self.clone().describe_listed(name.clone()));
                 set.spawn(self.clone().look_after(name.clone()));
                 set
             });
@@ -104,8 +106,11 @@ impl Observer {
 
     /// By one observer: two whose descriptions are of different ages would undo each other's.
     fn survey(&self, panel: &Panel<'_>) -> Option<Step> {
-        upkeep::is_ours(panel, &self.me, &panel.fleet.primary)
-            .then(|| upkeep::survey(panel, &self.described()))?
+        let primary = &panel.fleet.primary;
+        upkeep::is_ours(panel, &self.me, primary).then(|| {
+            let listed = self.watch(primary, |w| w.listed.clone());
+            upkeep::survey(panel, &self.described(), &listed)
+        })?
     }
 
     async fn take(self: Arc<Self>, revision: u64, step: Step) {

@@ -41,6 +41,7 @@ pub(crate) fn complete(status: &mut Status, panel: &Panel<'_>) {
         status.problems.push(problem("TAN0610", "no writes are seen to be taken".into(), advice));
     }
     status.problems.extend(fleet.instances.iter().flat_map(|(name, i)| of_instance(panel, name, i)));
+    status.problems.extend(default_parameters(panel));
     status
         .members
         .splice(..0, fleet.instances.iter().map(|(name, i)| member(panel, name, i, leader == Some(name))));
@@ -114,6 +115,27 @@ fn of_observers(panel: &Panel<'_>) -> Vec<Problem> {
     all
 }
 
+/// Replicas that would run without the primary's parameters after a promotion.
+fn default_parameters(panel: &Panel<'_>) -> Vec<Problem> {
+    let Some(primary) = panel.fleet.instances.get(&panel.fleet.primary) else { return Vec::new() };
+    let group = primary.shape.parameter_group.as_deref().unwrap_or_default();
+    let lacking =
+        panel.fleet.replicas().filter(|(_, replica)| replica.shape.lacks_parameters_of(&primary.shape));
+    let told = |(name, replica): (&NodeId, &Instance)| {
+        problem(
+            "TAN0907",
+            format!(
+                "{name} has the default parameter group, and would be promoted without the settings of '{group}'"
+            ),
+            &format!(
+                "create an equivalent parameter group in {}, assign it to {name}, and reboot {name}",
+                replica.id.region
+            ),
+        )
+    };
+    lacking.map(told).collect()
+}
+
 fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Problem> {
     let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
@@ -130,7 +152,16 @@ fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Pro
         Standing::Serving | Standing::Wanted => None,
         Standing::Orphan => Some((
             format!("{name} follows a deposed primary, and keeps RDS from stopping that"),
-            format!("'tanist rds replica delete {} --region {}'", id.name, id.region),
+            format!(
+                "{}'tanist rds replica delete {} --region {}'",
+                if instance.shape.deletion_protection {
+                    "turn off its deletion protection, then run "
+                } else {
+                    ""
+                },
+                id.name,
+                id.region
+            ),
         )),
         Standing::Deposed(term) => Some((
             match *id == id.deposed(term) {

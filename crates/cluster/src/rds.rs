@@ -8,6 +8,7 @@
 //! Observers are the `members` of the state, all of them witnesses. Instances have no agent and no seat.
 
 pub mod seen;
+pub mod status;
 pub mod step;
 
 use alloc::collections::BTreeMap;
@@ -225,6 +226,35 @@ pub struct Shape {
     pub iam_authentication: bool,
     /// `BackupRetentionPeriod`, which a replica is given when it is promoted.
     pub backup_days: i32,
+    pub deletion_protection: bool,
+    pub storage: Storage,
+    /// Only compared: RDS does not accept it when a PostgreSQL replica is created.
+    pub parameter_group: Option<String>,
+}
+
+impl Shape {
+    /// Whether this instance has a default parameter group although `source` has a custom one.
+    #[must_use]
+    pub fn lacks_parameters_of(&self, source: &Shape) -> bool {
+        let is_default = |shape: &Shape| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
+        (is_default(self), is_default(source)) == (Some(true), Some(false))
+    }
+}
+
+/// The storage of an instance. A value of `None` or 0 is left to RDS.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Storage {
+    /// `StorageType`, such as `gp3` or `io2`.
+    pub kind: Option<String>,
+    /// `AllocatedStorage`.
+    pub size_gib: i32,
+    /// `MaxAllocatedStorage`, the limit of autoscaling.
+    pub limit_gib: i32,
+    /// `Iops`.
+    pub iops: i32,
+    /// `StorageThroughput`, in MiB/s.
+    pub throughput: i32,
 }
 
 impl Fleet {
@@ -258,6 +288,12 @@ impl Fleet {
     #[must_use]
     pub fn is_deposed(&self) -> bool {
         !self.serving().any(|(name, _)| *name == self.primary)
+    }
+
+    /// Whether instance `name` is the primary, or may have been promoted at the observers' request.
+    #[must_use]
+    pub fn may_lead(&self, name: &NodeId) -> bool {
+        *name == self.primary || self.instances.get(name).is_some_and(|instance| instance.was_tried)
     }
 
     /// Takes `instance` in, unless it is known or there is no room.

@@ -5,6 +5,8 @@
 //!
 //! Every observer asks this of what it hears; the store takes the step of the first.
 
+pub mod events;
+pub mod replica;
 pub mod upkeep;
 
 use alloc::collections::BTreeSet;
@@ -12,7 +14,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::seen::{NOT_FOUND, Panel, REACH_MS};
+use cluster::rds::seen::{Panel, REACH_MS};
+use cluster::rds::status::{BACKING_UP, Condition, condition, is_ready};
 use cluster::rds::step::Step;
 use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS};
 use cluster::state::Phase;
@@ -150,30 +153,6 @@ fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
     }
 }
 
-/// What a `DBInstanceStatus` means for an instance that does not answer.
-#[derive(PartialEq)]
-enum Condition {
-    /// RDS knows of nothing that would keep it from answering.
-    Up,
-    /// RDS has given up.
-    Broken,
-    /// Somebody wants it so, for however long.
-    Meant,
-    /// RDS is at work there; also what we have never heard of.
-    Busy,
-}
-
-fn condition(status: &str) -> Condition {
-    match status {
-        "available" | "backing-up" | "storage-optimization" | "storage-initialization" => Condition::Up,
-        _ if status.starts_with("configuring-") => Condition::Up,
-        "failed" | "storage-full" | "insufficient-capacity" => Condition::Broken,
-        _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => Condition::Broken,
-        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => Condition::Meant,
-        _ => Condition::Busy,
-    }
-}
-
 /// What Amazon was asked less long ago than this, it was asked after the primary had gone.
 fn gone_ms(panel: &Panel<'_>, ages: Ages) -> u64 {
     ages.closed.saturating_add(panel.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
@@ -195,7 +174,8 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
         }
         Condition::Broken => return Ok(()),
         _ if said.is_some_and(|(s, _)| s.failing_over) => {
-            (policy.work_limit_ms(), format!("to end its Multi-AZ failover of {name}"))
+            let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
+            (policy.work_limit_ms(), format!("to end its {work} of {name}"))
         }
         Condition::Busy => {
             (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'"))
@@ -205,6 +185,10 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
         }
         Condition::Up if multi_az => {
             (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"))
+        }
+        // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
+        Condition::Up if status == BACKING_UP || said.is_some_and(|(s, _)| s.backing_up) => {
+            (policy.patience_ms, format!("to finish its backup of {name}"))
         }
         Condition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => return Ok(()),
         Condition::Up => (API_PATIENCE_MS, format!("to say how {name} is")),
@@ -287,7 +271,7 @@ fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
     {
         return Ok(Step::Depose);
     }
-    let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && status == "available";
+    let is_due = fleet.tries == 0 || ages.tried >= TRY_AGAIN_MS && is_ready(status);
     let is_unwanted = !panel.state.ctl.asked || fleet.tries > 0;
     if is_due && is_unwanted && !fleet.is_deposed() && panel.writes(&fleet.primary) {
         return Ok(Step::Abandon(format!("RDS has not begun, and {} takes writes", fleet.primary)));

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod error;
+mod file;
 pub mod probe;
 #[cfg_attr(not(feature = "aws"), path = "without_sdk.rs")]
 mod sdk;
@@ -15,4 +16,4 @@ mod words;
 
 pub use error::Error;
 pub use sdk::Aws;
-pub use words::{Datum, DbCluster, Event, Point, Stage};
+pub use words::{Datum, DbCluster, Event, Point};

@@ -22,7 +22,8 @@ use crate::tls::{host_and_port, trusting};
 const QUESTION: &str = "SELECT standby, \
     CASE WHEN standby THEN greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) \
          ELSE pg_logical_emit_message(true, 'tanist', '') END, \
-    CASE WHEN standby THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END \
+    CASE WHEN standby THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END, \
+    current_setting('transaction_read_only') \
     FROM pg_is_in_recovery() standby";
 
 /// Why there is no answer, in words.
@@ -37,6 +38,14 @@ pub enum Failure {
     /// The server lives and refuses us, or the fault is on this host: no reason for a failover.
     #[error("{0}")]
     Trouble(String),
+}
+
+/// A server's response to a probe.
+pub struct Reply {
+    /// What is reported to the other observers.
+    pub answer: Answer,
+    /// Whether its transactions are read-only. PostgreSQL commits a logical message even then.
+    pub is_read_only: bool,
 }
 
 /// One connection; closed when it is dropped, also with a question under way.
@@ -107,13 +116,14 @@ impl Login {
 impl Probe {
     /// # Errors
     /// Any `Failure`; the probe is of no more use then.
-    pub async fn ask(&self) -> Result<Answer, Failure> {
+    pub async fn ask(&self) -> Result<Reply, Failure> {
         let messages = within(self.limit, "answer", self.client.simple_query(QUESTION)).await?;
         let answer = messages.iter().find_map(|message| {
             let SimpleQueryMessage::Row(row) = message else { return None };
             let column = |n: usize| row.try_get(n).ok().flatten();
             let lag_ms = column(2).and_then(|ms| ms.parse::<i64>().ok()).map(|ms| ms.max(0).unsigned_abs());
-            Some(Answer { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms })
+            let answer = Answer { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
+            Some(Reply { answer, is_read_only: column(3)? == "on" })
         });
         answer.ok_or_else(|| Failure::Trouble("its answer can't be read".into()))
     }
@@ -142,7 +152,11 @@ fn password(file: &str) -> io::Result<String> {
     if std::fs::metadata(file)?.permissions().mode() & 0o077 != 0 {
         return Err(io::Error::other("others may read it, so make its mode 0600"));
     }
-    Ok(std::fs::read_to_string(file)?.trim_end_matches(['\n', '\r']).to_string())
+    let text = String::from_utf8(crate::file::read(file.as_ref())?);
+    Ok(text
+        .map_err(|_| io::Error::other("it is not valid UTF-8"))?
+        .trim_end_matches(['\n', '\r'])
+        .to_string())
 }
 
 /// An error with its causes, on one line: the outermost alone says "dispatch failure" or "db error".

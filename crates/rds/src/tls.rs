@@ -15,7 +15,8 @@ pub fn trusting(bundle: &Path) -> Result<ClientConfig, String> {
     let unusable = |why: &dyn ToString| {
         format!("RDS's root certificates in '{}' can't be used: {}", bundle.display(), why.to_string())
     };
-    let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(bundle).and_then(Iterator::collect);
+    let pem = crate::file::read(bundle).map_err(|e| unusable(&e))?;
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(all.map_err(|e| unusable(&e))?);
     if roots.is_empty() {

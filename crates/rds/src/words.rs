@@ -28,31 +28,11 @@ pub struct Event {
     pub categories: Vec<String>,
 }
 
-/// How far a Multi-AZ failover is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
-    /// RDS-EVENT-0013.
-    Started,
-    /// RDS-EVENT-0015 and 0049.
-    Completed,
-}
-
 impl Event {
     /// RDS-EVENT-0004, with which a reboot begins.
     #[must_use]
     pub fn is_shutdown(&self) -> bool {
         self.message.contains("instance shutdown")
-    }
-
-    /// What it says of a Multi-AZ failover. The API gives the message, and not the event's number.
-    #[must_use]
-    pub fn failover(&self) -> Option<Stage> {
-        let message = self.message.to_lowercase();
-        let stages = [("started", Stage::Started), ("complete", Stage::Completed)];
-        stages
-            .into_iter()
-            .find(|(word, _)| message.contains("failover") && message.contains(word))
-            .map(|(_, stage)| stage)
     }
 }
 

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use cluster::NodeId;
 use cluster::rds::seen::{Answer, Description, NOT_FOUND, REACH_MS, Said, Sighting};
+use cluster::rds::status::BACKING_UP;
 use cluster::rds::{Instance, InstanceId, Policy, Standing};
 use cluster::state::Phase;
-use rds::probe::{Failure, Login, Probe};
-use rds::{Error, Event, Point, Stage};
+use failover::rds::events::{Stage, is_backing_up};
+use rds::probe::{Failure, Login, Probe, Reply};
+use rds::{Error, Event, Point};
 use tokio::time::{sleep, timeout};
 
 use super::{Observer, TURN, ms};
@@ -29,6 +31,11 @@ const TURN_MAX: Duration = Duration::from_millis(250);
 const MINUTE: Duration = Duration::from_secs(60);
 /// So long after RDS calls a failover completed, DNS and crash recovery may still be at it.
 const AFTER_FAILOVER_MS: u64 = 60_000;
+/// How long a primary that was silent during a backup has to answer once the backup has ended.
+const AFTER_BACKUP: Duration = Duration::from_secs(10);
+/// Reported for a listed replica that is neither a standby nor promoted.
+const NOT_PHYSICAL: &str =
+    "it is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
 /// The event of a shutdown may be dated so long before the last answer.
 const SHUTDOWN: Duration = Duration::from_secs(2);
 /// One that is being renamed or promoted may not be found for a while.
@@ -42,6 +49,10 @@ pub(super) struct Watch {
     moved: Option<Instant>,
     recovering: Option<Instant>,
     described: Option<(Description, Said, Instant)>,
+    /// When RDS was last seen to back it up.
+    backup: Option<Instant>,
+    /// Of the primary: its read replicas that are not part of the cluster.
+    pub listed: Vec<Description>,
     /// The newest point of a metric, and when CloudWatch was asked.
     points: BTreeMap<&'static str, (Option<Point>, Instant)>,
     /// A login is being prepared, so the server has not been asked.
@@ -137,7 +148,10 @@ impl Observer {
         self.watch(name, |w| w.silent = Duration::ZERO);
         while self.agreed(name).as_ref() == Some(&agreed) {
             let asked = Instant::now();
-            let answer = probe.ask().await?;
+            let Reply { answer, is_read_only } = probe.ask().await?;
+            if answer.wrote && is_read_only && !self.store.state().rds.iter().any(|f| f.may_lead(name)) {
+                return Err(Failure::Trouble(NOT_PHYSICAL.into()));
+            }
             self.trouble(name, "sql", None);
             self.watch(name, |w| {
                 let before = w.answer.replace((answer, asked));
@@ -212,10 +226,13 @@ impl Observer {
         (said.failing_over, said.restarting) = match &events {
             Some(events) => {
                 let is_recent = |event: &Event, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
-                let last = events.iter().rfind(|event| event.failover().is_some());
+                let last = events
+                    .iter()
+                    .rfind(|e| Stage::of(&e.message).is_some_and(|stage| stage != Stage::Refused));
                 (
                     last.is_some_and(|last| {
-                        last.failover() == Some(Stage::Started) || is_recent(last, AFTER_FAILOVER_MS)
+                        matches!(Stage::of(&last.message), Some(Stage::Started | Stage::Recovering))
+                            || is_recent(last, AFTER_FAILOVER_MS)
                     }),
                     events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
                 )
@@ -224,6 +241,12 @@ impl Observer {
                 .watch(name, |w| w.described.as_ref().map(|(_, was, _)| (was.failing_over, was.restarting)))
                 .unwrap_or_default(),
         };
+        let backs_up =
+            found.status == BACKING_UP || is_backing_up(events.iter().flatten().map(|e| e.message.as_str()));
+        said.backing_up = self.watch(name, |w| {
+            w.backup = backs_up.then(Instant::now).or(w.backup);
+            w.backup.is_some_and(|at| at.elapsed() < silent.min(AFTER_BACKUP))
+        });
         let age = |point: &Point| now_ms.saturating_sub(point.at_ms);
         if self.leads(name) && silent >= MINUTE {
             let point = self.newest(name, id, "DatabaseConnections").await;
@@ -258,11 +281,14 @@ impl Observer {
         kind: &'static str,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
-        let answer = timeout(ANSWER_LIMIT, call)
-            .await
-            .map_err(|_| format!("AWS does not answer within {ANSWER_LIMIT:?}"));
-        let answer = answer.and_then(|answer| answer.map_err(|why| why.to_string()));
+        let answer = answered(call).await;
         self.trouble(name, kind, answer.as_ref().err().cloned());
         answer.ok()
     }
+}
+
+/// The result of a call to AWS, or why there is none within the time limit.
+pub(super) async fn answered<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+    let late = |_| format!("AWS does not answer within {ANSWER_LIMIT:?}");
+    timeout(ANSWER_LIMIT, call).await.map_err(late)?.map_err(|why| why.to_string())
 }

@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::step::Deed;
-use super::{Fleet, Instance, InstanceId, PROXY_LEASE_MS, Shape};
+use super::status::is_ready;
+use super::{Fleet, Instance, InstanceId, PROXY_LEASE_MS};
 use crate::lsn::Lsn;
 use crate::node::NodeId;
 use crate::report::Report;
@@ -18,6 +18,8 @@ use crate::term::Term;
 pub const NOT_FOUND: &str = "not-found";
 /// Whoever has had no word of Amazon's on an instance for so long does not reach its region.
 pub const REACH_MS: u64 = 30_000;
+/// The key of the RDS tag with which an operator keeps a read replica out of the cluster.
+pub const EXCLUDE_TAG: &str = "tanist:exclude";
 
 /// What `DescribeDBInstances` says of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -47,24 +49,8 @@ pub struct Description {
     pub replication_trouble: Option<String>,
     /// The DB cluster that it belongs to.
     pub cluster: Option<String>,
-}
-
-impl Description {
-    /// What makes `id` a read replica of this one.
-    #[must_use]
-    pub fn replica(&self, id: &InstanceId, mut shape: Shape) -> Deed {
-        let own = &self.instance;
-        if id.region == own.id.region {
-            // Within a region it has its source's key and subnets, and RDS refuses to be told so.
-            shape.kms_key = None;
-            shape.subnet_group =
-                shape.subnet_group.filter(|group| own.shape.subnet_group.as_ref() != Some(group));
-        }
-        // RDS chooses the zones of a Multi-AZ instance.
-        shape.zone = shape.zone.filter(|_| !shape.multi_az);
-        let is_near = id.region == own.id.region && shape.subnet_group.is_none();
-        Deed::Create(if is_near { own.id.name.clone() } else { self.arn.clone() }, shape)
-    }
+    /// Whether it has the tag [`EXCLUDE_TAG`], with any value but `false`.
+    pub excluded: bool,
 }
 
 /// One observer's part of its report.
@@ -116,10 +102,12 @@ pub struct Said {
     pub status: String,
     /// It has a standby of RDS's.
     pub multi_az: bool,
-    /// By its events a Multi-AZ failover has begun and not ended, or only just.
+    /// By its events, a Multi-AZ failover or a recovery is in progress or has only just ended.
     pub failing_over: bool,
     /// By its events it fell silent because it was shut down; the status may not show that yet.
     pub restarting: bool,
+    /// By its events or an earlier status, a backup is in progress or has only just ended.
+    pub backing_up: bool,
     /// CloudWatch counts clients there in a minute that began after it fell silent for us.
     pub has_clients: bool,
     /// `ReplicaLag`, plus the age of that datapoint.
@@ -221,7 +209,7 @@ impl<'a> Panel<'a> {
         let (answer, _) = self.answer(name).ok_or("does not answer")?;
         let (said, _) =
             self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
-        if said.status == "available" || answer.wrote {
+        if is_ready(&said.status) || answer.wrote {
             Ok(answer)
         } else {
             Err(alloc::format!("is '{}'", said.status))

@@ -8,9 +8,12 @@ use alloc::vec::Vec;
 
 use cluster::NodeId;
 use cluster::rds::seen::{Description, NOT_FOUND, Panel, REACH_MS};
+use cluster::rds::status::{Condition, condition, is_ready};
 use cluster::rds::step::{Deed, Order, Step};
 use cluster::rds::{Instance, Standing};
 use cluster::state::Phase;
+
+use super::replica::{creation, exclusion};
 
 /// What RDS has told one observer of late.
 pub type Described = BTreeMap<NodeId, Description>;
@@ -29,9 +32,9 @@ pub fn is_ours(panel: &Panel<'_>, me: &NodeId, name: &NodeId) -> bool {
     panel.heard.keys().find(|who| reaches(panel, who, name)).is_some_and(|who| *who == me)
 }
 
-/// The instances as they are, if that is not as agreed.
+/// The instances as they are, if that is not as agreed. `listed` describes the primary's other replicas.
 #[must_use]
-pub fn survey(panel: &Panel<'_>, described: &Described) -> Option<Step> {
+pub fn survey(panel: &Panel<'_>, described: &Described, listed: &[Description]) -> Option<Step> {
     let primary =
         described.get(&panel.fleet.primary).filter(|p| p.status != NOT_FOUND && !panel.fleet.is_deposed())?;
     // One that was just reinstated is still described by the name that the fence gave it.
@@ -49,13 +52,16 @@ pub fn survey(panel: &Panel<'_>, described: &Described) -> Option<Step> {
         let belongs =
             is_there && (*name == panel.fleet.primary || now.source.as_ref() == Some(&primary.instance.id));
         match agreed.standing {
+            Standing::Serving if *name != panel.fleet.primary && exclusion(now, primary).is_some() => {
+                return false;
+            }
             Standing::Serving | Standing::Wanted if belongs => *agreed = now.instance.clone(),
             // While the primary's description still lists it, it would be taken in again.
             Standing::Serving => {
                 return *name == panel.fleet.primary || primary.replicas.contains(&agreed.id);
             }
             // A stranger has that name.
-            Standing::Wanted if now.status == "available" && now.instance.id == agreed.id => {
+            Standing::Wanted if is_ready(&now.status) && now.instance.id == agreed.id => {
                 agreed.id = agreed.id.other()
             }
             Standing::Wanted => {}
@@ -75,8 +81,10 @@ pub fn survey(panel: &Panel<'_>, described: &Described) -> Option<Step> {
         }
         true
     });
-    for id in &primary.replicas {
-        fleet.add(Instance { id: id.clone(), ..Instance::default() }, panel.state);
+    let joins =
+        |one: &&Description| primary.replicas.contains(&one.instance.id) && exclusion(one, primary).is_none();
+    for one in listed.iter().filter(joins) {
+        fleet.add(Instance { id: one.instance.id.clone(), ..Instance::default() }, panel.state);
     }
     (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances))
 }
@@ -95,7 +103,7 @@ pub fn orders(panel: &Panel<'_>, described: &Described, name: &NodeId) -> Vec<Or
     let deeds = match agreed.standing {
         // Without a candidate, an operator may want it back.
         Standing::Deposed(_) if panel.state.ctl.phase == Phase::Revoking => [None, None, None],
-        Standing::Deposed(term) if now.status == "available" && is_same(agreed, now) => {
+        Standing::Deposed(term) if condition(&now.status) == Condition::Up && is_same(agreed, now) => {
             let group = panel.fleet.policy.fence_groups.get(&id.region);
             let is_open = |group: &&_| !now.instance.shape.security_groups.iter().eq([*group]);
             [
@@ -107,8 +115,8 @@ pub fn orders(panel: &Panel<'_>, described: &Described, name: &NodeId) -> Vec<Or
         }
         Standing::Wanted if now.status == NOT_FOUND && panel.state.ctl.phase == Phase::Open => {
             let source =
-                described.get(&panel.fleet.primary).filter(|p| p.status == "available" && p.source.is_none());
-            [source.map(|source| source.replica(id, agreed.shape.clone())), None, None]
+                described.get(&panel.fleet.primary).filter(|p| is_ready(&p.status) && p.source.is_none());
+            [source.map(|source| creation(source, id, agreed.shape.clone())), None, None]
         }
         Standing::Deposed(_) | Standing::Wanted | Standing::Serving | Standing::Orphan => [None, None, None],
     };

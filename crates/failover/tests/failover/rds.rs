@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use cluster::command::{Change, Kind, Member, MemberState};
 use cluster::rds::seen::{Answer, Description, Observation, Panel, Said, Sighting};
 use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Policy};
+use cluster::rds::{Fleet, Instance, InstanceId, Policy, Storage};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
+use failover::rds::events::{Stage, is_backing_up};
+use failover::rds::replica::acceptable_storage;
 use failover::rds::{Ages, decide, upkeep};
 
 const OBSERVERS: [&str; 3] = ["o1", "o2", "o3"];
@@ -138,7 +140,10 @@ fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_th
 #[test]
 fn what_speaks_for_the_primary_is_waited_for() {
     type Case = (fn(&mut World), &'static str, Option<u64>);
-    let cases: [Case; 11] = [
+    let cases: [Case; 14] = [
+        (|w| w.say("shop", |s| s.status = "backing-up".into()), "to finish its backup", Some(300_000)),
+        (|w| w.say("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
+        (|w| w.say("shop", |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
         (|w| w.say("shop", |s| s.restarting = true), "is starting", Some(300_000)),
         (|w| w.see(&["o2"], "shop", |s| s.recovering_ms = Some(0)), "is starting", Some(300_000)),
         (|w| w.state.ctl.paused = true, "paused", None),
@@ -260,4 +265,103 @@ fn replicas_that_rds_refuses_are_not_tried_in_turns_without_a_pause() {
     }
     world.check(29_999, "for a replica that can be promoted");
     world.check(30_000, "near is to be");
+}
+
+fn description(name: &str, status: &str) -> Description {
+    let instance =
+        Instance { id: InstanceId::parse(name, "east"), resource: name.into(), ..Instance::default() };
+    Description { instance, status: status.into(), version: "15.8".into(), ..Description::default() }
+}
+
+#[test]
+fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
+    const STATUS: &str = "storage-optimization";
+    let mut world = World::bereft();
+    world.say("near", |s| s.status = STATUS.into());
+    world.check(0, "near is to be promoted");
+    world.see(&OBSERVERS, "near", |s| *s = answering(true, 9, 0));
+    world.check(100, "near takes writes");
+    let described = [("shop", STATUS), ("near", STATUS), ("shop-t2", "not-found")]
+        .map(|(name, status)| (node(name), description(name, status)))
+        .into();
+    let first = |name| world.ask(|panel| upkeep::orders(panel, &described, &node(name))).remove(0).deed;
+    assert_eq!(first("shop"), Deed::Isolate("sg-1".into()));
+    assert!(matches!(first("shop-t2"), Deed::Create(..)));
+}
+
+#[test]
+fn staging_instances_and_excluded_replicas_stay_out_of_the_cluster() {
+    let world = World::bereft();
+    let replica = |name| Description {
+        source: Some(InstanceId::parse("shop", "east")),
+        ..description(name, "available")
+    };
+    let listed = [
+        Description { version: "15.9".into(), ..replica("our-green-one") },
+        replica("shop-green-x7k2ab"),
+        Description { version: "16.4".into(), ..replica("newer") },
+        Description { excluded: true, ..replica("reports") },
+    ];
+    let mut primary = description("shop", "available");
+    primary.replicas = listed.iter().map(|one| one.instance.id.clone()).collect();
+    primary.replicas.extend(["near", "undescribed"].map(|name| InstanceId::parse(name, "east")));
+    let described =
+        [(node("shop"), primary), (node("near"), Description { excluded: true, ..replica("near") })].into();
+    let Some(Step::Survey(all)) = world.ask(|panel| upkeep::survey(panel, &described, &listed)) else {
+        panic!("the instances have changed");
+    };
+    assert_eq!(Vec::from_iter(all.keys().map(NodeId::as_str)), ["far", "our-green-one", "shop"]);
+}
+
+#[test]
+fn events_are_recognised_by_their_sentences() {
+    let cases = [
+        ("Multi-AZ instance failover started.", Some(Stage::Started)),
+        ("Multi-AZ instance failover completed", Some(Stage::Completed)),
+        (
+            "Multi-AZ failover to standby complete - DNS propagation may take a few minutes.",
+            Some(Stage::Completed),
+        ),
+        ("Multi-AZ instance recovery started.", Some(Stage::Recovering)),
+        ("Multi-AZ instance recovery completed. Pending failover or activation.", Some(Stage::Recovering)),
+        ("Multi-AZ instance activation started.", Some(Stage::Recovering)),
+        ("Multi-AZ instance activation completed.", Some(Stage::Recovered)),
+        ("Recovery of the DB instance has started. Recovery time will vary.", Some(Stage::Recovering)),
+        ("Recovery of the DB instance is complete.", Some(Stage::Recovered)),
+        ("Abandoning user requested failover since a failover recently occurred.", Some(Stage::Refused)),
+        ("Recovery of standby DB instance has started.", None),
+        ("The user requested a failover of the DB instance.", None),
+    ];
+    for (message, stage) in cases {
+        assert_eq!(Stage::of(message), stage, "{message}");
+    }
+    let events = ["Backing up DB instance", "DB instance restarted", "Finished DB Instance backup"];
+    assert_eq!([0, 2, 3].map(|n| is_backing_up(events.into_iter().take(n))), [false, true, false]);
+}
+
+#[test]
+fn a_replacement_asks_only_for_storage_that_rds_accepts() {
+    let storage = |kind: &str, [size_gib, limit_gib, iops, throughput]: [i32; 4]| Storage {
+        kind: Some(kind.into()),
+        size_gib,
+        limit_gib,
+        iops,
+        throughput,
+    };
+    // Type, what the replaced instance had, the size of the source, what is asked for.
+    let cases = [
+        ("gp3", [20, 100, 3000, 125], 20, [0, 100, 0, 0]),
+        ("gp3", [20, 100, 3000, 125], 500, [0, 0, 0, 0]),
+        ("gp3", [500, 0, 20_000, 800], 500, [500, 0, 20_000, 800]),
+        ("gp3", [400, 0, 12_000, 500], 390, [0, 0, 0, 0]),
+        ("io2", [200, 1000, 5000, 4000], 100, [200, 1000, 5000, 0]),
+        ("gp2", [200, 0, 600, 0], 100, [200, 0, 0, 0]),
+    ];
+    for (kind, had, source_gib, asked) in cases {
+        assert_eq!(
+            acceptable_storage(storage(kind, had), source_gib),
+            storage(kind, asked),
+            "{kind} {had:?}"
+        );
+    }
 }

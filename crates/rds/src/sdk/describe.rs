@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aws_sdk_rds::types::{DbInstance, PendingModifiedValues, SourceType};
-use cluster::rds::seen::Description;
-use cluster::rds::{Instance, InstanceId, Shape, Standing};
+use cluster::rds::seen::{Description, EXCLUDE_TAG};
+use cluster::rds::{Instance, InstanceId, Shape, Standing, Storage};
 
 use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
 use crate::{DbCluster, Error, Event};
@@ -136,6 +136,9 @@ fn description(one: &DbInstance, region: &str) -> Description {
             .collect(),
         replication_trouble: trouble.and_then(|info| named(info.message()).or(named(info.status()))),
         cluster: named(one.db_cluster_identifier()),
+        excluded: one.tag_list().iter().any(|tag| {
+            tag.key() == Some(EXCLUDE_TAG) && !tag.value().unwrap_or_default().eq_ignore_ascii_case("false")
+        }),
     }
 }
 
@@ -154,6 +157,18 @@ fn shape(one: &DbInstance) -> Shape {
         publicly_accessible: one.publicly_accessible().unwrap_or(false),
         iam_authentication: one.iam_database_authentication_enabled().unwrap_or(false),
         backup_days: one.backup_retention_period().unwrap_or(0),
+        deletion_protection: one.deletion_protection().unwrap_or(false),
+        storage: Storage {
+            kind: named(one.storage_type()),
+            size_gib: one.allocated_storage().unwrap_or(0),
+            limit_gib: one.max_allocated_storage().unwrap_or(0),
+            iops: one.iops().unwrap_or(0),
+            throughput: one.storage_throughput().unwrap_or(0),
+        },
+        parameter_group: one
+            .db_parameter_groups()
+            .iter()
+            .find_map(|group| named(group.db_parameter_group_name())),
     }
 }
 

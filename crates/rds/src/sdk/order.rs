@@ -37,11 +37,13 @@ impl Aws {
 
 async fn send(rds: &Client, order: &Order) -> Result<(), Error> {
     let InstanceId { region, name } = &order.id;
-    let modify = rds.modify_db_instance().db_instance_identifier(name).apply_immediately(true);
+    let modify = rds.modify_db_instance().db_instance_identifier(name);
     let modify = match &order.deed {
-        Deed::MultiAz(on) => modify.multi_az(*on),
+        Deed::MultiAz(on) => modify.multi_az(*on).apply_immediately(true),
+        // Security groups change at once anyway. ApplyImmediately would start all pending changes, and the
+        // rename would have to wait for them.
         Deed::Isolate(group) => modify.vpc_security_group_ids(group),
-        Deed::Rename(to) => modify.new_db_instance_identifier(to),
+        Deed::Rename(to) => modify.new_db_instance_identifier(to).apply_immediately(true),
         Deed::Create(source, shape) => return create(rds, &order.id, source, shape.clone()).await,
         Deed::Promote(days) => {
             let call = rds.promote_read_replica().db_instance_identifier(name).backup_retention_period(*days);
@@ -71,6 +73,7 @@ async fn send(rds: &Client, order: &Order) -> Result<(), Error> {
 }
 
 async fn create(rds: &Client, id: &InstanceId, source: &str, shape: Shape) -> Result<(), Error> {
+    let given = |value: i32| (value > 0).then_some(value);
     let call = rds
         .create_db_instance_read_replica()
         .db_instance_identifier(&id.name)
@@ -81,6 +84,12 @@ async fn create(rds: &Client, id: &InstanceId, source: &str, shape: Shape) -> Re
         .set_db_subnet_group_name(shape.subnet_group)
         .set_vpc_security_group_ids(Some(shape.security_groups).filter(|groups| !groups.is_empty()))
         .set_kms_key_id(shape.kms_key)
+        .deletion_protection(shape.deletion_protection)
+        .set_storage_type(shape.storage.kind)
+        .set_allocated_storage(given(shape.storage.size_gib))
+        .set_max_allocated_storage(given(shape.storage.limit_gib))
+        .set_iops(given(shape.storage.iops))
+        .set_storage_throughput(given(shape.storage.throughput))
         .publicly_accessible(shape.publicly_accessible)
         .enable_iam_database_authentication(shape.iam_authentication);
     call.send().await.map(drop).map_err(failed("rds:CreateDBInstanceReadReplica", &id.region))

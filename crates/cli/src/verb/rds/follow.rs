@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use cluster::rds::seen::NOT_FOUND;
+use cluster::rds::status::is_ready;
 use cluster::rds::step::Deed;
-use rds::{Aws, Error, Stage};
+use failover::rds::events::Stage;
+use rds::{Aws, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -20,6 +22,8 @@ use crate::{say, words};
 pub const RECENT: Duration = Duration::from_secs(3600);
 /// Between two looks, at first and at most.
 const LOOK: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+/// Our word for the state after RDS has dropped a failover that it had accepted.
+const ABANDONED: &str = "failover-abandoned";
 
 #[derive(clap::Args)]
 pub struct Manner {
@@ -96,11 +100,11 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
                 eprintln!("{:>6} s  {state}", began.elapsed().as_secs());
                 states.push(state.clone());
             }
-            let has_failed =
-                ["failed", "incompatible-", "inaccessible-"].iter().any(|word| state.starts_with(word));
+            let has_failed = ["failed", "incompatible-", "inaccessible-", ABANDONED]
+                .iter()
+                .any(|word| state.starts_with(word));
             // What RDS was busy with was something else.
-            let was_other =
-                plan.is_begun && state == "available" && matches!(plan.order.deed, Deed::Promote(_));
+            let was_other = plan.is_begun && is_ready(&state) && matches!(plan.order.deed, Deed::Promote(_));
             if done.is_some() || was_other || has_failed && plan.order.deed != Deed::Delete {
                 return done;
             }
@@ -116,6 +120,11 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
         format!("RDS accepted the {name}")
     };
     let (id, last) = (&plan.order.id, states.last().map_or("no answer", String::as_str));
+    if last == ABANDONED {
+        bail!(
+            "TAN0908: RDS abandoned the failover of {id}, because another one happened recently. Try again in a few minutes"
+        );
+    }
     bail!(
         "TAN0906: {before}, no {sign} seen in {} s; last seen of {id}: {last}. It may still come: see 'tanist rds status' and 'tanist rds events'",
         began.elapsed().as_secs()
@@ -141,7 +150,7 @@ async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
     };
     let (shape, address) = (&now.instance.shape, &now.instance.address);
     let done = match deed {
-        _ if now.status != "available" => None,
+        _ if !is_ready(&now.status) => None,
         Deed::Create(..) => Some(format!("{id} is available, at {address}")),
         Deed::Promote(_) => {
             now.source.is_none().then(|| format!("{id} is a primary of its own, at {address}"))
@@ -155,9 +164,13 @@ async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
         }
         Deed::FailOver => {
             let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
-            let is_over = events
-                .iter()
-                .any(|event| event.at_ms > plan.after_ms && event.failover() == Some(Stage::Completed));
+            let has = |stage| {
+                events.iter().any(|e| e.at_ms > plan.after_ms && Stage::of(&e.message) == Some(stage))
+            };
+            let is_over = has(Stage::Completed);
+            if !is_over && !plan.is_begun && has(Stage::Refused) {
+                return Ok((ABANDONED.into(), None));
+            }
             is_over.then(|| format!("{id} has failed over, by RDS's events; its new zone may show later"))
         }
         Deed::MultiAz(_)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster::rds::InstanceId;
 use cluster::rds::seen::Description;
+use failover::rds::replica::exclusion;
 use rds::{Aws, Error};
 use serde::Serialize;
 use serde_json::json;
@@ -47,6 +48,10 @@ pub async fn status(aws: &Aws, id: Option<InstanceId>, json: bool) -> Result<Exi
     let place =
         id.map_or_else(|| aws.region().unwrap_or_default().to_string(), |id| format!("DB cluster {id}"));
     problems.extend(rows.iter().flat_map(|row| problems_of(&row.described)));
+    for Row { described: replica, .. } in &rows {
+        let source = rows.iter().find(|row| replica.source.as_ref() == Some(&row.described.instance.id));
+        problems.extend(source.into_iter().flat_map(|source| differences(replica, &source.described)));
+    }
     Ok(print(&rows, &problems, &format!("There is no instance in {place}."), json))
 }
 
@@ -114,6 +119,23 @@ fn problems_of(one: &Description) -> Vec<String> {
             .then(|| "has no backups, and so can have no read replica".to_string()),
     ];
     all.into_iter().flatten().map(|what| format!("{name} {what}")).collect()
+}
+
+/// What would be different if `replica` took the place of `source`.
+fn differences(replica: &Description, source: &Description) -> Vec<String> {
+    let (name, own, other) = (&replica.instance.id.name, &replica.instance.shape, &source.instance.shape);
+    if let Some(why) = exclusion(replica, source) {
+        return vec![format!("{name} {why}, so observers do not use it")];
+    }
+    let groups = own.parameter_group.as_ref().zip(other.parameter_group.as_ref()).filter(|(a, b)| a != b);
+    let all = [
+        groups.map(|(own, other)| {
+            format!("{name} has the parameter group '{own}', and its source has '{other}'")
+        }),
+        (other.deletion_protection && !own.deletion_protection)
+            .then(|| format!("{name} has no deletion protection, unlike its source")),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> ExitCode {

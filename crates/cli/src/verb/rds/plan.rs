@@ -6,7 +6,9 @@ use anyhow::{Result, anyhow};
 use cluster::rds::seen::Description;
 use cluster::rds::step::{Deed, Order};
 use cluster::rds::{InstanceId, Shape};
-use rds::{Aws, Stage};
+use failover::rds::events::Stage;
+use failover::rds::replica::creation;
+use rds::Aws;
 
 use super::follow::{Manner, RECENT};
 use super::metrics::lag_seconds;
@@ -51,6 +53,9 @@ pub struct CreateArgs {
     /// A key of the replica's region, for an encrypted source in another.
     #[arg(long, value_name = "KEY")]
     kms_key_id: Option<String>,
+    /// Protect the replica from deletion. It keeps the protection when it is promoted.
+    #[arg(long)]
+    deletion_protection: bool,
     #[command(flatten)]
     pub manner: Manner,
 }
@@ -123,6 +128,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan
         subnet_group: args.db_subnet_group_name.clone(),
         security_groups: if inherits { like.security_groups } else { args.vpc_security_group_ids.clone() },
         kms_key: args.kms_key_id.clone(),
+        deletion_protection: args.deletion_protection,
         ..like
     };
     let pause = if like.multi_az { "" } else { " The source's I/O pauses briefly for the snapshot." };
@@ -132,7 +138,7 @@ pub async fn create(aws: &Aws, id: InstanceId, args: &CreateArgs) -> Result<Plan
         "none is lost. One more {} is billed{transfer}.",
         shape.class.as_deref().unwrap_or("instance")
     );
-    Ok(plan(&id, described.replica(&id, shape), is_begun, &time, &data).needing(&described))
+    Ok(plan(&id, creation(&described, &id, shape), is_begun, &time, &data).needing(&described))
 }
 
 pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
@@ -244,9 +250,11 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Pl
 async fn of_multi_az(aws: &Aws, now: &Description) -> Result<Plan> {
     let id = &now.instance.id;
     let events = aws.events(&id.region, Some(&id.name), RECENT).await;
-    let last = events.iter().flatten().rfind(|event| event.failover().is_some());
-    let is_begun =
-        now.status == "rebooting" || last.is_some_and(|event| event.failover() == Some(Stage::Started));
+    let last = events.iter().flatten().rfind(|event| Stage::of(&event.message).is_some());
+    // A recovery is not always followed by a failover, and a refusal does not end one.
+    let stages = events.iter().flatten().filter_map(|event| Stage::of(&event.message));
+    let stage = stages.rev().find(|stage| !matches!(stage, Stage::Recovering | Stage::Refused));
+    let is_begun = now.status == "rebooting" || stage == Some(Stage::Started);
     let time = "no connection for 60 to 120 s as a rule, says Amazon.";
     let plan =
         plan(id, Deed::FailOver, is_begun, time, "no commit is lost; open transactions are.").needing(now);

@@ -1,0 +1,68 @@
+//! Which read replicas belong in a cluster, and with which settings RDS is asked to create one.
+
+use cluster::rds::seen::Description;
+use cluster::rds::step::Deed;
+use cluster::rds::{InstanceId, Shape, Storage};
+
+/// An identifier has at most 63 characters, of which `-green-` and the random suffix take 13.
+const GREEN_BASE_MAX: usize = 50;
+/// Below this size a gp3 volume has fixed IOPS and throughput. RDS reports them, but refuses them as input.
+const GP3_TUNABLE_GIB: i32 = 400;
+
+/// Why a read replica of `primary` must not be promoted or serve clients, in words that follow its name.
+#[must_use]
+pub fn exclusion(replica: &Description, primary: &Description) -> Option<&'static str> {
+    let major = |one: &Description| one.version.split('.').next()?.parse::<u32>().ok();
+    let blue = primary.instance.id.name.as_str();
+    let is_blue = |base: &str| base == blue || blue.len() > GREEN_BASE_MAX && blue.starts_with(base);
+    if replica.excluded {
+        Some("has the tag tanist:exclude")
+    } else if replica.instance.id.name.rsplit_once("-green-").is_some_and(|(base, _)| is_blue(base)) {
+        Some("is the staging instance of a blue/green deployment")
+    } else if major(replica).zip(major(primary)).is_some_and(|(own, other)| own != other) {
+        Some("runs another major version than its source")
+    } else {
+        None
+    }
+}
+
+/// The call that creates `id` as a read replica of `source`, as close to `shape` as RDS accepts.
+#[must_use]
+pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> Deed {
+    let own = &source.instance;
+    if id.region == own.id.region {
+        // Within a region it has its source's key and subnets, and RDS refuses to be told so.
+        shape.kms_key = None;
+        shape.subnet_group =
+            shape.subnet_group.filter(|group| own.shape.subnet_group.as_ref() != Some(group));
+    }
+    // RDS chooses the zones of a Multi-AZ instance.
+    shape.zone = shape.zone.filter(|_| !shape.multi_az);
+    shape.storage = acceptable_storage(shape.storage, own.shape.storage.size_gib);
+    let is_near = id.region == own.id.region && shape.subnet_group.is_none();
+    Deed::Create(if is_near { own.id.name.clone() } else { source.arn.clone() }, shape)
+}
+
+/// The settings to request for a replica with the `wanted` storage, from a source of `source_gib`.
+#[must_use]
+pub fn acceptable_storage(wanted: Storage, source_gib: i32) -> Storage {
+    let size_gib = if is_increase(wanted.size_gib, source_gib) { wanted.size_gib } else { source_gib };
+    let (iops, throughput) = match wanted.kind.as_deref() {
+        Some("gp3") if wanted.size_gib.min(size_gib) >= GP3_TUNABLE_GIB => (wanted.iops, wanted.throughput),
+        Some("io1" | "io2") => (wanted.iops, 0),
+        _ => (0, 0),
+    };
+    Storage {
+        kind: wanted.kind,
+        // The source's size is the default, but RDS wants a size together with IOPS.
+        size_gib: if iops > 0 || size_gib > source_gib { size_gib } else { 0 },
+        limit_gib: if is_increase(wanted.limit_gib, size_gib) { wanted.limit_gib } else { 0 },
+        iops,
+        throughput,
+    }
+}
+
+/// RDS grows storage only in steps of at least 10 %.
+fn is_increase(to_gib: i32, from_gib: i32) -> bool {
+    i64::from(to_gib) * 10 >= i64::from(from_gib) * 11
+}
