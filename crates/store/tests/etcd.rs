@@ -384,23 +384,44 @@ async fn logins_run_out_and_passwords_change() {
     let (members, stores) = refused_and_let_in(&url).await;
     // etcd keeps logins in memory: after its restart none of them is good any more.
     etcd.kill(0);
-    for store in &stores {
-        wait_until_health(store, "the outage", |h| h.trouble.is_some()).await;
-    }
     etcd.run(0);
-    // Nothing is read or written meanwhile: the watch alone has to log in again.
-    for store in &stores {
-        wait_until_health(store, "a new login", |h| h.trouble.is_none()).await;
-    }
     all_go_on(&stores).await;
     wait_until_health(&stores[0], "the version", |h| h.etcd_versions.iter().any(|v| v.starts_with("3.")))
         .await;
     // Who changes a password makes every login older than it void.
     let login = ask(&url, "/v3/auth/authenticate", r#"{"name":"root","password":"root"}"#, "");
     let token = login.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
+    wait_until_idle(&url, token, stores[0].state().revision).await;
     ask(&url, "/v3/auth/user/changepw", r#"{"name":"tanist","password":"another"}"#, token);
     std::fs::write(members.root.path().join("password"), "another").unwrap();
+    // The watches begin again with those void logins. Nothing is read or written that would renew them.
+    etcd.kill(0);
+    for store in &stores {
+        wait_until_health(store, "the outage", |h| h.trouble.is_some()).await;
+    }
+    etcd.run(0);
+    for store in &stores {
+        wait_until_health(store, "a new login", |h| h.trouble.is_none()).await;
+    }
     all_go_on(&stores).await;
+}
+
+/// Each member records its revision some seconds after a change, and writes nothing after that.
+async fn wait_until_idle(url: &str, token: &str, revision: u64) {
+    let (base64, began) = (base64::engine::general_purpose::STANDARD, Instant::now());
+    for name in ["n1", "n2", "n3"] {
+        let range = format!(r#"{{"key":"{}"}}"#, base64.encode(format!("/tanist/conformance/member/{name}")));
+        let recorded = || {
+            let answer: serde_json::Value =
+                serde_json::from_str(&ask(url, "/v3/kv/range", &range, token)).ok()?;
+            let value = base64.decode(answer["kvs"][0]["value"].as_str()?).ok()?;
+            serde_json::from_slice::<serde_json::Value>(&value).ok()?["revision"].as_u64()
+        };
+        while recorded() != Some(revision) {
+            assert!(began.elapsed() < PATIENCE, "{name} has not recorded revision {revision}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
 }
 
 fn issued(ca: &peers::certs::Authority, name: &str, dir: &Path) {
