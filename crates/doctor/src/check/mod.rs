@@ -103,7 +103,7 @@ pub const ALL: [Check; 35] = [
     check("access to the API", Needs::Hosts, access::unprotected),
     check("clocks", Needs::Hosts, clocks::apart),
     check("PostgreSQL versions", Needs::Hosts, versions::postgres),
-    check("agent versions", Needs::Hosts, versions::agents),
+    check("agent versions", Needs::Hosts, versions::agents_and_etcd),
     check("settings that wait for a restart", Needs::Hosts, parameters::pending),
     check("proxies", Needs::Leader, proxies::absent),
 ];
