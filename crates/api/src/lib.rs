@@ -23,6 +23,7 @@ pub mod status;
 mod status_over_rds;
 pub mod store_config;
 pub mod text_file;
+pub mod times;
 pub mod units;
 pub mod upkeep;
 pub mod verbs;

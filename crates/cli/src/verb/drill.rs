@@ -83,8 +83,11 @@ pub struct Args {
 }
 
 fn seconds_of(text: &str) -> Result<f64, String> {
-    let good = text.parse().ok().filter(|s| (0.0..=TIME_S_MAX).contains(s));
-    good.ok_or_else(|| format!("it is a number of seconds, from 0 to {TIME_S_MAX}"))
+    let seconds = api::times::duration_in(text, Duration::from_secs(1)).map(|time| time.as_secs_f64());
+    let good = seconds.ok().filter(|s| *s <= TIME_S_MAX);
+    good.ok_or_else(|| {
+        format!("it is a number of seconds, from 0 to {TIME_S_MAX}, or a duration such as 5min")
+    })
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -36,8 +36,8 @@ pub struct Args {
     #[arg(long)]
     again: bool,
     /// Begin no cell that would end later than this.
-    #[arg(long, value_name = "SECONDS")]
-    time: Option<u64>,
+    #[arg(long, value_name = "SECONDS", value_parser = |text: &str| api::times::duration_in(text, Duration::from_secs(1)))]
+    time: Option<Duration>,
     /// PostgreSQL's programs.
     #[arg(long, value_name = "DIR")]
     pg_bin: Option<PathBuf>,
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
         commit: args.commit.clone(),
         only: args.only.clone(),
         again: args.again,
-        time: args.time.map(Duration::from_secs),
+        time: args.time,
     };
     let cells = asked.cells();
     if cells.is_empty() {

@@ -1,5 +1,7 @@
 //! What kind of replica a member is, as flags: the same for `member add` and `member set`.
 
+use std::time::Duration;
+
 use api::verbs::TagsBody;
 
 /// Longest delay that can be written: a hundred days.
@@ -47,16 +49,8 @@ impl TagArgs {
 
 /// Seconds of `90s`, `30m`, `1h`, `2d`, or of a bare number.
 fn delay(text: &str) -> Result<u32, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" | "s" => 1,
-        "m" | "min" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err("write 90s, 30m, 1h or 2d".to_string()),
-    };
-    let count: u32 = digits.parse().map_err(|_| "write 90s, 30m, 1h or 2d".to_string())?;
-    count.checked_mul(unit).filter(|s| *s <= DELAY_MAX_S).ok_or("that is too long".to_string())
+    let seconds = u32::try_from(api::times::count_of(text, Duration::from_secs(1))?).ok();
+    seconds.filter(|s| *s <= DELAY_MAX_S).ok_or("that is too long".to_string())
 }
 
 #[cfg(test)]
@@ -72,7 +66,7 @@ mod tests {
         );
         assert_eq!(
             (read("0"), read("60"), read("h"), read("1 week"), read("-1h")),
-            (Some(0), Some(60), None, None, None)
+            (Some(0), Some(60), None, Some(604_800), None)
         );
         assert_eq!(read("99999999999d"), None);
     }

@@ -1,0 +1,150 @@
+//! Parses the times and durations that people type. Every flag and setting uses these functions.
+
+use std::time::Duration;
+
+use jiff::{Span, SpanRelativeTo, Timestamp, Zoned, civil};
+
+const DURATION_FORMS: &str = "expected a duration such as 500ms, 90s, 10min, 1h30m or 2d";
+const TIME_FORMS: &str = "write +10m, 2026-11-24T02:00:00Z, 2026-11-24T03:00+01:00 or Unix milliseconds";
+
+/// Parses a duration with units, or in ISO 8601. A day has 24 hours.
+///
+/// # Errors
+/// The text is not a duration, is negative, or uses months or years.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let span: Span = text.trim().parse().map_err(|_| DURATION_FORMS)?;
+    let exact = span.to_duration(SpanRelativeTo::days_are_24_hours());
+    let exact = exact.map_err(|_| "months and years vary in length; use days")?;
+    Duration::try_from(exact).map_err(|_| "the duration must not be negative".to_string())
+}
+
+/// Like [`duration`], but a number without a unit is in `unit`.
+///
+/// # Errors
+/// As for [`duration`].
+pub fn duration_in(text: &str, unit: Duration) -> Result<Duration, String> {
+    let Ok(number) = text.trim().parse::<f64>() else { return duration(text) };
+    // Integers stay exact.
+    let exact = text.trim().parse().ok().and_then(|count| unit.checked_mul(count));
+    let rounded = || Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok();
+    exact.or_else(rounded).ok_or_else(|| "the duration is negative or too large".to_string())
+}
+
+/// The number of `unit`s in a duration. A number without a unit is in `unit`.
+///
+/// # Errors
+/// As for [`duration`], or the result is not a whole number.
+pub fn count_of(text: &str, unit: Duration) -> Result<u64, String> {
+    let nanoseconds = duration_in(text, unit)?.as_nanos();
+    if !nanoseconds.is_multiple_of(unit.as_nanos()) {
+        return Err(format!("the duration must be a multiple of {unit:?}"));
+    }
+    u64::try_from(nanoseconds / unit.as_nanos()).map_err(|_| "the duration is too large".to_string())
+}
+
+/// Parses a point in time and returns Unix milliseconds. The time zone is never guessed.
+///
+/// # Errors
+/// The text is not a time, names a day that does not exist, or lacks a time zone.
+pub fn time(text: &str, now_ms: u64) -> Result<u64, String> {
+    let (text, out_of_range) = (text.trim(), || "the time is out of range".to_string());
+    if let Some(ahead) = text.strip_prefix('+') {
+        return u64::try_from(u128::from(now_ms) + duration(ahead)?.as_millis()).map_err(|_| out_of_range());
+    }
+    if let Ok(unix_ms) = text.parse() {
+        return Ok(unix_ms);
+    }
+    u64::try_from(timestamp(text)?.as_millisecond()).map_err(|_| out_of_range())
+}
+
+fn timestamp(text: &str) -> Result<Timestamp, String> {
+    if text.ends_with(']') {
+        return text.parse().map(|zoned: Zoned| zoned.timestamp()).map_err(|why| format!("{why}"));
+    }
+    if let Ok(zoned) = jiff::fmt::rfc2822::parse(text) {
+        return Ok(zoned.timestamp());
+    }
+    let utc = ["UTC", "utc", "GMT"].iter().find_map(|zone| text.strip_suffix(zone));
+    let iso = utc.map_or_else(|| text.to_string(), |rest| format!("{}Z", rest.trim_end()));
+    let iso = iso.replace(" +", "+").replace(" -", "-");
+    // This also accepts numbers without a leading zero.
+    let unpadded =
+        || Timestamp::strptime("%Y-%m-%d %H:%M:%S %z", iso.replace('T', " ").replace('Z', " +0000"));
+    iso.parse().or_else(|_| unpadded()).map_err(|_| {
+        let date = iso.split(['T', 't', ' ']).next().unwrap_or_default();
+        let numbers: Option<Vec<u16>> = date.split('-').map(|number| number.parse().ok()).collect();
+        if iso.parse::<civil::DateTime>().is_ok() {
+            format!("the time zone is missing; {TIME_FORMS}")
+        } else if matches!(numbers.as_deref(), Some([1000..=9999, _, _]))
+            && civil::Date::strptime("%F", date).is_err()
+        {
+            format!("the date {date} does not exist")
+        } else {
+            format!("invalid time; {TIME_FORMS}")
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_take_the_usual_units() {
+        for (text, ms) in [
+            ("250ms", 250),
+            ("90s", 90_000),
+            ("+090s", 90_000),
+            ("10m", 600_000),
+            (" 10 min", 600_000),
+            ("1h30m", 5_400_000),
+            ("1.5h", 5_400_000),
+            ("PT1H30M", 5_400_000),
+            ("1d", 86_400_000),
+            ("1 week", 604_800_000),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for bad in ["", "10", "h", "-1h", "1h ago", "1mo", "1y", "1M", "99999999999999999999s"] {
+            assert!(duration(bad).is_err(), "{bad}");
+        }
+        let ms = |text| count_of(text, Duration::from_millis(1)).ok();
+        assert_eq!([ms("2500"), ms("2.5s"), ms("7 ms")], [Some(2500), Some(2500), Some(7)]);
+        assert_eq!([ms("1.5"), ms("-1"), ms("NaN"), ms("inf"), ms("1e30")], [None; 5]);
+    }
+
+    #[test]
+    fn times_take_offsets_and_must_exist() {
+        for text in [
+            "1795485600000",
+            "+1d",
+            "2026-11-24T02:00:00Z",
+            "2026-11-24 02:00:00Z",
+            "2026-11-24T2:0:0Z",
+            "2026-11-24T02:00Z",
+            "2026-11-24T02:00:00.000Z",
+            "2026-11-24T03:00:00+01:00",
+            "2026-11-24 03:00:00+01",
+            "2026-11-23 21:00:00 -0500",
+            "2026-11-24 02:00 UTC",
+            "2026-11-24T02:00[UTC]",
+            "Tue, 24 Nov 2026 03:00:00 +0100",
+        ] {
+            assert_eq!(time(text, 1_795_485_600_000 - 86_400_000), Ok(1_795_485_600_000), "{text}");
+        }
+        assert_eq!(time("2024-2-29T23:59:59Z", 0), Ok(1_709_251_199_000));
+        for (text, why) in [
+            ("2027-02-29T02:00:00Z", "does not exist"),
+            ("2026-13-01T00:00:00Z", "does not exist"),
+            ("2026-11-24T02:00:00", "time zone is missing"),
+            ("2026-11-24", "time zone is missing"),
+            ("2026-11-24T25:00:00Z", "invalid time"),
+            ("tomorrow", "invalid time"),
+            ("1969-01-01T00:00:00Z", "out of range"),
+            ("+", "expected a duration"),
+        ] {
+            let said = time(text, 0).unwrap_err();
+            assert!(said.contains(why), "{text}: {said}");
+        }
+    }
+}
