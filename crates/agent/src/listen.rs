@@ -17,7 +17,7 @@ use crate::calls::Callee;
 use crate::other_store::Doorkeeper;
 use crate::shared::Shared;
 use crate::start::shelf;
-use crate::{seat, verifier, wal_over_peers};
+use crate::{seat, settings, verifier, wal_over_peers};
 
 /// Serves them until the agent ends. What takes a while is answered beside the others.
 pub(crate) async fn to_peers(
@@ -55,9 +55,12 @@ pub(crate) async fn to_peers(
                 let callee = callee.clone();
                 reply(message.answer, async move { callee.answer(&from, &body).await });
             }
-            Word::Verifier => {
-                reply(message.answer, async move { verifier::answer(&config, &body).await });
-            }
+            Word::Verifier => reply(message.answer, async move {
+                match api::hba::Request::from_bytes(&body) {
+                    Some(request) => settings::hba::answer(&config, &shared.picture().state, &request).await,
+                    None => verifier::answer(&config, &body).await,
+                }
+            }),
             // Answers come where the question was asked; subscribers are served below us.
             Word::Answer
             | Word::Watch

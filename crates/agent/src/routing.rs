@@ -42,6 +42,8 @@ struct Word {
     told: Option<Routes>,
     /// `told`, as it is sent.
     body: Bytes,
+    /// The revision of the settings that `body` announces.
+    settings_since: u64,
     /// The term that is being handed over.
     holding: Option<Term>,
     resigned: Term,
@@ -77,9 +79,11 @@ impl Routing {
         let (state, picture) = (self.source.state(), self.shared.picture());
         let own = Own { resigned: word.resigned, handing_over: word.holding == Some(state.ctl.term) };
         let now = routes(&state, &picture.reports, &self.source.me(), own);
-        let urgent = word.told.as_ref().is_none_or(|told| !told.routes_as(&now));
-        if word.told.as_ref() != Some(&now) {
-            word.body = Bytes::from(now.to_bytes());
+        let new_settings =
+            std::mem::replace(&mut word.settings_since, state.settings_since) != state.settings_since;
+        let urgent = new_settings || word.told.as_ref().is_none_or(|told| !told.routes_as(&now));
+        if new_settings || word.told.as_ref() != Some(&now) {
+            word.body = Bytes::from(api::hba::announce(&now, &state));
         }
         self.subscribers.publish(word.body.clone(), urgent);
         word.told = Some(now);

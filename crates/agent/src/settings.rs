@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use crate::calls::{Call, Callee};
 use crate::shared::Shared;
 
+pub(crate) mod hba;
 pub mod proxy;
 
 /// Between two looks whether the server has what is agreed.

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod checkup;
 pub mod client;
 pub mod exposition;
+pub mod hba;
 pub mod history;
 pub mod host_config;
 pub mod host_file;

@@ -32,6 +32,9 @@ pub struct ProxyStatus {
     /// It is a member's proxy, of a version that applies the cluster's proxy settings.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub follows_settings: bool,
+    /// It applies the cluster's `pg_hba.conf` rules to its clients.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub enforces_hba: bool,
     /// Why a member's proxy has not applied all of the cluster's proxy settings; absent if it has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings_pending: Option<String>,

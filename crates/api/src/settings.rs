@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
 
 use cluster::policy::{is_logical, senders_min, way_of_limit};
 use cluster::state::OldSettings;
@@ -13,6 +14,20 @@ use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 pub mod proxy;
+pub mod value;
+
+/// The top-level keys of the text, apart from `proxy`.
+pub const KEYS: [&str; 9] = [
+    "durability",
+    "acks",
+    "promotion",
+    "across_zones",
+    "clone_rate_mb",
+    "hba",
+    "ident",
+    "parameters",
+    "timing",
+];
 
 /// `GET /v1/settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -186,24 +201,17 @@ pub fn from_text(text: &str) -> Result<Settings, String> {
 /// # Errors
 /// What is wrong with the text.
 pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
-    let mut table: Table = text.parse().map_err(|e: toml::de::Error| e.to_string().trim_end().to_string())?;
+    let mut table: Table = text.parse().map_err(|e: toml::de::Error| {
+        // The full error quotes the line, which may contain a password.
+        let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        format!("line {} is not valid TOML: {}", before.split('\n').count(), e.message())
+    })?;
     let proxy = match table.remove("proxy") {
         None => now.proxy.clone(),
         Some(Value::Table(section)) => proxy::from_table(section)?,
         Some(_) => return Err("'proxy' must be a section: [proxy]".to_string()),
     };
-    let known = [
-        "durability",
-        "acks",
-        "promotion",
-        "across_zones",
-        "clone_rate_mb",
-        "hba",
-        "ident",
-        "parameters",
-        "timing",
-    ];
-    if let Some(other) = table.keys().find(|key| !known.contains(&key.as_str())) {
+    if let Some(other) = table.keys().find(|key| !KEYS.contains(&key.as_str())) {
         return Err(format!("there is no setting '{other}'; PostgreSQL's own stand under [parameters]"));
     }
     let timing = table.get("timing").and_then(Value::as_table).cloned().unwrap_or_default();
@@ -224,8 +232,36 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
             *value = Value::String(said);
         }
     }
+    // Strings are read as on the command line: in any case, and with units.
+    let mut typed = take_strings(&mut table, "");
+    typed.extend(
+        table
+            .get_mut("timing")
+            .and_then(Value::as_table_mut)
+            .map(|t| take_strings(t, "timing."))
+            .unwrap_or_default(),
+    );
     let rest = Value::Table(table).try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
-    Ok(Settings { proxy, ..rest })
+    let mut settings = Settings { proxy, ..rest };
+    typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
+    Ok(settings)
+}
+
+/// Whether a text is valid TOML that has only comments and empty sections.
+#[must_use]
+pub fn is_blank(text: &str) -> bool {
+    let is_empty = |section: &Value| section.as_table().is_some_and(Table::is_empty);
+    text.parse::<Table>().is_ok_and(|table| table.values().all(is_empty))
+}
+
+fn take_strings(table: &mut Table, prefix: &str) -> Vec<(String, String)> {
+    let mut taken = Vec::new();
+    table.retain(|key, value| {
+        let text = value.as_str().filter(|text| key != "parameters" && !text.is_empty());
+        taken.extend(text.map(|text| (format!("{prefix}{key}"), text.to_string())));
+        text.is_none()
+    });
+    taken
 }
 
 fn is_timing(name: &str) -> bool {
@@ -233,72 +269,91 @@ fn is_timing(name: &str) -> bool {
     timing.iter().any(|(known, _)| known.trim_start_matches("timing.") == name)
 }
 
-/// Changes one setting; an empty value takes a parameter out, and gives others their default.
+/// Changes one setting. `text` is read as by [`value::read`]; an empty one restores the default. The prefix
+/// `parameters.` marks a name as PostgreSQL's.
 ///
 /// # Errors
 /// What is wrong with the value, in words.
-pub fn set(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
-    let usual = Settings::default();
-    let (written, value) = (name.trim(), value.trim());
+pub fn set(settings: &mut Settings, name: &str, text: &str) -> Result<(), String> {
+    let (written, text) = (name.trim(), text.trim());
     let name = written.to_ascii_lowercase();
-    // A custom parameter of PostgreSQL with this prefix keeps its meaning. Names of databases and
-    // users keep their case.
-    if name.starts_with("proxy.") && !settings.parameters.contains_key(&name) {
-        return proxy::set(&mut settings.proxy, &written["proxy.".len()..], value);
+    // A custom parameter of PostgreSQL with one of our prefixes keeps its meaning.
+    let is_parameter = settings.parameters.contains_key(&name);
+    if name.starts_with("proxy.") && !is_parameter {
+        // Names of databases and users keep their case.
+        return proxy::set(&mut settings.proxy, &written["proxy.".len()..], text);
     }
-    let wrong = |wanted: &str| format!("'{value}' is no value of {name}: it takes {wanted}");
-    if let Some(constant) = name.strip_prefix("timing.") {
-        if !is_timing(constant) {
-            return Err(format!("there is no setting '{name}'"));
-        }
-        let mut all = Table::try_from(&settings.timing).map_err(|e| e.to_string())?;
-        all.remove(constant);
-        if !value.is_empty() {
-            let ms = value.trim_end_matches("ms").trim_end().parse::<u32>();
-            let ms = ms.map_err(|_| wrong("whole milliseconds"))?;
-            all.insert(constant.to_string(), Value::Integer(ms.into()));
-        }
-        settings.timing = all.try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
-        return Ok(());
+    if name == "proxy" || name.starts_with("timing.") && !is_parameter || KEYS.contains(&name.as_str()) {
+        return set_own(settings, &name, value::read(&name, text)?.unwrap_or_default().trim());
     }
-    match name.as_str() {
+    let name = name.strip_prefix("parameters.").filter(|_| !is_parameter).unwrap_or(&name);
+    match value::read(name, text)? {
+        Some(value) => settings.parameters.insert(name.to_string(), value),
+        None => settings.parameters.remove(name),
+    };
+    Ok(())
+}
+
+/// Changes a setting of Tanist's own.
+fn set_own(settings: &mut Settings, name: &str, value: &str) -> Result<(), String> {
+    let usual = Settings::default();
+    let wrong = |wanted: &str| format!("invalid value '{value}' for {name}: it takes {wanted}");
+    let is = |word: &str| word.replace('_', "-").eq_ignore_ascii_case(&value.replace('_', "-"));
+    match name {
         "durability" => {
             let all = [Durability::Quorum, Durability::QuorumRelaxed, Durability::Async];
-            let found = all.into_iter().find(|d| d.to_string() == value || value.is_empty());
+            let found = all.into_iter().find(|d| is(&d.to_string()) || value.is_empty());
             settings.durability = found.ok_or_else(|| wrong("quorum, quorum-relaxed or async"))?;
         }
         "promotion" => {
             let all = [Promotion::Auto, Promotion::PgPromote, Promotion::PgCtl, Promotion::TriggerFile];
-            let found = all.into_iter().find(|p| p.to_string() == value || value.is_empty());
+            let found = all.into_iter().find(|p| is(&p.to_string()) || value.is_empty());
             settings.promotion = found.ok_or_else(|| wrong("auto, pg_promote, pg_ctl or trigger_file"))?;
         }
         "acks" if value.is_empty() => settings.acks = usual.acks,
         "acks" => settings.acks = value.parse().map_err(|_| wrong("a whole number"))?,
-        "timing" => {
-            settings.timing = match value {
-                "default" | "" => usual.timing,
-                "wide-area" => Timing::wide_area(),
-                _ => return Err(wrong("default or wide-area; single constants are set as timing.NAME")),
-            };
-        }
+        "timing" if is("default") || value.is_empty() => settings.timing = usual.timing,
+        "timing" if is("wide-area") => settings.timing = Timing::wide_area(),
+        "timing" => return Err(wrong("default or wide-area; single constants are set as timing.NAME")),
         "clone_rate_mb" if value.is_empty() => settings.clone_rate_mb = usual.clone_rate_mb,
-        "clone_rate_mb" => settings.clone_rate_mb = value.parse().map_err(|_| wrong("whole MB/s"))?,
+        "clone_rate_mb" => {
+            let number = value.strip_suffix("MB/s").or(value.strip_suffix("MB")).unwrap_or(value);
+            settings.clone_rate_mb = number.trim_end().parse().map_err(|_| wrong("whole MB/s"))?;
+        }
+        "across_zones" if value.is_empty() => settings.across_zones = usual.across_zones,
         "across_zones" => {
-            settings.across_zones = match value {
-                "true" | "on" | "yes" => true,
-                "false" | "off" | "no" | "" => false,
-                _ => return Err(wrong("true or false")),
-            };
+            settings.across_zones = value::boolean(value).ok_or_else(|| wrong("true or false"))?
         }
         "proxy" if value.is_empty() => settings.proxy.clear(),
-        "proxy" if value == "recommended" => settings.proxy = proxy::recommended(),
+        "proxy" if is("recommended") => settings.proxy = proxy::recommended(),
         "proxy" => return Err("proxy takes 'recommended' or nothing; set single keys as proxy.KEY".into()),
         "hba" | "ident" => {
             return Err(format!("lines of pg_{name}.conf are changed by 'settings {name} add' and 'remove'"));
         }
-        _ if value.is_empty() => drop(settings.parameters.remove(&name)),
-        _ => drop(settings.parameters.insert(name, value.to_string())),
+        _ => return set_timing(&mut settings.timing, name, value),
     }
+    Ok(())
+}
+
+fn set_timing(timing: &mut Timing, name: &str, value: &str) -> Result<(), String> {
+    let constant = name.strip_prefix("timing.").unwrap_or(name);
+    if !is_timing(constant) {
+        let hint = if is_timing(&format!("{constant}_ms")) {
+            format!("; did you mean '{name}_ms'?")
+        } else {
+            String::new()
+        };
+        return Err(format!("there is no setting '{name}'{hint}"));
+    }
+    let mut all = Table::try_from(&*timing).map_err(|e| e.to_string())?;
+    all.remove(constant);
+    if !value.is_empty() {
+        let wrong = |why: String| format!("invalid value '{value}' for {name}: {why}");
+        let ms = crate::times::count_of(value, Duration::from_millis(1)).map_err(wrong)?;
+        let ms = u32::try_from(ms).map_err(|_| wrong("the duration is too large".to_string()))?;
+        all.insert(constant.to_string(), Value::Integer(ms.into()));
+    }
+    *timing = all.try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
     Ok(())
 }
 
@@ -319,84 +374,4 @@ pub fn restart_words(restart: &[Restart]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_text_says_what_it_was_made_from() {
-        let mut settings = Settings { acks: 2, across_zones: true, ..Settings::default() };
-        settings.hba.push(r#"host all "a b" 10.0.0.0/8 cert"#.into());
-        settings.timing.shrink_ms = 3000;
-        settings.promotion = Promotion::TriggerFile;
-        settings.parameters.insert("archive_command".into(), r#"cp "%p" 'x\y'"#.into());
-        settings.parameters.insert("pg_stat_statements.max".into(), "100".into());
-        let text = to_text(&settings, 41);
-        assert_eq!(from_text(&text).as_ref(), Ok(&settings), "{text}");
-        assert_eq!(revision_of(&text), Some(41));
-        assert_eq!(from_text(""), Ok(Settings::default()));
-        let plain = from_text("[parameters]\nmax_connections = 300\njit = false\n").unwrap();
-        assert_eq!((&*plain.parameters["max_connections"], &*plain.parameters["jit"]), ("300", "off"));
-        for (bad, says) in [
-            ("ack = 1", "'ack'"),
-            ("[timing]\nx = 1", "'timing.x'"),
-            ("acks = \"two\"", "u32"),
-            ("a", "TOML"),
-        ] {
-            assert!(from_text(bad).unwrap_err().contains(says), "{:?}", from_text(bad));
-        }
-    }
-
-    #[test]
-    fn settings_are_set_by_name_and_unset_by_nothing() {
-        let mut s = Settings::default();
-        let pairs = [
-            ("Work_Mem", "8MB"),
-            ("acks", "2"),
-            ("timing.shrink_ms", "2500ms"),
-            ("durability", "async"),
-            ("across_zones", "on"),
-            ("clone_rate_mb", "7"),
-            ("timing", "wide-area"),
-        ];
-        for (name, value) in pairs {
-            set(&mut s, name, value).unwrap();
-        }
-        assert_eq!((s.parameters["work_mem"].as_str(), s.acks, s.timing.shrink_ms), ("8MB", 2, 5000));
-        assert!(s.across_zones && s.durability == Durability::Async);
-        for (name, _) in pairs {
-            set(&mut s, name, "").unwrap();
-        }
-        assert_eq!(s, Settings::default());
-        for (name, value) in [
-            ("acks", "many"),
-            ("timing.shrink", "1"),
-            ("timing.shrink_ms", "1s"),
-            ("durability", "much"),
-            ("hba", "x"),
-        ] {
-            assert!(set(&mut s, name, value).is_err(), "{name}");
-        }
-    }
-
-    #[test]
-    fn what_nobody_would_expect_is_remarked_on() {
-        let mut state = ClusterState::default();
-        set(&mut state.settings, "wal_level", "logical").unwrap();
-        let said = |name, value| {
-            let mut new = state.settings.clone();
-            set(&mut new, name, value).unwrap();
-            remarks(&state, &new).join(" ")
-        };
-        assert!(said("acks", "2").contains("only once so many stream"));
-        assert!(said("wal_level", "").contains("drops its logical slots"));
-        assert!(said("max_wal_senders", "0").contains("max_wal_senders = 24 all the same"));
-        assert_eq!(said("max_wal_senders", "50") + &said("work_mem", "8MB"), "");
-    }
-
-    #[test]
-    fn the_order_follows_from_the_limits() {
-        assert_eq!(Restart::new("max_connections", "200", "300").leader_first, Some(false));
-        assert_eq!(Restart::new("max_connections", "200", "100").leader_first, Some(true));
-        assert_eq!(Restart::new("shared_buffers", "200", "100").leader_first, None);
-    }
-}
+mod tests;

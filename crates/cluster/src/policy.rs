@@ -105,8 +105,18 @@ impl Default for Settings {
     }
 }
 
-/// The protocol level from which `Settings::proxy` may be set.
+/// The protocol level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
 pub const PROXY_LEVEL: u32 = 3;
+
+/// The line of `Settings::hba` that turns the built-in catch-all rule off. It is a valid rule, so that a
+/// tool that copies the lines without knowing this one still refuses the same clients.
+pub const CATCH_ALL_OFF: &str = "host all all all reject # catch-all off";
+
+/// Whether the built-in catch-all rule follows these lines of `pg_hba.conf`.
+#[must_use]
+pub fn has_catch_all(hba: &[String]) -> bool {
+    !hba.iter().any(|line| line == CATCH_ALL_OFF)
+}
 
 /// Whether the proxy setting `key` holds SQL text, which may contain a secret.
 #[must_use]
@@ -168,7 +178,7 @@ impl Settings {
     /// the fields that it does not know.
     #[must_use]
     pub fn level(&self) -> Option<u32> {
-        (!self.proxy.is_empty()).then_some(PROXY_LEVEL)
+        (!self.proxy.is_empty() || !has_catch_all(&self.hba)).then_some(PROXY_LEVEL)
     }
 
     /// Whether these settings can be lived with.

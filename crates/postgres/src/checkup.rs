@@ -225,7 +225,7 @@ pub fn foreign_hba(
 ) -> Result<Vec<(u32, String)>> {
     let text = durable::text_if_there(&hba_file(dir))?;
     let ours = hba::rules(encrypted, hba::local_users(owner).is_empty(), lines);
-    Ok(foreign(&text, &ours))
+    Ok(foreign(&text, &(hba::for_version_11(&ours) + &ours)))
 }
 
 /// Where that file is.

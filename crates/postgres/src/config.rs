@@ -172,9 +172,10 @@ impl ServerConfig {
 
     /// The texts of `pg_hba.conf` and `pg_ident.conf`.
     #[must_use]
-    pub fn access(&self, owner: RunAs) -> [(hba::File, String); 2] {
+    pub fn access(&self, differences: &Differences, owner: RunAs) -> [(hba::File, String); 2] {
         let users = hba::local_users(owner);
         let rules = hba::rules(self.listens_beyond_loopback(), users.is_empty(), &self.hba);
+        let rules = if differences.settings_of_12 { rules } else { hba::for_version_11(&rules) };
         [(hba::File::Hba, rules), (hba::File::Ident, hba::map(&users, &self.ident))]
     }
 
@@ -188,7 +189,7 @@ impl ServerConfig {
         let standby = !upstream::is_promoted(dir, differences);
         let text = self.render(dir, differences, Host::of(&dir.pgdata()), standby);
         let mut changed = durable::replace_if_other(&dir.conf(MAIN_CONF), text.as_bytes(), owner)?;
-        changed |= self.install_access(dir, owner)?;
+        changed |= self.install_access(dir, differences, owner)?;
         // Last, so that postgresql.conf never includes a file that is not there yet.
         changed |= include::include_ours_last(dir, owner)?;
         changed |= include::strip_overrides(dir, owner)?;
@@ -199,9 +200,9 @@ impl ServerConfig {
     ///
     /// # Errors
     /// `File`.
-    pub fn install_access(&self, dir: &NodeDir, owner: RunAs) -> Result<bool> {
+    pub fn install_access(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
         let mut changed = false;
-        for (file, text) in self.access(owner) {
+        for (file, text) in self.access(differences, owner) {
             changed |= durable::replace_if_other(&dir.conf(file.name()), text.as_bytes(), owner)?;
         }
         Ok(changed)

@@ -73,6 +73,8 @@ pub struct Door {
     pub way: Way,
     /// For TLS, as it is when a client comes; `None` while TLS is not offered.
     pub tls: Option<FrontTls>,
+    /// This connection's identifier among the logins in progress.
+    login: u64,
 }
 
 /// How clients come in by a door; the same on all threads.
@@ -88,7 +90,7 @@ impl Door {
     /// One that nobody has come through yet.
     #[must_use]
     pub fn new(reactor: Rc<Reactor>, way: Way) -> Door {
-        Door { reactor, way, tls: None }
+        Door { reactor, way, tls: None, login: 0 }
     }
 
     /// Whether TLS must be spoken.
@@ -105,9 +107,22 @@ impl Door {
             let idle = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
             let _ = socket2::SockRef::from(socket).set_tcp_keepalive(&idle);
         }
-        let entered = timeout(self.reactor.config.timeouts.client_login, self.come_in(socket)).await;
-        let Ok(Ok(Some((line, startup, origin)))) = entered else { return };
-        self.admit(line, startup, origin).await;
+        let (login, evicted) = self.reactor.threads.logins.begin(self.reactor.config.clients_max);
+        self.login = login;
+        let serve = async {
+            let entered = timeout(self.reactor.config.timeouts.client_login, self.come_in(socket)).await;
+            let Ok(Ok(Some((line, startup, origin)))) = entered else { return };
+            self.admit(line, startup, origin).await;
+        };
+        tokio::select! {
+            () = serve => self.end_login(),
+            Ok(()) = evicted => count(&self.reactor.counters.logins_failed),
+        }
+    }
+
+    /// The connection no longer counts as a login in progress.
+    pub(crate) fn end_login(&self) {
+        self.reactor.threads.logins.end(self.login);
     }
 
     async fn come_in(&self, mut socket: Stream) -> io::Result<Option<(Line, Startup, Origin)>> {
@@ -279,9 +294,10 @@ impl Door {
     /// Lets a client prove who it is, and gives the pool that is for it then.
     pub(crate) async fn believe(&self, line: &mut Line, asker: Asker<'_>) -> Result<Rc<Pool>, Denied> {
         let (database, target) = (asker.database, asker.target);
-        let own = asker.user;
+        let (user, forced) = self.reactor.at_servers(database, asker.user);
+        let dbname = self.reactor.config.database(database).dbname(database);
+        auth::check_cluster_hba(&self.reactor, asker.origin, dbname, &user).await?;
         let credential = auth::authenticate(&self.reactor, line, asker).await?;
-        let (user, forced) = self.reactor.at_servers(database, own);
         self.reactor.may_enter(database, &user, false)?;
         let pool = self.reactor.pool(&Key { database: database.to_string(), user, target });
         if let Some(proof) = forced.or(credential) {
@@ -300,6 +316,7 @@ impl Door {
         application: String,
     ) -> Result<(Handles, Vec<u8>, Seat), Denied> {
         let (handles, secret) = self.list(pool, version, origin, application)?;
+        self.end_login();
         let seat = Seat::new(&self.reactor, pool, handles.1.id);
         self.reactor.may_enter(&pool.key.database, &pool.key.user, true)?;
         Ok((handles, secret, seat))

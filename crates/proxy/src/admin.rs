@@ -151,6 +151,10 @@ async fn enter(
     let may = if user == LOCAL_ADMINISTRATOR && origin.uid == Some(nix::unistd::geteuid().as_raw()) {
         May::All
     } else {
+        // On its own host the console stays reachable whatever the rules say, and without agents.
+        if !crate::cluster_hba::is_local(origin) {
+            auth::check_cluster_hba(reactor, origin, NAMES[1], &user).await?;
+        }
         auth::authenticate(reactor, line, asker).await?;
         may(reactor, &user)?
     };
@@ -161,6 +165,7 @@ async fn enter(
     let listed = list(reactor, &user, origin, application).map_err(no_random)?;
     let full = || Denied::Told("53300", "sorry, too many clients already".to_string());
     let (open, secret, interrupt) = listed.ok_or_else(full)?;
+    door.end_login();
     let mut out = Vec::new();
     auth::greeting(&mut out, told.iter().map(|(n, v)| (n, v)), open.1, &secret);
     line.tell(&out).await?;

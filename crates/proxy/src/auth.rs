@@ -15,6 +15,7 @@ use wire::scram::{Keys, Mechanism, Verifier};
 use wire::start::Startup;
 use wire::{back, front};
 
+use crate::cluster_hba;
 use crate::hba::{Method, Rule};
 use crate::line::Line;
 use crate::login::nonce;
@@ -80,6 +81,24 @@ pub struct Asker<'a> {
     pub database: &'a str,
     /// What its door leads to.
     pub target: Target,
+}
+
+/// Applies the cluster's rules to a client that is to be `user` in `database` on the server.
+///
+/// # Errors
+/// The rules refuse it, or could not be evaluated.
+pub async fn check_cluster_hba(
+    reactor: &Reactor,
+    origin: &Origin,
+    database: &str,
+    user: &str,
+) -> Result<(), Denied> {
+    let config: &crate::Config = &reactor.config;
+    let applies = !config.auth.ignore_cluster_hba && config.rds.is_none();
+    let Some(follower) = reactor.threads.follower().filter(|_| applies) else { return Ok(()) };
+    // Boxed, because every connection that has yet to log in holds this future.
+    let checked = Box::pin(cluster_hba::check(follower.hba(), config, origin, (database, user))).await;
+    checked.map_err(|(code, message)| Denied::Told(code, message))
 }
 
 /// Lets a client prove who it is. Gives what the proxy needs to be that user at a server.

@@ -18,7 +18,7 @@ mod version1;
 /// # Errors
 /// The file is unreadable or holds no certificate.
 pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certs = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let certs = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
     let certs = certs.map_err(|e| in_file(path, &e))?;
     if certs.is_empty() { Err(in_file(path, &"it holds no certificate")) } else { Ok(certs) }
 }
@@ -29,13 +29,19 @@ pub fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 /// A file is unusable, or the key does not belong to the certificate.
 pub fn read_with_key(cert: &Path, key: &Path, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
     let chain = read_chain(cert)?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|e| in_file(key, &e))?;
+    let private = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|e| in_file(key, &e))?;
     let private = provider.key_provider.load_private_key(private).map_err(|e| in_file(key, &e))?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&chain[0]).map_err(|e| in_file(cert, &e))?;
     if private.public_key().is_some_and(|public| public.as_ref() != parsed.public_key().raw) {
         return Err(in_file(cert, &format!("the certificate does not match the key in '{}'", key.display())));
     }
     Ok(CertifiedKey::new(chain, private))
+}
+
+fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
+    /// Leaves room for a bundle of public authorities.
+    const BYTES_MAX: u64 = 16 << 20;
+    api::text_file::read_bytes(path, BYTES_MAX).map_err(|e| in_file(path, &e))
 }
 
 /// A message about a file.

@@ -1,7 +1,6 @@
 //! The configuration of a proxy: TOML, unknown keys refused.
 
 use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,6 +28,9 @@ mod server_tls;
 pub use auth::{Auth, AuthKind, userlist};
 pub use pool::{Hold, Late, PoolMode, PoolRules};
 pub use server_tls::{ServerTls, SslMode};
+
+/// The largest configuration file.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A file that can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -246,6 +248,16 @@ pub fn needed_seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Durat
     seconds(from)?.ok_or_else(|| serde::de::Error::custom("it must be more than 0"))
 }
 
+/// The parser's message, unless the line that it quotes may contain a password.
+fn parse_error(text: &str, error: &toml::de::Error) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let number = before.split('\n').count();
+    if text.lines().nth(number - 1).is_some_and(|line| line.to_ascii_lowercase().contains("passw")) {
+        return format!("line {number} is invalid; it is not shown, because it may contain a password");
+    }
+    error.to_string().trim().replace('\n', " ")
+}
+
 fn write_address() -> Vec<String> {
     vec!["127.0.0.1:6432".to_string()]
 }
@@ -279,9 +291,8 @@ impl Config {
             forced::check_file(&config, &file).map_err(wrong)?;
             return Ok(Config { path: Some(path.to_owned()), ..config });
         }
-        let mut file = File::open(path).map_err(unreadable)?;
-        let mut text = String::new();
-        file.read_to_string(&mut text).map_err(unreadable)?;
+        let file = File::open(path).map_err(unreadable)?;
+        let text = api::text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?;
         let config = Config::parse(&text, path)?;
         forced::check_file(&config, &file).map_err(wrong)?;
         Ok(Config { path: Some(path.to_owned()), ..config })
@@ -293,8 +304,7 @@ impl Config {
     /// `Wrong`, in one sentence.
     pub fn parse(text: &str, path: &Path) -> Result<Config, FileError> {
         let wrong = |why: String| FileError::wrong(path, why);
-        let config: Config =
-            toml::from_str(text).map_err(|e| wrong(e.to_string().trim().replace('\n', " ")))?;
+        let config: Config = toml::from_str(text).map_err(|e| wrong(parse_error(text, &e)))?;
         config.check().map_err(wrong)?;
         Ok(config)
     }

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use route::lease::RENEW;
 use route::merge::{Merged, Word, merge, went_back};
 
+use crate::cluster_hba::Source;
 use crate::leases::Leases;
 
 /// First and longest wait between two tries to connect to an agent.
@@ -47,6 +48,7 @@ pub struct Follower {
     drained: watch::Sender<Option<u64>>,
     presence: watch::Sender<Bytes>,
     leases: Arc<Leases>,
+    hba: Arc<Source>,
     task: JoinHandle<()>,
 }
 
@@ -66,7 +68,9 @@ impl Follower {
         let (words_tx, words_rx) = mpsc::channel(WORDS_MAX);
         let given = agents.iter().cloned().collect();
         let leases = Arc::<Leases>::default();
+        let hba = Arc::new(Source::new(identity.clone()));
         let desk = Desk {
+            hba: hba.clone(),
             leases: leases.clone(),
             identity,
             given,
@@ -78,7 +82,7 @@ impl Follower {
             merged: merged_tx,
             back: None,
         };
-        Follower { merged, drained, presence, leases, task: tokio::spawn(desk.run(words_rx)) }
+        Follower { merged, drained, presence, leases, hba, task: tokio::spawn(desk.run(words_rx)) }
     }
 
     /// The picture. Wakes its reader on what routes anybody otherwise; ages and lags
@@ -92,6 +96,12 @@ impl Follower {
     #[must_use]
     pub fn leases(&self) -> &Arc<Leases> {
         &self.leases
+    }
+
+    /// The cluster's access rules.
+    #[must_use]
+    pub fn hba(&self) -> &Arc<Source> {
+        &self.hba
     }
 
     /// Tells the agents that no transaction runs here in this term, or that this is
@@ -128,6 +138,7 @@ impl Drop for Line {
 
 struct Desk {
     leases: Arc<Leases>,
+    hba: Arc<Source>,
     identity: Identity,
     given: BTreeSet<String>,
     lines: BTreeMap<String, Line>,
@@ -218,6 +229,7 @@ impl Desk {
             if self.lines.len() < AGENTS_MAX && !self.lines.contains_key(&address) {
                 let line = Watcher {
                     leases: self.leases.clone(),
+                    hba: self.hba.clone(),
                     merged: self.merged.subscribe(),
                     identity: self.identity.clone(),
                     address: address.clone(),
@@ -234,6 +246,7 @@ impl Desk {
 /// What keeps one connection.
 struct Watcher {
     leases: Arc<Leases>,
+    hba: Arc<Source>,
     merged: watch::Receiver<Arc<Merged>>,
     identity: Identity,
     address: String,
@@ -274,6 +287,7 @@ impl Watcher {
             let routes = Routes::from_bytes(&body).filter(|routes| routes.from == *who);
             let routes = routes.ok_or(PeersError::BadFrame("it tells no routes, or another's"))?;
             *pause = RECONNECT.0;
+            self.hba.heard(&self.address, &body);
             let heard = Heard { address: self.address.clone(), routes, at: Instant::now() };
             if self.words.send(heard).await.is_err() {
                 return Ok(());

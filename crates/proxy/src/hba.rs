@@ -21,6 +21,9 @@ pub mod read;
 
 use ident::Maps;
 
+/// The largest file of rules or maps.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
 /// How a client proves itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -183,8 +186,10 @@ impl Hba {
         if from.ident_file.is_some() && !from.idents.is_empty() {
             return Err("there are maps in auth.ident_file and in [[ident]]: one of them must go".to_string());
         }
-        let text =
-            |path: &PathBuf| std::fs::read_to_string(path).map_err(|e| format!("'{}': {e}", path.display()));
+        let text = |path: &PathBuf| {
+            api::text_file::read_at_most(path, FILE_BYTES_MAX)
+                .map_err(|e| format!("'{}': {e}", path.display()))
+        };
         let at = |path: &PathBuf, why: String| format!("'{}': {why}", path.display());
         let rules = match from.file {
             Some(path) => read::rules(&text(path)?).map_err(|e| at(path, e))?,

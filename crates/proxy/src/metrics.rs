@@ -18,7 +18,7 @@ use hyper::header::{ALLOW, CONTENT_TYPE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -36,6 +36,8 @@ use crate::threads::Threads;
 
 /// Those who may ask at a time; whoever comes then is closed at once.
 const ASKING_MAX: usize = 16;
+/// Longest that a connection may wait before it has sent a request.
+const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 /// Longest that one connection may last: it must leave room for others.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(60);
 
@@ -63,7 +65,10 @@ pub async fn serve(config: &Config, reactor: &Rc<Reactor>) -> Result<(), RunErro
             let (asking, reactor) = (asking.clone(), reactor.clone());
             tokio::task::spawn_local(async move {
                 let answers = service_fn(move |request| answer(reactor.clone(), request));
-                let served = http1::Builder::new().serve_connection(TokioIo::new(socket), answers);
+                let served = http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    .header_read_timeout(REQUEST_LIMIT)
+                    .serve_connection(TokioIo::new(socket), answers);
                 let _ = timeout(CONNECTION_LIMIT, served).await;
                 asking.set(asking.get() - 1);
             });

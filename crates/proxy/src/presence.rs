@@ -20,11 +20,12 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Every so many looks it is told in any case.
 const LOOKS_A_SECOND: u32 = 5;
 
-/// Tells it until the proxy ends, if there is a cluster to tell. A member's proxy also begins to follow
-/// the cluster's settings here.
+/// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
+/// cluster's access rules here, and a member's proxy the cluster's settings.
 pub async fn tell(reactor: Rc<Reactor>) {
     let Some(follower) = reactor.threads.follower() else { return };
     tokio::task::spawn_local(member::follow(reactor.clone()));
+    tokio::task::spawn_local(follower.hba().clone().follow());
     let mut looks = interval(LOOK);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = false;
@@ -43,6 +44,7 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let config = &reactor.config;
     let doors = config.listen.iter().chain(&config.listen_read);
     let mut all = ProxyStatus { listens: doors.take(1).cloned().collect(), ..ProxyStatus::default() };
+    all.enforces_hba = !config.auth.ignore_cluster_hba;
     all.trouble = trouble::current(reactor);
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,6 +14,9 @@ use crate::file_mode::{OTHERS, open_to};
 use crate::hba::{Hba, Method};
 use crate::lookup::Answers;
 use crate::verifiers::Verifiers;
+
+/// The largest `auth.file`: about 400,000 users with verifiers.
+const LIST_BYTES_MAX: u64 = 64 << 20;
 
 /// What is known of one user.
 #[derive(Clone, PartialEq, Eq)]
@@ -238,9 +240,8 @@ impl Common {
 
 fn list(path: &Path) -> Result<BTreeMap<String, Option<Secret>>, String> {
     let at = |why: String| format!("'{}': {why}", path.display());
-    let mut file = File::open(path).map_err(|e| at(e.to_string()))?;
-    let mut text = String::new();
-    file.read_to_string(&mut text).map_err(|e| at(e.to_string()))?;
+    let file = File::open(path).map_err(|e| at(e.to_string()))?;
+    let text = api::text_file::read_at_most(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
     if let Some(mode) = open_to(&file, OTHERS).map_err(|e| at(e.to_string()))? {
         let path = path.display();
         tracing::warn!("'{path}' has secrets in it, and everybody may read it (mode {mode}): make that 0600");

@@ -23,6 +23,7 @@ use crate::facts::micros;
 use crate::follow::Follower;
 use crate::gates::Gates;
 use crate::limits::is_full;
+use crate::logins::Logins;
 use crate::pool::Key;
 use crate::reactor::Reactor;
 use crate::share::{self, Share};
@@ -49,6 +50,8 @@ pub struct Threads {
     shares: Mutex<BTreeMap<Key, Arc<Share>>>,
     drained: Mutex<Drained>,
     follower: Option<Follower>,
+    /// Connections that have not finished logging in.
+    pub logins: Logins,
     /// Bytes that clients have said who wait for a server.
     pub held: AtomicUsize,
     /// Failed connections to the primary.
@@ -114,6 +117,7 @@ impl Threads {
             shares: Mutex::default(),
             drained: Mutex::new(Drained { threads: vec![None; count].into(), told: None }),
             follower,
+            logins: Logins::default(),
             held: AtomicUsize::new(0),
             trouble: Mutex::default(),
             gates: Gates::default(),

@@ -21,6 +21,8 @@ pub mod rds;
 pub mod release;
 pub mod run;
 pub mod settings;
+mod settings_assign;
+mod settings_hba;
 mod settings_text;
 pub mod settled;
 pub mod site;

@@ -7,7 +7,10 @@ use anyhow::{Result, bail};
 use api::Client;
 use api::settings::{self, Body, Document, Restart, Taken};
 use cluster::Settings;
+use cluster::policy::CATCH_ALL_OFF;
 
+use super::settings_assign::assign;
+use super::settings_hba;
 use super::settings_text::edited;
 use crate::say;
 use crate::when::Clock;
@@ -22,9 +25,9 @@ pub struct Args {
 enum Deed {
     /// All of them, as text that 'edit' and 'diff' take.
     Show,
-    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3000 proxy.pool.size=40. An empty value undoes one.
+    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3s proxy.pool.size=40. An empty value undoes one.
     Set {
-        /// NAME=VALUE.
+        /// NAME=VALUE, or a line of postgresql.conf.
         #[arg(required = true, value_name = "NAME=VALUE")]
         pairs: Vec<String>,
         #[command(flatten)]
@@ -51,8 +54,8 @@ enum Deed {
         #[command(flatten)]
         how: How,
     },
-    /// Who may connect: lines of pg_hba.conf for every member.
-    Hba(LineArgs),
+    /// Who may connect: the rules of pg_hba.conf, for every member and proxy.
+    Hba(HbaArgs),
     /// Which system's user is which role: lines of pg_ident.conf for every member.
     Ident(LineArgs),
 }
@@ -68,6 +71,30 @@ struct How {
 struct LineArgs {
     #[command(subcommand)]
     deed: Option<LineDeed>,
+}
+
+#[derive(clap::Args)]
+struct HbaArgs {
+    #[command(subcommand)]
+    deed: Option<HbaDeed>,
+    /// With --json, list the built-in rules too.
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum HbaDeed {
+    #[command(flatten)]
+    Line(LineDeed),
+    /// Whether a client that matches no rule may log in with its password.
+    CatchAll {
+        /// on or off.
+        #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        #[arg(value_name = "on|off", hide_possible_values = true)]
+        on: bool,
+        #[command(flatten)]
+        how: How,
+    },
 }
 
 #[derive(clap::Subcommand)]
@@ -102,18 +129,18 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
         Deed::History => history(&now),
         Deed::Set { pairs, how } => {
             let mut wanted = now.settings.clone();
+            let mut remarks = Vec::new();
             for pair in pairs {
-                let Some((name, value)) = pair.split_once('=') else {
-                    bail!("TAN0031: '{pair}' says no value: write NAME=VALUE. Nothing was changed");
-                };
-                let set = settings::set(&mut wanted, name, value);
-                set.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?;
+                let remark = assign(&mut wanted, pair);
+                remarks.extend(remark.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?);
             }
             check_level(&now, &wanted)?;
-            tell(&put(client, wanted, now.since, *how).await?, json)?;
+            let mut taken = put(client, wanted, now.since, *how).await?;
+            taken.remarks.extend(remarks);
+            tell(&taken, json)?;
         }
         Deed::Edit { file, how } => {
-            let Some(text) = edited(&now, file.as_deref())? else {
+            let Some(text) = edited(&now, file.as_deref(), yes)? else {
                 say::out("Nothing was changed.");
                 return Ok(ExitCode::SUCCESS);
             };
@@ -139,8 +166,8 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
             };
             tell(&put(client, wanted, now.since, *how).await?, json)?;
         }
-        Deed::Hba(args) => lines(client, &now, |s| &mut s.hba, args, json).await?,
-        Deed::Ident(args) => lines(client, &now, |s| &mut s.ident, args, json).await?,
+        Deed::Hba(args) => hba(client, &now, args, json).await?,
+        Deed::Ident(args) => lines(client, &now, |s| &mut s.ident, args.deed.as_ref(), json).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -156,7 +183,7 @@ fn show(now: &Document) {
 fn check_level(now: &Document, wanted: &Settings) -> Result<()> {
     match wanted.level().filter(|level| *level > now.level) {
         Some(level) => bail!(
-            "TAN0130: proxy settings require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+            "TAN0130: proxy settings and turning off the catch-all require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
         ),
         None => Ok(()),
     }
@@ -167,17 +194,40 @@ async fn put(client: &Client, settings: Settings, from: u64, how: How) -> Result
     client.send("PUT", "/v1/settings", &body).await
 }
 
+async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Result<()> {
+    match &args.deed {
+        None if json && !args.all => say::out(&serde_json::to_string(&now.settings.hba)?),
+        None => {
+            let mut all = settings_hba::listing(client, &now.settings).await?;
+            all.retain(|line| !json || !line.starts_with('#'));
+            say::out(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
+        }
+        Some(HbaDeed::Line(deed)) => lines(client, now, |s| &mut s.hba, Some(deed), json).await?,
+        Some(HbaDeed::CatchAll { on, how }) => {
+            let mut wanted = now.settings.clone();
+            wanted.hba.retain(|line| line != CATCH_ALL_OFF);
+            wanted.hba.extend((!on).then(|| CATCH_ALL_OFF.to_string()));
+            check_level(now, &wanted)?;
+            tell(&put(client, wanted, now.since, *how).await?, json)?;
+        }
+    }
+    if args.deed.is_some() && !json {
+        settings_hba::warn(client).await;
+    }
+    Ok(())
+}
+
 /// Shows, adds or removes lines of one of the two files.
 async fn lines(
     client: &Client,
     now: &Document,
     of: impl Fn(&mut Settings) -> &mut Vec<String>,
-    args: &LineArgs,
+    deed: Option<&LineDeed>,
     json: bool,
 ) -> Result<()> {
     let mut wanted = now.settings.clone();
     let lines = of(&mut wanted);
-    let how = match &args.deed {
+    let how = match deed {
         None if json => {
             say::out(&serde_json::to_string(lines)?);
             return Ok(());
@@ -191,7 +241,8 @@ async fn lines(
             if lines.contains(&line) {
                 bail!("TAN0033: that line is there already. Nothing was changed");
             }
-            lines.insert(if *first { 0 } else { lines.len() }, line);
+            let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
+            lines.insert(if *first { 0 } else { end }, line);
             *how
         }
         Some(LineDeed::Remove { line, how }) => {

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::ClientError;
-use api::settings::{Document, from_text_over, revision_of, to_text};
+use api::settings::{Document, from_text_over, is_blank, revision_of, to_text};
 use cluster::Settings;
 
 /// Settings from a text.
@@ -24,9 +24,11 @@ pub struct Text {
 }
 
 /// The text of `file`, or what an editor makes of the settings in force; `None`: it left them.
-pub fn edited(now: &Document, file: Option<&str>) -> Result<Option<Text>> {
+/// A blank text is refused unless `yes` is set.
+pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<Text>> {
     if let Some(file) = file {
         let text = load(file)?;
+        refuse_blank(&text, yes)?;
         let from = revision_of(&text).unwrap_or(now.since);
         return Ok(Some(Text { settings: parsed(&text, file, now)?, from, path: file.into(), ours: false }));
     }
@@ -47,9 +49,10 @@ pub fn edited(now: &Document, file: Option<&str>) -> Result<Option<Text>> {
     }
     let name = path.display().to_string();
     let text = load(&name)?;
-    if text == before {
+    let blank = refuse_blank(&text, yes);
+    if text == before || blank.is_err() {
         let _ = std::fs::remove_file(&path);
-        return Ok(None);
+        return blank.map(|()| None);
     }
     let settings = parsed(&text, &name, now).map_err(|why| anyhow!("{why}. {}", again(&name)))?;
     Ok(Some(Text { settings, from: now.since, path, ours: true }))
@@ -60,8 +63,17 @@ pub fn read(file: &str, now: &Document) -> Result<Settings> {
     parsed(&load(file)?, file, now)
 }
 
+fn refuse_blank(text: &str, yes: bool) -> Result<()> {
+    if is_blank(text) && !yes {
+        bail!(
+            "TAN0040: the file contains no settings, so it would remove every parameter and access rule. Nothing was changed; pass --yes if that is intended"
+        );
+    }
+    Ok(())
+}
+
 fn load(file: &str) -> Result<String> {
-    std::fs::read_to_string(file).with_context(|| format!("TAN0030: '{file}' can't be read"))
+    api::text_file::read(file.as_ref()).with_context(|| format!("TAN0030: '{file}' can't be read"))
 }
 
 fn parsed(text: &str, file: &str, now: &Document) -> Result<Settings> {

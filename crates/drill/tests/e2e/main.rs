@@ -19,6 +19,7 @@ mod etcd;
 mod failover;
 mod faults;
 mod guard;
+mod hba;
 mod majors;
 mod members;
 mod metrics;

@@ -17,7 +17,10 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
     told(async {
         let story = Story::begin_behind_proxy("settings").await;
         // No standby answers a transaction of that kind, and the agents' own must be others.
-        tanist(&story, &["settings", "set", "work_mem=8MB", "default_transaction_isolation=serializable"]);
+        tanist(
+            &story,
+            &["settings", "set", "work_mem = '8MB' # pasted", "default_transaction_isolation=serializable"],
+        );
         every_server_has(&story, "work_mem", "8MB").await;
         // Up and down: a standby must never have less than its leader.
         for (value, order) in [("260", "n2, n3, n1"), ("120", "")] {
@@ -48,6 +51,7 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
             ("logging_collector=on log_directory=/etc/logs", "may not write into the log_directory"),
             ("max_connections=2", "must be less than"),
             ("shared_buffers=900TB", "TAN0409"),
+            ("timng.shrink_ms=3s", "did you mean 'timing.shrink_ms'"),
             ("acks=7", "TAN0120"),
         ] {
             let words: Vec<&str> = ["settings", "set"].into_iter().chain(bad.split(' ')).collect();
@@ -58,6 +62,7 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
             });
             assert!(refused.contains(why), "{bad}: {refused}");
         }
+        assert!(try_tanist(&story, &["settings", "edit", "/dev/null"]).unwrap_err().contains("TAN0040"));
         let line = "host all nobody 127.0.0.1/32 reject";
         assert!(try_tanist(&story, &["settings", "hba", "add", &line.replace("host", "hots")]).is_err());
         assert_eq!(tanist(&story, &["settings", "show"]), before);

@@ -12,6 +12,8 @@
 //! Never reads what somebody wrote into the files by hand: rules are the same on
 //! every member, or a failover would lock people out.
 
+use cluster::policy::CATCH_ALL_OFF;
+
 use crate::error::{Error, Result};
 use crate::os_user::RunAs;
 use crate::roles::{AGENT, LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
@@ -32,6 +34,9 @@ pub const LINE_BYTES_MAX: usize = 1000;
 pub const LINES_MAX: usize = 200;
 /// Our map of operating-system users.
 const MAP: &str = "tanist";
+/// Replaces the catch-all. A proxy has applied the rules to its client's address, and proves with a
+/// certificate of the cluster's CA that it is a proxy.
+const PROXIES: &str = "hostssl  all          all  all  scram-sha-256 clientcert=verify-ca # from the proxies";
 /// Of 16 and newer.
 const INCLUDES: [&str; 3] = ["include", "include_if_exists", "include_dir"];
 
@@ -138,6 +143,24 @@ pub fn map(local_users: &[String], lines: &[String]) -> String {
 /// The text of `pg_hba.conf`. `encrypted`: only TLS from other hosts. `lines` are the cluster's.
 #[must_use]
 pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> String {
+    let all: Vec<String> =
+        sections(encrypted, local_users_nameless, lines).into_iter().flat_map(|s| s.1).collect();
+    format!("# Written by Tanist: edits are lost. First match wins.\n{}\n", all.join("\n"))
+}
+
+/// The text of `rules` in the syntax of PostgreSQL 11, which has no name for `clientcert=1`.
+#[must_use]
+pub fn for_version_11(rules: &str) -> String {
+    rules.replace(PROXIES, &PROXIES.replace("verify-ca", "1"))
+}
+
+/// The same rules in order, in groups with a title.
+#[must_use]
+pub fn sections(
+    encrypted: bool,
+    local_users_nameless: bool,
+    lines: &[String],
+) -> [(&'static str, Vec<String>); 3] {
     let host = if encrypted { "hostssl" } else { "host" };
     let own = if local_users_nameless { "scram-sha-256" } else { "peer map=tanist" };
     let scram = "scram-sha-256";
@@ -157,10 +180,19 @@ pub fn rules(encrypted: bool, local_users_nameless: bool, lines: &[String]) -> S
         format!("{host}  replication,postgres  +{LINKS}  all  {scram}"),
         format!("host     all,replication  {ours},+{LINKS}  all  reject"),
     ];
-    let last =
-        [format!("local    all          all  {scram}"), format!("{host}  all          all  all  {scram}")];
-    let all: Vec<&str> = first.iter().chain(lines).chain(&last).map(String::as_str).collect();
-    format!("# Written by Tanist: edits are lost. First match wins.\n{}\n", all.join("\n"))
+    let (own, off) =
+        lines.split_at(lines.iter().position(|line| line == CATCH_ALL_OFF).unwrap_or(lines.len()));
+    let last = if off.is_empty() {
+        let all = [
+            format!("local    all          all  {scram}"),
+            format!("{host}  all          all  all  {scram}"),
+        ];
+        ("Built-in catch-all; 'tanist settings hba catch-all off' removes it", all.into())
+    } else {
+        let proxies = encrypted.then(|| PROXIES.to_string());
+        ("The catch-all is off", proxies.into_iter().chain(off.iter().cloned()).collect())
+    };
+    [("Built-in rules for Tanist's own roles", first.into()), ("The cluster's rules", own.to_vec()), last]
 }
 
 #[cfg(test)]
@@ -190,6 +222,15 @@ mod tests {
         let text = rules(true, false, std::slice::from_ref(&line));
         let at = |part: &str| text.find(part).unwrap();
         assert!(at("all  reject") < at(&line) && at(&line) < at("local    all          all"), "{text}");
+    }
+
+    #[test]
+    fn without_the_catch_all_only_proxies_pass_the_clusters_lines() {
+        let lines = ["host all app 10.0.0.0/8 md5", CATCH_ALL_OFF].map(String::from);
+        let text = rules(true, false, &lines);
+        assert!(text.ends_with(&format!("{}\n{PROXIES}\n{CATCH_ALL_OFF}\n", lines[0])), "{text}");
+        assert!(for_version_11(&text).contains("clientcert=1 #"));
+        assert!(rules(false, false, &lines).ends_with(&format!("{}\n", lines.join("\n"))));
     }
 
     #[test]

@@ -278,7 +278,9 @@ pub fn check(name: &str, value: &str) -> Result<()> {
     if is_owned(name) {
         return bad("Tanist sets it itself, as its promises depend on it");
     }
-    if name.eq_ignore_ascii_case("wal_level") && !matches!(value.trim(), "replica" | "logical") {
+    if name.eq_ignore_ascii_case("wal_level")
+        && !matches!(value.trim().to_ascii_lowercase().as_str(), "replica" | "logical")
+    {
         return bad("a standby needs 'replica' or 'logical'");
     }
     let counted = ["max_wal_senders", "max_replication_slots"].iter().any(|n| name.eq_ignore_ascii_case(n));

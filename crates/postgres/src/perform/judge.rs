@@ -137,10 +137,11 @@ impl Hands {
         self.access_owed.store(true, Ordering::Release);
         let (dir, owner) = (self.site.dir.clone(), self.site.run_as);
         let candidate = asked.clone();
-        let texts = candidate.access(owner).map(|(_, text)| text);
+        let differences = self.site.programs.differences;
+        let texts = candidate.access(differences, owner).map(|(_, text)| text);
         let put = {
             let dir = dir.clone();
-            off_loop(move || candidate.install_access(&dir, owner)).await
+            off_loop(move || candidate.install_access(&dir, differences, owner)).await
         };
         let read = async {
             put?;
@@ -150,7 +151,7 @@ impl Hands {
         };
         let refused: Result<Vec<String>> = read.await;
         let now = self.config();
-        off_loop(move || now.install_access(&dir, owner)).await?;
+        off_loop(move || now.install_access(&dir, differences, owner)).await?;
         self.access_owed.store(false, Ordering::Release);
         drop(held);
         // Somebody may have had the server reload just then.

@@ -39,6 +39,9 @@ pub struct Auth {
     /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows.
     #[serde(default)]
     pub known_users_only: bool,
+    /// Do not apply the cluster's `pg_hba.conf` rules to the clients of this proxy.
+    #[serde(default)]
+    pub ignore_cluster_hba: bool,
     /// Rules like pg_hba.conf.
     #[serde(default)]
     pub hba_file: Option<PathBuf>,

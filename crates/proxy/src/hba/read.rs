@@ -6,67 +6,21 @@
 //! with its line: a rule that is passed over would leave the one behind it to
 //! decide.
 
+use api::hba::Commas;
+pub use api::hba::Word;
+
 use super::{Addresses, Kind, Line, Method, Name, Rule};
 use crate::network::Network;
 
 /// Rules that a file may have.
 pub const RULES_MAX: usize = 10_000;
 
-/// One word.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Word {
-    /// Without its quotes.
-    pub text: String,
-    /// It had some.
-    pub quoted: bool,
-}
-
 /// The fields of a line, each a list of words; none for a line that is empty or a comment.
 ///
 /// # Errors
 /// A quote that does not end.
 pub fn fields(line: &str) -> Result<Vec<Vec<Word>>, String> {
-    let mut fields: Vec<Vec<Word>> = Vec::new();
-    let mut joined = false;
-    let mut rest = line.trim_start();
-    while let Some(first) = rest.chars().next() {
-        if first == '#' {
-            break;
-        }
-        if first == ',' {
-            joined = true;
-            rest = rest[1..].trim_start();
-            continue;
-        }
-        let (word, behind) = word(rest)?;
-        match fields.last_mut() {
-            Some(list) if joined => list.push(word),
-            Some(_) | None => fields.push(vec![word]),
-        }
-        joined = false;
-        rest = behind.trim_start();
-    }
-    Ok(fields)
-}
-
-/// The first word, and what stands behind it. A part of it may be quoted, as in `map="a b"`.
-fn word(text: &str) -> Result<(Word, &str), String> {
-    let (mut word, mut inside) = (Word { text: String::new(), quoted: text.starts_with('"') }, false);
-    let mut chars = text.chars();
-    loop {
-        let before = chars.as_str();
-        match chars.next() {
-            None if inside => return Err("a quote does not end".to_string()),
-            None => return Ok((word, "")),
-            Some('"') if inside && chars.as_str().starts_with('"') => {
-                chars.next();
-                word.text.push('"');
-            }
-            Some('"') => inside = !inside,
-            Some(c) if !inside && (c.is_whitespace() || c == ',' || c == '#') => return Ok((word, before)),
-            Some(c) => word.text.push(c),
-        }
-    }
+    api::hba::fields(line, Commas::PgBouncer)
 }
 
 /// Reads a file.

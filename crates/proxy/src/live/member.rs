@@ -90,6 +90,15 @@ pub fn check(host: Option<&HostConfig>, old: &Lines, new: &Lines) -> Result<Vec<
     Ok(configure(host, old).map(|old| super::keep_fixed(&old, &mut config)).unwrap_or_default())
 }
 
+/// Checks only that the keys exist and that their values have the right types.
+///
+/// # Errors
+/// The parser's message.
+pub fn check_types(lines: &Lines) -> Result<(), String> {
+    let all = merge(any_host()?, lines)?;
+    all.try_into::<Config>().map(drop).map_err(|e| e.message().to_string())
+}
+
 /// Reloads whenever the settings change. Returns at once in a standalone proxy.
 pub(crate) async fn follow(reactor: Rc<Reactor>) {
     let Some(Member { host, lines: mut applied, .. }) = member().clone() else { return };
@@ -152,7 +161,7 @@ fn read_changed(host: &HostConfig, known: &Lines) -> Result<Option<Lines>, Strin
 }
 
 fn read(file: &Path) -> Result<Option<Lines>, String> {
-    match std::fs::read_to_string(file) {
+    match api::text_file::read(file) {
         Ok(text) => settings::from_text(&text).map(Some),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         Err(e) => Err(format!("could not read '{}': {e}", file.display())),
@@ -162,9 +171,13 @@ fn read(file: &Path) -> Result<Option<Lines>, String> {
 fn configure(host: Option<&HostConfig>, lines: &Lines) -> Result<Config, String> {
     let base = match host {
         Some(host) => host_part(host, Path::new("")).map_err(reason)?,
-        None => ANY_HOST.parse().map_err(|e: toml::de::Error| e.to_string())?,
+        None => any_host()?,
     };
     combine(base, lines)
+}
+
+fn any_host() -> Result<Table, String> {
+    ANY_HOST.parse().map_err(|e: toml::de::Error| e.to_string())
 }
 
 /// The keys that follow from the host's own configuration.
@@ -189,7 +202,7 @@ fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
     Ok(table(all))
 }
 
-fn combine(mut all: Table, lines: &Lines) -> Result<Config, String> {
+fn merge(mut all: Table, lines: &Lines) -> Result<Table, String> {
     for (key, value) in settings::to_config(lines)? {
         if !SHARED.contains(&key.as_str()) {
             return Err(format!(
@@ -210,6 +223,11 @@ fn combine(mut all: Table, lines: &Lines) -> Result<Config, String> {
             (_, value) => drop(all.insert(key, value)),
         }
     }
+    Ok(all)
+}
+
+fn combine(host: Table, lines: &Lines) -> Result<Config, String> {
+    let all = merge(host, lines)?;
     let text = all.to_string();
     // An error from the table names the key; one from the text names a line that nobody has written.
     all.try_into::<Config>().map_err(|e| e.to_string().trim().replace('\n', " "))?;

@@ -1,0 +1,194 @@
+//! The cluster's `pg_hba.conf` rules as agents send them to proxies, and the file's syntax.
+//!
+//! An agent adds the revision of the settings to its routes. A proxy that sees a newer revision asks
+//! for the rules. It asks on the channel for verifiers, with a prefix that is not valid UTF-8, so
+//! that an older agent cannot take the request for a user name.
+
+use cluster::ClusterState;
+use serde::{Deserialize, Serialize};
+
+use crate::Routes;
+
+mod syntax;
+
+pub use syntax::{Commas, Word, fields};
+
+const REQUEST_PREFIX: &[u8] = b"\xFFhba";
+
+/// The rules of one revision of the settings, without comments and without options that hold secrets.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rules {
+    /// The revision of the settings.
+    pub revision: u64,
+    /// The rules for TCP connections, in order.
+    pub hba: Vec<Rule>,
+    /// The lines of `pg_ident.conf`.
+    pub ident: Vec<String>,
+}
+
+/// One line of `pg_hba.conf`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rule {
+    /// Its position among the cluster's lines, from 1.
+    pub line: usize,
+    /// The connection type. Empty if the line could not be parsed.
+    pub kind: String,
+    /// The database field.
+    pub databases: Vec<Word>,
+    /// The user field.
+    pub users: Vec<Word>,
+    /// A keyword, a network, an IP address or a host name.
+    pub address: Word,
+    /// The mask that follows an IP address.
+    pub mask: Option<String>,
+    /// The authentication method.
+    pub method: String,
+    /// The option `map`.
+    pub map: Option<String>,
+    /// The option `clientcert`.
+    pub clientcert: Option<String>,
+    /// The option `clientname`.
+    pub clientname: Option<String>,
+}
+
+/// A request from a proxy. The response is the JSON of an `Option`; `None` means "ask another agent".
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Request {
+    /// Returns [`Rules`].
+    Rules,
+    /// Returns one boolean for each condition.
+    Evaluate(Vec<Condition>),
+}
+
+/// A part of a rule that only a server can evaluate.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Condition {
+    /// The user is the role, or a direct or indirect member of it.
+    Member {
+        /// The user.
+        user: String,
+        /// The role.
+        role: String,
+    },
+    /// The name matches a field that begins with a slash: a regular expression since PostgreSQL 16.
+    Pattern {
+        /// A user or database name.
+        name: String,
+        /// The field without the slash.
+        pattern: String,
+    },
+}
+
+impl Request {
+    /// The request as it is sent.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        [REQUEST_PREFIX, &serde_json::to_vec(self).unwrap_or_default()].concat()
+    }
+
+    /// The inverse of `to_bytes`; `None` for anything else.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Request> {
+        serde_json::from_slice(bytes.strip_prefix(REQUEST_PREFIX)?).ok()
+    }
+
+    /// Parses a response; `None` if the agent could not answer.
+    #[must_use]
+    pub fn response<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+        serde_json::from_slice(bytes).ok().flatten()
+    }
+}
+
+impl Rules {
+    /// Parses the cluster's lines.
+    #[must_use]
+    pub fn new(revision: u64, hba: &[String], ident: &[String]) -> Rules {
+        let rule = |(line, text): (usize, &String)| match fields(text, Commas::PostgreSql) {
+            Ok(fields) if fields.first().is_none_or(|kind| kind[0].text == "local") => None,
+            parsed => Some(Rule { line, ..parsed.ok().and_then(Rule::parse).unwrap_or_default() }),
+        };
+        Rules { revision, hba: (1..).zip(hba).filter_map(rule).collect(), ident: ident.to_vec() }
+    }
+}
+
+impl Rule {
+    fn parse(fields: Vec<Vec<Word>>) -> Option<Rule> {
+        let mut fields = fields.into_iter();
+        let (kind, databases, users) = (fields.next()?.pop()?.text, fields.next()?, fields.next()?);
+        let mut rest = fields.flatten().peekable();
+        let address = rest.next()?;
+        let mask = rest.next_if(|word| word.text.parse::<std::net::IpAddr>().is_ok()).map(|word| word.text);
+        let method = rest.next()?.text;
+        let mut rule = Rule { kind, databases, users, address, mask, method, ..Rule::default() };
+        for option in rest {
+            match option.text.split_once('=')? {
+                ("map", value) => rule.map = Some(value.to_string()),
+                ("clientcert", value) => rule.clientcert = Some(value.to_string()),
+                ("clientname", value) => rule.clientname = Some(value.to_string()),
+                _ => {}
+            }
+        }
+        Some(rule)
+    }
+}
+
+/// The routes as they are sent, with the revision of the rules unless the servers are Amazon's.
+#[must_use]
+pub fn announce(routes: &Routes, state: &ClusterState) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Sent<'a> {
+        #[serde(flatten)]
+        routes: &'a Routes,
+        hba_revision: Option<u64>,
+    }
+    let hba_revision = state.rds.is_none().then_some(state.settings_since);
+    serde_json::to_vec(&Sent { routes, hba_revision }).unwrap_or_default()
+}
+
+/// The revision in a message of routes; `None` if the agent has no rules to offer.
+#[must_use]
+pub fn announced(routes: &[u8]) -> Option<u64> {
+    #[derive(Deserialize)]
+    struct Sent {
+        hba_revision: Option<u64>,
+    }
+    serde_json::from_slice::<Sent>(routes).ok()?.hba_revision
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_are_sent_without_secrets() {
+        let lines = [
+            "# hush",
+            "local all all peer",
+            "host a, b ,bob 10.0.0.0 255.0.0.0 ldap ldapbindpasswd=\"hush, hush\" clientcert=verify-ca # hush",
+            "host all all all radius radiussecrets=\"hush",
+        ];
+        let rules = Rules::new(7, &lines.map(String::from), &[]);
+        assert!(!serde_json::to_string(&rules).unwrap().contains("hush"));
+        let [ldap, broken] = rules.hba.as_slice() else { panic!("{rules:?}") };
+        assert_eq!((ldap.line, ldap.databases.len(), ldap.users[0].text.as_str()), (3, 2, "bob"));
+        assert_eq!((ldap.mask.as_deref(), ldap.method.as_str()), (Some("255.0.0.0"), "ldap"));
+        assert_eq!(ldap.clientcert.as_deref(), Some("verify-ca"));
+        assert_eq!(*broken, Rule { line: 4, ..Rule::default() });
+    }
+
+    #[test]
+    fn older_agents_and_proxies_ignore_the_additions() {
+        assert!(String::from_utf8(Request::Rules.to_bytes()).is_err());
+        assert_eq!(Request::response::<Rules>(&crate::verifier::Known::Nobody.to_bytes()), None);
+        let state = ClusterState { settings_since: 9, ..ClusterState::default() };
+        let node = cluster::NodeId::new("n1").unwrap();
+        let routes = crate::routes::routes(&state, &Default::default(), &node, Default::default());
+        let sent = announce(&routes, &state);
+        assert_eq!((announced(&sent), announced(&routes.to_bytes())), (Some(9), None));
+        assert_eq!(Routes::from_bytes(&sent), Some(routes));
+    }
+}

@@ -1,0 +1,71 @@
+//! Splits a line of `pg_hba.conf` or `pg_ident.conf` into fields.
+
+use serde::{Deserialize, Serialize};
+
+/// How a comma that follows a space is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Commas {
+    /// It is ignored, so `a ,b` is two fields.
+    PostgreSql,
+    /// It continues the list.
+    PgBouncer,
+}
+
+/// One word.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Word {
+    /// Without its quotes.
+    pub text: String,
+    /// It began with a quote, so it is not a keyword.
+    pub quoted: bool,
+}
+
+/// The fields of a line, each a list of words; none for a line that is empty or a comment.
+///
+/// # Errors
+/// A quote that does not end.
+pub fn fields(line: &str, commas: Commas) -> Result<Vec<Vec<Word>>, String> {
+    let mut fields: Vec<Vec<Word>> = Vec::new();
+    let mut joined = false;
+    let mut rest = line.trim_ascii_start();
+    while let Some(first) = rest.chars().next() {
+        if first == '#' {
+            break;
+        }
+        if first == ',' {
+            joined |= commas == Commas::PgBouncer;
+            rest = rest[1..].trim_ascii_start();
+            continue;
+        }
+        let (word, behind) = word(rest)?;
+        match fields.last_mut() {
+            Some(list) if joined => list.push(word),
+            Some(_) | None => fields.push(vec![word]),
+        }
+        joined = behind.starts_with(',');
+        rest = behind.trim_ascii_start();
+    }
+    Ok(fields)
+}
+
+/// The first word, and what stands behind it. A part of it may be quoted, as in `map="a b"`.
+fn word(text: &str) -> Result<(Word, &str), String> {
+    let (mut word, mut inside) = (Word { text: String::new(), quoted: text.starts_with('"') }, false);
+    let mut chars = text.chars();
+    loop {
+        let before = chars.as_str();
+        match chars.next() {
+            None if inside => return Err("a quote does not end".to_string()),
+            None => return Ok((word, "")),
+            Some('"') if inside && chars.as_str().starts_with('"') => {
+                chars.next();
+                word.text.push('"');
+            }
+            Some('"') => inside = !inside,
+            Some(c) if !inside && (c.is_ascii_whitespace() || c == ',' || c == '#') => {
+                return Ok((word, before));
+            }
+            Some(c) => word.text.push(c),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Tests of the settings as text and on the command line.
+
+use super::*;
+
+#[test]
+fn a_text_says_what_it_was_made_from() {
+    let mut settings = Settings { acks: 2, across_zones: true, ..Settings::default() };
+    settings.hba.push(r#"host all "a b" 10.0.0.0/8 cert"#.into());
+    settings.timing.shrink_ms = 3000;
+    settings.promotion = Promotion::TriggerFile;
+    settings.parameters.insert("archive_command".into(), r#"cp "%p" 'x\y'"#.into());
+    settings.parameters.insert("pg_stat_statements.max".into(), "100".into());
+    let text = to_text(&settings, 41);
+    assert_eq!(from_text(&text).as_ref(), Ok(&settings), "{text}");
+    assert_eq!(revision_of(&text), Some(41));
+    assert_eq!(from_text(""), Ok(Settings::default()));
+    let plain = from_text("[parameters]\nmax_connections = 300\njit = false\n").unwrap();
+    assert_eq!((&*plain.parameters["max_connections"], &*plain.parameters["jit"]), ("300", "off"));
+    for (bad, says) in [
+        ("ack = 1", "'ack'"),
+        ("[timing]\nx = 1", "'timing.x'"),
+        ("acks = \"two\"", "a whole number"),
+        ("a", "TOML"),
+    ] {
+        assert!(from_text(bad).unwrap_err().contains(says), "{:?}", from_text(bad));
+    }
+}
+
+#[test]
+fn settings_are_set_by_name_and_unset_by_nothing() {
+    let mut s = Settings::default();
+    let pairs = [
+        ("Work_Mem", "8MB"),
+        ("acks", "2"),
+        ("timing.shrink_ms", "2500ms"),
+        ("durability", "async"),
+        ("across_zones", "on"),
+        ("clone_rate_mb", "7"),
+        ("timing", "wide-area"),
+    ];
+    for (name, value) in pairs {
+        set(&mut s, name, value).unwrap();
+    }
+    assert_eq!((s.parameters["work_mem"].as_str(), s.acks, s.timing.shrink_ms), ("8MB", 2, 5000));
+    assert!(s.across_zones && s.durability == Durability::Async);
+    for (name, _) in pairs {
+        set(&mut s, name, "").unwrap();
+    }
+    assert_eq!(s, Settings::default());
+    for (name, value) in [
+        ("acks", "many"),
+        ("timing.shrink", "1"),
+        ("timing.shrink_ms", "1 fortnight"),
+        ("durability", "much"),
+        ("hba", "x"),
+    ] {
+        assert!(set(&mut s, name, value).is_err(), "{name}");
+    }
+}
+
+#[test]
+fn case_quotes_and_units_do_not_matter() {
+    let mut typed = Settings::default();
+    for (name, value) in
+        [("durability", "'Quorum_Relaxed'"), ("across_zones", "T"), ("timing.shrink_ms", "3s # x")]
+    {
+        set(&mut typed, name, value).unwrap();
+    }
+    let exact = "durability = 'quorum-relaxed'\nacross_zones = true\n[timing]\nshrink_ms = 3000";
+    let loose = "durability = 'QUORUM-relaxed'\nacross_zones = 'on'\n[timing]\nshrink_ms = '3s'";
+    assert_eq!([from_text(exact), from_text(loose)], [Ok(typed.clone()), Ok(typed)]);
+    assert!(is_blank(" \n# acks = 2\n[parameters]\n") && !is_blank("hba = []"));
+    assert!(!from_text("hba = [\"ldapbindpasswd=hush").unwrap_err().contains("hush"));
+}
+
+#[test]
+fn what_nobody_would_expect_is_remarked_on() {
+    let mut state = ClusterState::default();
+    set(&mut state.settings, "wal_level", "logical").unwrap();
+    let said = |name, value| {
+        let mut new = state.settings.clone();
+        set(&mut new, name, value).unwrap();
+        remarks(&state, &new).join(" ")
+    };
+    assert!(said("acks", "2").contains("only once so many stream"));
+    assert!(said("wal_level", "").contains("drops its logical slots"));
+    assert!(said("max_wal_senders", "0").contains("max_wal_senders = 24 all the same"));
+    assert_eq!(said("max_wal_senders", "50") + &said("work_mem", "8MB"), "");
+}
+
+#[test]
+fn the_order_follows_from_the_limits() {
+    assert_eq!(Restart::new("max_connections", "200", "300").leader_first, Some(false));
+    assert_eq!(Restart::new("max_connections", "200", "100").leader_first, Some(true));
+    assert_eq!(Restart::new("shared_buffers", "200", "100").leader_first, None);
+}

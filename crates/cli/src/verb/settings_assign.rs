@@ -1,0 +1,139 @@
+//! One `NAME=VALUE` of `settings set`.
+//!
+//! PostgreSQL accepts any name with a dot as a custom parameter, so a mistyped key of Tanist's has
+//! to be caught here.
+
+use std::time::Duration;
+
+use ::proxy::live::member::check_types;
+use api::settings::{self, proxy, value};
+use api::times;
+use cluster::Settings;
+
+/// Applies `assignment`. Returns a remark if it creates a custom parameter.
+pub fn assign(wanted: &mut Settings, assignment: &str) -> Result<Option<String>, String> {
+    let (written, text) =
+        value::split(assignment).ok_or_else(|| format!("'{assignment}' has no value: write NAME=VALUE"))?;
+    let name = written.to_ascii_lowercase();
+    let is_new = !text.is_empty() && !wanted.parameters.contains_key(&name);
+    if is_new && name.starts_with("proxy.") {
+        return assign_to_proxy(wanted, written, text).map(|()| None);
+    }
+    let custom =
+        name.split_once('.').filter(|(prefix, _)| is_new && !["timing", "parameters"].contains(prefix));
+    if let Some(meant) = custom.and_then(|(prefix, rest)| near_miss(prefix, rest)) {
+        return Err(format!(
+            "there is no setting '{name}'; did you mean '{meant}'? To set a custom parameter of PostgreSQL \
+             with this name, write 'parameters.{name}'"
+        ));
+    }
+    settings::set(wanted, written, text)?;
+    Ok(custom.map(|_| {
+        format!("{name} is not a setting of Tanist. It is passed to PostgreSQL as a parameter of an extension or application.")
+    }))
+}
+
+/// The key of Tanist's that `prefix.rest` resembles.
+fn near_miss(prefix: &str, rest: &str) -> Option<String> {
+    let is_timing = |key: &str| Settings::default().timing.named().iter().any(|(known, _)| *known == key);
+    let distance = |section| strsim::osa_distance(prefix, section);
+    let (as_timing, as_proxy) = (format!("timing.{rest}"), format!("proxy.{prefix}.{rest}"));
+    if distance("timing") <= 1 || is_timing(&as_timing) && (distance("timing") <= 3 || prefix == "timeouts") {
+        Some(as_timing)
+    } else if distance("proxy") <= 1 || prefix == "proxies" {
+        Some(format!("proxy.{rest}"))
+    } else if prefix == "pool" || is_proxy_key(&format!("{prefix}.{rest}")) {
+        Some(as_proxy)
+    } else if ["tanist", "settings", "cluster"].contains(&prefix) {
+        let section = rest.split('.').next().unwrap_or_default();
+        (section == "proxy" || settings::KEYS.contains(&section)).then(|| rest.to_string())
+    } else {
+        None
+    }
+}
+
+fn is_proxy_key(key: &str) -> bool {
+    // A value of the wrong type shows that the key exists.
+    let mut lines = proxy::Lines::new();
+    proxy::set(&mut lines, key, "[[]]").is_ok()
+        && check_types(&lines).is_err_and(|why| why.starts_with("invalid type") || why.starts_with("wanted"))
+}
+
+/// Stores the first reading of `text` that has the type of the key. If there is none, the text is
+/// stored as typed, and the agent reports the error.
+fn assign_to_proxy(wanted: &mut Settings, name: &str, text: &str) -> Result<(), String> {
+    let key = &name["proxy.".len()..];
+    let plain = value::read(name, text)?.unwrap_or_default();
+    let string = |text: &str| toml::Value::from(text).to_string();
+    let unit = [("_s", 1000), ("_ms", 1), ("_ms_max", 1)].into_iter().find(|(end, _)| key.ends_with(end));
+    let duration = unit
+        .zip(times::duration(&plain).ok())
+        .map(|((_, ms), duration)| duration.div_duration_f64(Duration::from_millis(ms)).to_string());
+    let typed = if text.starts_with(['\'', '"']) { string(&plain) } else { plain.clone() };
+    let readings = [
+        Some(typed.clone()),
+        Some(string(&plain)),
+        Some(plain.to_ascii_lowercase()),
+        Some(string(&plain.to_ascii_lowercase().replace('_', "-"))),
+        value::boolean(&plain).map(|on| on.to_string()),
+        duration,
+    ];
+    let fits = |reading: &String| {
+        let mut alone = proxy::Lines::new();
+        !reading.is_empty() && proxy::set(&mut alone, key, reading).is_ok() && check_types(&alone).is_ok()
+    };
+    proxy::set(&mut wanted.proxy, key, &readings.into_iter().flatten().find(fits).unwrap_or(typed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_near_miss_is_refused_and_other_custom_parameters_are_announced() {
+        let mut settings = Settings::default();
+        for (typed, meant) in [
+            ("timng.shrink_ms", "timing.shrink_ms"),
+            ("Timings.shrink", "timing.shrink"),
+            ("time.shrink_ms", "timing.shrink_ms"),
+            ("porxy.pool.size", "proxy.pool.size"),
+            ("pool.size", "proxy.pool.size"),
+            ("timeouts.query_s", "proxy.timeouts.query_s"),
+            ("auth.kind", "proxy.auth.kind"),
+            ("tls.required", "proxy.tls.required"),
+            ("database.shop.pool_size", "proxy.database.shop.pool_size"),
+            ("tanist.acks", "acks"),
+        ] {
+            let why = assign(&mut settings, &format!("{typed}=1")).unwrap_err();
+            assert!(why.contains(&format!("did you mean '{meant}'")), "{why}");
+        }
+        assert_eq!(settings, Settings::default());
+        for name in ["pg_stat_statements.max", "auth.jwt_secret", "user.id", "app.heartbeat_ms"] {
+            assert!(assign(&mut settings, &format!("{name}=1")).unwrap().is_some(), "{name}");
+        }
+        for typed in ["parameters.pool.size=1", "pool.size=2"] {
+            assert_eq!(assign(&mut settings, typed), Ok(None));
+        }
+        assert_eq!(settings.parameters["pool.size"], "2");
+    }
+
+    #[test]
+    fn a_proxy_setting_is_read_by_its_type() {
+        for (key, typed, stored) in [
+            ("pool.mode", "Session", "\"session\""),
+            ("pool.size", "'40' # per user", "40"),
+            ("pool.resolve_autocommit", "ON", "true"),
+            ("tls.required", "0", "false"),
+            ("timeouts.query_s", "5min", "300"),
+            ("timeouts.query_s", "500ms", "0.5"),
+            ("database.Shop.dbname", "On", "\"On\""),
+            ("database.Shop.dbname", "2026", "\"2026\""),
+            ("auth.query_user", "'it''s'", "\"it's\""),
+            ("read_suffix", "''", "\"\""),
+        ] {
+            let mut settings = Settings::default();
+            assign(&mut settings, &format!("proxy.{key} = {typed}")).unwrap();
+            assert_eq!(settings.proxy[key], stored, "{key} = {typed}");
+        }
+    }
+}

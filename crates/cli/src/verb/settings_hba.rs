@@ -1,0 +1,40 @@
+//! `settings hba`: every rule in force, in the order in which PostgreSQL reads them.
+
+use anyhow::Result;
+use api::{Client, Status};
+use cluster::Settings;
+use postgres::config::{hba, is_loopback};
+
+use crate::say;
+
+/// The listing, with comments that tell the built-in rules from the cluster's.
+pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>> {
+    let status: Status = client.get("/v1/status").await?;
+    let hosts = status.members.iter().filter_map(|member| member.postgres.rsplit_once(':'));
+    let encrypted = hosts.into_iter().any(|(host, _)| !is_loopback(host.trim_matches(['[', ']'])));
+    let mut lines = Vec::new();
+    for (title, rules) in hba::sections(encrypted, false, &settings.hba) {
+        lines.push(format!("# {title}"));
+        lines.extend(rules);
+    }
+    if encrypted && cluster::policy::has_catch_all(&settings.hba) {
+        lines.push("# On the proxies' ports, the catch-all also admits clients without TLS.".to_string());
+    }
+    Ok(lines.into_iter().chain(warnings(&status).map(|warning| format!("# {warning}"))).collect())
+}
+
+/// Warns after a change about the proxies that it does not reach.
+pub async fn warn(client: &Client) {
+    if let Ok(status) = client.get::<Status>("/v1/status").await {
+        warnings(&status).for_each(|warning| say::out(&warning));
+    }
+}
+
+fn warnings(status: &Status) -> impl Iterator<Item = String> {
+    status.proxies.iter().filter(|proxy| !proxy.enforces_hba).map(|proxy| {
+        format!(
+            "TAN0822: proxy {} does not enforce these rules: it runs an older version or has auth.ignore_cluster_hba set.",
+            proxy.name
+        )
+    })
+}

@@ -1,0 +1,69 @@
+//! The cluster's `pg_hba.conf` rules on the ports of a standalone proxy and of a member's proxy.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use tokio::net::TcpSocket;
+use tokio_postgres::{Config, NoTls};
+
+use crate::shutdown::add_local_proxy;
+use crate::story::{Story, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
+
+/// Logs in as `clerk` from 127.0.0.`host`. Returns "admitted" or the error.
+async fn log_in(port: u16, host: u8, database: &str) -> String {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::new(127, 0, 0, host), 0).into()).unwrap();
+    let stream = socket.connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await.unwrap();
+    let mut config = Config::new();
+    let connected = config.user("clerk").password("clerk").dbname(database).connect_raw(stream, NoTls).await;
+    connected.err().map_or("admitted".to_string(), |error| format!("{error:?}"))
+}
+
+#[test]
+fn proxies_apply_the_rules_to_the_address_of_the_client() {
+    told(async {
+        let story = Story::begin_behind_proxy("hba").await;
+        let member = story.standby().await;
+        let (local, _) = add_local_proxy(&story, &member).await;
+        let ports = [story.stage.plan.proxy.unwrap().write, local];
+        let expect = async |host, database, outcome: &str| {
+            for port in ports {
+                let is_so = async || log_in(port, host, database).await.contains(outcome);
+                wait_until_async(is_so, &format!("'{outcome}' for 127.0.0.{host}, {database}")).await;
+            }
+        };
+        let hba = |words: &[&str]| tanist(&story, &[&["settings", "hba"], words].concat());
+        let roles = "CREATE ROLE staff; CREATE ROLE tills IN ROLE staff; \
+                     CREATE ROLE clerk LOGIN PASSWORD 'clerk' IN ROLE tills";
+        sql_beside(&story, &story.leader().await, roles).unwrap();
+        expect(2, "postgres", "admitted").await;
+        tanist(&story, &["settings", "set", "proxy.database.alias.dbname=postgres"]);
+
+        hba(&["add", "host postgres +staff 127.0.0.2/32 reject"]);
+        hba(&["add", "host all +pg_monitor,/^nobody 127.0.0.3/32 reject"]);
+        hba(&["add", "host all clerk 127.0.0.4/32 ldap ldapserver=127.0.0.1 ldapprefix=uid="]);
+        expect(4, "postgres", "TAN0821").await;
+        expect(2, "postgres", "rejects connection").await;
+        expect(2, "postgres@ro", "rejects connection").await;
+        expect(2, "template1", "admitted").await;
+        expect(3, "postgres", "admitted").await;
+        wait_until_async(async || log_in(local, 2, "alias").await.contains("rejects"), "the alias").await;
+        assert!(hba(&[]).ends_with("host  all          all  all  scram-sha-256\n"), "{}", hba(&[]));
+
+        hba(&["add", "host all all 127.0.0.1/32 scram-sha-256"]);
+        hba(&["catch-all", "off"]);
+        expect(5, "postgres", "rejects connection").await;
+        hba(&["add", "host all clerk 127.0.0.5/32 scram-sha-256"]);
+        expect(5, "postgres", "admitted").await;
+        expect(3, "postgres", "rejects connection").await;
+        let listed = hba(&[]);
+        assert!(listed.contains("tanist_replication") && listed.ends_with("# catch-all off\n"), "{listed}");
+        expect(3, "x\nforged\u{1b}", "rejects connection").await;
+        let file = story.stage.plan.node_dir(&member).join("tanist.log");
+        let log = || std::fs::read_to_string(&file).unwrap();
+        wait_until(|| log().contains("forged"), "the refusal in the log").await;
+        assert!(!log().contains("\nforged") && !log().contains('\u{1b}'), "{}", log());
+        hba(&["catch-all", "on"]);
+        expect(3, "postgres", "admitted").await;
+        all_went_well(story).await;
+    });
+}

@@ -1,0 +1,151 @@
+//! Enforces the cluster's `pg_hba.conf` rules on the proxy's clients.
+//!
+//! A server sees only the proxy's address, and a pooled connection outlives the client that caused
+//! it, so the proxy has to apply the rules itself. They are an additional check before the proxy's
+//! own authentication and never replace it.
+
+use std::net::IpAddr;
+
+use api::hba::{Rule, Rules};
+use tokio::time::{Instant, timeout_at};
+
+use crate::config::Config;
+use crate::hba::ident::Maps;
+use crate::origin::Origin;
+
+mod matching;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use matching::{Client, Endpoint, Facts, Undecided, first_match};
+pub use source::Source;
+
+/// PostgreSQL truncates user and database names to this length before it reads its rules.
+const NAME_BYTES_MAX: usize = 63;
+/// Tanist's own roles. The built-in rules for them precede the cluster's and name no address, so the
+/// server enforces them.
+const BUILT_IN_ROLES: [&str; 3] = ["tanist_replication", "tanist_rewind", "tanist_monitor"];
+const LINK_ROLE_PREFIX: &str = "tanist_link_";
+
+/// Why a client is refused: a SQLSTATE and a message.
+pub type Refusal = (&'static str, String);
+
+/// Checks a client that is to be `user` in `database` on the server.
+///
+/// # Errors
+/// 28000 if the rules refuse it; 57P03 if they could not be evaluated in time.
+pub async fn check(
+    source: &Source,
+    config: &Config,
+    origin: &Origin,
+    (database, user): (&str, &str),
+) -> Result<(), Refusal> {
+    let deadline = Instant::now() + config.hold.timeout.min(config.timeouts.client_login.mul_f32(0.95));
+    let unavailable = |what: &str| ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"));
+    let known = timeout_at(deadline, source.current()).await;
+    let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
+    if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
+        return Ok(());
+    }
+    let is_tls = config.cluster.as_ref().is_some_and(|cluster| cluster.server_tls);
+    let endpoints = endpoints(origin, Endpoint { address: known.own_address, is_tls });
+    let (database, user) = (truncated(database), truncated(user));
+    let client = Client { endpoints, database, user, is_physical: origin.is_physical };
+    let mut facts = Facts::default();
+    // Each kind of fact is requested at most once.
+    loop {
+        match first_match(&known.rules.hba, &client, &facts) {
+            Ok(rule) => return verdict(rule, &known.rules, origin, &client),
+            Err(Undecided::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
+            Err(Undecided::Conditions) => {
+                let asked = source.evaluate(matching::conditions(&known.rules.hba, &client));
+                let held = timeout_at(deadline, asked).await;
+                facts.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
+            }
+            Err(Undecided::HostNames) => {
+                let mut names = Vec::new();
+                for endpoint in &client.endpoints {
+                    let name = timeout_at(deadline, source.host_name(endpoint.address)).await;
+                    names.push(name.map_err(|_| unavailable("the host name lookup timed out"))?);
+                }
+                facts.host_names = Some(names);
+            }
+        }
+    }
+}
+
+/// Whether the client runs on the proxy's host and did not use an address that others can reach.
+#[must_use]
+pub fn is_local(origin: &Origin) -> bool {
+    origin.is_unix || !origin.is_told && origin.host().is_some_and(|host| host.is_loopback())
+}
+
+/// To the cluster, a client on the proxy's host is at that host's address, and is as encrypted as
+/// the proxy's `own` connections. A loopback client also matches rules for its loopback address.
+fn endpoints(origin: &Origin, own: Endpoint) -> Vec<Endpoint> {
+    let actual = origin.host().map(|address: IpAddr| Endpoint { address, is_tls: origin.is_tls });
+    let is_also_own = origin.is_unix || is_local(origin) && !own.address.is_loopback();
+    actual.into_iter().chain(is_also_own.then_some(own)).collect()
+}
+
+fn truncated(name: &str) -> &str {
+    (0..=NAME_BYTES_MAX).rev().find_map(|end| name.get(..end)).unwrap_or_default()
+}
+
+fn verdict(rule: Option<&Rule>, rules: &Rules, origin: &Origin, client: &Client<'_>) -> Result<(), Refusal> {
+    let refuse = |start: &str| {
+        let (host, user) = (origin.host_words(), client.user);
+        let what = if client.is_physical {
+            "replication".into()
+        } else {
+            format!("database \"{}\"", client.database)
+        };
+        let encryption = if origin.is_tls { "SSL encryption" } else { "no encryption" };
+        Err(("28000", format!("{start} for host \"{host}\", user \"{user}\", {what}, {encryption}")))
+    };
+    let rule = match rule {
+        Some(rule) => rule,
+        // The built-in catch-all. Where it is off, the last of the rules rejects everybody.
+        None if !client.is_physical && !client.endpoints.is_empty() => return Ok(()),
+        None => return refuse("no pg_hba.conf entry"),
+    };
+    match rule.method.as_str() {
+        "reject" => refuse("pg_hba.conf rejects connection"),
+        "trust" | "scram-sha-256" | "md5" | "password" | "cert" => {
+            certificate(rule, rules, origin, client.user)
+        }
+        method => Err(unsupported(rule.line, &format!("authentication method \"{method}\""))),
+    }
+}
+
+/// Checks what the method `cert` and the option `clientcert` require.
+fn certificate(rule: &Rule, rules: &Rules, origin: &Origin, user: &str) -> Result<(), Refusal> {
+    let must_name_user = match (rule.method.as_str(), rule.clientcert.as_deref()) {
+        ("cert", _) => true,
+        (_, None | Some("0" | "no-verify")) => return Ok(()),
+        (_, Some("1" | "verify-ca")) => false,
+        (_, Some(_)) => true,
+    };
+    let Some(name) = &origin.certificate else {
+        return Err(("28000", "connection requires a valid client certificate".to_string()));
+    };
+    if must_name_user && rule.clientname.as_deref().is_some_and(|field| field != "CN") {
+        return Err(unsupported(rule.line, "clientname=DN"));
+    }
+    // A line with a pattern or a group is not understood, and maps nobody.
+    let maps = |line: &String| Maps::read(line).is_ok_and(|maps| maps.allow(rule.map.as_deref(), name, user));
+    let names_user = if rule.map.is_some() { rules.ident.iter().any(maps) } else { name == user };
+    if must_name_user && !names_user {
+        return Err(("28000", format!("certificate authentication failed for user \"{user}\"")));
+    }
+    Ok(())
+}
+
+fn unsupported(line: usize, what: &str) -> Refusal {
+    let message = format!(
+        "TAN0821: the proxy cannot apply line {line} of the cluster's pg_hba.conf rules, as it does not \
+         support {what}; connect to the server directly, or add a rule for this client before that line"
+    );
+    ("28000", message)
+}

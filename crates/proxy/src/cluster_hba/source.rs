@@ -1,0 +1,222 @@
+//! Fetches the cluster's rules from the agents, and looks up the facts that they depend on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use api::hba::{Condition, Request, Rules};
+use peers::Identity;
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, watch};
+
+/// Delay before a failed request is repeated.
+const RETRY: Duration = Duration::from_millis(200);
+/// How long a role membership or a host name is cached.
+const CACHE_TTL: Duration = Duration::from_secs(2);
+/// Maximum number of entries in each cache.
+const CACHE_ENTRIES_MAX: usize = 1000;
+/// Maximum number of concurrent lookups of each kind.
+const LOOKUPS_MAX: usize = 8;
+/// Maximum number of agents that are remembered.
+const AGENTS_MAX: usize = 32;
+
+/// The rules in force.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub rules: Rules,
+    /// The address from which this host reaches the cluster.
+    pub own_address: IpAddr,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    known: Option<Arc<Known>>,
+    /// An agent has been heard.
+    heard: bool,
+    /// An agent has announced rules.
+    offered: bool,
+}
+
+/// The rules of one cluster, shared by all threads.
+pub struct Source {
+    identity: Identity,
+    state: watch::Sender<State>,
+    /// The agent that last announced a newer revision than the known one.
+    newer_at: watch::Sender<Option<String>>,
+    /// When each agent that offers rules was last heard.
+    agents: Mutex<BTreeMap<String, Instant>>,
+    conditions: Cache<BTreeSet<Condition>, BTreeSet<Condition>>,
+    host_names: Cache<IpAddr, Option<String>>,
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").field("revision", &self.revision()).finish_non_exhaustive()
+    }
+}
+
+impl Source {
+    /// A source that knows no rules yet.
+    #[must_use]
+    pub fn new(identity: Identity) -> Source {
+        Source {
+            identity,
+            state: watch::Sender::default(),
+            newer_at: watch::Sender::default(),
+            agents: Mutex::default(),
+            conditions: Cache::new(),
+            host_names: Cache::new(),
+        }
+    }
+
+    /// Notes the revision that the agent at `address` announces with its `routes`.
+    pub fn heard(&self, address: &str, routes: &[u8]) {
+        let revision = api::hba::announced(routes);
+        self.state.send_if_modified(|state| {
+            let before = (state.heard, state.offered);
+            (state.heard, state.offered) = (true, state.offered || revision.is_some());
+            before != (state.heard, state.offered)
+        });
+        let Some(revision) = revision else { return };
+        if Some(revision) > self.revision() {
+            self.newer_at.send_replace(Some(address.to_string()));
+        }
+        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
+        if agents.len() > AGENTS_MAX {
+            agents.clear();
+        }
+        agents.insert(address.to_string(), Instant::now());
+    }
+
+    /// Fetches every newer revision that is announced. Agents repeat their routes, which repeats a
+    /// failed request. The rules never go back, so an agent that is cut off cannot restore old ones.
+    pub async fn follow(self: Arc<Self>) {
+        let mut newer_at = self.newer_at.subscribe();
+        loop {
+            let agent = newer_at.borrow_and_update().clone();
+            if let Some(agent) = agent {
+                match self.fetch(&agent).await {
+                    Some(known) if Some(known.rules.revision) > self.revision() => {
+                        tracing::info!(
+                            revision = known.rules.revision,
+                            "loaded the cluster's pg_hba.conf rules"
+                        );
+                        self.state.send_modify(|state| state.known = Some(Arc::new(known)));
+                    }
+                    Some(_) | None => tokio::time::sleep(RETRY).await,
+                }
+            }
+            if newer_at.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits for the rules. `None` if the agents that have been heard are too old to send any.
+    pub(super) async fn current(&self) -> Option<Arc<Known>> {
+        let mut state = self.state.subscribe();
+        let state = state.wait_for(|state| state.known.is_some() || state.heard && !state.offered).await;
+        state.ok()?.known.clone()
+    }
+
+    /// Those of `conditions` that hold. Waits until a server answers; the caller sets the deadline.
+    pub(super) async fn evaluate(&self, conditions: BTreeSet<Condition>) -> BTreeSet<Condition> {
+        let ask = async |_permit| {
+            let request = Request::Evaluate(conditions.iter().cloned().collect());
+            loop {
+                for agent in self.agents_by_recency() {
+                    let results = self.ask::<Vec<bool>>(&agent, &request).await;
+                    if let Some(results) = results.filter(|results| results.len() == conditions.len()) {
+                        let holding = conditions.iter().zip(results).filter(|(_, holds)| *holds);
+                        return holding.map(|(condition, _)| condition.clone()).collect();
+                    }
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        self.conditions.get(&conditions, ask).await
+    }
+
+    /// The name of `address` by reverse lookup, if a forward lookup confirms it.
+    pub(super) async fn host_name(&self, address: IpAddr) -> Option<String> {
+        let resolve = async |permit| {
+            let blocking = move || {
+                // The lookup cannot be cancelled, so it keeps the permit after the client has left.
+                let _permit = permit;
+                let name = dns_lookup::lookup_addr(&address).ok()?;
+                let is_confirmed = dns_lookup::lookup_host(&name).ok()?.any(|found| found == address);
+                is_confirmed.then_some(name)
+            };
+            tokio::task::spawn_blocking(blocking).await.ok().flatten()
+        };
+        self.host_names.get(&address, resolve).await
+    }
+
+    fn revision(&self) -> Option<u64> {
+        self.state.borrow().known.as_ref().map(|known| known.rules.revision)
+    }
+
+    fn agents_by_recency(&self) -> Vec<String> {
+        let agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut agents: Vec<_> = agents.iter().collect();
+        agents.sort_by_key(|(_, heard)| std::cmp::Reverse(**heard));
+        agents.into_iter().map(|(address, _)| address.clone()).collect()
+    }
+
+    async fn fetch(&self, agent: &str) -> Option<Known> {
+        let rules = self.ask(agent, &Request::Rules).await?;
+        Some(Known { rules, own_address: source_address(agent).await? })
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, agent: &str, request: &Request) -> Option<T> {
+        let response = peers::ask_verifier(&self.identity, agent, request.to_bytes().into()).await;
+        let log = |why: &_| tracing::debug!(agent, %why, "could not ask about the pg_hba.conf rules");
+        Request::response(&response.inspect_err(log).ok()?)
+    }
+}
+
+/// The local address of the route to `agent`. Connecting a UDP socket sends nothing.
+async fn source_address(agent: &str) -> Option<IpAddr> {
+    tokio::net::lookup_host(agent).await.ok()?.find_map(|to| {
+        let any: IpAddr =
+            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = std::net::UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(to).ok()?;
+        Some(socket.local_addr().ok()?.ip().to_canonical())
+    })
+}
+
+/// Caches lookups briefly and limits how many run at once.
+#[derive(Debug)]
+struct Cache<K, V> {
+    entries: Mutex<BTreeMap<K, (Instant, V)>>,
+    lookups: Arc<Semaphore>,
+}
+
+type Permit = Option<tokio::sync::OwnedSemaphorePermit>;
+
+impl<K: Ord + Clone, V: Clone> Cache<K, V> {
+    fn new() -> Self {
+        Cache { entries: Mutex::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    }
+
+    async fn get(&self, key: &K, look_up: impl AsyncFnOnce(Permit) -> V) -> V {
+        let entries = || self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let fresh = || entries().get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|(_, v)| v.clone());
+        if let Some(value) = fresh() {
+            return value;
+        }
+        let permit = self.lookups.clone().acquire_owned().await.ok();
+        if let Some(value) = fresh() {
+            return value;
+        }
+        let value = look_up(permit).await;
+        let mut entries = entries();
+        if entries.len() >= CACHE_ENTRIES_MAX {
+            entries.clear();
+        }
+        entries.insert(key.clone(), (Instant::now(), value.clone()));
+        value
+    }
+}

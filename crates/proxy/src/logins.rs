@@ -1,0 +1,68 @@
+//! Limits the number of connections that have not finished logging in.
+//!
+//! At the limit the oldest is closed. Refusing the newest would let idle sockets lock clients out
+//! until the login timeout.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nix::sys::resource::{Resource, getrlimit};
+use tokio::sync::oneshot;
+
+/// The limit where `clients_max` is lower, so that surplus clients are still told why they are refused.
+const LIMIT_MIN: usize = 1000;
+
+/// The logins in progress on all threads.
+#[derive(Debug)]
+pub struct Logins {
+    /// Leaves a quarter of the file descriptors for connections that are established.
+    descriptors: usize,
+    /// The last identifier, and how to end each login, oldest first.
+    pending: Mutex<(u64, BTreeMap<u64, oneshot::Sender<()>>)>,
+}
+
+impl Default for Logins {
+    fn default() -> Logins {
+        let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
+        Logins { descriptors: limit.unwrap_or(usize::MAX) / 4 * 3, pending: Mutex::default() }
+    }
+}
+
+impl Logins {
+    /// Registers a login. The receiver gets a message if the connection has to be closed.
+    pub fn begin(&self, clients_max: usize) -> (u64, oneshot::Receiver<()>) {
+        let (last, pending) = &mut *self.lock();
+        if pending.len() >= clients_max.max(LIMIT_MIN).min(self.descriptors)
+            && let Some((_, oldest)) = pending.pop_first()
+        {
+            let _ = oldest.send(());
+        }
+        let (evict, evicted) = oneshot::channel();
+        *last += 1;
+        pending.insert(*last, evict);
+        (*last, evicted)
+    }
+
+    /// The login has succeeded or failed. May be called more than once.
+    pub fn end(&self, id: u64) {
+        self.lock().1.remove(&id);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (u64, BTreeMap<u64, oneshot::Sender<()>>)> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_unfinished_login_makes_room() {
+        let logins = Logins { descriptors: 2, ..Logins::default() };
+        let (finished, mut first) = logins.begin(10);
+        logins.end(finished);
+        let [mut second, mut third, _fourth] = [(); 3].map(|()| logins.begin(10).1);
+        assert!(first.try_recv().is_err() && second.try_recv().is_ok() && third.try_recv().is_err());
+    }
+}
