@@ -96,8 +96,12 @@ pub async fn check_cluster_hba(
     let config: &crate::Config = &reactor.config;
     let applies = !config.auth.ignore_cluster_hba && config.rds.is_none();
     let Some(follower) = reactor.threads.follower().filter(|_| applies) else { return Ok(()) };
+    let limit = config.hold.timeout.min(config.timeouts.client_login.mul_f32(0.95));
+    let deadline = tokio::time::Instant::now() + limit;
+    let server_tls = config.cluster.as_ref().is_some_and(|cluster| cluster.server_tls);
     // Boxed, because every connection that has yet to log in holds this future.
-    let checked = Box::pin(cluster_hba::check(follower.hba(), config, origin, (database, user))).await;
+    let checked =
+        Box::pin(cluster_hba::check(follower.hba(), deadline, server_tls, origin, (database, user))).await;
     checked.map_err(|(code, message)| Denied::Told(code, message))
 }
 

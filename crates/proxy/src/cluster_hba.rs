@@ -6,11 +6,9 @@
 
 use std::net::IpAddr;
 
-use api::hba::{Rule, Rules};
+use api::hba::{Commas, Rule, Rules, fields};
 use tokio::time::{Instant, timeout_at};
 
-use crate::config::Config;
-use crate::hba::ident::Maps;
 use crate::origin::Origin;
 
 mod matching;
@@ -31,25 +29,25 @@ const LINK_ROLE_PREFIX: &str = "tanist_link_";
 /// Why a client is refused: a SQLSTATE and a message.
 pub type Refusal = (&'static str, String);
 
-/// Checks a client that is to be `user` in `database` on the server.
+/// Checks a client that is to be `user` in `database` on the server. `server_tls` says whether the proxy's
+/// own connections are encrypted.
 ///
 /// # Errors
 /// 28000 if the rules refuse it; 57P03 if they could not be evaluated in time.
 pub async fn check(
     source: &Source,
-    config: &Config,
+    deadline: Instant,
+    server_tls: bool,
     origin: &Origin,
     (database, user): (&str, &str),
 ) -> Result<(), Refusal> {
-    let deadline = Instant::now() + config.hold.timeout.min(config.timeouts.client_login.mul_f32(0.95));
     let unavailable = |what: &str| ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"));
     let known = timeout_at(deadline, source.current()).await;
     let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
     if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
         return Ok(());
     }
-    let is_tls = config.cluster.as_ref().is_some_and(|cluster| cluster.server_tls);
-    let endpoints = endpoints(origin, Endpoint { address: known.own_address, is_tls });
+    let endpoints = endpoints(origin, Endpoint { address: known.own_address, is_tls: server_tls });
     let (database, user) = (truncated(database), truncated(user));
     let client = Client { endpoints, database, user, is_physical: origin.is_physical };
     let mut facts = Facts::default();
@@ -133,13 +131,20 @@ fn certificate(rule: &Rule, rules: &Rules, origin: &Origin, user: &str) -> Resul
     if must_name_user && rule.clientname.as_deref().is_some_and(|field| field != "CN") {
         return Err(unsupported(rule.line, "clientname=DN"));
     }
-    // A line with a pattern or a group is not understood, and maps nobody.
-    let maps = |line: &String| Maps::read(line).is_ok_and(|maps| maps.allow(rule.map.as_deref(), name, user));
-    let names_user = if rule.map.is_some() { rules.ident.iter().any(maps) } else { name == user };
+    let is_mapped = |map: &String| rules.ident.iter().any(|line| maps(line, map, name, user));
+    let names_user = rule.map.as_ref().map_or(name == user, is_mapped);
     if must_name_user && !names_user {
         return Err(("28000", format!("certificate authentication failed for user \"{user}\"")));
     }
     Ok(())
+}
+
+/// Whether a line of `pg_ident.conf` maps `name` to `user`. A pattern or a group maps nobody.
+fn maps(line: &str, map: &str, name: &str, user: &str) -> bool {
+    let words = fields(line, Commas::PostgreSql).unwrap_or_default().concat();
+    let [its_map, system, role] = words.as_slice() else { return false };
+    let is_user = role.text == user || !role.quoted && role.text == "all";
+    its_map.text == map && system.text == name && !name.starts_with('/') && is_user
 }
 
 fn unsupported(line: usize, what: &str) -> Refusal {
