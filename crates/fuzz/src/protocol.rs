@@ -28,7 +28,10 @@ fn startup(packet: &[u8]) {
         assert!(bytes_consumed <= packet.len());
         if let First::Startup(startup) = what {
             let _ = startup.settings();
-            wire::start::negotiate(&startup).encode(&mut Vec::new());
+            let negotiation = wire::start::negotiate(&startup);
+            if negotiation.owed {
+ negotiation.encode(&mut Vec::new());
+}
         }
     }
 }
