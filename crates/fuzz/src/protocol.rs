@@ -30,8 +30,8 @@ fn startup(packet: &[u8]) {
             let _ = startup.settings();
             let negotiation = wire::start::negotiate(&startup);
             if negotiation.owed {
- negotiation.encode(&mut Vec::new());
-}
+                negotiation.encode(&mut Vec::new());
+            }
         }
     }
 }

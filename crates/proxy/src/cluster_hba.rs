@@ -22,7 +22,7 @@ pub use source::Source;
 /// PostgreSQL truncates user and database names to this length before it reads its rules.
 const NAME_BYTES_MAX: usize = 63;
 /// Tanist's own roles. The built-in rules for them precede the cluster's and name no address, so the
-/// server enforces them.
+/// server enforces them, except for TLS between the client and the proxy.
 const BUILT_IN_ROLES: [&str; 3] = ["tanist_replication", "tanist_rewind", "tanist_monitor"];
 const LINK_ROLE_PREFIX: &str = "tanist_link_";
 
@@ -41,7 +41,6 @@ pub async fn check(
     origin: &Origin,
     (database, user): (&str, &str),
 ) -> Result<(), Refusal> {
-    let unavailable = |what: &str| ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"));
     let known = timeout_at(deadline, source.current()).await;
     let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
     if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
@@ -49,15 +48,36 @@ pub async fn check(
     }
     let endpoints = endpoints(origin, Endpoint { address: known.own_address, is_tls: server_tls });
     let (database, user) = (truncated(database), truncated(user));
-    let client = Client { endpoints, database, user, is_physical: origin.is_physical };
+    let mut client = Client { endpoints, database, user, is_physical: origin.is_physical };
+    let mut rule = find(source, deadline, &known.rules, &client).await?;
+    // The proxy's catch-all, unlike the server's, admits clients without TLS. That must not let one skip a
+    // `hostssl` rule that would refuse it.
+    if rule.is_none() && !client.is_physical && client.endpoints.iter().any(|endpoint| !endpoint.is_tls) {
+        client.endpoints.iter_mut().for_each(|endpoint| endpoint.is_tls = true);
+        rule = find(source, deadline, &known.rules, &client).await?;
+    }
+    verdict(rule, &known.rules, origin, &client)
+}
+
+fn unavailable(what: &str) -> Refusal {
+    ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"))
+}
+
+/// The first rule that matches, after looking up what that depends on.
+async fn find<'a>(
+    source: &Source,
+    deadline: Instant,
+    rules: &'a Rules,
+    client: &Client<'_>,
+) -> Result<Option<&'a Rule>, Refusal> {
     let mut facts = Facts::default();
     // Each kind of fact is requested at most once.
     loop {
-        match first_match(&known.rules.hba, &client, &facts) {
-            Ok(rule) => return verdict(rule, &known.rules, origin, &client),
+        match first_match(&rules.hba, client, &facts) {
+            Ok(rule) => return Ok(rule),
             Err(Undecided::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
             Err(Undecided::Conditions) => {
-                let asked = source.evaluate(matching::conditions(&known.rules.hba, &client));
+                let asked = source.evaluate(matching::conditions(&rules.hba, client));
                 let held = timeout_at(deadline, asked).await;
                 facts.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
             }

@@ -9,11 +9,14 @@ use postgres::sql::Sql;
 
 /// The response to `request`.
 pub(crate) async fn answer(config: &HostConfig, state: &ClusterState, request: &Request) -> Bytes {
+    let is_delayed = state.members.get(&config.name).is_some_and(|member| member.tags.delay_s > 0);
     let json = match request {
         Request::Rules => {
             let rules = || Rules::new(state.settings_since, &state.settings.hba, &state.settings.ident);
             serde_json::to_vec(&state.exists().then(rules))
         }
+        // A delayed standby would answer with role memberships of the past.
+        Request::Evaluate(_) if is_delayed => serde_json::to_vec(&None::<Vec<bool>>),
         Request::Evaluate(conditions) => serde_json::to_vec(&evaluate(config, conditions).await),
     };
     json.unwrap_or_default().into()
