@@ -10,6 +10,8 @@ use peers::{Identity, PeersError, identity};
 use postgres::config::Tls;
 use postgres::{NodeDir, RunAs, durable};
 
+/// The CAs with which this host verifies other servers, in the directory of its secrets.
+pub const TRUSTED: &str = "server-ca.crt";
 const OPERATOR_CA: &str = "operator-ca.crt";
 
 /// This member's identity, which also trusts the operator's server certificates.
@@ -60,9 +62,8 @@ pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls,
         authorities.push(b'\n');
         authorities.extend(durable::read_if_there(&dir.secrets().join(OPERATOR_CA))?.unwrap_or_default());
     }
-    Ok(Tls {
-        cert: write(&read(cert)?, "server.crt")?,
-        key: write(&read(key)?, "server.key")?,
-        ca: write(&authorities, "server-ca.crt")?,
-    })
+    let trusted = write(&authorities, TRUSTED)?;
+    // A client certificate of the cluster's CA marks a proxy, so PostgreSQL must accept no other.
+    let ca = if own.is_some() { write(&read(&member.ca)?, "client-ca.crt")? } else { trusted };
+    Ok(Tls { cert: write(&read(cert)?, "server.crt")?, key: write(&read(key)?, "server.key")?, ca })
 }

@@ -351,7 +351,8 @@ fn hands(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, 
     } else {
         None
     };
-    let transport = tls.as_ref().map_or(Transport::Plain, |t| Transport::Tls { ca: t.ca.clone() });
+    let ca = dir.secrets().join(server_tls::TRUSTED);
+    let transport = if tls.is_some() { Transport::Tls { ca } } else { Transport::Plain };
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
     Ok(Hands::new(Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log }, server))

@@ -74,11 +74,6 @@ pub fn text(config: &HostConfig) -> String {
     if let Some(p) = &config.postgres {
         section("The server, which is run and configured by the agent.", "postgres", &of_postgres(p));
     }
-    if let Some(t) = &config.postgres_tls {
-        let files = [("ca", Some(&t.ca)), ("cert", t.cert.as_ref()), ("key", t.key.as_ref())];
-        let keys: Vec<_> = files.into_iter().filter_map(|(key, file)| Some((key, value(file?)))).collect();
-        section("Your own certificate on PostgreSQL's port.", "postgres_tls", &keys);
-    }
     if let Some(p) = &config.proxy {
         section("Clients come here, on any host: the proxy knows who leads.", "proxy", &of_proxy(p));
     }
@@ -87,6 +82,7 @@ pub fn text(config: &HostConfig) -> String {
         section("This host has these addresses while its server leads.", "virtual_ip", &keys);
     }
     out + &unusual("Who may use the API, and how.", "api", &config.api)
+        + &unusual("Your own certificate on PostgreSQL's port.", "postgres_tls", &config.postgres_tls)
         + &unusual("Commands of yours when the role changes.", "hooks", &config.hooks)
         + &unusual("How its database is copied, and how the WAL archive is read.", "replica", &config.replica)
 }

@@ -16,6 +16,7 @@ use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
 use crate::policy::Durability;
 use crate::rds::step::Step;
+use crate::redact;
 use crate::rule::Rule;
 use crate::standby::News;
 use crate::state::StoreId;
@@ -270,10 +271,7 @@ impl fmt::Display for Reason {
             Reason::Paused => f.write_str("automatic failover was paused"),
             Reason::Rds(step) => step.fmt(f),
             Reason::Resumed => f.write_str("automatic failover was resumed"),
-            Reason::SettingsChanged { what } => {
-                let shown: Vec<String> = what.iter().map(|line| crate::redact::difference(line)).collect();
-                write!(f, "settings changed: {}", shown.join("; "))
-            }
+            Reason::SettingsChanged { what } => write!(f, "settings changed: {}", redact::differences(what)),
             Reason::TagsChanged { node, tags } => write!(f, "{node} is tagged {tags}"),
             Reason::Maintenance { node, on: true } => write!(f, "maintenance of {node} began"),
             Reason::Maintenance { node, on: false } => write!(f, "maintenance of {node} ended"),

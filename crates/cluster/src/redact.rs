@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 /// Whether the value of a parameter may hold a password: a command, a connection string, an extension's setting.
 #[must_use]
@@ -35,6 +36,12 @@ pub fn difference(line: &str) -> String {
         }
         Some(_) | None => line.to_string(),
     }
+}
+
+/// Several such lines as one.
+#[must_use]
+pub fn differences(lines: &[String]) -> String {
+    lines.iter().map(|line| difference(line)).collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]

@@ -194,3 +194,21 @@ fn unauthorized(role: Role, needed: Role, has_token: bool) -> Response {
     }
     answer
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(value: &str) -> Option<String> {
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
+        Given::of(&headers).map(|given| given.token)
+    }
+
+    #[test]
+    fn the_token_comes_by_itself_or_as_a_password() {
+        assert_eq!(token("Bearer secret").as_deref(), Some("secret"));
+        // "admin:se:cret"
+        assert_eq!(token("Basic YWRtaW46c2U6Y3JldA==").as_deref(), Some("se:cret"));
+        assert_eq!((token("Basic YWRtaW4="), token("Basic !"), token("secret")), (None, None, None));
+    }
+}

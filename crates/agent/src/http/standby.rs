@@ -104,7 +104,8 @@ fn describe(
         proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
     }
     let hands = &desk.callee.hands;
-    let authority = hands.config().tls.map(|tls| std::fs::read_to_string(tls.ca)).transpose();
+    let trusted = hands.site().dir.secrets().join(crate::server_tls::TRUSTED);
+    let authority = hands.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
     let source = Source {
         cluster: state.cluster.clone(),
         sysid: state.sysid,

@@ -262,16 +262,3 @@ pub(super) async fn remove_member(State(desk): State<Desk>, Path(node): Path<Str
     let state = submit(&desk, Change::RemoveMember { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} is being taken out"), false))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_token_comes_by_itself_or_as_a_password() {
-        assert_eq!(token("Bearer secret").as_deref(), Some("secret"));
-        // "admin:se:cret"
-        assert_eq!(token("Basic YWRtaW46c2U6Y3JldA==").as_deref(), Some("se:cret"));
-        assert_eq!((token("Basic YWRtaW4="), token("Basic !"), token("secret")), (None, None, None));
-    }
-}

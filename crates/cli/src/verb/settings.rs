@@ -299,12 +299,7 @@ fn history(now: &Document) {
             since.to_string(),
             when,
             old.by.to_string(),
-            old.settings
-                .differences(settings)
-                .iter()
-                .map(|l| cluster::redact::difference(l))
-                .collect::<Vec<_>>()
-                .join("; "),
+            cluster::redact::differences(&old.settings.differences(settings)),
         ]);
     }
     let first = now.old.first().map_or(now.since, |old| old.since);

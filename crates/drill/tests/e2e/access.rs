@@ -13,7 +13,7 @@ use drill::fault;
 use drill::layout::PlannedNode;
 use peers::certs::Authority;
 
-use crate::story::{PATIENCE, Story, may_be_root, tanist, told, try_tanist, wait_until};
+use crate::story::{PATIENCE, Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
 
 /// The files that declare routes.
 const ROUTERS: [&str; 2] =
@@ -265,5 +265,8 @@ fn servers_can_show_the_operators_certificate() {
         wait_until(|| verifies(&nodes[1], &dir(&nodes[1]).join("ca.crt")), "the fallback").await;
         let trusted = fs::read_to_string(dir(&nodes[1]).join("secrets/server-ca.crt")).unwrap();
         assert!(trusted.contains(authority.certificate()));
+        let for_clients =
+            sql_beside(&story, &nodes[1], "SELECT pg_read_file(current_setting('ssl_ca_file'))").unwrap();
+        assert_eq!(for_clients.matches("BEGIN CERTIFICATE").count(), 1, "{for_clients}");
     });
 }
