@@ -61,7 +61,9 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState { hard_state: self.hard.to_raft(), conf_state: self.voters.to_raft() })
+        // The commit index is written lazily, so after a crash the snapshot on disk may be ahead of it.
+        let hard = HardState { commit: self.hard.commit.max(self.snapshot.index), ..self.hard };
+        Ok(RaftState { hard_state: hard.to_raft(), conf_state: self.voters.to_raft() })
     }
 
     fn entries(
@@ -100,5 +102,17 @@ impl Storage for Log {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(self.snapshot.to_raft())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_ahead_of_the_stored_commit_index_counts_as_committed() {
+        let mut log = Log::default();
+        (log.snapshot.index, log.hard.commit) = (33, 24);
+        assert_eq!(log.initial_state().unwrap().hard_state.commit, 33);
     }
 }
