@@ -239,7 +239,10 @@ impl Client {
 
 /// Sends one request, and returns the status and body of the answer.
 async fn exchange(socket: Box<dyn Socket>, request: Request<Full<Bytes>>) -> Option<(u16, Bytes)> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await.ok()?;
+    // Simple collectors and mocks compare header names as earlier versions spelled them.
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    let (mut sender, connection) =
+        builder.title_case_headers(true).handshake(TokioIo::new(socket)).await.ok()?;
     let answer = async move {
         let (head, body) = sender.send_request(request).await.ok()?.into_parts();
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.ok()?;

@@ -68,7 +68,7 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     let line = before.split('\n').count();
     let assignment = before.rsplit('\n').next().and_then(|line| line.split_once('='));
     match assignment.map(|(key, _)| key.trim()).filter(|key| !key.contains(['"', '\'', ' '])) {
-        Some(key) => format!("line {line}, {key}: {message}"),
+        Some(key) => format!("line {line}: {key}: {message}"),
         None => format!("line {line}: {message}"),
     }
 }
@@ -106,7 +106,7 @@ mod tests {
         }
         for text in ["\ncommand = 'put --key hunter2'", "\ncommand = [hunter2]", "\ncommand = \"hunter2"] {
             let said = toml_error(text, &toml::from_str::<Hooks>(text).unwrap_err());
-            assert!(said.starts_with("line 2, command: ") && !said.contains("hunter2"), "{said}");
+            assert!(said.starts_with("line 2: command: ") && !said.contains("hunter2"), "{said}");
         }
     }
 
