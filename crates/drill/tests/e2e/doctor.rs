@@ -42,11 +42,19 @@ pub async fn wait_until_said<T>(story: &Story, what: &str, look: impl Fn(&Value)
 
 /// Has each found, runs the printed commands in their order, and has each gone.
 async fn found_and_mended(story: &Story, broken: &[(&str, &str)]) {
+    found_and_mended_with(story, broken, || ()).await;
+}
+
+/// The same, and calls `break_again` each time a finding is missing.
+async fn found_and_mended_with(story: &Story, broken: &[(&str, &str)], break_again: impl Fn()) {
     let command = |f: &Value| f["command"].as_str().map(ToString::to_string);
     let commands = wait_until_said(story, "each finding", |said| {
         let found =
             |(code, about): &(&str, &str)| findings(said, code, about).iter().any(|f| command(f).is_some());
         let all = said["findings"].as_array().unwrap();
+        if !broken.iter().all(found) {
+            break_again();
+        }
         broken.iter().all(found).then(|| all.iter().filter_map(command).collect::<Vec<_>>())
     });
     for command in commands.await {
@@ -88,7 +96,6 @@ fn break_the_database(story: &Story, leader: &PlannedNode) {
         "UPDATE pg_collation SET collversion = '1' WHERE collname = 'german'",
         "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
         "SELECT pg_reload_conf()",
-        "ALTER ROLE tanist_replication PASSWORD 'another'",
     ];
     sql(story, leader, &statements);
 }
@@ -125,7 +132,9 @@ fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
         break_the_database(&story, &leader);
         let there = [("TAN0760", "it's me"), ("TAN0758", "left_behind"), ("TAN0761", "Scratch")];
         let and = [("TAN0753", "tanist_replication"), ("TAN0767", "german"), ("TAN0763", "nothing bounds")];
-        found_and_mended(&story, &[there, and].concat()).await;
+        // The agent restores this password every few seconds, possibly before the doctor has looked.
+        let change_password = || sql(&story, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);
+        found_and_mended_with(&story, &[there, and].concat(), change_password).await;
 
         wait_until_said(&story, "a healthy cluster again", is_well).await;
         // What it calls well is: the next leader gets its standbys.

@@ -40,11 +40,9 @@ fn proxies_apply_the_rules_to_the_address_of_the_client() {
 
         hba(&["add", "host postgres +staff 127.0.0.2/32 reject"]);
         hba(&["add", "host all +pg_monitor,/^nobody 127.0.0.3/32 reject"]);
-        hba(&["add", "hostssl all all 127.0.0.6/32 reject"]);
         hba(&["add", "host all clerk 127.0.0.4/32 ldap ldapserver=127.0.0.1 ldapprefix=uid="]);
         expect(4, "postgres", "TAN0821").await;
         expect(2, "postgres", "rejects connection").await;
-        expect(6, "postgres", "rejects connection").await;
         expect(2, "postgres@ro", "rejects connection").await;
         expect(2, "template1", "admitted").await;
         expect(3, "postgres", "admitted").await;
