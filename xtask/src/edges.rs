@@ -14,17 +14,21 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("route", &["wire", "cluster"]),
     // Hands: they touch the world and decide nothing.
-    ("api", &["route", "cluster"]),
-    ("peers", &["cluster"]),
+    ("text-file", &[]),
+    ("api", &["route", "text-file", "cluster"]),
+    ("peers", &["text-file", "cluster"]),
     ("postgres", &["cluster"]),
-    ("rds", &["cluster"]),
+    ("rds", &["text-file", "cluster"]),
     ("neighbours", &["cluster"]),
-    ("store", &["consensus", "peers", "cluster"]),
+    ("store", &["consensus", "peers", "text-file", "cluster"]),
     // It thinks, about documents of the API.
     ("doctor", &["api"]),
     // Programs.
-    ("agent", &["failover", "store", "peers", "postgres", "rds", "neighbours", "api", "cluster"]),
-    ("proxy", &["route", "wire", "peers", "rds", "api", "cluster"]),
+    (
+        "agent",
+        &["failover", "store", "peers", "postgres", "rds", "neighbours", "api", "text-file", "cluster"],
+    ),
+    ("proxy", &["route", "wire", "peers", "rds", "api", "text-file", "cluster"]),
     // Stages. `drill` uses `peers` for the certificates and `postgres` for the passwords and processes of the
     // nodes that its stage sets up.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
@@ -32,7 +36,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("fuzz", &["proxy", "postgres", "route", "wire", "cluster"]),
     // Amazon, for tests: it must share no mistake with our client.
     ("fake-aws", &[]),
-    ("drill", &["checker", "api", "peers", "postgres", "cluster"]),
+    ("drill", &["checker", "api", "peers", "postgres", "text-file", "cluster"]),
     (
         "cli",
         &[
@@ -52,6 +56,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
             "checker",
             "consensus",
             "wire",
+            "text-file",
             "cluster",
         ],
     ),

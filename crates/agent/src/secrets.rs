@@ -151,7 +151,7 @@ fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
 
 pub(crate) fn read_token(file: &std::path::Path) -> Result<String, HttpError> {
     let path = file.display().to_string();
-    let token = api::text_file::read_token(file)
+    let token = text_file::read_token(file)
         .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;
     if token.len() < 16 {
         return Err(HttpError::Token { path, why: "it is shorter than 16 characters".to_string() });

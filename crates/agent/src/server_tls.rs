@@ -35,13 +35,13 @@ pub fn problem(config: &HostConfig) -> Option<String> {
 pub fn sources(config: &HostConfig) -> (Vec<Option<Vec<u8>>>, Option<String>) {
     let own = config.postgres_tls.iter().flat_map(|own| [Some(&own.ca), own.cert.as_ref(), own.key.as_ref()]);
     let files = [&config.tls.ca, &config.tls.cert, &config.tls.key].into_iter().chain(own.flatten());
-    (files.map(|path| std::fs::read(path).ok()).collect(), problem(config))
+    (files.map(|path| text_file::read_pem(path).ok()).collect(), problem(config))
 }
 
 /// Copies certificate, key and CAs to where only the server's user can read them: the originals may belong to root,
 /// and PostgreSQL takes no key that is not its user's.
 pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls, postgres::Error> {
-    let read = |from: &Path| std::fs::read(from).map_err(postgres::Error::file("read", from));
+    let read = |from: &Path| text_file::read_pem(from).map_err(postgres::Error::file("read", from));
     let write = |text: &[u8], name: &str| {
         let to = dir.secrets().join(name);
         durable::replace_if_other(&to, text, run_as).map(|_| to)

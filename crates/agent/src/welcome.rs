@@ -229,7 +229,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind:
     let dir = server_dir(config).map_err(|e| e.to_string())?;
     let secrets =
         Secrets::load(&dir.secrets()).map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
-    let api_token = api::text_file::read(&config.token_file).map_err(|e| e.to_string())?;
+    let api_token = text_file::read(&config.token_file).map_err(|e| e.to_string())?;
     Ok(Welcome {
         kind,
         certificate,

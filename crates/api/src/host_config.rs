@@ -15,7 +15,6 @@ pub use crate::address::check_address;
 use crate::client::Trust;
 use crate::replica::Replica;
 use crate::store_config::{self, Store};
-use crate::text_file;
 use crate::virtual_ip::VirtualIp;
 
 /// One host.

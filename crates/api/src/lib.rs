@@ -24,7 +24,6 @@ pub mod standby;
 pub mod status;
 mod status_over_rds;
 pub mod store_config;
-pub mod text_file;
 pub mod times;
 pub mod units;
 pub mod upkeep;

@@ -201,11 +201,7 @@ pub fn from_text(text: &str) -> Result<Settings, String> {
 /// # Errors
 /// What is wrong with the text.
 pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
-    let mut table: Table = text.parse().map_err(|e: toml::de::Error| {
-        // The full error quotes the line, which may contain a password.
-        let before = e.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-        format!("line {} is not valid TOML: {}", before.split('\n').count(), e.message())
-    })?;
+    let mut table: Table = text.parse().map_err(|e| text_file::toml_error(text, &e))?;
     let proxy = match table.remove("proxy") {
         None => now.proxy.clone(),
         Some(Value::Table(section)) => proxy::from_table(section)?,
@@ -241,7 +237,9 @@ pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
             .map(|t| take_strings(t, "timing."))
             .unwrap_or_default(),
     );
-    let rest = Value::Table(table).try_into().map_err(|e: toml::de::Error| e.message().to_string())?;
+    let rest = Value::Table(table)
+        .try_into()
+        .map_err(|e: toml::de::Error| text_file::without_values(e.message()))?;
     let mut settings = Settings { proxy, ..rest };
     typed.iter().try_for_each(|(name, value)| set(&mut settings, name, value))?;
     Ok(settings)

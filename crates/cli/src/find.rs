@@ -73,7 +73,7 @@ pub fn of_host(host: &HostConfig) -> Client {
 
 /// The token in `file`.
 pub fn token(file: &Path) -> Result<String> {
-    api::text_file::read_token(file)
+    text_file::read_token(file)
         .with_context(|| format!("TAN0006: the token file '{}' can't be read. Name another", file.display()))
 }
 

@@ -197,7 +197,8 @@ fn parts(base: &str) -> (&str, &str, &str) {
 /// TLS that trusts the CA in the file `path` and nobody else.
 fn trusting(path: &str) -> Result<MakeRustlsConnect, String> {
     let mut roots = RootCertStore::empty();
-    let ca = CertificateDer::from_pem_file(path).map_err(|e| format!("{path}: {e}"))?;
+    let pem = text_file::read_pem(path.as_ref()).map_err(|e| format!("{path}: {e}"))?;
+    let ca = CertificateDer::from_pem_slice(&pem).map_err(|e| format!("{path}: {e}"))?;
     roots.add(ca).map_err(|e| format!("{path}: {e}"))?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

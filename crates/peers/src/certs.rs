@@ -232,7 +232,7 @@ pub fn save_pair(to: &Path, key_to: &Path, certificate: &str, key: &str) -> Resu
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, PeersError> {
-    fs::read_to_string(path).map_err(|e| PeersError::File { path: path.to_owned(), why: e.to_string() })
+    text_file::read(path).map_err(|e| PeersError::File { path: path.to_owned(), why: e.to_string() })
 }
 
 /// The whole file or the old one, also after a power loss.

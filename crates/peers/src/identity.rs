@@ -202,7 +202,7 @@ pub(crate) fn material_error(why: impl ToString) -> PeersError {
     PeersError::Material(why.to_string())
 }
 
-fn file(path: &Path) -> impl FnOnce(rustls::pki_types::pem::Error) -> PeersError {
+fn file<E: ToString>(path: &Path) -> impl FnOnce(E) -> PeersError {
     let path = path.to_owned();
     move |e| PeersError::File { path, why: e.to_string() }
 }
@@ -212,7 +212,8 @@ fn file(path: &Path) -> impl FnOnce(rustls::pki_types::pem::Error) -> PeersError
 /// # Errors
 /// `File`, also when there is none in it.
 pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, PeersError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(file(path))?.collect();
+    let all: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(&text_file::read_pem(path).map_err(file(path))?).collect();
     let all = all.map_err(file(path))?;
     if all.is_empty() {
         return Err(PeersError::File { path: path.to_owned(), why: "it holds no certificate".into() });
@@ -247,7 +248,9 @@ fn load(ca: &ServerCa) -> Result<(), PeersError> {
 }
 
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, PeersError> {
-    PrivateKeyDer::from_pem_file(path).map_err(file(path))
+    let pem = text_file::read_pem(path).map_err(file(path))?;
+    // The parser's error may quote a line of the key.
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|_| file(path)("it holds no unencrypted private key in PEM"))
 }
 
 /// Whom a certificate names. One that named both would be a proxy's: that may less.

@@ -251,16 +251,6 @@ pub fn needed_seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Durat
     seconds(from)?.ok_or_else(|| serde::de::Error::custom("it must be more than 0"))
 }
 
-/// The parser's message, unless the line that it quotes may contain a password.
-fn parse_error(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
-    let number = before.split('\n').count();
-    if text.lines().nth(number - 1).is_some_and(|line| line.to_ascii_lowercase().contains("passw")) {
-        return format!("line {number} is invalid; it is not shown, because it may contain a password");
-    }
-    error.to_string().trim().replace('\n', " ")
-}
-
 fn write_address() -> Vec<String> {
     vec!["127.0.0.1:6432".to_string()]
 }
@@ -285,19 +275,16 @@ impl Config {
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
         let unreadable = |e: std::io::Error| FileError::unreadable(path, &e);
         let wrong = |why: String| FileError::wrong(path, why);
-        if path.extension().is_some_and(|end| end == "ini") {
+        let config = if path.extension().is_some_and(|end| end == "ini") {
             let import = pgbouncer::import(path)?;
             import.warnings.iter().for_each(|warning| tracing::warn!("{}: {warning}", path.display()));
             let mut config = Config::parse(&import.toml, path)?;
             config.assign_only_server();
-            let file = File::open(path).map_err(unreadable)?;
-            forced::check_file(&config, &file).map_err(wrong)?;
-            return Ok(Config { path: Some(path.to_owned()), ..config });
-        }
-        let file = File::open(path).map_err(unreadable)?;
-        let text = api::text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?;
-        let config = Config::parse(&text, path)?;
-        forced::check_file(&config, &file).map_err(wrong)?;
+            config
+        } else {
+            Config::parse(&text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?, path)?
+        };
+        forced::check_file(&config, &File::open(path).map_err(unreadable)?).map_err(wrong)?;
         Ok(Config { path: Some(path.to_owned()), ..config })
     }
 
@@ -307,7 +294,7 @@ impl Config {
     /// `Wrong`, in one sentence.
     pub fn parse(text: &str, path: &Path) -> Result<Config, FileError> {
         let wrong = |why: String| FileError::wrong(path, why);
-        let config: Config = toml::from_str(text).map_err(|e| wrong(parse_error(text, &e)))?;
+        let config: Config = toml::from_str(text).map_err(|e| wrong(text_file::toml_error(text, &e)))?;
         config.check().map_err(wrong)?;
         Ok(config)
     }

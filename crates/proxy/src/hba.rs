@@ -187,8 +187,7 @@ impl Hba {
             return Err("there are maps in auth.ident_file and in [[ident]]: one of them must go".to_string());
         }
         let text = |path: &PathBuf| {
-            api::text_file::read_at_most(path, FILE_BYTES_MAX)
-                .map_err(|e| format!("'{}': {e}", path.display()))
+            text_file::read_at_most(path, FILE_BYTES_MAX).map_err(|e| format!("'{}': {e}", path.display()))
         };
         let at = |path: &PathBuf, why: String| format!("'{}': {why}", path.display());
         let rules = match from.file {

@@ -241,7 +241,7 @@ impl Common {
 fn list(path: &Path) -> Result<BTreeMap<String, Option<Secret>>, String> {
     let at = |why: String| format!("'{}': {why}", path.display());
     let file = File::open(path).map_err(|e| at(e.to_string()))?;
-    let text = api::text_file::read_at_most(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
+    let text = text_file::read_at_most(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
     if let Some(mode) = open_to(&file, OTHERS).map_err(|e| at(e.to_string()))? {
         let path = path.display();
         tracing::warn!("'{path}' has secrets in it, and everybody may read it (mode {mode}): make that 0600");

@@ -7,7 +7,6 @@
 #![forbid(unsafe_code)]
 
 mod error;
-mod file;
 pub mod probe;
 #[cfg_attr(not(feature = "aws"), path = "without_sdk.rs")]
 mod sdk;

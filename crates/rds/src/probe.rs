@@ -152,11 +152,7 @@ fn password(file: &str) -> io::Result<String> {
     if std::fs::metadata(file)?.permissions().mode() & 0o077 != 0 {
         return Err(io::Error::other("others may read it, so make its mode 0600"));
     }
-    let text = String::from_utf8(crate::file::read(file.as_ref())?);
-    Ok(text
-        .map_err(|_| io::Error::other("it is not valid UTF-8"))?
-        .trim_end_matches(['\n', '\r'])
-        .to_string())
+    Ok(text_file::read(file.as_ref())?.trim_end_matches(['\n', '\r']).to_string())
 }
 
 /// An error with its causes, on one line: the outermost alone says "dispatch failure" or "db error".

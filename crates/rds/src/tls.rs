@@ -15,7 +15,7 @@ pub fn trusting(bundle: &Path) -> Result<ClientConfig, String> {
     let unusable = |why: &dyn ToString| {
         format!("RDS's root certificates in '{}' can't be used: {}", bundle.display(), why.to_string())
     };
-    let pem = crate::file::read(bundle).map_err(|e| unusable(&e))?;
+    let pem = text_file::read_pem(bundle).map_err(|e| unusable(&e))?;
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(all.map_err(|e| unusable(&e))?);

@@ -39,7 +39,7 @@ impl Access {
             let text = |path: &PathBuf| {
                 let failed =
                     |e| HostError::Refused(format!("TAN0217: '{}' can't be read: {e}", path.display()));
-                api::text_file::read(path).map_err(failed)
+                text_file::read(path).map_err(failed)
             };
             file.as_ref().map(text).transpose()
         };

@@ -75,7 +75,7 @@ impl Credentials {
                 Err(why) => loaded.problem = Some(format!("api.cert and api.key: {why}")),
             }
         }
-        match self.config.read_token_file.as_deref().map(api::text_file::read_token) {
+        match self.config.read_token_file.as_deref().map(text_file::read_token) {
             None => {}
             Some(Ok(token)) if token.len() >= TOKEN_BYTES_MIN => loaded.read_token = Some(token),
             Some(Ok(_)) => {

@@ -13,5 +13,5 @@ pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Resp
 
 /// Says why a request cannot be parsed, without quoting its values.
 pub fn unreadable(error: &impl ToString) -> String {
-    format!("the request can't be read: {}", api::text_file::without_values(&error.to_string()))
+    format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
 }

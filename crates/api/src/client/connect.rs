@@ -15,8 +15,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::text_file;
-
 /// The name in every member's certificate. An agent shows that certificate to a client that asks for this name.
 const MEMBER_NAME: &str = "peer.tanist";
 const DEFAULT_PORT: u16 = 8008;

@@ -22,7 +22,7 @@ pub struct Configuration {
 impl Configuration {
     /// Reads a file, or the YAML files of a directory in alphabetical order.
     pub fn read(path: &Path) -> Result<Configuration, String> {
-        let text = |path: &Path| api::text_file::read(path).map_err(|e| format!("could not read it: {e}"));
+        let text = |path: &Path| text_file::read(path).map_err(|e| format!("could not read it: {e}"));
         if !path.is_dir() {
             return Configuration::parse(&text(path)?);
         }

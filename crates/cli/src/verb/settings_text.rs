@@ -73,7 +73,7 @@ fn refuse_blank(text: &str, yes: bool) -> Result<()> {
 }
 
 fn load(file: &str) -> Result<String> {
-    api::text_file::read(file.as_ref()).with_context(|| format!("TAN0030: '{file}' can't be read"))
+    text_file::read(file.as_ref()).with_context(|| format!("TAN0030: '{file}' can't be read"))
 }
 
 fn parsed(text: &str, file: &str, now: &Document) -> Result<Settings> {

@@ -68,10 +68,9 @@ impl Config {
     fn load(path: &Path) -> Result<Config, ConfigError> {
         let unreadable = |e: io::Error| ConfigError::unreadable(path, &e);
         let file = File::open(path).map_err(unreadable)?;
-        let text = api::text_file::read(path).map_err(unreadable)?;
+        let text = text_file::read(path).map_err(unreadable)?;
         let wrong = |why: String| ConfigError::wrong(path, why);
-        let config: Config =
-            toml::from_str(&text).map_err(|e| wrong(api::text_file::toml_error(&text, &e)))?;
+        let config: Config = toml::from_str(&text).map_err(|e| wrong(text_file::toml_error(&text, &e)))?;
         let secret = text.contains("password");
         let open = open_to(&file, OTHERS).map_err(unreadable)?;
         if let Some(mode) = open.filter(|_| secret) {
@@ -103,7 +102,7 @@ impl Config {
                 format!("it is a key, and its mode is {mode}: make it 0600"),
             ));
         }
-        let key = dns::Key::parse(&api::text_file::read(path).map_err(unreadable)?);
+        let key = dns::Key::parse(&text_file::read(path).map_err(unreadable)?);
         Ok(Some((update.clone(), key.map_err(|why| ConfigError::wrong(path, why))?)))
     }
 }

@@ -224,7 +224,7 @@ impl Plan {
     /// `Unreadable`, `Wrong`.
     pub fn load(path: &Path) -> Result<Plan, DrillError> {
         let file = path.display().to_string();
-        let text = std::fs::read_to_string(path);
+        let text = text_file::read(path);
         let text = text.map_err(|e| DrillError::Unreadable { path: file.clone(), why: e.to_string() })?;
         Plan::parse(&text).map_err(|why| DrillError::Wrong { path: file, why })
     }
@@ -234,11 +234,7 @@ impl Plan {
     /// # Errors
     /// What is wrong, and in which line.
     pub fn parse(text: &str) -> Result<Plan, String> {
-        let plan: Plan = toml::from_str(text).map_err(|e| {
-            let line = e.span().map(|s| text[..s.start.min(text.len())].matches('\n').count() + 1);
-            let place = line.map_or(String::new(), |l| format!("line {l}: "));
-            format!("{place}{}", e.message().lines().collect::<Vec<_>>().join(", "))
-        })?;
+        let plan: Plan = toml::from_str(text).map_err(|e| text_file::toml_error(text, &e))?;
         plan.check()?;
         Ok(plan)
     }

@@ -161,7 +161,7 @@ fn read_changed(host: &HostConfig, known: &Lines) -> Result<Option<Lines>, Strin
 }
 
 fn read(file: &Path) -> Result<Option<Lines>, String> {
-    match api::text_file::read(file) {
+    match text_file::read(file) {
         Ok(text) => settings::from_text(&text).map(Some),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         Err(e) => Err(format!("could not read '{}': {e}", file.display())),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use api::host_config::ConfigError as FileError;
-use api::text_file;
 
 /// The deepest nesting of `%include`, as in PgBouncer.
 pub const INCLUDES_MAX: usize = 10;

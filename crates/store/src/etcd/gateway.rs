@@ -5,7 +5,6 @@
 //!
 //! Never logs a password or a token.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -31,8 +30,6 @@ use super::link::Config;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// Largest password or PEM file that is read.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 /// How much of an error response that is not JSON is shown, in characters.
 const PLAIN_TEXT_MAX: usize = 200;
 /// Connections that are kept for the next question.
@@ -305,16 +302,9 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
     CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(Failure::other)
 }
 
-/// The file's contents without a UTF-8 byte-order mark.
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let unreadable = |why: String| Failure::Other(format!("'{}' can't be read: {why}", path.display()));
-    let mut bytes = Vec::new();
-    let read =
-        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|e| unreadable(e.to_string()))? as u64 > FILE_BYTES_MAX {
-        return Err(unreadable("the file is larger than 1 MB".into()));
-    }
-    Ok(bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(&bytes).to_vec())
+    text_file::read_pem(path)
+        .map_err(|why| Failure::Other(format!("'{}' can't be read: {why}", path.display())))
 }
 
 /// Has files read on a thread that may wait for a disk, as those that carry heartbeats may not. One at a time:

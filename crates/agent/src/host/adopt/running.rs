@@ -205,7 +205,7 @@ impl Running {
                 "it has lines that PostgreSQL does not understand (select * from pg_hba_file_rules)".into(),
             ));
         }
-        let text = api::text_file::read_at_most(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
+        let text = text_file::read_at_most(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
         let mut taken = Vec::new();
         for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
             if line.ends_with('\\') {

@@ -74,7 +74,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> anyhow::Error {
 }
 
 pub fn read_link(path: &Path) -> Result<Link> {
-    let text = api::text_file::read(path).map_err(|e| unusable(path, e))?;
+    let text = text_file::read(path).map_err(|e| unusable(path, e))?;
     let link =
         serde_json::from_str(&text).map_err(|_| unusable(path, "'tanist site link' did not write it"))?;
     agent::standby::check(&link).map_err(|e| unusable(path, e))?;
@@ -83,7 +83,7 @@ pub fn read_link(path: &Path) -> Result<Link> {
 
 pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool) -> Result<ExitCode> {
     let more =
-        args.proxy_ca.as_ref().map(|ca| api::text_file::read(ca).map_err(|e| unusable(ca, e))).transpose()?;
+        args.proxy_ca.as_ref().map(|ca| text_file::read(ca).map_err(|e| unusable(ca, e))).transpose()?;
     // First the file: a password that can't be written down must not replace one that works.
     let path = &args.output;
     let mut file = OpenOptions::new()

@@ -1,4 +1,6 @@
-//! Reads the text files that people write: configurations, tokens, files to import.
+//! Reads the text files that people write: configurations, tokens, certificates, files to import.
+//!
+//! Every reader bounds the size and removes a byte-order mark. No error quotes the file, which may hold a secret.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -34,7 +36,11 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        return Err(invalid(format!("the file is larger than {}", crate::units::bytes(bytes_max))));
+        let limit = match bytes_max >> 20 {
+            0 => format!("{bytes_max} B"),
+            megabytes => format!("{megabytes} MB"),
+        };
+        return Err(invalid(format!("the file is larger than {limit}")));
     }
     match bytes.as_slice() {
         [0xEF, 0xBB, 0xBF, text @ ..] => Ok(text.to_vec()),
@@ -42,6 +48,14 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
         [0xFE, 0xFF, text @ ..] => from_utf16(text, u16::from_be_bytes),
         _ => Ok(bytes),
     }
+}
+
+/// Reads certificates or a key in PEM. The limit leaves room for a bundle of all public CAs.
+///
+/// # Errors
+/// As [`read_bytes`].
+pub fn read_pem(path: &Path) -> io::Result<Vec<u8>> {
+    read_bytes(path, 4 * BYTES_MAX)
 }
 
 /// Reads a file that holds one token. Blank lines and lines that begin with `#` are ignored.
