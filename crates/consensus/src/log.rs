@@ -21,6 +21,13 @@ pub struct Log {
 }
 
 impl Log {
+    /// The highest index known to be committed. The commit index is written lazily, so after a crash the
+    /// snapshot on disk may be ahead of it.
+    #[must_use]
+    pub fn committed(&self) -> u64 {
+        self.hard.commit.max(self.snapshot.index)
+    }
+
     /// Index of the last entry.
     #[must_use]
     pub fn last(&self) -> u64 {
@@ -61,8 +68,7 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        // The commit index is written lazily, so after a crash the snapshot on disk may be ahead of it.
-        let hard = HardState { commit: self.hard.commit.max(self.snapshot.index), ..self.hard };
+        let hard = HardState { commit: self.committed(), ..self.hard };
         Ok(RaftState { hard_state: hard.to_raft(), conf_state: self.voters.to_raft() })
     }
 

@@ -80,7 +80,7 @@ pub fn found(
 /// # Errors
 /// `Unusable`.
 pub fn agreed_up_to(dir: &Path) -> Result<u64, DiskError> {
-    Ok(Disk::open(dir)?.load()?.hard.commit)
+    Ok(Disk::open(dir)?.load()?.committed())
 }
 
 /// Opens the store of `cluster` in `dir` for a build of `level`. Messages of other
