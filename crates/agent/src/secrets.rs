@@ -150,11 +150,14 @@ fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
 }
 
 pub(crate) fn read_token(file: &std::path::Path) -> Result<String, HttpError> {
-    let path = file.display().to_string();
-    let token = text_file::read_token(file)
-        .map_err(|e| HttpError::Token { path: path.clone(), why: e.to_string() })?;
+    strong_token(file).map_err(|why| HttpError::Token { path: file.display().to_string(), why })
+}
+
+/// Reads a token, and refuses one that is short enough to be guessed.
+pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
+    let token = text_file::read_token(file).map_err(|e| e.to_string())?;
     if token.len() < 16 {
-        return Err(HttpError::Token { path, why: "it is shorter than 16 characters".to_string() });
+        return Err("it is shorter than 16 characters".to_string());
     }
     Ok(token)
 }

@@ -62,10 +62,11 @@ pub struct Policy {
 
 /// The layer. It also reads the body, so that no handler waits for a slow client.
 pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -> Result<Response, Response> {
-    let role = policy.admit(&request)?;
+    let admitted = policy.admit(&request);
     if let Some(connection) = request.extensions().get::<Connection>() {
-        connection.slot.touch(role != Role::Anybody);
+        connection.slot.touch(admitted.as_ref().is_ok_and(|role| *role != Role::Anybody));
     }
+    let role = admitted?;
     let (mut head, body) = request.into_parts();
     head.extensions.insert(role);
     let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
@@ -106,9 +107,9 @@ impl Policy {
         if given.is_some() || has_session || logs_in {
             self.check_transport(request)?;
         }
+        let has_token = given.as_ref().is_some_and(|given| is_token(&self.vault.tokens(), &given.token));
         let role = match &given {
-            Some(given) if is_token(&self.vault.tokens(), &given.token) => Role::Admin,
-            _ if has_session => Role::Admin,
+            _ if has_token || has_session => Role::Admin,
             Some(given) if self.is_read_token(&given.token) => Role::Reader,
             Some(_) | None => Role::Anybody,
         };
@@ -122,10 +123,8 @@ impl Policy {
             return Err(unauthorized(role, needed, given.is_some()));
         }
         // A browser sends cookies and remembered passwords on behalf of any site.
-        let is_explicit = given.is_some_and(|given| {
-            is_token(&self.vault.tokens(), &given.token)
-                && !(given.is_basic && headers.contains_key(header::ORIGIN))
-        });
+        let is_explicit =
+            has_token && !(given.is_some_and(|given| given.is_basic) && headers.contains_key(header::ORIGIN));
         match (role, is_explicit) {
             (Role::Admin, false) if needed == Role::Admin => origin::must_be_ours(headers).map(|()| role),
             (Role::Admin, false) => Ok(origin::must_be_ours(headers).map_or(Role::Reader, |()| role)),

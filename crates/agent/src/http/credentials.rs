@@ -13,8 +13,6 @@ use tokio_rustls::TlsAcceptor;
 
 /// How often the operator's files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
-/// Shorter tokens can be guessed.
-const TOKEN_BYTES_MIN: usize = 16;
 
 /// An unusable file does not stop the agent, which has a cluster to keep: the last good contents stay in force.
 /// Without any, the member's own certificate is shown and only the cluster's token can read.
@@ -75,17 +73,13 @@ impl Credentials {
                 Err(why) => loaded.problem = Some(format!("api.cert and api.key: {why}")),
             }
         }
-        match self.config.read_token_file.as_deref().map(text_file::read_token) {
+        match self.config.read_token_file.as_deref().map(crate::secrets::strong_token) {
             None => {}
-            Some(Ok(token)) if token.len() >= TOKEN_BYTES_MIN => loaded.read_token = Some(token),
-            Some(Ok(_)) => {
-                loaded.problem =
-                    Some(format!("api.read_token_file: shorter than {TOKEN_BYTES_MIN} characters"));
-            }
+            Some(Ok(token)) => loaded.read_token = Some(token),
             Some(Err(why)) => loaded.problem = Some(format!("api.read_token_file: {why}")),
         }
         if let Some(why) = loaded.problem.as_ref().filter(|_| loaded.problem != before) {
-            tracing::error!(%why, "TAN0679: a file of the API cannot be used");
+            tracing::error!(%why, "TAN0679: could not load a file that [api] names; its previous contents stay in force");
         }
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
     }
