@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use cluster::command::Change;
+use cluster::policy::{CATCH_ALL_OFF, has_catch_all};
 use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
@@ -62,7 +63,8 @@ pub(in crate::http) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answ
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
     let (promotion, proxy) = (now.promotion, now.proxy);
-    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
+    let hba = now.hba.into_iter().filter(|line| line == CATCH_ALL_OFF).collect();
+    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, hba, ..Settings::default() };
     take(desk, &bytes, &state, kept).await
 }
 
@@ -142,7 +144,14 @@ fn postgresql(s: &mut Settings, asked: &Map<String, Value>) -> Result<(), String
         match (name.as_str(), value) {
             ("parameters", Value::Null) => s.parameters.clear(),
             ("parameters", Value::Object(all)) => parameters(&mut s.parameters, all)?,
-            ("pg_hba", _) => s.hba = lines(value).ok_or("pg_hba is a list of lines")?,
+            ("pg_hba", _) => {
+                // Patroni has no catch-all, so a list written for it never means to turn that on.
+                let was_off = !has_catch_all(&s.hba);
+                s.hba = lines(value).ok_or("pg_hba is a list of lines")?;
+                if was_off && has_catch_all(&s.hba) {
+                    s.hba.push(CATCH_ALL_OFF.to_string());
+                }
+            }
             ("pg_ident", _) => s.ident = lines(value).ok_or("pg_ident is a list of lines")?,
             ("use_pg_rewind" | "use_slots", Value::Bool(true)) => {}
             _ => return Err(format!("'postgresql.{name}' has no meaning here")),
@@ -205,6 +214,14 @@ mod tests {
             refused(json!({ "postgresql": { "use_slots": false } })),
             "'postgresql.use_slots' has no meaning here"
         );
+    }
+
+    #[test]
+    fn new_rules_do_not_turn_the_catch_all_on() {
+        let closed = Settings { hba: vec![CATCH_ALL_OFF.to_string()], ..Settings::default() };
+        let asked = json!({ "postgresql": { "pg_hba": ["host all app all md5"] } });
+        let after = wanted(closed, asked.as_object().unwrap()).unwrap();
+        assert_eq!(after.settings.hba, ["host all app all md5", CATCH_ALL_OFF]);
     }
 
     #[test]
