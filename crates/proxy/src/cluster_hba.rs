@@ -43,20 +43,33 @@ pub async fn check(
 ) -> Result<(), Refusal> {
     let known = timeout_at(deadline, source.current()).await;
     let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
+    let own = Endpoint { address: known.own_address, is_tls: server_tls };
+    apply(source, deadline, &known.rules, own, origin, (database, user)).await
+}
+
+/// As [`check`], once the rules are known. `own` is the proxy as its servers see it.
+async fn apply(
+    source: &Source,
+    deadline: Instant,
+    rules: &Rules,
+    own: Endpoint,
+    origin: &Origin,
+    (database, user): (&str, &str),
+) -> Result<(), Refusal> {
     if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
         return Ok(());
     }
-    let endpoints = endpoints(origin, Endpoint { address: known.own_address, is_tls: server_tls });
+    let endpoints = endpoints(origin, own);
     let (database, user) = (truncated(database), truncated(user));
     let mut client = Client { endpoints, database, user, is_physical: origin.is_physical };
-    let mut rule = find(source, deadline, &known.rules, &client).await?;
+    let mut rule = find(source, deadline, rules, &client).await?;
     // The proxy's catch-all, unlike the server's, admits clients without TLS. That must not let one skip a
     // `hostssl` rule that would refuse it.
     if rule.is_none() && !client.is_physical && client.endpoints.iter().any(|endpoint| !endpoint.is_tls) {
         client.endpoints.iter_mut().for_each(|endpoint| endpoint.is_tls = true);
-        rule = find(source, deadline, &known.rules, &client).await?;
+        rule = find(source, deadline, rules, &client).await?;
     }
-    verdict(rule, &known.rules, origin, &client)
+    verdict(rule, rules, origin, &client)
 }
 
 fn unavailable(what: &str) -> Refusal {

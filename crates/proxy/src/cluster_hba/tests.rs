@@ -96,3 +96,24 @@ fn long_names_are_truncated_as_by_the_server() {
     assert_eq!(truncated(&"a".repeat(70)), "a".repeat(63));
     assert_eq!(truncated("shop"), "shop");
 }
+
+#[tokio::test]
+async fn a_client_cannot_skip_a_hostssl_rule_by_connecting_without_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = peers::certs::Authority::create("test").unwrap();
+    authority.save(dir.path()).unwrap();
+    authority.issue_to_proxy(&"p1".parse().unwrap()).unwrap().save(dir.path()).unwrap();
+    let [ca, certificate, key] = ["ca.crt", "node.crt", "node.key"].map(|name| dir.path().join(name));
+    let source = Source::new(peers::Identity::load(&ca, &certificate, &key).unwrap());
+    for (line, is_admitted) in [
+        ("hostssl all bob all reject", false),
+        ("hostssl all bob all cert", false),
+        ("hostssl all bob all scram-sha-256", true),
+        ("hostssl all alice all reject", true),
+    ] {
+        let rules = Rules::new(1, &[line.to_string()], &[]);
+        let own = Endpoint { address: "10.0.0.1".parse().unwrap(), is_tls: true };
+        let outcome = apply(&source, Instant::now(), &rules, own, &from("10.0.0.4"), ("shop", "bob")).await;
+        assert_eq!(outcome.is_ok(), is_admitted, "{line}: {outcome:?}");
+    }
+}
