@@ -63,8 +63,7 @@ pub(in crate::http) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answ
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
     let (promotion, proxy) = (now.promotion, now.proxy);
-    let hba = now.hba.into_iter().filter(|line| line == CATCH_ALL_OFF).collect();
-    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, hba, ..Settings::default() };
+    let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
     take(desk, &bytes, &state, kept).await
 }
 
@@ -75,7 +74,8 @@ async fn take(desk: Desk, bytes: &Bytes, state: &ClusterState, from: Settings) -
         problem(StatusCode::BAD_REQUEST, "TAN0616", why, &advice)
     };
     let asked: Map<String, Value> = serde_json::from_slice(bytes).map_err(|e| unfit(&unreadable(&e)))?;
-    let Wanted { settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
+    let Wanted { mut settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
+    keep_catch_all_off(&state.settings, &mut settings);
     if settings != state.settings {
         settings::change(&desk, settings, Some(state.settings_since), false).await?;
     }
@@ -85,6 +85,13 @@ async fn take(desk: Desk, bytes: &Bytes, state: &ClusterState, from: Settings) -
         _ => {}
     }
     Ok(show(State(desk), Extension(Role::Admin)).await)
+}
+
+/// Patroni has no catch-all, so a request written for it never means to turn that on.
+fn keep_catch_all_off(before: &Settings, after: &mut Settings) {
+    if !has_catch_all(&before.hba) && has_catch_all(&after.hba) {
+        after.hba.push(CATCH_ALL_OFF.to_string());
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -144,14 +151,7 @@ fn postgresql(s: &mut Settings, asked: &Map<String, Value>) -> Result<(), String
         match (name.as_str(), value) {
             ("parameters", Value::Null) => s.parameters.clear(),
             ("parameters", Value::Object(all)) => parameters(&mut s.parameters, all)?,
-            ("pg_hba", _) => {
-                // Patroni has no catch-all, so a list written for it never means to turn that on.
-                let was_off = !has_catch_all(&s.hba);
-                s.hba = lines(value).ok_or("pg_hba is a list of lines")?;
-                if was_off && has_catch_all(&s.hba) {
-                    s.hba.push(CATCH_ALL_OFF.to_string());
-                }
-            }
+            ("pg_hba", _) => s.hba = lines(value).ok_or("pg_hba is a list of lines")?,
             ("pg_ident", _) => s.ident = lines(value).ok_or("pg_ident is a list of lines")?,
             ("use_pg_rewind" | "use_slots", Value::Bool(true)) => {}
             _ => return Err(format!("'postgresql.{name}' has no meaning here")),
@@ -220,7 +220,8 @@ mod tests {
     fn new_rules_do_not_turn_the_catch_all_on() {
         let closed = Settings { hba: vec![CATCH_ALL_OFF.to_string()], ..Settings::default() };
         let asked = json!({ "postgresql": { "pg_hba": ["host all app all md5"] } });
-        let after = wanted(closed, asked.as_object().unwrap()).unwrap();
+        let mut after = wanted(closed.clone(), asked.as_object().unwrap()).unwrap();
+        keep_catch_all_off(&closed, &mut after.settings);
         assert_eq!(after.settings.hba, ["host all app all md5", CATCH_ALL_OFF]);
     }
 
