@@ -303,7 +303,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    text_file::read_pem(path)
+    text_file::read_bytes(path, text_file::BYTES_MAX)
         .map_err(|why| Failure::Other(format!("'{}' can't be read: {why}", path.display())))
 }
 
