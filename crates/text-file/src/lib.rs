@@ -1,6 +1,6 @@
 //! Reads the text files that people write: configurations, tokens, certificates, files to import.
 //!
-//! Every reader bounds the size and removes a byte-order mark. No error quotes the file, which may hold a secret.
+//! Every reader bounds the size and removes a byte-order mark.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -79,7 +79,7 @@ impl Credentials {
             Some(Err(why)) => loaded.problem = Some(format!("api.read_token_file: {why}")),
         }
         if let Some(why) = loaded.problem.as_ref().filter(|_| loaded.problem != before) {
-            tracing::error!(%why, "TAN0679: could not load a file that [api] names; its previous contents stay in force");
+            tracing::error!(%why, "TAN0679: could not load the API's certificate or read-only token");
         }
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
     }
