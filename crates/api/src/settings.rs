@@ -201,7 +201,8 @@ pub fn from_text(text: &str) -> Result<Settings, String> {
 /// # Errors
 /// What is wrong with the text.
 pub fn from_text_over(text: &str, now: &Settings) -> Result<Settings, String> {
-    let mut table: Table = text.parse().map_err(|e| text_file::toml_error(text, &e))?;
+    let mut table: Table =
+        text.parse().map_err(|e| format!("not valid TOML: {}", text_file::toml_error(text, &e)))?;
     let proxy = match table.remove("proxy") {
         None => now.proxy.clone(),
         Some(Value::Table(section)) => proxy::from_table(section)?,
