@@ -300,10 +300,11 @@ mod tests {
         url
     }
 
-    /// An address where nobody listens.
-    async fn nobody() -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        format!("http://{}", listener.local_addr().unwrap())
+    /// An address where nobody listens. Its port stays bound, so that no other test can take it.
+    fn nobody() -> String {
+        let socket = Box::leak(Box::new(tokio::net::TcpSocket::new_v4().unwrap()));
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        format!("http://{}", socket.local_addr().unwrap())
     }
 
     const DONE: &str = r#"{"said":"it is done","term":7}"#;
@@ -326,7 +327,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_changing_verb_that_reached_nobody_goes_to_the_next() {
-        let client = Client { urls: vec![nobody().await, agent(Some(DONE)).await], ..Client::default() };
+        let client = Client { urls: vec![nobody(), agent(Some(DONE)).await], ..Client::default() };
         let done: Done = client.send("POST", "/v1/pause", &()).await.unwrap();
         assert_eq!(done.said, "it is done");
         let gone = r#"{"code":"TAN0619","what":"n3 is no member","do":"Ask another"}"#;
@@ -337,7 +338,7 @@ mod tests {
         let only = Client { urls: vec![gone], ..Client::default() };
         let asked: Result<Done, _> = only.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0619"));
-        let alone = Client { urls: vec![nobody().await], ..Client::default() };
+        let alone = Client { urls: vec![nobody()], ..Client::default() };
         let asked: Result<Done, _> = alone.send("POST", "/v1/pause", &()).await;
         assert!(asked.unwrap_err().to_string().starts_with("TAN0003"));
     }
