@@ -38,8 +38,8 @@ pub enum ConfigError {
     /// It can't be read, or says something that is not understood.
     #[error(transparent)]
     File(#[from] FileError),
-    /// It is PgBouncer's, and asks for what can't be done here.
-    #[error("TAN0011: '{path}' asks for what this proxy can't do: {why}. Nothing was started or changed")]
+    /// It is PgBouncer's, and has invalid or unsupported settings.
+    #[error("TAN0011: '{path}' cannot be used: {why}. Nothing was started or changed")]
     Foreign {
         /// Which.
         path: PathBuf,

@@ -100,7 +100,7 @@ fn invalid(key: &str, value: &str, problem: &str) -> String {
 /// Reads a file of PgBouncer's.
 ///
 /// # Errors
-/// `Unreadable`, `Wrong` for what PgBouncer would not take either, `Foreign` for what can't be done here.
+/// `Unreadable`, `Wrong` for a syntax error, `Foreign` for invalid or unsupported settings.
 pub fn import(path: &Path) -> Result<Import, ConfigError> {
     let file = ini::read(path)?;
     let places = file.of("pgbouncer").map(|entry| (entry.key.clone(), entry.place.clone())).collect();

@@ -241,13 +241,13 @@ impl Common {
 fn list(path: &Path) -> Result<BTreeMap<String, Option<Secret>>, String> {
     let at = |why: String| format!("'{}': {why}", path.display());
     let file = File::open(path).map_err(|e| at(e.to_string()))?;
-    let text = text_file::read_at_most(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
+    let bytes = text_file::read_bytes(path, LIST_BYTES_MAX).map_err(|e| at(e.to_string()))?;
     if let Some(mode) = open_to(&file, OTHERS).map_err(|e| at(e.to_string()))? {
         let path = path.display();
         tracing::warn!("'{path}' has secrets in it, and everybody may read it (mode {mode}): make that 0600");
     }
     let mut list = BTreeMap::new();
-    for (name, text) in userlist(&text).map_err(at)? {
+    for (name, text) in userlist(&bytes).map_err(at)? {
         let secret = Secret::of(&text).map_err(|e| at(format!("user \"{name}\": {e}")))?;
         list.insert(name, secret);
     }

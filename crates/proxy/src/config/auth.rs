@@ -108,10 +108,11 @@ impl Auth {
 }
 
 /// Users and their secrets, as PgBouncer's userlist.txt has them: `"name" "secret"`, one a line.
+/// Comments may be in any encoding.
 ///
 /// # Errors
-/// The number of the first line that is none.
-pub fn userlist(text: &str) -> Result<BTreeMap<String, String>, String> {
+/// The number of the first invalid line.
+pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
     let quoted = |rest: &str| -> Option<(String, String)> {
         let mut chars = rest.trim_start().strip_prefix('"')?.chars();
         let mut word = String::new();
@@ -128,12 +129,19 @@ pub fn userlist(text: &str) -> Result<BTreeMap<String, String>, String> {
         None
     };
     let mut users = BTreeMap::new();
-    for (number, line) in text.lines().enumerate().map(|(i, l)| (i + 1, l.trim())) {
+    for (number, raw) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+        let text = String::from_utf8_lossy(raw);
+        let line = text.trim();
         if line.is_empty() || line.starts_with(';') || line.starts_with('#') {
             continue;
         }
         let pair = quoted(line).and_then(|(name, rest)| quoted(&rest).map(|(secret, _)| (name, secret)));
-        let (name, secret) = pair.ok_or_else(|| format!("line {number} is no \"name\" \"secret\""))?;
+        let (name, secret) =
+            pair.ok_or_else(|| format!("line {number} is not of the form \"name\" \"password\""))?;
+        if text.as_bytes() != raw && [&name, &secret].iter().any(|w| w.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(format!("line {number} is not valid UTF-8: convert the file"));
+        }
         users.insert(name, secret);
     }
     Ok(users)
@@ -179,5 +187,13 @@ mod tests {
             let said = Config::parse(&text, std::path::Path::new("proxy.toml")).expect_err(auth).to_string();
             assert!(said.starts_with("TAN0002") && said.contains(why), "{auth}: {said}");
         }
+    }
+
+    #[test]
+    fn comments_of_a_userlist_may_be_in_any_encoding() {
+        let users = super::userlist(b"; caf\xe9\r\n\"ann\" \"pw\" caf\xe9\n").expect("it is valid");
+        assert_eq!((users.len(), users["ann"].as_str()), (1, "pw"));
+        let said = super::userlist(b"\n\"ann\" \"caf\xe9\"").expect_err("a Latin-1 password");
+        assert!(said.starts_with("line 2 is not valid UTF-8"), "{said}");
     }
 }

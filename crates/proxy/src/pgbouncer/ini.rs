@@ -184,7 +184,7 @@ fn unquote(quoted: &str, quote: char) -> Option<(String, &str)> {
 /// Keys and values of a connection string: `host=db dbname='my shop'`.
 ///
 /// # Errors
-/// The syntax error. It quotes no value.
+/// The syntax error. It gives a position, because any word may be a part of a password.
 pub fn connection(text: &str) -> Result<Vec<(String, String)>, String> {
     let mut pairs: Vec<(String, String)> = Vec::new();
     let mut rest = text.trim();
@@ -192,14 +192,14 @@ pub fn connection(text: &str) -> Result<Vec<(String, String)>, String> {
         return Err("PgBouncer does not accept a URI: write host=... port=... dbname=...".to_string());
     }
     while !rest.is_empty() {
+        let number = pairs.len() + 1;
         let bad = || match (pairs.iter().any(|(key, _)| key == "password"), rest.starts_with([';', '#'])) {
             (_, true) => "PgBouncer does not allow a comment after a value".to_string(),
             (true, _) => {
                 "expected key=value after the password: put a password with spaces in single quotes".into()
             }
             (false, _) => {
-                let word = rest.split(['=', ' ', '\t']).next().unwrap_or_default();
-                format!("expected key=value or key='value' at \"{}\"", shown(word))
+                format!("expected key=value or key='value' at connection parameter number {number}")
             }
         };
         let (key, behind) = rest.split_once('=').ok_or_else(bad)?;
@@ -215,7 +215,10 @@ pub fn connection(text: &str) -> Result<Vec<(String, String)>, String> {
             }
         };
         if value.is_empty() {
-            return Err(bad());
+            // Any other key may be a part of a password.
+            let known = ["host", "port", "dbname", "user", "password"].contains(&key);
+            let name = if known { key.to_string() } else { format!("connection parameter number {number}") };
+            return Err(format!("the value of {name} is empty: set it or remove the parameter"));
         }
         pairs.push((key.to_string(), value));
         rest = behind.trim_start();

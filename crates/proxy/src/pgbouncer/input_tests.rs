@@ -64,6 +64,10 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ("[databases]\nb = user=u password=a hush", "line 7: expected key=value after the password"),
         ("[databases]\nb = user=u password=a hush=b", "line 7: connection parameter number 3"),
         ("[databases]\nb = user=u password='hush", "line 7: expected key=value"),
+        ("[databases]\nb = host=db passwd=my hush", "at connection parameter number 3"),
+        ("[databases]\nb = user=u password=''", "line 7: the value of password is empty"),
+        ("[databases]\nb = passwd=my hush=", "line 7: the value of connection parameter number 2 is empty"),
+        ("max_client_conn = abc", "cannot be used: line 6: max_client_conn = abc is not an integer"),
         ("[databases]\nb = host password=hush", "line 7: expected key=value"),
         ("[databases]\nb = postgres://u:hush@h/d", "line 7: PgBouncer does not accept a URI"),
         ("[databases]\nb = host=u:hush@h", "line 7: host= is not valid"),
@@ -120,4 +124,13 @@ fn restrictions_for_clients_are_not_dropped() {
     let (config, _) = imported(&format!("{LEAST}{tls}{more}")).expect("it is valid");
     let provider = config.tls.expect("it has TLS").policy.provider().expect("it is valid");
     assert_eq!((provider.cipher_suites.len(), provider.kx_groups.len()), (3, 1));
+}
+
+#[test]
+fn a_lost_protection_is_named() {
+    let (_, warnings) = imported(&format!("{LEAST}disable_pqexec = 1\n")).expect("it is valid");
+    assert!(
+        warnings.iter().any(|w| w.starts_with("disable_pqexec") && w.ends_with("is lost")),
+        "{warnings:?}"
+    );
 }

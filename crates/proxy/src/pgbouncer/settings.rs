@@ -78,7 +78,7 @@ const READ: [&str; 33] = [
 /// Keys whose values PgBouncer compares without regard to case.
 const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];
 
-/// Keys that mean nothing here, and why leaving them out does no harm. The value that says nothing is not worth a word.
+/// Keys that have no effect here: the value that needs no warning, and the warning for any other.
 const IDLE: [(&str, &str, &str); 40] = [
     ("pkt_buf", "", "its buffers are of another kind"),
     ("ignore_startup_parameters", "", "every setting of a startup message is applied"),
@@ -95,7 +95,11 @@ const IDLE: [(&str, &str, &str); 40] = [
     ("auth_ldap_options", "", "it counts with auth_type = ldap only"),
     ("scram_iterations", "4096", "SCRAM has 4096 iterations"),
     ("application_name_add_host", "0", "SHOW CLIENTS has the addresses"),
-    ("disable_pqexec", "0", "simple queries are passed on"),
+    (
+        "disable_pqexec",
+        "0",
+        "simple queries are not refused, so this protection against SQL injection is lost",
+    ),
     ("max_packet_size", "2147483647", "PostgreSQL's own limit of 1 GB holds"),
     ("logfile", "", "the log goes to stderr"),
     ("log_connections", "", "the log level is set by TANIST_LOG"),
@@ -239,7 +243,7 @@ fn bounded(key: &str, seconds: f64, draft: &mut Draft) -> f64 {
     if seconds > 0.0 || !BOUNDED.contains(&key) {
         return seconds;
     }
-    draft.warn(format!("{key} = 0: it has an end here, after a day"));
+    draft.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
     LONGEST_S
 }
 
