@@ -9,9 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Routes;
 
-mod syntax;
-
-pub use syntax::{Commas, Word, fields};
+pub use cluster::hba::{Commas, Word, fields};
 
 const REQUEST_PREFIX: &[u8] = b"\xFFhba";
 

@@ -16,6 +16,7 @@ pub mod address;
 mod apply;
 pub mod command;
 mod difference;
+pub mod hba;
 pub mod health;
 pub mod incident;
 pub mod lineage;

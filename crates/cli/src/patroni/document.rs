@@ -15,7 +15,7 @@ pub const SECRET: &str = "it may hold a password, and is not printed: carry it o
 const KEY_CHARS_MAX: usize = 120;
 
 /// Why keys have no counterpart, by how they begin; the first that fits.
-const REASONS: [(&[&str], &str); 14] = [
+const REASONS: [(&[&str], &str); 16] = [
     (
         &["ttl", "loop_wait", "retry_timeout", "primary_st", "master_st"],
         "there is no leader lease to tune; see [timing]",
@@ -26,6 +26,8 @@ const REASONS: [(&[&str], &str); 14] = [
         "Tanist makes its own roles and passwords; yours stay in the database",
     ),
     (&["restapi.auth", "ctl."], "the API takes the cluster's token"),
+    (&["restapi.verify_client", "restapi.cafile"], "the API does not ask for client certificates"),
+    (&["restapi.allowlist"], "the API does not restrict clients by address"),
     (&["restapi."], "the API is configured in tanist.toml; changes require the cluster's token"),
     (&["etcd"], "the agents keep the cluster state; 'tanist adopt --store etcd=URL' keeps it in an etcd"),
     (
@@ -69,11 +71,26 @@ pub fn truth(value: &Value) -> Option<bool> {
     }
 }
 
+/// Why a configuration can't be imported.
+#[derive(Debug)]
+pub struct Refusal {
+    /// The cause, with its line if that is known.
+    pub why: String,
+    /// Whether the cause is in the dynamic configuration rather than in the host's.
+    pub in_dynamic: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(why: String) -> Refusal {
+        Refusal { why, in_dynamic: false }
+    }
+}
+
 /// A host's file laid over the cluster's dynamic configuration, as Patroni does.
 pub struct Document {
     rest: Value,
-    /// Where each key is set, for messages.
-    places: BTreeMap<String, String>,
+    /// Where each key is set, for messages, and whether that is in the dynamic configuration.
+    places: BTreeMap<String, (String, bool)>,
     /// Whether the dynamic configuration was given.
     pub has_dynamic: bool,
     /// The passwords that stand in it.
@@ -88,6 +105,13 @@ impl Document {
         file.fold_parameters("postgresql.parameters");
         file.fold_parameters("bootstrap.dcs.postgresql.parameters");
         dynamic.iter_mut().for_each(|dynamic| dynamic.fold_parameters("postgresql.parameters"));
+        let more = ["max_replication_slots", "wal_level", "track_commit_timestamp", "wal_keep_size"];
+        let parameters =
+            cluster::policy::LIMITS.iter().chain(&more).map(|n| format!("postgresql.parameters.{n}"));
+        let modes =
+            ["synchronous_mode", "synchronous_mode_strict", "synchronous_node_count"].map(String::from);
+        let dynamic_only: Vec<String> = parameters.chain(modes).collect();
+        file.places.retain(|key, _| !dynamic_only.contains(key));
         let places = places(&file, dynamic.as_ref());
         let (file, dynamic) = (Value::from(file.value), dynamic.map(|dynamic| Value::from(dynamic.value)));
         let mut passwords: Vec<String> = dynamic.iter().chain([&file]).flat_map(secrets::all_in).collect();
@@ -110,12 +134,7 @@ impl Document {
         {
             first.entry("synchronous_mode").or_insert("quorum".into());
         }
-        let more = ["max_replication_slots", "wal_level", "track_commit_timestamp", "wal_keep_size"];
-        let parameters =
-            cluster::policy::LIMITS.iter().chain(&more).map(|n| format!("postgresql.parameters.{n}"));
-        let modes =
-            ["synchronous_mode", "synchronous_mode_strict", "synchronous_node_count"].map(String::from);
-        for key in parameters.chain(modes) {
+        for key in dynamic_only {
             if it.take(&key, |_| Some(())).is_some() {
                 it.leave(
                     &format!("{key} of this host"),
@@ -128,16 +147,25 @@ impl Document {
     }
 
     /// A refusal of the value at `key`, with its line.
-    pub fn wrong(&self, key: &str, problem: &str) -> String {
+    pub fn wrong(&self, key: &str, problem: &str) -> Refusal {
         // A key that an alias brought in has the line of its parent.
         let mut paths = std::iter::successors(Some(key), |path| Some(path.rsplit_once('.')?.0));
-        let place = paths.find_map(|path| self.places.get(path));
-        format!("{}{key} {problem}", place.map(|place| format!("{place}: ")).unwrap_or_default())
+        match paths.find_map(|path| self.places.get(path)) {
+            Some((place, in_dynamic)) => {
+                Refusal { why: format!("{place}: {key} {problem}"), in_dynamic: *in_dynamic }
+            }
+            None => format!("{key} {problem}").into(),
+        }
+    }
+
+    /// The value at `key`; null if it is missing or was taken.
+    pub fn get(&self, key: &str) -> &Value {
+        key.split('.').fold(&self.rest, |value, part| &value[part])
     }
 
     /// Whether `key` has a value that was not taken yet.
     pub fn has(&self, key: &str) -> bool {
-        !key.split('.').fold(&self.rest, |value, part| &value[part]).is_null()
+        !self.get(key).is_null()
     }
 
     /// Takes the value at `key` out, which has dots between its parts; lists one that `read` refuses.
@@ -201,22 +229,21 @@ fn reason(key: &str) -> Option<&'static str> {
     REASONS.iter().find(|(starts, _)| starts.iter().any(|start| key.starts_with(start))).map(|(_, why)| *why)
 }
 
-fn places(file: &Configuration, dynamic: Option<&Configuration>) -> BTreeMap<String, String> {
-    let place = |(line, file): &(usize, Option<String>), otherwise: &str| match file {
-        Some(file) => format!("line {line} of {file}"),
-        None => format!("line {line}{otherwise}"),
+fn places(file: &Configuration, dynamic: Option<&Configuration>) -> BTreeMap<String, (String, bool)> {
+    let place = |(line, file): &(usize, Option<String>), in_dynamic: bool| match file {
+        Some(file) => (format!("line {line} of {file}"), in_dynamic),
+        None => (format!("line {line}"), in_dynamic),
     };
-    let mut all: BTreeMap<String, String> = match dynamic {
-        Some(dynamic) => {
-            dynamic.places.iter().map(|(key, at)| (key.clone(), place(at, " of --dynamic"))).collect()
-        }
+    let mut all: BTreeMap<String, (String, bool)> = match dynamic {
+        Some(dynamic) => dynamic.places.iter().map(|(key, at)| (key.clone(), place(at, true))).collect(),
         None => {
-            let below =
-                |(key, at): (&String, _)| Some((key.strip_prefix("bootstrap.dcs.")?.into(), place(at, "")));
+            let below = |(key, at): (&String, _)| {
+                Some((key.strip_prefix("bootstrap.dcs.")?.into(), place(at, false)))
+            };
             file.places.iter().filter_map(below).collect()
         }
     };
-    all.extend(file.places.iter().map(|(key, at)| (key.clone(), place(at, ""))));
+    all.extend(file.places.iter().map(|(key, at)| (key.clone(), place(at, false))));
     all
 }
 

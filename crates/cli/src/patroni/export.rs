@@ -8,8 +8,11 @@ use anyhow::{Result, bail};
 use api::settings::{Document, HIDDEN};
 use api::status::MemberStatus;
 use api::{Client, HostConfig};
+use cluster::policy::has_catch_all;
 use cluster::{Durability, Settings};
 use neighbours::text::{self, one_line};
+use postgres::config::hba::rejections;
+use postgres::config::is_loopback;
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlEmitter};
 
@@ -55,12 +58,13 @@ pub(super) fn render(
     let (addresses, server) = (config.addresses(), config.postgres.as_ref());
     // Patroni takes no name for every address but this one.
     let api = api::host_config::each(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
+    let encrypted = server.is_some_and(|p| p.listen.iter().any(|host| !is_loopback(host)));
     let mut all = json!({
         "scope": config.cluster,
         "name": config.name,
         "restapi": { "listen": api, "connect_address": addresses.api },
         "etcd3": { "hosts": etcd },
-        "bootstrap": { "dcs": dynamic(settings, &mut left) },
+        "bootstrap": { "dcs": dynamic(settings, encrypted, &mut left) },
         "postgresql": {
             "listen": server.map(|p| format!("{}:{}", p.listen.join(","), p.port)),
             "connect_address": addresses.postgres,
@@ -85,12 +89,16 @@ pub(super) fn render(
     ];
     left.extend(lacking.iter().filter(|(has, _)| *has).map(|(_, what)| what.to_string()));
     let mut text = "# Make the role 'replicator'. Passwords go into PATRONI_SUPERUSER_PASSWORD and PATRONI_REPLICATION_PASSWORD.\n".to_string();
+    text += "# The first three rules of pg_hba are for Patroni's own connections.\n";
+    if encrypted {
+        text += "# The hostssl rules match nobody until ssl is on, so set it before you start Patroni.\n";
+    }
     text.extend(left.iter().map(|what| format!("# left out: {}\n", one_line(what))));
     YamlEmitter::new(&mut text).dump(&yaml(&all)).expect("a String takes all that is written");
     text
 }
 
-fn dynamic(settings: &Settings, left: &mut Vec<String>) -> Value {
+fn dynamic(settings: &Settings, encrypted: bool, left: &mut Vec<String>) -> Value {
     let mut parameters = settings.parameters.clone();
     parameters.retain(|name, value| {
         let secret = value == HIDDEN || secrets::in_parameter(name, value, &[]);
@@ -99,16 +107,7 @@ fn dynamic(settings: &Settings, left: &mut Vec<String>) -> Value {
     });
     // Our default; Patroni's is half of it.
     parameters.entry("max_connections".to_string()).or_insert("200".to_string());
-    let mut hba = vec!["local all postgres peer", "host replication replicator all scram-sha-256"];
-    hba.push("host all postgres samehost scram-sha-256");
-    for (nth, line) in settings.hba.iter().enumerate() {
-        if line == HIDDEN || secrets::in_rule(line) {
-            left.push(format!("hba, line {}: {SECRET}", nth + 1));
-        } else {
-            hba.push(line);
-        }
-    }
-    hba.extend(["local all all scram-sha-256", "host all all all scram-sha-256"]);
+    let hba = hba(&settings.hba, encrypted, left);
     let mut server =
         json!({ "use_pg_rewind": true, "use_slots": true, "parameters": parameters, "pg_hba": hba });
     if !settings.ident.is_empty() {
@@ -123,6 +122,36 @@ fn dynamic(settings: &Settings, left: &mut Vec<String>) -> Value {
         "synchronous_node_count": settings.acks,
         "postgresql": server,
     })
+}
+
+/// Patroni's own rules, the cluster's, and the catch-all if it is on. `encrypted`: the server requires TLS.
+fn hba(lines: &[String], encrypted: bool, left: &mut Vec<String>) -> Vec<String> {
+    let host = if encrypted { "hostssl" } else { "host" };
+    let mut hba = vec![
+        "local all postgres peer".to_string(),
+        format!("{host} replication replicator all scram-sha-256"),
+        format!("{host} all postgres samehost scram-sha-256"),
+    ];
+    for (number, line) in (1..).zip(lines) {
+        let bare = secrets::without_secret_comment(line);
+        left.extend(bare.map(|_| format!("the comment in hba, line {number}: {SECRET}")));
+        let line = bare.unwrap_or(line);
+        if line != HIDDEN && !secrets::in_rule(line) {
+            hba.extend((!line.is_empty()).then(|| line.to_string()));
+        } else if let Some(rules) = rejections(line).filter(|_| line != HIDDEN) {
+            left.push(format!("hba, line {number}: {SECRET}. Until then its clients are rejected"));
+            hba.extend(rules);
+        } else {
+            left.push(format!("hba, line {number}: it is hidden, so rules that reject everybody take its place. Export again with the cluster's token"));
+            hba.extend(
+                ["local all,replication all reject", "host all,replication all all reject"].map(String::from),
+            );
+        }
+    }
+    if has_catch_all(lines) {
+        hba.extend(["local all all scram-sha-256".to_string(), format!("{host} all all all scram-sha-256")]);
+    }
+    hba
 }
 
 fn tags(member: &MemberStatus, all: &mut Value, left: &mut Vec<String>) {

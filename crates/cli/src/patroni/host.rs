@@ -10,7 +10,7 @@ use cluster::NodeId;
 use cluster::command::Kind;
 use serde_json::Value;
 
-use super::document::{Document, scalar, truth};
+use super::document::{Document, Refusal, scalar, truth};
 use super::replica::replica;
 
 /// The longest name of a member.
@@ -18,7 +18,7 @@ const NAME_BYTES_MAX: usize = 40;
 const NO_ADDRESS: &str = "is not a valid host:port";
 
 /// Takes the host's configuration out of the document.
-pub fn config(document: &mut Document) -> Result<HostConfig, String> {
+pub fn config(document: &mut Document) -> Result<HostConfig, Refusal> {
     let scope = required(document, "scope", "is not a name", |v| scalar(v).filter(|s| !s.is_empty()))?;
     let key =
         if !document.has("name") && document.has("postgresql.name") { "postgresql.name" } else { "name" };
@@ -45,6 +45,7 @@ pub fn config(document: &mut Document) -> Result<HostConfig, String> {
     if let Some((hosts, port)) = api {
         config.listen.api = hosts.iter().map(|host| host_port(host, port)).collect::<Vec<_>>().join(", ");
     }
+    api_access(document, &mut config);
     config.hooks.on_role_change = hook(document, "postgresql.callbacks.on_role_change", " \"$@\"");
     config.hooks.pre_promote = hook(document, "postgresql.pre_promote", "");
     config.replica = replica(document, &scope);
@@ -56,14 +57,34 @@ pub fn config(document: &mut Document) -> Result<HostConfig, String> {
     Ok(config)
 }
 
+/// Carries over TLS for the API, and says which of Patroni's restrictions are lost.
+fn api_access(document: &mut Document, config: &mut HostConfig) {
+    let is_set = |value: &Value| !value.is_null() && truth(value) != Some(false) && value != "none";
+    let restrictions = ["restapi.verify_client", "restapi.allowlist", "restapi.allowlist_include_members"];
+    if restrictions.iter().any(|key| is_set(document.get(key))) {
+        document.note("the API does not check client certificates or addresses: changes need only the cluster's token, and reads are open. Set read_token_file in [api] to require a token for reads, and restrict the port with a firewall (docs/security.md)");
+    }
+    let Some(cert) = document.text("restapi.certfile").filter(|file| !file.is_empty()) else { return };
+    // Without a keyfile, Patroni reads the key from the certificate's file.
+    let key = document.text("restapi.keyfile").filter(|file| !file.is_empty()).unwrap_or(cert.clone());
+    config.api.require_tls = true;
+    document.note("[api] require_tls refuses tokens without TLS, but health checks and reads are still answered over HTTP");
+    if document.has("restapi.keyfile_password") || !cert.starts_with('/') || !key.starts_with('/') {
+        let why = "cert and key in [api] need absolute paths and an unencrypted key; until you set them, the member's own certificate is used";
+        document.leave("restapi.certfile and restapi.keyfile", why);
+    } else {
+        (config.api.cert, config.api.key) = (Some(cert.into()), Some(key.into()));
+    }
+}
+
 fn required<T>(
     document: &mut Document,
     key: &str,
     problem: &str,
     read: impl FnOnce(&Value) -> Option<T>,
-) -> Result<T, String> {
+) -> Result<T, Refusal> {
     if !document.has(key) {
-        return Err(format!("{key} is missing; PATRONI_* environment variables are not read"));
+        return Err(format!("{key} is missing; PATRONI_* environment variables are not read").into());
     }
     document.take(key, read).ok_or_else(|| document.wrong(key, problem))
 }
@@ -102,7 +123,7 @@ fn hosts_and_port(value: &Value, usual: u16) -> Option<(Vec<String>, u16)> {
     Some((hosts.split(',').map(host).collect::<Option<_>>()?, port))
 }
 
-fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<String, String> {
+fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<String, Refusal> {
     let mut address = None;
     let given =
         ["postgresql.connect_address", "restapi.connect_address"].into_iter().find(|key| document.has(key));
@@ -127,7 +148,7 @@ fn address(document: &mut Document, listen: &[String], ports: Ports) -> Result<S
 fn bin_dir(document: &mut Document) -> PathBuf {
     let given = document.text("postgresql.bin_dir").filter(|dir| !dir.is_empty());
     given.map(PathBuf::from).unwrap_or_else(|| {
-        document.note("Patroni finds PostgreSQL by its PATH: put bin_dir right");
+        document.note("postgresql.bin_dir is not set, so bin_dir is /usr/bin. Change it if PostgreSQL's programs are elsewhere");
         "/usr/bin".into()
     })
 }

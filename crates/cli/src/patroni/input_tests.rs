@@ -1,6 +1,7 @@
 //! Files as people write them for Patroni: YAML 1.1, mistakes, excess, and settings that protect data.
 
 use api::settings::from_text;
+use cluster::policy::CATCH_ALL_OFF;
 use cluster::{Durability, Settings};
 use serde_json::{Value, json};
 
@@ -10,7 +11,7 @@ use super::{Configuration, Import, import};
 const HEAD: &str = "scope: shop\nname: db1\npostgresql:\n  listen: 10.0.0.1:5432\n";
 
 fn imported(text: &str, dynamic: Option<&str>) -> Result<Import, String> {
-    import(Configuration::parse(text)?, dynamic.map(Configuration::parse).transpose()?)
+    import(Configuration::parse(text)?, dynamic.map(Configuration::parse).transpose()?).map_err(|e| e.why)
 }
 
 fn settings(more: &str, dynamic: &str) -> Settings {
@@ -62,6 +63,11 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ),
         ("  parameters: [hush]", "line 5: postgresql.parameters is not a mapping"),
         ("  pg_hba: {hush: 1}", "line 5: postgresql.pg_hba is not a list"),
+        (
+            "  pg_hba: [local a a peer, include_if_exists a]",
+            "line 5: postgresql.pg_hba has 'include_if_exists' in item 2",
+        ),
+        ("  pg_hba: [host ldapbindpasswd=hush]", "line 5: postgresql.pg_hba has an invalid rule in item 1"),
         ("  password: {{ hush }}", "line 5: a key is a list or a mapping"),
         ("  password: !hush x", "line 5: the value has an unsupported YAML tag"),
         ("  password: *hush", "line 5: invalid YAML"),
@@ -134,7 +140,7 @@ fn rules_admit_nobody_whom_the_source_rejects() {
         "host shop all all reject",
         "host a a all md5",
         "host b b all md5",
-        "host all all all reject",
+        CATCH_ALL_OFF,
     ];
     assert_eq!(settings(rules, "postgresql: {pg_hba: [host all all all md5]}").hba, expected);
     let first_day = format!("{HEAD}bootstrap: {{pg_hba: [host all all all password]}}");
@@ -160,8 +166,43 @@ fn a_directory_is_read_in_alphabetical_order() {
     write("1.yml", &format!("\u{feff}{HEAD}"));
     write("2.yaml", "name: db2\npostgresql: {bin_dir: /opt}");
     write("3.txt", "name: db3");
-    let read = || import(Configuration::read(dir.path())?, None);
+    let read = || import(Configuration::read(dir.path())?, None).map_err(|e| e.why);
     assert!(read().unwrap().host.contains("name = \"db2\""));
     write("4.yml", "postgresql:\n  listen: a b");
     assert!(read().unwrap_err().starts_with("line 2 of 4.yml: postgresql.listen"));
+}
+
+#[test]
+fn rules_without_secrets_are_kept_and_secrets_are_not_quoted() {
+    let kept = ["hostssl a a all cert map=client_keys", "host b all all md5 # was trust, ask @dba"];
+    let secret = ["host c @a all radius radiussecrets = hush", "local d d peer # ldapbindpasswd=hush"];
+    let found = imported(&format!("{HEAD}  pg_hba: {}", json!([kept, secret].concat())), None).unwrap();
+    let expected = [kept[0], kept[1], "host c all all reject", "local d d peer", CATCH_ALL_OFF];
+    assert_eq!(from_text(&found.settings).unwrap().hba, expected);
+    let said = format!("{found:?}");
+    assert!(said.contains("existing client certificates stop working") && !said.contains("hush"), "{said}");
+}
+
+#[test]
+fn a_refusal_says_which_file_has_the_cause() {
+    let refusal = |more: &str| {
+        let parse = |text: &str| Configuration::parse(text).unwrap();
+        let found = import(parse(&format!("{HEAD}{more}")), Some(parse("\nsynchronous_node_count: 9")));
+        found.map(drop).map_err(|e| (e.in_dynamic, e.why[..7].to_string()))
+    };
+    assert_eq!(refusal("synchronous_node_count: 1"), Err((true, "line 2:".into())));
+    assert_eq!(refusal("  parameters: 1"), Err((false, "line 5:".into())));
+}
+
+#[test]
+fn the_api_keeps_its_tls() {
+    let api = |keys: &str| {
+        let found = imported(&format!("{HEAD}restapi: {{{keys}}}"), None).unwrap();
+        let api = toml::from_str::<api::HostConfig>(&found.host).unwrap().api;
+        (api.require_tls, api.key, found.notes.iter().any(|note| note.contains("read_token_file")))
+    };
+    assert_eq!(api("certfile: /a, keyfile: /b, verify_client: required"), (true, Some("/b".into()), true));
+    assert_eq!(api("certfile: /a, verify_client: none"), (true, Some("/a".into()), false));
+    assert_eq!(api("certfile: /a, keyfile: /b, keyfile_password: x"), (true, None, false));
+    assert_eq!(api("allowlist: [10.0.0.1]"), (false, None, true));
 }

@@ -21,7 +21,7 @@ mod yaml;
 
 pub use source::Configuration;
 
-use document::Document;
+use document::{Document, Refusal};
 
 /// What a `patroni.yml` comes to.
 #[derive(Debug, serde::Serialize)]
@@ -37,12 +37,12 @@ pub struct Import {
 }
 
 /// Translates a host's file; `dynamic` is what `patronictl show-config` printed.
-pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Import, String> {
+pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Import, Refusal> {
     let mut document = Document::new(file, dynamic);
     let config = host::config(&mut document)?;
     config.check()?;
     let settings = settings::settings(&mut document)?;
-    settings.check()?;
+    settings.check().map_err(String::from)?;
     // Without the line that names a revision: it would be held against the cluster's.
     let text = api::settings::to_text(&settings, 0);
     let settings = format!("# Settings of the cluster.\n{}", text.split_once('\n').unwrap_or_default().1);

@@ -1,33 +1,14 @@
 //! Translates `pg_hba` and `pg_ident`, so that no client is admitted whom Patroni's rules turn away.
 
-use postgres::config::hba::{File, LINES_MAX};
+use cluster::policy::{CATCH_ALL_OFF, has_catch_all};
+use postgres::config::hba::{CLIENT_CERTIFICATES, File, LINES_MAX, Rule, is_include, rejections};
 use serde_json::Value;
 
-use super::document::{Document, SECRET};
+use super::document::{Document, Refusal, SECRET};
 use super::secrets;
 
-const METHODS: [&str; 15] = [
-    "trust",
-    "reject",
-    "scram-sha-256",
-    "md5",
-    "password",
-    "gss",
-    "sspi",
-    "ident",
-    "peer",
-    "ldap",
-    "radius",
-    "cert",
-    "pam",
-    "bsd",
-    "oauth",
-];
-/// What a rule names to match every client of a kind.
-const EVERYONE: [&str; 2] = ["local all all", "host all all all"];
-
 /// The cluster's `hba`.
-pub fn hba(document: &mut Document) -> Result<Vec<String>, String> {
+pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
     let mut rules = lines(document, "postgresql.pg_hba", File::Hba)?;
     if rules.is_some() || document.has_dynamic {
         if document.take("bootstrap.pg_hba", |_| Some(())).is_some() {
@@ -43,14 +24,19 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, String> {
         document.note("Patroni does not manage pg_hba.conf, so hba is empty, which admits every user with a password. Copy the server's rules into it before you replace the cluster's settings");
         return Ok(Vec::new());
     };
-    // PostgreSQL rejects a client that no rule matches, whereas Tanist's built-in last rules would admit it.
-    for everyone in EVERYONE {
-        let covers =
-            |rule: &String| everyone.split(' ').eq(rule.split_whitespace().take(everyone.split(' ').count()));
-        if !rules.iter().any(covers) {
-            rules.push(format!("{everyone} reject"));
-            document.note(&format!("hba ends with '{everyone} reject', because PostgreSQL rejects clients that no rule matches. Proxies need rules for their own addresses"));
-        }
+    let own = rules.iter().take_while(|line| *line != CATCH_ALL_OFF);
+    let parsed: Vec<Rule> = own.filter_map(|line| Rule::parse(line)).collect();
+    if parsed.iter().any(Rule::needs_certificate) {
+        document.note(CLIENT_CERTIFICATES);
+    }
+    if parsed.iter().any(|rule| rule.method == "reject" && rule.covers("hostssl all all 0.0.0.0/0 reject")) {
+        document.note("a rule of hba rejects all remaining clients, proxies included. Add rules for the proxies' addresses before it, or remove it");
+    }
+    // PostgreSQL rejects a client that no rule matches, whereas Tanist's catch-all would admit it.
+    let is_covered = |everyone: &&str| parsed.iter().any(|rule| rule.covers(everyone));
+    if has_catch_all(&rules) && !["local all all reject", CATCH_ALL_OFF].iter().all(is_covered) {
+        rules.push(CATCH_ALL_OFF.to_string());
+        document.note("the last line of hba turns the catch-all off, because PostgreSQL rejects clients that no rule matches");
     }
     if rules.len() > LINES_MAX {
         return Err(too_many(document, "postgresql.pg_hba"));
@@ -59,17 +45,21 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, String> {
 }
 
 /// The cluster's `ident`.
-pub fn ident(document: &mut Document) -> Result<Vec<String>, String> {
+pub fn ident(document: &mut Document) -> Result<Vec<String>, Refusal> {
     Ok(lines(document, "postgresql.pg_ident", File::Ident)?.unwrap_or_default())
 }
 
-fn too_many(document: &Document, key: &str) -> String {
-    document
-        .wrong(key, &format!("has too many rules: the limit is {LINES_MAX}, including closing rejections"))
+fn too_many(document: &Document, key: &str) -> Refusal {
+    document.wrong(
+        key,
+        &format!(
+            "has too many rules: the limit is {LINES_MAX}, including the line that turns the catch-all off"
+        ),
+    )
 }
 
 /// The usable lines of a list; `None` if it is missing or empty, in which case Patroni leaves the file alone.
-fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<String>>, String> {
+fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<String>>, Refusal> {
     let items = match document.take(key, |value| Some(value.clone())) {
         None => return Ok(None),
         Some(Value::Array(items)) if items.is_empty() => return Ok(None),
@@ -79,24 +69,16 @@ fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<St
     };
     let mut taken = Vec::new();
     for (nth, item) in items.iter().enumerate().filter(|(_, item)| !item.is_null()) {
-        let at = format!("{key}, line {}", nth + 1);
+        let at = format!("{key}, item {}", nth + 1);
         let Some(text) = item.as_str() else {
             document.leave(&at, "it is not a string, and Patroni skips it too");
             continue;
         };
         for line in text.replace("\\\n", "").lines().map(str::trim).filter(|line| !line.is_empty()) {
-            match if secrets::in_rule(line) { Err(SECRET.to_string()) } else { file.fits(line) } {
-                Ok(()) => taken.push(line.to_string()),
-                Err(why) => {
-                    document.leave(&at, &why);
-                    for rule in rejections(line).into_iter().filter(|_| file == File::Hba) {
-                        document.note(&format!(
-                            "'{rule}' replaces {at}, so that its clients do not reach a weaker rule"
-                        ));
-                        taken.push(rule);
-                    }
-                }
-            }
+            let Some(rules) = translate(document, &at, line, file) else {
+                return Err(document.wrong(key, &unusable(line, nth + 1)));
+            };
+            taken.extend(rules);
             if taken.len() > LINES_MAX {
                 return Err(too_many(document, key));
             }
@@ -105,24 +87,33 @@ fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<St
     Ok(Some(taken))
 }
 
-/// Rules that reject at least the clients of a rule that is left out. No later rule is weaker than `trust`.
-fn rejections(line: &str) -> Vec<String> {
-    let words: Vec<&str> = line.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
-    let Some(kind) = words.first() else { return Vec::new() };
-    let first = if *kind == "local" { 3 } else { 4 };
-    let method = (first..words.len()).find(|at| METHODS.contains(&words[*at]));
-    if method.is_some_and(|at| words[at] == "trust") {
-        return Vec::new();
+/// The line itself, or what replaces it; `None` if it can be neither imported nor left out safely.
+fn translate(document: &mut Document, at: &str, mut line: &str, file: File) -> Option<Vec<String>> {
+    if let Some(rule) = secrets::without_secret_comment(line) {
+        document.leave(&format!("the comment in {at}"), SECRET);
+        line = rule;
     }
-    let same_clients = method.map(|at| {
-        // A list in a file is not known here, and may name anybody.
-        let is_file = |word: &str| word.split(',').any(|name| name.trim_start_matches('"').starts_with('@'));
-        let fields: Vec<&str> =
-            words[..at].iter().map(|word| if is_file(word) { "all" } else { word }).collect();
-        format!("{} reject", fields.join(" "))
-    });
-    match same_clients.filter(|rule| !secrets::in_rule(rule) && File::Hba.fits(rule).is_ok()) {
-        Some(rule) => vec![rule],
-        None => EVERYONE.map(|everyone| format!("{everyone} reject")).into(),
+    if line.is_empty() {
+        return Some(Vec::new());
+    }
+    let Err(why) = (if file == File::Hba && secrets::in_rule(line) { Err(SECRET) } else { file.fits(line) })
+    else {
+        return Some(vec![line.to_string()]);
+    };
+    document.leave(at, why);
+    let rules = if file == File::Hba { rejections(line)? } else { Vec::new() };
+    for rule in &rules {
+        document.note(&format!("'{rule}' replaces {at}, so that its clients do not reach a weaker rule"));
+    }
+    Some(rules)
+}
+
+/// Why item number `item` is refused, and the remedy.
+fn unusable(line: &str, item: usize) -> String {
+    match line.split_whitespace().next().filter(|_| is_include(line)) {
+        Some(directive) => format!(
+            "has '{directive}' in item {item}, and included files are not read: replace the item with their rules, or remove it if there are none"
+        ),
+        None => format!("has an invalid rule in item {item}: write TYPE DATABASE USER [ADDRESS] METHOD"),
     }
 }

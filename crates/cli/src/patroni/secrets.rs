@@ -1,5 +1,7 @@
 //! Tells values that may hold a password. In doubt one does: it is then named, and copied by hand.
 
+use cluster::hba::split_comment;
+use postgres::config::hba::Rule;
 use serde_json::Value;
 
 const WORDS: [&str; 15] = [
@@ -57,9 +59,23 @@ pub fn in_parameter(name: &str, value: &str, known: &[String]) -> bool {
     free && (is_name(name) || in_command(value, known))
 }
 
-/// Whether a line of `pg_hba.conf` has one: for LDAP, or RADIUS.
+/// Whether a line of `pg_hba.conf` may hold one before its comment: `ldapbindpasswd`, `radiussecrets`, or
+/// credentials in a URL. A line that can't be parsed is judged by all its words.
 pub fn in_rule(line: &str) -> bool {
-    line.split_whitespace().any(|word| word.contains('=') && in_command(word, &[]))
+    let in_url = |url: &str| url.split('?').next().is_some_and(|start| start.contains('@')) || is_name(url);
+    let in_option = |(name, value): (&str, &str)| {
+        is_name(name) || value.split_once("://").is_some_and(|(_, url)| in_url(url))
+    };
+    match Rule::parse(line).filter(|rule| rule.options.iter().all(|option| option.contains('='))) {
+        Some(rule) => rule.options.iter().filter_map(|option| option.split_once('=')).any(in_option),
+        None => in_command(split_comment(line).0, &[]),
+    }
+}
+
+/// A line of `pg_hba.conf` or `pg_ident.conf` without its comment, if that may hold one.
+pub fn without_secret_comment(line: &str) -> Option<&str> {
+    let (rule, comment) = split_comment(line);
+    in_command(comment, &[]).then(|| rule.trim_end())
 }
 
 #[cfg(test)]
@@ -79,6 +95,23 @@ mod tests {
         }
         for command in ["mkdir -p /wal", "cp -p %p /wal/%f", "ssh -p 22 h"] {
             assert!(!in_command(command, &[]), "{command}");
+        }
+    }
+
+    #[test]
+    fn only_options_that_hold_secrets_count() {
+        for (rest, expected) in [
+            ("cert map=client_keys", false),
+            ("pam pamservice=passwd", false),
+            ("password # no secret", false),
+            ("ldap ldapurl=\"ldap://l:389/dc=a?uid?sub?(mail=*@a)\"", false),
+            ("ldap \"LdapBindPasswd=a b\"", true),
+            ("ldap ldapurl=ldap://u:p@l/dc=a", true),
+            ("radius radiusservers=a,b radiussecrets=c,d", true),
+            ("radius radiussecrets = c", true),
+            ("ladp ldapbindpasswd=c", true),
+        ] {
+            assert_eq!(in_rule(&format!("host all all all {rest}")), expected, "{rest}");
         }
     }
 }

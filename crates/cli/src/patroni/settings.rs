@@ -4,11 +4,11 @@ use cluster::{Durability, Settings};
 use postgres::config::parameters;
 use serde_json::{Map, Value};
 
-use super::document::{Document, SECRET, scalar, truth};
+use super::document::{Document, Refusal, SECRET, scalar, truth};
 use super::{replica, rules, secrets};
 
 /// Takes the cluster's settings out of the document.
-pub fn settings(document: &mut Document) -> Result<Settings, String> {
+pub fn settings(document: &mut Document) -> Result<Settings, Refusal> {
     for key in ["postgresql.use_pg_rewind", "postgresql.use_slots"] {
         document.take(key, |value| truth(value).filter(|used| *used));
     }
@@ -46,7 +46,7 @@ fn durability(
     document: &mut Document,
     parameters: &Map<String, Value>,
     settings: &mut Settings,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let is_quorum = |v: &Value| v.as_str().is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
     let mode = document.take("synchronous_mode", |v| if is_quorum(v) { Some(true) } else { truth(v) });
     let strict = document.take("synchronous_mode_strict", truth);

@@ -5,6 +5,7 @@ use api::replica::Method;
 use api::settings::{from_text, revision_of};
 use api::status::MemberStatus;
 use cluster::Durability;
+use cluster::policy::CATCH_ALL_OFF;
 
 use super::{Configuration, Import, export, import};
 
@@ -34,7 +35,7 @@ fn what_is_printed_is_read_back_and_means_the_same() {
         "jit=off log_file_mode=0640 max_connections=300 wal_level=replica work_mem=8MB"
     );
     assert_eq!(revision_of(&found.settings), None);
-    let rules = ["host all all 10.0.0.0/24 md5", "host all all all reject", "local all all reject"];
+    let rules = ["host all all 10.0.0.0/24 md5", "host all all all reject", CATCH_ALL_OFF];
     assert_eq!(settings.hba, rules);
     assert!(found.notes.iter().any(|note| note.ends_with("member set db-2 --priority 2 --no-sync")));
 }
@@ -43,7 +44,7 @@ fn what_is_printed_is_read_back_and_means_the_same() {
 fn all_else_is_named_and_no_password_is_printed() {
     let found = sample(None);
     let left = found.left_out.join("\n");
-    let keys = "ttl|etcd3.url|slots.old_reader|use_slots|fsync|archive_command|app.key|superuser.password|line 2|line 3|\
+    let keys = "ttl|etcd3.url|slots.old_reader|use_slots|fsync|archive_command|app.key|superuser.password|item 2|item 3|\
         on_stop|pre_promote|--delta|mine.from|bare|verbose|clonefrom|of_next_year.thing|max_connections of this host";
     for key in keys.split('|') {
         assert!(left.contains(&format!("{key}: ")), "{key} is not in:\n{left}");
@@ -69,7 +70,7 @@ fn what_is_no_configuration_is_refused_without_being_quoted() {
         "scope: hush",
         "{scope: a, name: b, postgresql: 1}",
     ] {
-        let why = parse(text).and_then(|file| import(file, None)).unwrap_err();
+        let why = parse(text).and_then(|file| import(file, None).map_err(|e| e.why)).unwrap_err();
         assert!(!why.contains("hush"), "{why}");
     }
 }
@@ -91,4 +92,25 @@ fn what_is_exported_is_imported_again() {
     let again = from_text(&import(parse(&text).unwrap(), None).unwrap().settings).unwrap();
     assert!(again.hba.contains(&settings.hba[0]));
     assert_eq!(cluster::Settings { hba: settings.hba.clone(), ..again }, settings);
+}
+
+#[test]
+fn exported_rules_admit_nobody_whom_the_cluster_rejects() {
+    let host: HostConfig = toml::from_str(&sample(None).host).unwrap();
+    let exported = |lines: &[&str]| {
+        let hba = lines.iter().map(ToString::to_string).collect();
+        let settings = cluster::Settings { hba, ..cluster::Settings::default() };
+        let text = export::render(&host, &MemberStatus::default(), &settings, &[]);
+        assert!(!text.contains("hush"), "{text}");
+        let rules = parse(&text).unwrap().value["bootstrap"]["dcs"]["postgresql"]["pg_hba"].clone();
+        let rules: Vec<String> = serde_json::from_value(rules).unwrap();
+        assert!(rules[1..3].iter().all(|rule| rule.starts_with("hostssl ")), "{rules:?}");
+        rules[3..].to_vec()
+    };
+    assert_eq!(
+        exported(&["host all ann all ldap ldapbindpasswd=hush"]),
+        ["host all ann all reject", "local all all scram-sha-256", "hostssl all all all scram-sha-256"]
+    );
+    assert_eq!(exported(&["local a a md5 # password=hush", CATCH_ALL_OFF]), ["local a a md5", CATCH_ALL_OFF]);
+    assert_eq!(exported(&[api::settings::HIDDEN])[1], "host all,replication all all reject");
 }

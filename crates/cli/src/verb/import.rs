@@ -63,7 +63,9 @@ fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
     };
     let read = |file: &Path| patroni::Configuration::read(file).map_err(|why| wrong(file, why));
     let import = patroni::import(read(&args.file)?, args.dynamic.as_deref().map(read).transpose()?);
-    let import = import.map_err(|why| wrong(&args.file, why))?;
+    let import = import.map_err(|refusal| {
+        wrong(args.dynamic.as_ref().filter(|_| refusal.in_dynamic).unwrap_or(&args.file), refusal.why)
+    })?;
     if json {
         say::out(&serde_json::to_string(&import)?);
         return Ok(());

@@ -8,6 +8,7 @@ use api::Client;
 use api::settings::{self, Body, Document, Restart, Taken};
 use cluster::Settings;
 use cluster::policy::CATCH_ALL_OFF;
+use postgres::config::hba::File;
 
 use super::settings_assign::assign;
 use super::settings_hba;
@@ -167,7 +168,7 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
             tell(&put(client, wanted, now.since, *how).await?, json)?;
         }
         Deed::Hba(args) => hba(client, &now, args, json).await?,
-        Deed::Ident(args) => lines(client, &now, |s| &mut s.ident, args.deed.as_ref(), json).await?,
+        Deed::Ident(args) => lines(client, &now, File::Ident, args.deed.as_ref(), json).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -202,7 +203,7 @@ async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Res
             all.retain(|line| !json || !line.starts_with('#'));
             say::out(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
         }
-        Some(HbaDeed::Line(deed)) => lines(client, now, |s| &mut s.hba, Some(deed), json).await?,
+        Some(HbaDeed::Line(deed)) => lines(client, now, File::Hba, Some(deed), json).await?,
         Some(HbaDeed::CatchAll { on, how }) => {
             let mut wanted = now.settings.clone();
             wanted.hba.retain(|line| line != CATCH_ALL_OFF);
@@ -221,12 +222,13 @@ async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Res
 async fn lines(
     client: &Client,
     now: &Document,
-    of: impl Fn(&mut Settings) -> &mut Vec<String>,
+    file: File,
     deed: Option<&LineDeed>,
     json: bool,
 ) -> Result<()> {
     let mut wanted = now.settings.clone();
-    let lines = of(&mut wanted);
+    let lines = if file == File::Hba { &mut wanted.hba } else { &mut wanted.ident };
+    let mut warning = None;
     let how = match deed {
         None if json => {
             say::out(&serde_json::to_string(lines)?);
@@ -242,7 +244,9 @@ async fn lines(
                 bail!("TAN0033: that line is there already. Nothing was changed");
             }
             let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
-            lines.insert(if *first { 0 } else { end }, line);
+            let at = if *first { 0 } else { end };
+            warning = settings_hba::shadowed(&lines[..at], &line).filter(|_| file == File::Hba);
+            lines.insert(at, line);
             *how
         }
         Some(LineDeed::Remove { line, how }) => {
@@ -256,7 +260,9 @@ async fn lines(
             *how
         }
     };
-    tell(&put(client, wanted, now.since, how).await?, json)
+    let mut taken = put(client, wanted, now.since, how).await?;
+    taken.remarks.extend(warning);
+    tell(&taken, json)
 }
 
 fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {

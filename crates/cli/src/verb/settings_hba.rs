@@ -30,6 +30,19 @@ pub async fn warn(client: &Client) {
     }
 }
 
+/// A warning if one of the `earlier` rules matches every client of the new `line`.
+pub fn shadowed(earlier: &[String], line: &str) -> Option<String> {
+    let covers = |text: &&String| hba::Rule::parse(text).is_some_and(|rule| rule.covers(line));
+    let found = earlier.iter().find(covers)?;
+    let name = match cluster::redact::is_secret_rule(found) {
+        true => "an earlier rule".to_string(),
+        false => format!("the earlier rule '{found}'"),
+    };
+    Some(format!(
+        "Warning: the new rule has no effect, because {name} matches all its clients. Remove one of the two, or add the new rule with --first instead."
+    ))
+}
+
 fn warnings(status: &Status) -> impl Iterator<Item = String> {
     status.proxies.iter().filter(|proxy| !proxy.enforces_hba).map(|proxy| {
         format!(
@@ -37,4 +50,17 @@ fn warnings(status: &Status) -> impl Iterator<Item = String> {
             proxy.name
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_behind_one_for_everybody_gets_a_warning() {
+        let earlier = ["local all all peer", "host all all all reject"].map(String::from);
+        let new = "host shop app 10.0.0.0/8 md5";
+        assert!(shadowed(&earlier, new).unwrap().contains("'host all all all reject'"));
+        assert_eq!(shadowed(&earlier[..1], new), None);
+    }
 }

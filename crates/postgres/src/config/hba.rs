@@ -12,6 +12,9 @@
 //! Never reads what somebody wrote into the files by hand: rules are the same on
 //! every member, or a failover would lock people out.
 
+use std::net::IpAddr;
+
+use cluster::hba::{Commas, Word, fields};
 use cluster::policy::CATCH_ALL_OFF;
 
 use crate::error::{Error, Result};
@@ -32,6 +35,7 @@ pub fn local_users(server: RunAs) -> Vec<String> {
 pub const LINE_BYTES_MAX: usize = 1000;
 /// Most lines of the cluster's in one file.
 pub const LINES_MAX: usize = 200;
+const TOO_LARGE: &str = "a file takes at most 200 lines of at most 1000 bytes";
 /// Our map of operating-system users.
 const MAP: &str = "tanist";
 /// Replaces the catch-all. A proxy has applied the rules to its client's address, and proves with a
@@ -39,6 +43,11 @@ const MAP: &str = "tanist";
 const PROXIES: &str = "hostssl  all          all  all  scram-sha-256 clientcert=verify-ca # from the proxies";
 /// Of 16 and newer.
 const INCLUDES: [&str; 3] = ["include", "include_if_exists", "include_dir"];
+const KINDS: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
+const METHODS: &str =
+    "trust reject scram-sha-256 md5 password gss sspi ident peer ldap radius cert pam bsd oauth";
+/// What an import or an adoption says if a rule asks for client certificates.
+pub const CLIENT_CERTIFICATES: &str = "servers verify client certificates against the cluster's CA, not ssl_ca_file and ssl_crl_file, so existing client certificates stop working under rules with cert or clientcert";
 
 /// Which of the two files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,17 +71,15 @@ impl File {
     /// Whether a line of another installation can be one of the cluster's.
     ///
     /// # Errors
-    /// Why not, in words.
-    pub fn fits(self, line: &str) -> std::result::Result<(), String> {
-        self.check(&[line.to_string()]).map_err(|e| e.to_string())?;
-        if self == File::Ident {
-            return Ok(());
-        }
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let list = |n: usize| words.get(n).unwrap_or(&"").split(',').map(str::to_string).collect::<Vec<_>>();
-        let kind = words.first().copied().unwrap_or_default();
-        let method = if words.iter().skip(3).any(|w| *w == "trust") { "trust" } else { "" };
-        objection(kind, &list(1), &list(2), method).map_or(Ok(()), |why| Err(why.to_string()))
+    /// The reason. It does not quote the line, which may hold a password.
+    pub fn fits(self, line: &str) -> std::result::Result<(), &'static str> {
+        let is_trust = |rule: &Rule| self == File::Hba && rule.method == "trust";
+        let texts = |list: &[Word]| list.iter().map(|word| word.text.clone()).collect::<Vec<_>>();
+        let too_open = || {
+            let rule = Rule::parse(line).filter(is_trust)?;
+            objection(&rule.kind, &texts(&rule.databases), &texts(&rule.users), &rule.method)
+        };
+        self.fault(line).or_else(too_open).map_or(Ok(()), Err)
     }
 
     /// Refuses lines that would mean something else on another member, or reach beyond themselves.
@@ -80,30 +87,145 @@ impl File {
     /// # Errors
     /// `BadRule`, for the first.
     pub fn check(self, lines: &[String]) -> Result<()> {
-        let bad = |line: &String, why: &str| {
-            Err(Error::BadRule { file: self.name(), line: line.clone(), why: why.to_string() })
-        };
         for (nth, line) in lines.iter().enumerate() {
-            let first = line.split_whitespace().next().unwrap_or_default();
-            let file = line.split([' ', '\t', ',']).any(|word| word.trim_start_matches('"').starts_with('@'));
-            if nth >= LINES_MAX || line.len() > LINE_BYTES_MAX {
-                return bad(line, "a file takes at most 200 lines of at most 1000 bytes");
-            }
-            if first.is_empty() || line.chars().any(|c| c.is_control() && c != '\t') {
-                return bad(line, "it is no line of text");
-            }
-            if line.trim_end().ends_with('\\') {
-                return bad(line, "it would take the next line with it");
-            }
-            if !first.starts_with('#') && (file || INCLUDES.contains(&first)) {
-                return bad(line, "it names a file, which would differ from member to member");
-            }
-            if self == File::Ident && first.trim_matches('"') == MAP {
-                return bad(line, "the map 'tanist' says who acts for Tanist itself; take another name");
+            if let Some(why) = if nth < LINES_MAX { self.fault(line) } else { Some(TOO_LARGE) } {
+                return Err(Error::BadRule { file: self.name(), line: line.clone(), why: why.to_string() });
             }
         }
         Ok(())
     }
+
+    fn fault(self, line: &str) -> Option<&'static str> {
+        let fields = split(line);
+        let first = fields.first().map_or("", |list| list[0].text.as_str());
+        if line.len() > LINE_BYTES_MAX {
+            Some(TOO_LARGE)
+        } else if line.trim().is_empty() || line.chars().any(|c| c.is_control() && c != '\t') {
+            Some("it is empty or contains a control character")
+        } else if line.trim_end().ends_with('\\') {
+            Some("it would take the next line with it")
+        } else if is_include(line) || fields.iter().flatten().any(is_file) {
+            Some("it names a file, which would differ from member to member")
+        } else if self == File::Ident && first == MAP {
+            Some("the map 'tanist' says who acts for Tanist itself; take another name")
+        } else {
+            None
+        }
+    }
+}
+
+/// A line of `pg_hba.conf` that is a rule. It has no `Debug`, because options may hold passwords.
+pub struct Rule {
+    kind: String,
+    databases: Vec<Word>,
+    users: Vec<Word>,
+    /// Empty for `local`; an address may be followed by its mask.
+    address: Vec<Word>,
+    /// The authentication method.
+    pub method: String,
+    /// The fields after the method, normally `name=value`.
+    pub options: Vec<String>,
+}
+
+impl Rule {
+    /// `None` for a comment, an include directive, and a line without a known type and method.
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Rule> {
+        let mut fields = split(line).into_iter().peekable();
+        let kind = fields.next()?.pop()?.text;
+        let (databases, users) = (fields.next()?, fields.next()?);
+        let mut address = Vec::new();
+        if kind != "local" {
+            address = fields.next()?;
+            address.extend(fields.next_if(|mask| mask[0].text.parse::<IpAddr>().is_ok()).unwrap_or_default());
+        }
+        let method = fields.next()?.pop()?.text;
+        let option = |list: Vec<Word>| list.into_iter().map(|word| word.text).collect::<Vec<_>>().join(",");
+        let options = fields.map(option).collect();
+        // An option in the place of the address must not be repeated in a message.
+        let is_rule = KINDS.contains(&kind.as_str())
+            && METHODS.split(' ').any(|known| known == method)
+            && !address.iter().any(|word| word.text.contains('='));
+        is_rule.then_some(Rule { kind, databases, users, address, method, options })
+    }
+
+    /// Whether this rule certainly matches every client that the line `other` matches.
+    #[must_use]
+    pub fn covers(&self, other: &str) -> bool {
+        let Some(other) = Rule::parse(other) else { return false };
+        let has_all = |list: &[Word]| list.iter().any(|word| is_keyword(word, "all"));
+        // The keyword `all` does not match physical replication.
+        let has_database = |name: &Word| {
+            self.databases.contains(name) || has_all(&self.databases) && !is_keyword(name, "replication")
+        };
+        let ip = other.address.first().and_then(|word| word.text.split('/').next()?.parse::<IpAddr>().ok());
+        let family = ip.map(|ip| if ip.is_ipv4() { ["0.0.0.0/0"; 2] } else { ["::/0", "::0/0"] });
+        let has_family = self.address.iter().any(|word| family.is_some_and(|all| all.contains(&&*word.text)));
+        (self.kind == other.kind || self.kind == "host" && other.kind != "local")
+            && other.databases.iter().all(has_database)
+            && (has_all(&self.users) || other.users.iter().all(|name| self.users.contains(name)))
+            && (has_all(&self.address) || has_family || self.address == other.address)
+    }
+
+    /// Whether its clients need a certificate.
+    #[must_use]
+    pub fn needs_certificate(&self) -> bool {
+        let mut modes = self.options.iter().filter_map(|option| option.strip_prefix("clientcert="));
+        self.method == "cert" || modes.any(|mode| !matches!(mode, "0" | "no-verify"))
+    }
+}
+
+/// The rules that must replace a line that is left out, so that its clients do not reach a weaker rule.
+/// They match at least the same clients. `None` if it is not known which clients the line matches.
+#[must_use]
+pub fn rejections(line: &str) -> Option<Vec<String>> {
+    if split(line).is_empty() {
+        return Some(Vec::new());
+    }
+    let rule = Rule::parse(line)?;
+    if rule.method == "trust" {
+        // No later rule is weaker.
+        return Some(Vec::new());
+    }
+    // A list in a file is not known here, and may name anybody.
+    let field = |words: &[Word], separator: &str, anybody: &str| match words.iter().any(is_file) {
+        true => anybody.to_string(),
+        false => words.iter().map(quoted).collect::<Vec<_>>().join(separator),
+    };
+    let (databases, users) = (field(&rule.databases, ",", "all,replication"), field(&rule.users, ",", "all"));
+    let clients = format!("{} {databases} {users} {}", rule.kind, field(&rule.address, " ", "all"));
+    let rejection = format!("{} reject", clients.trim_end());
+    File::Hba.fault(&rejection).is_none().then(|| vec![rejection])
+}
+
+/// Whether the line is an `include`, `include_if_exists` or `include_dir` directive.
+#[must_use]
+pub fn is_include(line: &str) -> bool {
+    split(line).first().is_some_and(|list| INCLUDES.contains(&list[0].text.as_str()))
+}
+
+/// The fields of a line without its comment. As in PostgreSQL, an open quote ends with the line.
+fn split(line: &str) -> Vec<Vec<Word>> {
+    let closed = |_| fields(&format!("{line}\""), Commas::PostgreSql);
+    fields(line, Commas::PostgreSql).or_else(closed).unwrap_or_default()
+}
+
+fn is_keyword(word: &Word, keyword: &str) -> bool {
+    !word.quoted && word.text == keyword
+}
+
+fn is_file(word: &Word) -> bool {
+    !word.quoted && word.text.starts_with('@')
+}
+
+/// A word as it is written in the file. The `+` of `+"a role"` stays outside the quotes.
+fn quoted(word: &Word) -> String {
+    if !word.quoted && !word.text.contains([' ', '\t', ',', '#', '"']) {
+        return word.text.clone();
+    }
+    let outside = word.text.chars().next().filter(|_| !word.quoted).map_or(0, char::len_utf8);
+    let (before, inside) = word.text.split_at(outside);
+    format!("{before}\"{}\"", inside.replace('"', "\"\""))
 }
 
 /// Why a rule that PostgreSQL understands is not taken. `trust` is for roles that are named, and
@@ -255,5 +377,53 @@ mod tests {
         assert!(says("local", "replication", "bob", "trust") && says("hostssl", "a", "+admins", "trust"));
         assert!(!says("host", "all", "all", "scram-sha-256") && !says("host", "app", "app", "trust"));
         assert!(!says("local", "all", "all", "trust"), "the superuser has a line of its own before");
+    }
+
+    #[test]
+    fn comments_are_not_part_of_a_rule() {
+        for line in
+            ["host all all all md5 # was trust", "host a b all md5 # ask @dba", "host all all trust md5"]
+        {
+            assert_eq!(File::Hba.fits(line), Ok(()), "{line}");
+        }
+        for line in
+            ["host all all all trust#md5", "host all \"postgres\" all \"trust\"", "host \"#\" @a all md5"]
+        {
+            assert!(File::Hba.fits(line).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_rejection_matches_at_least_the_same_clients() {
+        for (line, expected) in [
+            ("hostssl all @admins all cert", Some("hostssl all all all reject")),
+            ("local @names cert peer # trust", Some("local all,replication cert reject")),
+            (
+                r#"host "all", b +"c d" 10.0.0.0 255.0.0.0 ldap ldapbindpasswd="x"#,
+                Some(r#"host "all",b +"c d" 10.0.0.0 255.0.0.0 reject"#),
+            ),
+            ("host all all all trust", Some("")),
+            ("# host all @a all md5", Some("")),
+            ("include_if_exists more.conf", None),
+            ("host all all ldapbindpasswd=x ldap", None),
+        ] {
+            assert_eq!(rejections(line).map(|rules| rules.concat()).as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_rule_covers_only_what_it_certainly_matches() {
+        for (earlier, later, expected) in [
+            ("host all all all reject", "hostssl shop app 10.0.0.0/8 md5", true),
+            ("host all all 0.0.0.0/0 md5", "host a,b app 10.0.0.1 255.0.0.0 cert", true),
+            ("local all all peer", "local shop app md5", true),
+            ("host all all 0.0.0.0/0 md5", "host all all ::1/128 md5", false),
+            ("host all all all reject", "host replication app all md5", false),
+            ("host all all all reject", "local all all peer", false),
+            ("hostnossl all all all reject", "host all all all md5", false),
+            ("host all \"all\" all reject", "host all app all md5", false),
+        ] {
+            assert_eq!(Rule::parse(earlier).unwrap().covers(later), expected, "{earlier}; {later}");
+        }
     }
 }

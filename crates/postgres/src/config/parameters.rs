@@ -276,7 +276,7 @@ pub fn check(name: &str, value: &str) -> Result<()> {
         return bad("its value holds a control character");
     }
     if is_owned(name) {
-        return bad("Tanist sets it itself, as its promises depend on it");
+        return bad("Tanist sets it itself, because replication, failover or security depends on it");
     }
     if name.eq_ignore_ascii_case("wal_level")
         && !matches!(value.trim().to_ascii_lowercase().as_str(), "replica" | "logical")

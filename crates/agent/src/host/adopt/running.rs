@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cluster::Settings;
+use cluster::hba::split_comment;
+use cluster::{Settings, redact};
 use postgres::RunAs;
 use postgres::config::quote::conninfo;
 use postgres::config::{hba, parameters};
@@ -34,6 +35,8 @@ const QUESTION: &str = "SELECT json_build_object(
     'hba_file', current_setting('hba_file'),
     'ident_file', current_setting('ident_file'),
     'broken_rules', (SELECT count(*) FROM pg_hba_file_rules WHERE error IS NOT NULL),
+    'included_rules', (SELECT count(*) FROM pg_hba_file_rules r
+        WHERE to_jsonb(r) ->> 'file_name' <> current_setting('hba_file')),
     'settings', (SELECT coalesce(json_object_agg(name, value), '{}') FROM (
         SELECT DISTINCT ON (lower(name)) lower(name) AS name, value FROM (
             SELECT name, setting AS value, seqno FROM pg_file_settings WHERE applied
@@ -87,6 +90,8 @@ pub struct Running {
     pub(super) hba_file: PathBuf,
     pub(super) ident_file: PathBuf,
     broken_rules: u32,
+    /// Rules that come from `include` directives, which PostgreSQL has since version 16.
+    included_rules: u32,
     settings: BTreeMap<String, String>,
 }
 
@@ -195,6 +200,9 @@ impl Running {
         }
         first.hba = self.rules(hba::File::Hba, &self.hba_file, &mut left)?;
         first.ident = self.rules(hba::File::Ident, &self.ident_file, &mut left)?;
+        if first.hba.iter().filter_map(|line| hba::Rule::parse(line)).any(|rule| rule.needs_certificate()) {
+            left.push(format!("the CA for client certificates: {}", hba::CLIENT_CERTIFICATES));
+        }
         Ok((first, left))
     }
 
@@ -205,22 +213,50 @@ impl Running {
                 "it has lines that PostgreSQL does not understand (select * from pg_hba_file_rules)".into(),
             ));
         }
-        let text = text_file::read_at_most(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
+        let bytes = text_file::read_bytes(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
+        // Comments may be in any encoding.
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = (1..).zip(text.lines().map(str::trim));
         let mut taken = Vec::new();
-        for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
+        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+            let shown = if redact::is_secret_rule(line) { "not shown" } else { line };
+            let at = format!("line {number} ({shown})");
             if line.ends_with('\\') {
-                return Err(no(format!("'{line}' goes on in the next line: write it in one")));
+                return Err(no(format!("{at} continues on the next line: write it as one line")));
             }
-            match file.fits(line) {
-                Ok(()) => taken.push(line.to_string()),
-                Err(why) if line.split_whitespace().any(|word| word == "reject") => {
-                    return Err(no(format!("'{line}' keeps somebody out, and can't be taken over: {why}")));
+            if split_comment(line).0.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(no(format!("line {number} is not valid UTF-8: convert the file")));
+            }
+            let Err(why) = file.fits(line) else {
+                taken.push(line.to_string());
+                continue;
+            };
+            let mut said = format!("{}, {at}: {why}", file.name());
+            if file == hba::File::Hba {
+                let remedy = "Write the rules and names into this file and reload PostgreSQL";
+                let refusal = || no(format!("{at} can't be taken over or left out: {why}. {remedy}"));
+                for rule in self.replacement(line).ok_or_else(refusal)? {
+                    said += &format!(
+                        ". '{rule}' takes its place and locks out every client that it matches; to avoid that, rewrite the line first"
+                    );
+                    taken.push(rule);
                 }
-                Err(why) => left.push(format!("{}: {line}: {why}", file.name())),
             }
+            left.push(said);
         }
-        file.check(&taken).map_err(|e| no(e.to_string()))?;
+        if taken.len() > hba::LINES_MAX {
+            return Err(no(format!("it has more than {} rules: combine or remove some", hba::LINES_MAX)));
+        }
         Ok(taken)
+    }
+
+    /// The rules that replace a line of `pg_hba.conf` that is left out; `None` if it must not be left out.
+    fn replacement(&self, line: &str) -> Option<Vec<String>> {
+        if hba::is_include(line) {
+            return (self.included_rules == 0).then(Vec::new);
+        }
+        let rejects = hba::Rule::parse(line).is_some_and(|rule| rule.method == "reject");
+        hba::rejections(line).filter(|_| !rejects)
     }
 
     /// What will be different, for whoever uses this server.
@@ -230,7 +266,7 @@ impl Running {
         let ours: Vec<&str> = self.settings.keys().filter(owned).map(String::as_str).collect();
         let mut all = vec![
             format!("Its socket is in {} then, and not in {} any more.", data_dir.join("run").display(), self.sockets),
-            "Whoever has a password may log in by TLS; 'host all all all reject' as the last rule in the settings keeps others out.".to_string(),
+            "A client that matches no rule of pg_hba.conf may then log in with its password; 'tanist settings hba catch-all off' refuses such clients.".to_string(),
         ];
         if !ours.is_empty() {
             all.push(format!("Tanist itself sets {}.", ours.join(", ")));
@@ -286,5 +322,21 @@ mod tests {
             let why = running(dir.path(), bad).first_settings().unwrap_err().to_string();
             assert!(why.starts_with("TAN0051"), "{why}");
         }
+    }
+
+    #[test]
+    fn a_rule_that_is_left_out_is_replaced_by_a_rejection() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut running = running(dir.path(), "");
+        let rules = b"# caf\xe9\ninclude_dir more\nhost a @ops all ldap ldapbindpasswd=hush\nhostssl all b all cert # @dba\n";
+        fs::write(&running.hba_file, rules).unwrap();
+        let (first, left) = running.first_settings().unwrap();
+        assert_eq!(first.hba, ["host a all all reject", "hostssl all b all cert # @dba"]);
+        let left = left.join("\n");
+        assert!(left.contains("line 3 (not shown)") && !left.contains("hush"), "{left}");
+        assert!(left.contains("existing client certificates stop working"), "{left}");
+        running.included_rules = 1;
+        let why = running.first_settings().unwrap_err().to_string();
+        assert!(why.starts_with("TAN0051") && why.contains("line 2 (include_dir more)"), "{why}");
     }
 }

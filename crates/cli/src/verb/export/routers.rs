@@ -47,7 +47,7 @@ pub struct LibpqArgs {
 fn address(text: &str) -> Result<Address, String> {
     // HAProxy allows an address family before the host.
     let family = ["ipv4@", "ipv6@"].into_iter().find(|family| text.starts_with(family)).unwrap_or_default();
-    let address = Address::parse(&text[family.len()..]).ok_or("it is no host:port")?;
+    let address = Address::parse(&text[family.len()..]).ok_or("expected HOST:PORT")?;
     Ok(Address { host: format!("{family}{}", address.host), ..address })
 }
 

@@ -1,5 +1,8 @@
 //! Splits a line of `pg_hba.conf` or `pg_ident.conf` into fields.
 
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
 use serde::{Deserialize, Serialize};
 
 /// How a comma that follows a space is read.
@@ -40,12 +43,23 @@ pub fn fields(line: &str, commas: Commas) -> Result<Vec<Vec<Word>>, String> {
         let (word, behind) = word(rest)?;
         match fields.last_mut() {
             Some(list) if joined => list.push(word),
-            Some(_) | None => fields.push(vec![word]),
+            Some(_) | None => fields.push(alloc::vec![word]),
         }
         joined = behind.starts_with(',');
         rest = behind.trim_ascii_start();
     }
     Ok(fields)
+}
+
+/// The line up to its comment, and the comment with its `#`.
+#[must_use]
+pub fn split_comment(line: &str) -> (&str, &str) {
+    let mut inside = false;
+    let start = line.find(|c| {
+        inside ^= c == '"';
+        c == '#' && !inside
+    });
+    line.split_at(start.unwrap_or(line.len()))
 }
 
 /// The first word, and what stands behind it. A part of it may be quoted, as in `map="a b"`.
