@@ -206,6 +206,10 @@ def a_backup_and_staging_instances_cause_no_promotion(stage):
     stage.tanist("rds status shop", "shop-green-x7k2ab is the staging instance")
     fake.fault("logical", "copy")
     shop.complains("not a physical replica")
+    sessions = "SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'tanist observer%' ORDER BY pid"
+    before = fake.sql("copy", sessions)
+    shop.writes_flow(50)
+    assert len(before) == 3 and fake.sql("copy", sessions) == before, "observers keep their connections"
     fake.fault("version", ["copy", "99.1"])
     shop.until("it to be left out", lambda s: not s["problems"])
     assert {m["name"] for m in shop.status()["members"]} == {"shop", "near", "o1", "o2", "o3"}
@@ -216,6 +220,23 @@ def a_backup_and_staging_instances_cause_no_promotion(stage):
     shop.waits("to finish its backup of shop")
     shop.led_by("shop")
     assert not shop.promoted() and shop.lost_seconds("shop") is None
+
+
+def unreadable_events_neither_end_a_backup_nor_block_a_failover(stage):
+    shop = Observed(stage)
+    fake = shop.fake
+    fake.timings(backup_ms=20_000)
+    fake.fault("status", ["shop", "available"])
+    fake.fault("back-up", "shop")
+    shop.waits("to finish its backup of shop")
+    fake.fault("deny", "DescribeEvents")
+    shop.led_by("shop")
+    assert not shop.promoted()
+    shop.until("all to be well", lambda s: not s["problems"])
+    fake.fault("lose-host", "shop")
+    shop.waits("to list the events of shop")
+    shop.led_by("near")
+    must_keep_its_word(shop, "near")
 
 
 def a_pending_failover_is_waited_for_beyond_the_patience(stage):
@@ -267,6 +288,7 @@ STORIES = [
     a_backup_and_staging_instances_cause_no_promotion,
 ]
 LONG_STORIES = [
+    unreadable_events_neither_end_a_backup_nor_block_a_failover,
     a_second_reboot_after_a_promotion_loses_nothing,
     a_pending_failover_is_waited_for_beyond_the_patience,
     a_failover_during_storage_optimization_keeps_storage_and_protection,

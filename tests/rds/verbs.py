@@ -32,6 +32,9 @@ def a_replica_is_made_watched_promoted_and_deleted(stage):
     wait_until("the table", lambda: fake.sql("far", "SELECT to_regclass('kept')")[0][0])
     wait_until("five metrics", lambda: sum(bool(m["points"]) for m in tanist("rds metrics shop --json")["metrics"]) == 5)
     tanist("rds metrics shop", "ReplicaLag far")
+    fake.fault("version", ["near", "99.1"])
+    stage.refuses("rds failover shop --yes", "taken back: far.")
+    tanist("rds failover shop --to near --dry-run", "Warning: near runs a different major version")
     tanist("rds failover shop --to far --yes", "far in us-west-2 is a primary of its own")
     assert fake.sql("far", "UPDATE kept SET n = n + 1 RETURNING n") == [(8,)]
     assert not tanist(f"rds replica promote far --region {FAR} --json")["ordered"]
@@ -62,9 +65,18 @@ def multi_az_instances_and_clusters_fail_over(stage):
     before = fake.instances()["shop"]["writable_at"]
     tanist("rds failover shop --yes", "has failed over")
     assert fake.instances()["shop"]["writable_at"] != before
+    # RDS's own failover is pending, so it is followed and no reboot is forced.
+    fake.timings(failover_pending_ms=3000)
+    fake.fault("multi-az-failover", "shop")
+    wait_until("its event", lambda: "instance recovery" in tanist("rds events shop --json")["events"][-1]["message"])
+    assert not tanist("rds failover shop --yes --json")["ordered"]
     fake.fault("status", ["shop", None])
     fake.settle()
-    tanist("rds multi-az disable shop --yes", "is not Multi-AZ")
+    # A change that waits for the maintenance window has not begun.
+    stage.aws().modify_db_instance(DBInstanceIdentifier="shop", MultiAZ=False)
+    fake.fault("status", ["shop", "storage-optimization"])
+    tanist("rds multi-az disable shop --yes --timeout 30s", "is not Multi-AZ")
+    fake.fault("status", ["shop", None])
     assert not stage.described("shop")["MultiAZ"]
     stage.aws().create_db_cluster(
         DBClusterIdentifier="trio",

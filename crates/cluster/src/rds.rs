@@ -290,12 +290,6 @@ impl Fleet {
         !self.serving().any(|(name, _)| *name == self.primary)
     }
 
-    /// Whether instance `name` is the primary, or may have been promoted at the observers' request.
-    #[must_use]
-    pub fn may_lead(&self, name: &NodeId) -> bool {
-        *name == self.primary || self.instances.get(name).is_some_and(|instance| instance.was_tried)
-    }
-
     /// Takes `instance` in, unless it is known or there is no room.
     pub fn add(&mut self, instance: Instance, state: &ClusterState) {
         let taken = |name: &NodeId| self.instances.contains_key(name) || state.members.contains_key(name);

@@ -7,6 +7,7 @@
 
 pub mod events;
 pub mod replica;
+pub mod status;
 pub mod upkeep;
 
 use alloc::collections::BTreeSet;
@@ -14,12 +15,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::seen::{Panel, REACH_MS};
-use cluster::rds::status::{BACKING_UP, Condition, condition, is_ready};
+use cluster::rds::seen::{Panel, REACH_MS, Said};
+use cluster::rds::status::{BACKING_UP, is_ready};
 use cluster::rds::step::Step;
 use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
+
+use status::{Condition, condition};
 
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
@@ -98,7 +101,7 @@ fn must_be_gone(panel: &Panel<'_>) -> Result<(), String> {
         "some observer still writes there".into()
     } else if let Some((replica, _)) = fed {
         format!("{replica} still gets WAL from it")
-    } else if panel.said(primary).is_some_and(|(said, age)| said.has_clients && age < REACH_MS) {
+    } else if panel.all_said(primary).any(|(said, age)| said.has_clients && age < REACH_MS) {
         "CloudWatch still counts clients there".into()
     } else {
         return Ok(());
@@ -122,7 +125,8 @@ fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
             })?;
             leave_to_rds(panel, ages)?;
         }
-        if let Some((name, _)) = fleet.replicas().find(|(name, _)| panel.writes(name)) {
+        let is_promoted = |name: &NodeId| panel.writes(name) && panel.exclusion(name).is_none();
+        if let Some((name, _)) = fleet.replicas().find(|(name, _)| is_promoted(name)) {
             let old = &fleet.primary;
             return Err(format!(
                 "for 'tanist failover --to {name} --accept-loss {old}': it has been promoted already"
@@ -166,6 +170,11 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
     let (status, multi_az) = said.map_or(("available", agreed), |(s, _)| (&s.status, s.multi_az));
     let recovers =
         panel.sightings(name).any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
+    // An observer that does not miss the primary reads no events, so one report of a reason to wait is enough.
+    let reported = |flag: fn(&Said) -> bool| {
+        said.is_some_and(|(s, _)| flag(s)) || panel.all_said(name).any(|(s, age)| age < REACH_MS && flag(s))
+    };
+    let is_checked = panel.all_said(name).any(|(s, age)| !s.events_unknown && age < gone_ms(panel, ages));
     let (limit, what) = match condition(status) {
         Condition::Meant => {
             return Err(format!(
@@ -173,24 +182,27 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
             ));
         }
         Condition::Broken => return Ok(()),
-        _ if said.is_some_and(|(s, _)| s.failing_over) => {
+        _ if reported(|s| s.failing_over) => {
             let work = if multi_az { "Multi-AZ failover" } else { "recovery" };
             (policy.work_limit_ms(), format!("to end its {work} of {name}"))
         }
         Condition::Busy => {
             (policy.work_limit_ms(), format!("to bring {name} back, which it calls '{status}'"))
         }
-        Condition::Up if recovers || said.is_some_and(|(s, _)| s.restarting) => {
+        Condition::Up if recovers || reported(|s| s.restarting) => {
             (policy.patience_ms, format!("to bring {name} back, which is starting"))
         }
         Condition::Up if multi_az => {
             (policy.patience_ms, format!("to fail {name} over to its Multi-AZ standby"))
         }
         // A snapshot suspends the I/O of a Single-AZ instance, for seconds to minutes.
-        Condition::Up if status == BACKING_UP || said.is_some_and(|(s, _)| s.backing_up) => {
+        Condition::Up if status == BACKING_UP || reported(|s| s.backing_up) => {
             (policy.patience_ms, format!("to finish its backup of {name}"))
         }
-        Condition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => return Ok(()),
+        Condition::Up if is_checked => return Ok(()),
+        Condition::Up if said.is_some_and(|(_, age)| age < gone_ms(panel, ages)) => {
+            (API_PATIENCE_MS, format!("to list the events of {name}"))
+        }
         Condition::Up => (API_PATIENCE_MS, format!("to say how {name} is")),
     };
     if ages.closed < limit { Err(format!("up to {} s for RDS {what}", limit / 1000)) } else { Ok(()) }
@@ -260,6 +272,9 @@ fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
             "{name} is '{status}' and takes no writes after {} s",
             ages.phase / 1000
         )));
+    }
+    if let Some(why) = panel.exclusion(name).filter(|_| fleet.tries == 0) {
+        return Ok(Step::Abandon(format!("{name} {why}")));
     }
     // RDS may accept the call and do nothing, do it and lose the answer, or be busy with something else and refuse.
     let is_unrefused = fleet.instances.get(name).is_some_and(|i| i.was_accepted)

@@ -249,6 +249,8 @@ mod tests {
         let check = |text: &[u8]| verify(Timeline(6), text, &base, end).is_ok();
         let plain = extend(Some(REAL), Timeline(3), end, PROMOTED);
         assert!(check(&plain));
+        assert!(check(&[REAL, b"\n3\t0/06000000\tno recovery target specified\n"].concat()), "a padded LSN");
+        assert!(!check(&[REAL, b"\n3\t0/05FFFFF8\tno recovery target specified\n"].concat()));
         assert!(!check(&extend(Some(REAL), Timeline(3), Lsn(0x5FF_FFF8), PROMOTED)), "a record is left out");
         assert!(!check(&extend(Some(&plain), Timeline(4), end, PROMOTED)), "through another timeline");
         assert!(!check(&extend(None, Timeline(3), end, PROMOTED)), "without its ancestors");

@@ -1,5 +1,7 @@
 //! Why Amazon did not do or say something: its own message, and what to do.
 
+use std::time::Duration;
+
 /// Of a call to RDS or CloudWatch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -61,11 +63,32 @@ impl Error {
         matches!(self, Error::Refused { .. }) && !self.is_of_state() && !self.is_throttled()
     }
 
+    /// Whether the storage settings of the request can be the reason for the refusal.
+    ///
+    /// RDS reports most invalid settings under two general codes, without naming the parameter reliably.
+    #[must_use]
+    pub fn may_concern_storage(&self) -> bool {
+        let words = ["InvalidParameter", "Storage", "Iops"];
+        matches!(self, Error::Refused { code, .. } if words.iter().any(|word| code.contains(word)))
+    }
+
     /// Whether it was refused only because too much is asked.
     #[must_use]
     pub fn is_throttled(&self) -> bool {
         matches!(self, Error::Refused { code, .. } if is_throttled(code))
     }
+}
+
+/// The result of a call to AWS, if it comes within `limit`.
+///
+/// # Errors
+/// The message of the call's error, or that the time ran out.
+pub async fn answer_within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<T, String> {
+    let late = |_| format!("AWS did not answer within {limit:?}");
+    tokio::time::timeout(limit, call).await.map_err(late)?.map_err(|why| why.to_string())
 }
 
 fn is_not_found(code: &str) -> bool {

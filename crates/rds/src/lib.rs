@@ -13,6 +13,6 @@ mod sdk;
 pub mod tls;
 mod words;
 
-pub use error::Error;
+pub use error::{Error, answer_within};
 pub use sdk::Aws;
 pub use words::{Datum, DbCluster, Event, Point};

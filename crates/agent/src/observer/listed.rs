@@ -12,7 +12,7 @@ use cluster::rds::seen::Description;
 use tokio::time::sleep;
 
 use super::Observer;
-use super::watch::answered;
+use super::watch::ANSWER_LIMIT;
 
 /// Interval between checks for newly listed replicas. A check does not call RDS.
 const CHECK: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ impl Observer {
                 outside.into_iter().filter(|id| known.get(id).is_none_or(|(_, at)| at.elapsed() >= AGAIN));
             // The longest wait goes first, so that an unreachable region does not starve the others.
             if let Some(id) = due.min_by_key(|id| known.get(id).map(|(_, at)| *at)) {
-                let answer = answered(self.aws.instance(&id)).await;
+                let answer = rds::answer_within(ANSWER_LIMIT, self.aws.instance(&id)).await;
                 known.insert(id, (answer, Instant::now()));
             }
             let listed = known.values().filter_map(|(answer, _)| answer.clone().ok()).collect();

@@ -7,6 +7,7 @@ use cluster::rds::seen::Panel;
 use cluster::rds::step::{Deed, Order, Step};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
+use failover::rds::replica::with_default_storage;
 use failover::rds::upkeep;
 use rds::Error;
 use tokio::time::sleep;
@@ -19,6 +20,9 @@ const LOOK: Duration = Duration::from_millis(500);
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(10));
 /// Tries to write an answer of RDS's down, while other steps come between.
 const RECORDS_MAX: u32 = 5;
+
+/// An order that was given recently, RDS's answer, and when that came.
+type Given = (Order, Result<(), Error>, Instant);
 
 impl Observer {
     /// For the observer whose `Try` made `state`.
@@ -53,7 +57,7 @@ impl Observer {
 
     /// Fences instance `name` or has it made, whenever that is due and ours to do.
     pub(super) async fn look_after(self: Arc<Self>, name: NodeId) {
-        let mut given: Vec<(Order, Result<(), Error>, Instant)> = Vec::new();
+        let mut given: Vec<Given> = Vec::new();
         loop {
             sleep(LOOK).await;
             let picture = self.shared.aged();
@@ -64,26 +68,22 @@ impl Observer {
                 Panel::of(&picture.state, &picture.reports).filter(|p| upkeep::is_ours(p, &self.me, &name));
             let due = panel.map(|panel| upkeep::orders(&panel, &self.described(), &name)).unwrap_or_default();
             given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
-            let answer =
-                |order: &Order| given.iter().find(|(o, ..)| o == order).map(|(_, answer, _)| answer.clone());
-            let refusal = due.iter().find_map(|order| answer(order)?.err());
-            // RDS does one thing at a time: what it has accepted is waited for, what it refuses for good is passed over.
-            let next = due
-                .iter()
-                .find(|order| answer(order).is_none_or(|a| !a.is_err_and(|why| why.is_lasting())))
-                .filter(|order| answer(order).is_none());
-            let Some(order) = next else {
+            let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
+            let Some(order) = next_order(&due, &given) else {
                 self.trouble(&name, "order", refusal.map(|why| why.to_string()));
                 continue;
             };
             // An observer that is cut off takes itself for the first.
             if self.store.read().await.is_ok_and(|now| now.revision == picture.state.revision) {
                 let answer =
-                    self.aws.order(order, || self.store.state().ctl.term == picture.state.ctl.term).await;
+                    self.aws.order(&order, || self.store.state().ctl.term == picture.state.ctl.term).await;
                 if answer.is_ok() {
+                    if let Some(why) = refusal.filter(|_| !due.contains(&order)) {
+                        tracing::warn!(instance = %name, "the replica is created with RDS's default storage, because the requested storage was refused: {why}");
+                    }
                     self.record(&Step::Ordered(order.clone()), |_| true).await;
                 }
-                given.push((order.clone(), answer, Instant::now()));
+                given.push((order, answer, Instant::now()));
             }
         }
     }
@@ -95,5 +95,59 @@ impl Observer {
                 return;
             }
         }
+    }
+}
+
+fn answer_to<'a>(order: &Order, given: &'a [Given]) -> Option<&'a Result<(), Error>> {
+    given.iter().find(|(other, ..)| other == order).map(|(_, answer, _)| answer)
+}
+
+/// RDS does one thing at a time: an accepted order is waited for, and one that is refused for good is skipped.
+fn next_order(due: &[Order], given: &[Given]) -> Option<Order> {
+    let refusal = |order: &Order| answer_to(order, given)?.as_ref().err();
+    // A replica with default storage is better than none.
+    let fallbacks = due
+        .iter()
+        .filter(|order| refusal(order).is_some_and(Error::may_concern_storage))
+        .filter_map(with_default_storage);
+    let next =
+        due.iter().cloned().chain(fallbacks).find(|order| !refusal(order).is_some_and(Error::is_lasting));
+    next.filter(|order| answer_to(order, given).is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::rds::{InstanceId, Shape, Storage};
+
+    use super::*;
+
+    fn creation(kind: Option<&str>) -> Order {
+        let storage = Storage { kind: kind.map(Into::into), ..Storage::default() };
+        let shape = Shape { storage, deletion_protection: true, ..Shape::default() };
+        Order { id: InstanceId::parse("shop-t2", "east"), deed: Deed::Create("near".into(), shape) }
+    }
+
+    fn refused(order: Order, code: &str) -> Given {
+        let why =
+            Error::Refused { call: "", region: String::new(), code: code.into(), message: String::new() };
+        (order, Err(why), Instant::now())
+    }
+
+    #[test]
+    fn refused_storage_falls_back_to_the_default() {
+        let due = [creation(Some("io2"))];
+        assert_eq!(next_order(&due, &[]), Some(creation(Some("io2"))));
+        let after = |code| next_order(&due, &[refused(creation(Some("io2")), code)]);
+        for code in
+            ["InvalidParameterCombination", "StorageTypeNotSupported", "ProvisionedIopsNotAvailableInAZFault"]
+        {
+            assert_eq!(after(code), Some(creation(None)), "{code}");
+        }
+        for code in ["AccessDenied", "InstanceQuotaExceeded", "InvalidDBInstanceState", "Throttling"] {
+            assert_eq!(after(code), None, "{code}");
+        }
+        let first = || refused(creation(Some("io2")), "InvalidParameterValue");
+        assert_eq!(next_order(&due, &[first(), (creation(None), Ok(()), Instant::now())]), None);
+        assert_eq!(next_order(&due, &[first(), refused(creation(None), "InvalidParameterValue")]), None);
     }
 }

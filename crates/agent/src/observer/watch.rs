@@ -9,10 +9,11 @@ use cluster::rds::seen::{Answer, Description, NOT_FOUND, REACH_MS, Said, Sightin
 use cluster::rds::status::BACKING_UP;
 use cluster::rds::{Instance, InstanceId, Policy, Standing};
 use cluster::state::Phase;
-use failover::rds::events::{Stage, is_backing_up};
+use failover::rds::events::{Backups, Stage, is_backing_up};
+use failover::rds::replica::{exclusion, undescribed};
 use rds::probe::{Failure, Login, Probe, Reply};
 use rds::{Error, Event, Point};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Observer, TURN, ms};
 use crate::clock;
@@ -22,7 +23,7 @@ const PROBE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 /// Likewise between two descriptions. The whole account shares RDS's rate limit.
 const DESCRIBE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
 /// Longest wait for Amazon.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// A primary that is silent for so long is in doubt.
 const DOUBT: Duration = Duration::from_secs(1);
 /// Of a longer turn no more counts as silence: it was we who stood still.
@@ -31,8 +32,6 @@ const TURN_MAX: Duration = Duration::from_millis(250);
 const MINUTE: Duration = Duration::from_secs(60);
 /// So long after RDS calls a failover completed, DNS and crash recovery may still be at it.
 const AFTER_FAILOVER_MS: u64 = 60_000;
-/// How long a primary that was silent during a backup has to answer once the backup has ended.
-const AFTER_BACKUP: Duration = Duration::from_secs(10);
 /// Reported for a listed replica that is neither a standby nor promoted.
 const NOT_PHYSICAL: &str =
     "it is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
@@ -40,6 +39,14 @@ const NOT_PHYSICAL: &str =
 const SHUTDOWN: Duration = Duration::from_secs(2);
 /// One that is being renamed or promoted may not be found for a while.
 const MISSES_MAX: u32 = 12;
+
+/// The result of a request for an instance's events.
+enum Events {
+    /// Only the events of a silent primary are requested.
+    NotNeeded,
+    Failed,
+    Read(Vec<Event>),
+}
 
 /// What is known of one instance.
 #[derive(Default)]
@@ -49,9 +56,8 @@ pub(super) struct Watch {
     moved: Option<Instant>,
     recovering: Option<Instant>,
     described: Option<(Description, Said, Instant)>,
-    /// When RDS was last seen to back it up.
-    backup: Option<Instant>,
-    /// Of the primary: its read replicas that are not part of the cluster.
+    backups: Backups,
+    /// If this is the primary, the read replicas that RDS lists for it and that are outside the cluster.
     pub listed: Vec<Description>,
     /// The newest point of a metric, and when CloudWatch was asked.
     points: BTreeMap<&'static str, (Option<Point>, Instant)>,
@@ -149,12 +155,11 @@ impl Observer {
         while self.agreed(name).as_ref() == Some(&agreed) {
             let asked = Instant::now();
             let Reply { answer, is_read_only } = probe.ask().await?;
-            if answer.wrote && is_read_only && !self.store.state().rds.iter().any(|f| f.may_lead(name)) {
-                return Err(Failure::Trouble(NOT_PHYSICAL.into()));
-            }
-            self.trouble(name, "sql", None);
+            // The connection to a logical replica is kept, but its answer must not pass for a promotion.
+            let is_logical = answer.wrote && is_read_only && !self.may_lead(name);
+            self.trouble(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
             self.watch(name, |w| {
-                let before = w.answer.replace((answer, asked));
+                let before = std::mem::replace(&mut w.answer, (!is_logical).then_some((answer, asked)));
                 if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
                     w.moved = Some(asked);
                 }
@@ -167,7 +172,7 @@ impl Observer {
 
     /// By Amazon's APIs, for ever.
     pub(super) async fn describe(self: Arc<Self>, name: NodeId) {
-        let mut misses = 0;
+        let (mut misses, began) = (0, Instant::now());
         loop {
             let asked = Instant::now();
             if let Some((instance, policy)) = self.agreed(&name)
@@ -180,7 +185,7 @@ impl Observer {
                     && (instance.was_tried || matches!(instance.standing, Standing::Deposed(_)));
                 misses = if is_missed { misses + 1 } else { 0 };
                 if !(1..MISSES_MAX).contains(&misses) {
-                    let said = self.said(&name, &found, events).await;
+                    let said = self.said(&name, &found, &events, ms(began.elapsed())).await;
                     self.watch(&name, |w| w.described = Some((found, said, asked)));
                 }
             }
@@ -204,35 +209,53 @@ impl Observer {
         Ok(Description { instance: instance.clone(), status: NOT_FOUND.into(), ..Description::default() })
     }
 
-    /// Those of a primary that is silent; `None` if RDS does not tell.
-    async fn events(&self, name: &NodeId, instance: &Instance, policy: &Policy) -> Option<Vec<Event>> {
+    async fn events(&self, name: &NodeId, instance: &Instance, policy: &Policy) -> Events {
         if !self.leads(name) || self.watch(name, |w| w.silent < PROBE.0) {
             self.trouble(name, "events", None);
-            return Some(Vec::new());
+            return Events::NotNeeded;
         }
         let (id, last) = (&instance.id, Duration::from_millis(policy.work_limit_ms()));
-        self.ask(name, "events", self.aws.events(&id.region, Some(&id.name), last)).await
+        let events = self.ask(name, "events", self.aws.events(&id.region, Some(&id.name), last)).await;
+        events.map_or(Events::Failed, Events::Read)
     }
 
     fn leads(&self, name: &NodeId) -> bool {
         self.store.state().rds.as_ref().is_some_and(|f| f.primary == *name && !f.is_deposed())
     }
 
-    /// CloudWatch is asked only where SQL leaves a question open.
-    async fn said(&self, name: &NodeId, found: &Description, events: Option<Vec<Event>>) -> Said {
+    /// Whether instance `name` is the primary, or may have been promoted at the observers' request.
+    fn may_lead(&self, name: &NodeId) -> bool {
+        let state = self.store.state();
+        state.rds.iter().any(|f| f.primary == *name || f.instances.get(name).is_some_and(|i| i.was_tried))
+    }
+
+    /// Compares a replica with the last description of the primary, whose region may be down by now.
+    fn excluded(&self, name: &NodeId, found: &Description) -> Option<String> {
+        let state = self.store.state();
+        let fleet = state.rds.as_ref().filter(|fleet| fleet.primary != *name)?;
+        let agreed = fleet.instances.get(&fleet.primary)?;
+        let last = self.watch(&fleet.primary, |w| w.described.as_ref().map(|(last, ..)| last.clone()));
+        exclusion(found, &last.unwrap_or_else(|| undescribed(&agreed.id)))
+    }
+
+    /// CloudWatch is asked only where SQL leaves a question open. `steady_ms` is a monotonic time.
+    async fn said(&self, name: &NodeId, found: &Description, events: &Events, steady_ms: u64) -> Said {
         let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
         let mut said = Said { status: found.status.clone(), multi_az, ..Said::default() };
+        said.excluded = self.excluded(name, found);
+        said.events_unknown = !matches!(events, Events::Read(_));
         let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));
-        (said.failing_over, said.restarting) = match &events {
+        let events = match events {
+            Events::NotNeeded => Some([].as_slice()),
+            Events::Failed => None,
+            Events::Read(events) => Some(events.as_slice()),
+        };
+        (said.failing_over, said.restarting) = match events {
             Some(events) => {
                 let is_recent = |event: &Event, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
-                let last = events
-                    .iter()
-                    .rfind(|e| Stage::of(&e.message).is_some_and(|stage| stage != Stage::Refused));
                 (
-                    last.is_some_and(|last| {
-                        matches!(Stage::of(&last.message), Some(Stage::Started | Stage::Recovering))
-                            || is_recent(last, AFTER_FAILOVER_MS)
+                    Stage::current(events, |event| &event.message).is_some_and(|(stage, event)| {
+                        stage.is_in_progress() || is_recent(event, AFTER_FAILOVER_MS)
                     }),
                     events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
                 )
@@ -241,11 +264,10 @@ impl Observer {
                 .watch(name, |w| w.described.as_ref().map(|(_, was, _)| (was.failing_over, was.restarting)))
                 .unwrap_or_default(),
         };
-        let backs_up =
-            found.status == BACKING_UP || is_backing_up(events.iter().flatten().map(|e| e.message.as_str()));
+        let in_events = events.map(|events| is_backing_up(events.iter().map(|e| e.message.as_str())));
         said.backing_up = self.watch(name, |w| {
-            w.backup = backs_up.then(Instant::now).or(w.backup);
-            w.backup.is_some_and(|at| at.elapsed() < silent.min(AFTER_BACKUP))
+            w.backups.record(steady_ms, found.status == BACKING_UP, in_events);
+            w.backups.explain_silence(steady_ms, ms(silent))
         });
         let age = |point: &Point| now_ms.saturating_sub(point.at_ms);
         if self.leads(name) && silent >= MINUTE {
@@ -281,14 +303,8 @@ impl Observer {
         kind: &'static str,
         call: impl Future<Output = Result<T, Error>>,
     ) -> Option<T> {
-        let answer = answered(call).await;
+        let answer = rds::answer_within(ANSWER_LIMIT, call).await;
         self.trouble(name, kind, answer.as_ref().err().cloned());
         answer.ok()
     }
-}
-
-/// The result of a call to AWS, or why there is none within the time limit.
-pub(super) async fn answered<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    let late = |_| format!("AWS does not answer within {ANSWER_LIMIT:?}");
-    timeout(ANSWER_LIMIT, call).await.map_err(late)?.map_err(|why| why.to_string())
 }

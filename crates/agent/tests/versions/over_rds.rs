@@ -3,13 +3,26 @@
 use cluster::command::Change;
 use cluster::rds::seen::{Answer, Observation, Said, Sighting};
 use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Policy, Shape, Standing};
+use cluster::rds::{Fleet, Instance, InstanceId, Policy, Shape, Standing, Storage};
 use cluster::{ClusterState, Command, MemberId, NodeId, Report, Term};
 use serde_json::{Value, json};
 
 pub fn all() -> Vec<(&'static str, Value)> {
     let (me, id): (NodeId, _) = ("o1".parse().unwrap(), InstanceId::parse("shop", "us-east-1"));
-    let instance = Instance { id: id.clone(), standing: Standing::Deposed(Term(2)), ..Instance::default() };
+    let shape = Shape {
+        deletion_protection: true,
+        storage: Storage {
+            kind: Some("gp3".into()),
+            size_gib: 500,
+            limit_gib: 2000,
+            iops: 20_000,
+            throughput: 800,
+        },
+        parameter_group: Some("tuned".into()),
+        ..Shape::default()
+    };
+    let standing = Standing::Deposed(Term(2));
+    let instance = Instance { id: id.clone(), standing, shape: shape.clone(), ..Instance::default() };
     let fleet = Fleet::of(Policy::default(), instance, &me).unwrap();
     let shop = || fleet.primary.clone();
     let steps = [
@@ -24,23 +37,18 @@ pub fn all() -> Vec<(&'static str, Value)> {
         Step::Survey(fleet.instances.clone()),
         Step::Set(Policy::default()),
     ];
-    let deeds = [
-        Deed::Create("a".into(), Shape::default()),
-        Deed::Isolate("sg-1".into()),
-        Deed::Rename("b".into()),
-        Deed::Stop,
-    ];
+    let deeds =
+        [Deed::Create("a".into(), shape), Deed::Isolate("sg-1".into()), Deed::Rename("b".into()), Deed::Stop];
     let steps = steps.into_iter().chain(deeds.map(|deed| Step::Ordered(Order { id: id.clone(), deed })));
     let command = |step| Command {
         at_ms: 9,
         by: me.clone(),
         change: Change::Rds { revision: 4, step: Box::new(step) },
     };
-    let sighting = Sighting {
-        answer: Some((Answer::default(), 1)),
-        said: Some((Said::default(), 1)),
-        ..Sighting::default()
-    };
+    let said =
+        Said { backing_up: true, events_unknown: true, excluded: Some("why".into()), ..Said::default() };
+    let sighting =
+        Sighting { answer: Some((Answer::default(), 1)), said: Some((said, 1)), ..Sighting::default() };
     let seen = Observation { term: Term(2), sightings: [(shop(), sighting)].into(), waiting: None };
     let report = Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(me.clone(), 1)) };
     let state = ClusterState { rds: Some(Box::new(fleet)), ..ClusterState::default() };

@@ -108,6 +108,10 @@ pub struct Said {
     pub restarting: bool,
     /// By its events or an earlier status, a backup is in progress or has only just ended.
     pub backing_up: bool,
+    /// Its events were not requested or could not be read, so the three flags above may be out of date.
+    pub events_unknown: bool,
+    /// Why this replica must not be promoted, in words that follow its name.
+    pub excluded: Option<String>,
     /// CloudWatch counts clients there in a minute that began after it fell silent for us.
     pub has_clients: bool,
     /// `ReplicaLag`, plus the age of that datapoint.
@@ -168,12 +172,22 @@ impl<'a> Panel<'a> {
         self.answer(name).is_some_and(|(answer, _)| answer.wrote)
     }
 
-    /// Amazon's newest word on `name`, and its age.
+    /// What Amazon last told each observer about `name`, and its age.
+    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a Said, u64)> {
+        let all = self.sightings(name);
+        all.filter_map(|(_, s, age)| s.said.as_ref().map(|(said, ms)| (said, ms.saturating_add(age))))
+    }
+
+    /// The newest of those.
     #[must_use]
     pub fn said(&self, name: &NodeId) -> Option<(&'a Said, u64)> {
-        let aged =
-            |(_, s, age): (_, &'a Sighting, u64)| s.said.as_ref().map(|(s, ms)| (s, ms.saturating_add(age)));
-        self.sightings(name).filter_map(aged).min_by_key(|(_, ms)| *ms)
+        self.all_said(name).min_by_key(|(_, ms)| *ms)
+    }
+
+    /// Why replica `name` must not be promoted, according to any observer that reaches its region.
+    #[must_use]
+    pub fn exclusion(&self, name: &NodeId) -> Option<&'a str> {
+        self.all_said(name).filter(|(_, age)| *age < REACH_MS).find_map(|(said, _)| said.excluded.as_deref())
     }
 
     /// Whether replica `name` has received WAL within `ms`.
@@ -209,10 +223,10 @@ impl<'a> Panel<'a> {
         let (answer, _) = self.answer(name).ok_or("does not answer")?;
         let (said, _) =
             self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
-        if is_ready(&said.status) || answer.wrote {
-            Ok(answer)
-        } else {
-            Err(alloc::format!("is '{}'", said.status))
+        match self.exclusion(name) {
+            Some(why) => Err(why.into()),
+            None if is_ready(&said.status) || answer.wrote => Ok(answer),
+            None => Err(alloc::format!("is '{}'", said.status)),
         }
     }
 }

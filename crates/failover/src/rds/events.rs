@@ -1,5 +1,8 @@
 //! Interprets the messages of RDS events.
 
+/// How long a primary that was silent during a backup has to answer once the backup has ended.
+const AFTER_BACKUP_MS: u64 = 10_000;
+
 /// What an event says about RDS's own failover or recovery of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -36,6 +39,47 @@ impl Stage {
     pub fn of(message: &str) -> Option<Stage> {
         let message = message.to_lowercase();
         STAGES.into_iter().find(|(words, _)| message.contains(words)).map(|(_, stage)| stage)
+    }
+
+    /// The stage that holds after `events`, oldest first, and the event that began it.
+    ///
+    /// A refusal is skipped: it concerns a new request, and does not end the work in progress.
+    pub fn current<T>(events: &[T], message: impl Fn(&T) -> &str) -> Option<(Stage, &T)> {
+        let mut stages = events.iter().filter_map(|event| Some((Stage::of(message(event))?, event)));
+        stages.rfind(|(stage, _)| *stage != Stage::Refused)
+    }
+
+    /// Whether RDS is still working on the instance.
+    #[must_use]
+    pub fn is_in_progress(self) -> bool {
+        matches!(self, Stage::Started | Stage::Recovering)
+    }
+}
+
+/// Tracks the backups of one instance from one description to the next.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backups {
+    /// What the events showed when they were last read.
+    in_events: bool,
+    /// When a backup was last seen in progress.
+    seen_ms: Option<u64>,
+}
+
+impl Backups {
+    /// Records whether the status and the events show a backup at `now_ms`, a monotonic time.
+    ///
+    /// `in_events` is `None` if the events could not be read; their last reading then still holds.
+    pub fn record(&mut self, now_ms: u64, in_status: bool, in_events: Option<bool>) {
+        self.in_events = in_events.unwrap_or(self.in_events);
+        if in_status || self.in_events {
+            self.seen_ms = Some(now_ms);
+        }
+    }
+
+    /// Whether a backup explains why the instance has not answered for the last `silent_ms`.
+    #[must_use]
+    pub fn explain_silence(&self, now_ms: u64, silent_ms: u64) -> bool {
+        self.seen_ms.is_some_and(|at| now_ms.saturating_sub(at) < silent_ms.min(AFTER_BACKUP_MS))
     }
 }
 

@@ -1,8 +1,11 @@
 //! Which read replicas belong in a cluster, and with which settings RDS is asked to create one.
 
-use cluster::rds::seen::Description;
-use cluster::rds::step::Deed;
-use cluster::rds::{InstanceId, Shape, Storage};
+use alloc::format;
+use alloc::string::String;
+
+use cluster::rds::seen::{Description, EXCLUDE_TAG};
+use cluster::rds::step::{Deed, Order};
+use cluster::rds::{Instance, InstanceId, Shape, Storage};
 
 /// An identifier has at most 63 characters, of which `-green-` and the random suffix take 13.
 const GREEN_BASE_MAX: usize = 50;
@@ -11,19 +14,25 @@ const GP3_TUNABLE_GIB: i32 = 400;
 
 /// Why a read replica of `primary` must not be promoted or serve clients, in words that follow its name.
 #[must_use]
-pub fn exclusion(replica: &Description, primary: &Description) -> Option<&'static str> {
+pub fn exclusion(replica: &Description, primary: &Description) -> Option<String> {
     let major = |one: &Description| one.version.split('.').next()?.parse::<u32>().ok();
     let blue = primary.instance.id.name.as_str();
     let is_blue = |base: &str| base == blue || blue.len() > GREEN_BASE_MAX && blue.starts_with(base);
     if replica.excluded {
-        Some("has the tag tanist:exclude")
+        Some(format!("has the tag {EXCLUDE_TAG}"))
     } else if replica.instance.id.name.rsplit_once("-green-").is_some_and(|(base, _)| is_blue(base)) {
-        Some("is the staging instance of a blue/green deployment")
+        Some("is the staging instance of a blue/green deployment".into())
     } else if major(replica).zip(major(primary)).is_some_and(|(own, other)| own != other) {
-        Some("runs another major version than its source")
+        Some("runs a different major version from its source".into())
     } else {
         None
     }
+}
+
+/// Stands in for an instance that RDS has not described, so that [`exclusion`] can apply its other rules.
+#[must_use]
+pub fn undescribed(id: &InstanceId) -> Description {
+    Description { instance: Instance { id: id.clone(), ..Instance::default() }, ..Description::default() }
 }
 
 /// The call that creates `id` as a read replica of `source`, as close to `shape` as RDS accepts.
@@ -41,6 +50,14 @@ pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> Deed
     shape.storage = acceptable_storage(shape.storage, own.shape.storage.size_gib);
     let is_near = id.region == own.id.region && shape.subnet_group.is_none();
     Deed::Create(if is_near { own.id.name.clone() } else { source.arn.clone() }, shape)
+}
+
+/// The same creation with RDS's default storage; `None` if `order` requests no storage settings.
+#[must_use]
+pub fn with_default_storage(order: &Order) -> Option<Order> {
+    let Deed::Create(source, shape) = &order.deed else { return None };
+    let plain = Shape { storage: Storage::default(), ..shape.clone() };
+    (plain != *shape).then(|| Order { id: order.id.clone(), deed: Deed::Create(source.clone(), plain) })
 }
 
 /// The settings to request for a replica with the `wanted` storage, from a source of `source_gib`.

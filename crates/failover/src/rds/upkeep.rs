@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use cluster::NodeId;
 use cluster::rds::seen::{Description, NOT_FOUND, Panel, REACH_MS};
-use cluster::rds::status::{Condition, condition, is_ready};
+use cluster::rds::status::{is_operational, is_ready};
 use cluster::rds::step::{Deed, Order, Step};
 use cluster::rds::{Instance, Standing};
 use cluster::state::Phase;
@@ -103,7 +103,7 @@ pub fn orders(panel: &Panel<'_>, described: &Described, name: &NodeId) -> Vec<Or
     let deeds = match agreed.standing {
         // Without a candidate, an operator may want it back.
         Standing::Deposed(_) if panel.state.ctl.phase == Phase::Revoking => [None, None, None],
-        Standing::Deposed(term) if condition(&now.status) == Condition::Up && is_same(agreed, now) => {
+        Standing::Deposed(term) if is_operational(&now.status) && is_same(agreed, now) => {
             let group = panel.fleet.policy.fence_groups.get(&id.region);
             let is_open = |group: &&_| !now.instance.shape.security_groups.iter().eq([*group]);
             [

@@ -8,8 +8,9 @@ use cluster::rds::step::{Deed, Order, Step};
 use cluster::rds::{Fleet, Instance, InstanceId, Policy, Storage};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
-use failover::rds::events::{Stage, is_backing_up};
+use failover::rds::events::{Backups, Stage, is_backing_up};
 use failover::rds::replica::acceptable_storage;
+use failover::rds::status::is_settled;
 use failover::rds::{Ages, decide, upkeep};
 
 const OBSERVERS: [&str; 3] = ["o1", "o2", "o3"];
@@ -67,6 +68,15 @@ impl World {
 
     fn say(&mut self, name: &str, change: impl Fn(&mut Said)) {
         self.see(&OBSERVERS, name, |s| change(&mut s.said.get_or_insert_default().0));
+    }
+
+    /// Only o2 reports it, and the others have newer descriptions.
+    fn say_once(&mut self, name: &str, age_ms: u64, change: impl Fn(&mut Said)) {
+        self.see(&["o2"], name, |s| {
+            let (said, age) = s.said.get_or_insert_default();
+            change(said);
+            *age = age_ms;
+        });
     }
 
     fn ask<T>(&self, question: impl FnOnce(&Panel<'_>) -> T) -> T {
@@ -140,7 +150,12 @@ fn a_promotion_needs_a_majority_that_misses_the_primary_and_nobody_who_writes_th
 #[test]
 fn what_speaks_for_the_primary_is_waited_for() {
     type Case = (fn(&mut World), &'static str, Option<u64>);
-    let cases: [Case; 14] = [
+    let cases: [Case; 19] = [
+        (|w| w.say_once("shop", 900, |s| s.backing_up = true), "to finish its backup", Some(300_000)),
+        (|w| w.say_once("shop", 900, |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
+        (|w| w.say_once("shop", 900, |s| s.restarting = true), "is starting", Some(300_000)),
+        (|w| w.say_once("shop", 900, |s| s.has_clients = true), "CloudWatch", None),
+        (|w| w.say("shop", |s| s.events_unknown = true), "to list the events of shop", Some(10_000)),
         (|w| w.say("shop", |s| s.status = "backing-up".into()), "to finish its backup", Some(300_000)),
         (|w| w.say("shop", |s| s.backing_up = true), "to finish its backup", Some(300_000)),
         (|w| w.say("shop", |s| s.failing_over = true), "to end its recovery", Some(1_200_000)),
@@ -364,4 +379,67 @@ fn a_replacement_asks_only_for_storage_that_rds_accepts() {
             "{kind} {had:?}"
         );
     }
+}
+
+#[test]
+fn only_a_recent_reading_of_the_events_counts() {
+    let mut world = World::bereft();
+    world.say_once("shop", 30_000, |s| s.backing_up = true);
+    world.check(0, "near is to be promoted");
+    // In the second case, the events were read before the primary fell silent.
+    for (age_ms, words) in [(900, "near is to be promoted"), (4000, "to list the events")] {
+        let mut world = World::bereft();
+        world.say("shop", |s| s.events_unknown = true);
+        world.say_once("shop", age_ms, |s| s.events_unknown = false);
+        world.check(0, words);
+    }
+}
+
+#[test]
+fn a_backup_explains_silence_until_ten_seconds_after_it_is_seen_to_end() {
+    let mut backups = Backups::default();
+    backups.record(0, false, Some(true));
+    backups.record(60_000, false, None);
+    assert!(backups.explain_silence(60_000, 60_000), "the events could not be read");
+    backups.record(61_000, false, Some(false));
+    assert!(backups.explain_silence(69_999, 69_999) && !backups.explain_silence(70_000, 70_000));
+    assert!(!backups.explain_silence(65_000, 3000), "it has answered since");
+    backups.record(100_000, true, None);
+    backups.record(110_000, false, None);
+    assert!(backups.explain_silence(109_999, 20_000) && !backups.explain_silence(110_000, 20_000));
+}
+
+#[test]
+fn a_replica_that_any_observer_excludes_is_not_promoted() {
+    let exclude =
+        |world: &mut World, name| world.say_once(name, 900, |s| s.excluded = Some("is tagged".into()));
+    let mut world = World::bereft();
+    exclude(&mut world, "near");
+    world.see(&OBSERVERS, "near", |s| s.answer = answering(true, 9, 0).answer);
+    world.check(0, "far is to be promoted");
+    let mut world = World::bereft();
+    ["near", "far"].into_iter().for_each(|name| exclude(&mut world, name));
+    world.check(0, "far is tagged; near is tagged");
+    let elect = Step::Elect { candidate: node("near"), loss_ms: Some(5000) };
+    assert_eq!(world.take(world.state.revision, elect), Ok(()));
+    let story = world.story(0);
+    assert!(story.contains("abandoned: near is tagged") && !story.contains("RDS is asked"), "{story}");
+}
+
+#[test]
+fn a_pending_failover_is_in_progress_and_a_refusal_does_not_end_it() {
+    let events = [
+        "Multi-AZ instance failover completed",
+        "Multi-AZ instance recovery completed. Pending failover or activation.",
+        "Abandoning user requested failover since a failover recently occurred.",
+        "Multi-AZ instance activation completed.",
+    ];
+    let after = |n: usize| Stage::current(&events[..n], |message| message).map(|(s, _)| s.is_in_progress());
+    assert_eq!([0, 1, 2, 3, 4].map(after), [None, Some(false), Some(true), Some(true), Some(false)]);
+}
+
+#[test]
+fn a_change_is_not_over_while_rds_configures_the_instance() {
+    let statuses = ["available", "storage-optimization", "configuring-log-exports", "backing-up", "creating"];
+    assert_eq!(statuses.map(is_settled), [true, true, false, false, false]);
 }

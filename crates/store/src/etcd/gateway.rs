@@ -30,8 +30,10 @@ use super::link::Config;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// How much of an error response that is not JSON is shown, in characters.
-const PLAIN_TEXT_MAX: usize = 200;
+/// How much of an error response is shown, in characters.
+const SHOWN_MAX: usize = 200;
+/// etcd's answer to a login while it has no users.
+const AUTH_DISABLED: &str = "authentication is not enabled";
 /// Connections that are kept for the next question.
 const IDLE_MAX: usize = 2;
 /// A host that says nothing for so long, and acknowledges nothing, is gone.
@@ -143,7 +145,8 @@ impl Endpoint {
     /// As `ask`.
     pub async fn follow(&self, config: &Config, path: &str, body: &Value) -> Result<Pieces, Failure> {
         let (ask, answer) = self.send(config, path, body).await?;
-        Ok(Pieces { _ask: ask, body: answer.into_body(), unread: Vec::new() })
+        let token = self.login.lock().await.token.clone();
+        Ok(Pieces { _ask: ask, token, body: answer.into_body(), unread: Vec::new() })
     }
 
     /// The version of the etcd server. It needs no login.
@@ -207,7 +210,7 @@ impl Endpoint {
         let asked = self.exchange(&config, "/v3/auth/authenticate", &body, None).await;
         let answer = match asked {
             Ok((_, answer)) => whole(answer).await?,
-            Err(Failure::Other(why)) if why.contains("authentication is not enabled") => return Ok(None),
+            Err(Failure::Other(why)) if why == AUTH_DISABLED => return Ok(None),
             Err(why) => return Err(why),
         };
         Ok(answer["token"].as_str().map(ToString::to_string))
@@ -238,10 +241,7 @@ impl Endpoint {
             )),
             status => {
                 let secret = token.or(body["password"].as_str());
-                let said = reason(status, &collect(answer).await.unwrap_or_default(), secret);
-                let login = status == StatusCode::UNAUTHORIZED || said.contains("auth");
-                let off = said.contains("authentication is not enabled");
-                Err(if login && !off { Failure::Login(said) } else { Failure::Other(said) })
+                Err(failure(status, &collect(answer).await.unwrap_or_default(), secret))
             }
         }
     }
@@ -330,31 +330,43 @@ async fn collect(answer: Response<Incoming>) -> Result<Bytes, Failure> {
     Ok(body.map_err(Failure::other)?.to_bytes())
 }
 
-/// The reason in an error response. etcd's HTTP layer and proxies answer in plain text, which is left out if
-/// it repeats the request's `secret`.
-fn reason(status: StatusCode, body: &[u8], secret: Option<&str>) -> String {
+/// Interprets an error response: JSON from etcd itself, or plain text from its HTTP layer or from a proxy.
+fn failure(status: StatusCode, body: &[u8], secret: Option<&str>) -> Failure {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
-    if let Some(said) = json["message"].as_str().or(json["error"].as_str()).filter(|said| !said.is_empty()) {
-        return said.to_string();
-    }
+    let message = json["message"].as_str().or(json["error"].as_str()).filter(|said| !said.is_empty());
     let text = String::from_utf8_lossy(body);
-    if text.contains("CommonName") {
-        return "etcd's HTTP gateway refuses client certificates that have a common name (CN) while \
-            authentication is enabled; use a certificate without one, and log in with --etcd-user"
-            .into();
+    if message.is_some_and(|message| message.contains(AUTH_DISABLED)) {
+        return Failure::other(AUTH_DISABLED);
     }
+    if message.is_none() && text.contains("CommonName") {
+        return Failure::Login(
+            "etcd's HTTP gateway refuses client certificates that have a common name (CN) while \
+            authentication is enabled; use a certificate without one, and log in with --etcd-user"
+                .into(),
+        );
+    }
+    // etcd reports a wrong password and an outdated token with other statuses than 401.
+    let is_login = status == StatusCode::UNAUTHORIZED || message.is_some_and(|said| said.contains("auth"));
+    let said = match shown(message.unwrap_or(&text), secret) {
+        Some(said) if message.is_some() => said,
+        Some(said) => format!("it answered with status {status}: {said}"),
+        None if is_login => format!("authentication failed with status {status}"),
+        None => format!("it answered with status {status}"),
+    };
+    if is_login { Failure::Login(said) } else { Failure::Other(said) }
+}
+
+/// A server's text as one short line; `None` if it is empty or repeats the request's `secret`.
+fn shown(text: &str, secret: Option<&str>) -> Option<String> {
     let quotes_secret = |secret: &str| {
         let in_json = Value::from(secret).to_string();
         !secret.is_empty() && (text.contains(secret) || text.contains(in_json.trim_matches('"')))
     };
-    if text.trim().is_empty() || secret.is_some_and(quotes_secret) {
-        return format!("it answered with status {status}");
-    }
-    format!("it answered with status {status}: {}", one_line(&text))
+    (!text.trim().is_empty() && !secret.is_some_and(quotes_secret)).then(|| one_line(text))
 }
 
 fn one_line(text: &str) -> String {
-    text.trim().chars().take(PLAIN_TEXT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
+    text.trim().chars().take(SHOWN_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// The outer reasons say "connection error".
@@ -370,11 +382,18 @@ fn innermost(why: &dyn std::error::Error) -> String {
 pub struct Pieces {
     /// The connection lives as long as this.
     _ask: Ask,
+    token: Option<String>,
     body: Incoming,
     unread: Vec<u8>,
 }
 
 impl Pieces {
+    /// The reason that a piece gives for an error, filtered like an error response.
+    #[must_use]
+    pub fn shown(&self, reason: &str) -> Option<String> {
+        shown(reason, self.token.as_deref())
+    }
+
     /// The next piece; `None` at the end.
     ///
     /// # Errors
@@ -391,6 +410,49 @@ impl Pieces {
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             let frame = frame.map_err(|e| Failure::other(innermost(&e)))?;
             self.unread.extend(frame.data_ref().into_iter().flatten());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(status: u16, body: &str, secret: &str) -> Failure {
+        failure(StatusCode::from_u16(status).unwrap(), body.as_bytes(), Some(secret))
+    }
+
+    #[test]
+    fn error_responses_are_filtered_in_json_and_in_plain_text() {
+        let secret = "s3\"cret";
+        let long = format!("a\nb\u{1b}[2J{}", "x".repeat(5000));
+        for text in [format!("bad request {secret}"), json!({ "password": secret }).to_string(), long] {
+            for body in [json!({ "message": text }).to_string(), json!({ "error": text }).to_string(), text] {
+                let said = of(400, &body, secret).to_string();
+                assert!(
+                    said.len() < 260 && !said.contains("cret") && !said.contains(char::is_control),
+                    "{said}"
+                );
+            }
+        }
+        assert_eq!(
+            of(503, r#"{"message":"etcdserver: no leader"}"#, secret).to_string(),
+            "etcdserver: no leader"
+        );
+    }
+
+    #[test]
+    fn only_etcd_or_status_401_reports_a_failed_login() {
+        assert!(matches!(of(502, "<meta name=author> Bad gateway", "x1"), Failure::Other(_)));
+        assert!(matches!(of(401, "Denied", "x1"), Failure::Login(_)));
+        // A password that occurs in etcd's own message does not change its meaning.
+        let wrong = r#"{"message":"etcdserver: authentication failed, invalid user ID or password"}"#;
+        let disabled = r#"{"error":"etcdserver: authentication is not enabled"}"#;
+        for secret in ["x1", "etcd"] {
+            assert!(
+                matches!(of(400, wrong, secret), Failure::Login(why) if why.contains("authentication failed"))
+            );
+            assert!(matches!(of(412, disabled, secret), Failure::Other(why) if why == AUTH_DISABLED));
         }
     }
 }

@@ -338,7 +338,8 @@ impl Watch {
             if result.is_null() || result["canceled"] == true {
                 // Compacted, no leader, or the login has run out.
                 let why = said["error"]["message"].as_str().or(result["cancel_reason"].as_str());
-                return Ok(News::Over(why.unwrap_or("it was cancelled").to_string()));
+                let why = why.and_then(|why| self.0.shown(why));
+                return Ok(News::Over(why.unwrap_or_else(|| "it was cancelled".into())));
             }
             if result["created"] == true {
                 return Ok(News::Begun);

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use cluster::rds::seen::NOT_FOUND;
-use cluster::rds::status::is_ready;
 use cluster::rds::step::Deed;
 use failover::rds::events::Stage;
+use failover::rds::status::is_settled;
 use rds::{Aws, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -22,8 +22,10 @@ use crate::{say, words};
 pub const RECENT: Duration = Duration::from_secs(3600);
 /// Between two looks, at first and at most.
 const LOOK: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
-/// Our word for the state after RDS has dropped a failover that it had accepted.
+/// The state that is shown when RDS accepts a failover and then abandons it.
 const ABANDONED: &str = "failover-abandoned";
+/// The state that is shown when a recovery that was already in progress ends without a failover.
+const RECOVERED: &str = "recovered-without-failover";
 
 #[derive(clap::Args)]
 pub struct Manner {
@@ -104,7 +106,8 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
                 .iter()
                 .any(|word| state.starts_with(word));
             // What RDS was busy with was something else.
-            let was_other = plan.is_begun && is_ready(&state) && matches!(plan.order.deed, Deed::Promote(_));
+            let was_other = state == RECOVERED
+                || plan.is_begun && is_settled(&state) && matches!(plan.order.deed, Deed::Promote(_));
             if done.is_some() || was_other || has_failed && plan.order.deed != Deed::Delete {
                 return done;
             }
@@ -123,6 +126,11 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
     if last == ABANDONED {
         bail!(
             "TAN0908: RDS abandoned the failover of {id}, because another one happened recently. Try again in a few minutes"
+        );
+    }
+    if last == RECOVERED {
+        bail!(
+            "TAN0906: no failover was ordered, because RDS was recovering {id}, and that ended without a failover event. Check its zone with 'tanist rds status'; run the command again to force a failover"
         );
     }
     bail!(
@@ -150,8 +158,11 @@ async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
     };
     let (shape, address) = (&now.instance.shape, &now.instance.address);
     let done = match deed {
-        _ if !is_ready(&now.status) => None,
-        Deed::Create(..) => Some(format!("{id} is available, at {address}")),
+        _ if !is_settled(&now.status) => None,
+        Deed::Create(..) if now.status == "available" => Some(format!("{id} is available, at {address}")),
+        Deed::Create(..) => {
+            Some(format!("{id} can be used at {address}; its status is still '{}'", now.status))
+        }
         Deed::Promote(_) => {
             now.source.is_none().then(|| format!("{id} is a primary of its own, at {address}"))
         }
@@ -170,6 +181,11 @@ async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
             let is_over = has(Stage::Completed);
             if !is_over && !plan.is_begun && has(Stage::Refused) {
                 return Ok((ABANDONED.into(), None));
+            }
+            let has_recovered = Stage::current(&events, |event| &event.message)
+                .is_some_and(|(stage, event)| stage == Stage::Recovered && event.at_ms > plan.after_ms);
+            if !is_over && plan.is_begun && has_recovered {
+                return Ok((RECOVERED.into(), None));
             }
             is_over.then(|| format!("{id} has failed over, by RDS's events; its new zone may show later"))
         }

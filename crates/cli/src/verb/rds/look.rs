@@ -31,10 +31,7 @@ struct Row {
 
 /// An answer from a region that may be down, or why there is none.
 pub async fn soon<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
-    tokio::time::timeout(SOON, call)
-        .await
-        .map_err(|_| format!("no answer within {SOON:?}"))?
-        .map_err(|e| e.to_string())
+    rds::answer_within(SOON, call).await
 }
 
 pub async fn list(aws: &Aws, json: bool) -> Result<ExitCode> {
@@ -128,7 +125,12 @@ fn differences(replica: &Description, source: &Description) -> Vec<String> {
         return vec![format!("{name} {why}, so observers do not use it")];
     }
     let groups = own.parameter_group.as_ref().zip(other.parameter_group.as_ref()).filter(|(a, b)| a != b);
+    let (has, wants) = (&own.storage, &other.storage);
+    let is_lesser =
+        has.kind != wants.kind || has.iops < wants.iops || has.limit_gib == 0 && wants.limit_gib > 0;
     let all = [
+        is_lesser
+            .then(|| format!("{name} lacks the storage type, IOPS or storage autoscaling of its source")),
         groups.map(|(own, other)| {
             format!("{name} has the parameter group '{own}', and its source has '{other}'")
         }),

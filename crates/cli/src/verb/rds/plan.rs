@@ -7,10 +7,13 @@ use cluster::rds::seen::Description;
 use cluster::rds::step::{Deed, Order};
 use cluster::rds::{InstanceId, Shape};
 use failover::rds::events::Stage;
-use failover::rds::replica::creation;
+use failover::rds::replica::{creation, exclusion, undescribed};
+use failover::rds::status::{Condition, condition};
 use rds::Aws;
+use tokio::task::JoinSet;
 
 use super::follow::{Manner, RECENT};
+use super::look::soon;
 use super::metrics::lag_seconds;
 
 /// One change.
@@ -153,15 +156,16 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
         )));
     };
     // The source's region may be what has failed.
-    let (described, lag) = tokio::join!(super::look::soon(aws.instance(source)), lag_seconds(aws, id));
-    let days = described
-        .map_or(0, |source| source.instance.shape.backup_days)
-        .max(replica.instance.shape.backup_days)
-        .max(1);
+    let (described, lag) = tokio::join!(soon(aws.instance(source)), lag_seconds(aws, id));
+    let described = described.unwrap_or_else(|_| undescribed(source));
+    let days = described.instance.shape.backup_days.max(replica.instance.shape.backup_days).max(1);
+    let warning = exclusion(&replica, &described)
+        .map(|why| format!("\n  Warning: {} {why}, so it is not meant for failover.", id.name))
+        .unwrap_or_default();
     let lag = lag
         .map_or("CloudWatch does not tell its lag".into(), |s| format!("its lag was {s:.0} s by CloudWatch"));
     let data = format!(
-        "it never gets what it lacks of {source} ({lag}), and can't follow again. The source is not fenced and goes on taking writes; where observers manage it, use 'tanist failover' instead."
+        "it never gets what it lacks of {source} ({lag}), and can't follow again. The source is not fenced and goes on taking writes; where observers manage it, use 'tanist failover' instead.{warning}"
     );
     // RDS does not say what it modifies; if it is something else, the wait ends in that.
     let is_begun = ["modifying", "rebooting"].contains(&replica.status.as_str());
@@ -196,9 +200,9 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<Plan> {
 
 pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
     let now = aws.instance(id).await?;
-    let is_begun = now
-        .pending_multi_az
-        .map_or(now.instance.shape.multi_az == on, |to| to == on && now.status != "available");
+    // While the instance is operational, a pending change is waiting for the maintenance window.
+    let is_busy = condition(&now.status) == Condition::Busy;
+    let is_begun = now.pending_multi_az.map_or(now.instance.shape.multi_az == on, |to| to == on && is_busy);
     let (time, data) = match on {
         true => (
             "minutes to hours, without an outage; commits are slower meanwhile.",
@@ -239,22 +243,36 @@ pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Pl
     if now.source.is_some() {
         return promote(aws, id).await;
     }
-    let names: Vec<&str> = now.replicas.iter().map(|replica| replica.name.as_str()).collect();
+    let names = candidates(aws, &now).await;
     let other = match names.is_empty() {
-        true => "and it has no read replica".to_string(),
+        true if now.replicas.is_empty() => "and it has no read replica".to_string(),
+        true => {
+            "and none of its read replicas is meant for failover; 'tanist rds status' says why".to_string()
+        }
         false => format!("or --to promotes a read replica, which can't be taken back: {}", names.join(", ")),
     };
     Err(unfit(format!("{id} is not Multi-AZ: 'tanist rds multi-az enable' makes it so, {other}")))
+}
+
+/// The names of the read replicas of `source` that are not known to be excluded from failover.
+async fn candidates(aws: &Aws, source: &Description) -> Vec<String> {
+    let describe = |id: &InstanceId| {
+        let (aws, id) = (aws.clone(), id.clone());
+        async move { soon(aws.instance(&id)).await.unwrap_or_else(|_| undescribed(&id)) }
+    };
+    let replicas = source.replicas.iter().map(describe).collect::<JoinSet<_>>().join_all().await;
+    let fit = replicas.into_iter().filter(|replica| exclusion(replica, source).is_none());
+    let mut names: Vec<String> = fit.map(|replica| replica.instance.id.name).collect();
+    names.sort();
+    names
 }
 
 async fn of_multi_az(aws: &Aws, now: &Description) -> Result<Plan> {
     let id = &now.instance.id;
     let events = aws.events(&id.region, Some(&id.name), RECENT).await;
     let last = events.iter().flatten().rfind(|event| Stage::of(&event.message).is_some());
-    // A recovery is not always followed by a failover, and a refusal does not end one.
-    let stages = events.iter().flatten().filter_map(|event| Stage::of(&event.message));
-    let stage = stages.rev().find(|stage| !matches!(stage, Stage::Recovering | Stage::Refused));
-    let is_begun = now.status == "rebooting" || stage == Some(Stage::Started);
+    let current = Stage::current(events.as_deref().unwrap_or_default(), |event| &event.message);
+    let is_begun = now.status == "rebooting" || current.is_some_and(|(stage, _)| stage.is_in_progress());
     let time = "no connection for 60 to 120 s as a rule, says Amazon.";
     let plan =
         plan(id, Deed::FailOver, is_begun, time, "no commit is lost; open transactions are.").needing(now);

@@ -1,0 +1,38 @@
+//! Classifies the instance statuses of RDS for failover decisions and for commands that wait.
+
+use cluster::rds::seen::NOT_FOUND;
+use cluster::rds::status::{is_operational, is_ready};
+
+/// What a `DBInstanceStatus` means for an instance that does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The instance is operational.
+    Up,
+    /// RDS has given up on it.
+    Broken,
+    /// Somebody took it down on purpose, for an unknown time.
+    Meant,
+    /// RDS is working on it. Unknown statuses are treated the same way.
+    Busy,
+}
+
+/// Classifies a `DBInstanceStatus`.
+#[must_use]
+pub fn condition(status: &str) -> Condition {
+    match status {
+        _ if is_operational(status) => Condition::Up,
+        "failed" | "storage-full" | "insufficient-capacity" => Condition::Broken,
+        _ if status.starts_with("inaccessible-") || status.starts_with("incompatible-") => Condition::Broken,
+        "upgrading" | "stopping" | "stopped" | "renaming" | "deleting" | NOT_FOUND => Condition::Meant,
+        _ => Condition::Busy,
+    }
+}
+
+/// Whether a change to an instance can be over.
+///
+/// `configuring-…` is a step of a change, and other steps may follow it. Work on the storage comes last and
+/// can take more than a day, so it is not waited for.
+#[must_use]
+pub fn is_settled(status: &str) -> bool {
+    is_ready(status) && !status.starts_with("configuring-")
+}
