@@ -282,7 +282,7 @@ mod tests {
             let why = Plan::parse(text).expect_err(text);
             assert!(why.contains(wanted), "{text:?}: {why}");
         };
-        check("name = 'a'\n[[step]]\nfault = 'explode'", "line 3: unknown variant `explode`");
+        check("name = 'a'\n[[step]]\nfault = 'explode'", "line 3: fault: unknown variant `explode`");
         check("name = 'a'\n[load]\nclinets = 3", "line 3: unknown field `clinets`");
         check("about = 'a'", "missing field `name`");
         check("name = 'a'\n[load]\nclients = 0", "1 to 1000 clients");
