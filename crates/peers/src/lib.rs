@@ -21,6 +21,7 @@ pub mod error;
 pub mod frame;
 pub mod identity;
 mod line;
+pub mod metered;
 mod newest;
 mod server_ca;
 pub mod subscribers;

@@ -21,6 +21,7 @@ use crate::error::{PeersError, of_handshake};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::{Bearer, Identity, bearer_of, node_of};
 use crate::line::Line;
+use crate::metered::{Metered, established, limit_handshake};
 use crate::subscribers::Subscribers;
 use crate::told;
 use crate::welcome::{Door, Guest, WELCOME};
@@ -241,13 +242,13 @@ async fn accept(listener: TcpListener, inward: Inward) {
 async fn receive(
     socket: TcpStream,
     inward: &Inward,
-) -> std::io::Result<Option<tokio_rustls::server::TlsStream<TcpStream>>> {
-    let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+) -> std::io::Result<Option<tokio_rustls::server::TlsStream<Metered<TcpStream>>>> {
+    let begun = LazyConfigAcceptor::new(Acceptor::default(), limit_handshake(socket)).await?;
     let is_guest = begun.client_hello().alpn().is_some_and(|mut all| all.any(|p| p == WELCOME));
     if !is_guest {
-        return begun.into_stream(inward.identity.server.clone()).await.map(Some);
+        return begun.into_stream(inward.identity.server.clone()).await.map(established).map(Some);
     }
-    let stream = begun.into_stream(inward.identity.welcome.clone()).await?;
+    let stream = established(begun.into_stream(inward.identity.welcome.clone()).await?);
     let door = inward.door.clone();
     tokio::spawn(async move {
         if let Err(why) = door.serve(stream).await {

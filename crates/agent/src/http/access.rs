@@ -24,6 +24,8 @@ use crate::secrets::Vault;
 
 /// The largest body of a request.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
+/// How much of a body is kept without the cluster's token. Only the dashboard's login reads such a body.
+const UNTRUSTED_BYTES_KEPT: usize = 4 * 1024;
 
 /// Routes whose GET needs no token, or the read-only one if the host has one.
 const READS: [&str; 12] = [
@@ -70,7 +72,8 @@ pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -
     let (mut head, body) = request.into_parts();
     head.extensions.insert(role);
     let refuse = |status, what: &str| problem(status, "TAN0678", what, "Nothing was changed");
-    let body = timeout(READ_LIMIT, read(body))
+    let kept = if role == Role::Admin { BODY_BYTES_MAX } else { UNTRUSTED_BYTES_KEPT };
+    let body = timeout(READ_LIMIT, read(body, kept))
         .await
         .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "the request body did not arrive in time"))?
         .ok_or_else(|| {
@@ -79,15 +82,18 @@ pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -
     Ok(next.run(Request::from_parts(head, Body::from(body))).await)
 }
 
-/// Copies the body into one buffer: keeping each chunk would let tiny chunks take many times the limit.
-async fn read(mut body: Body) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
+/// Reads the whole body, and returns its first `kept` bytes.
+///
+/// They are copied into one buffer: keeping each chunk would let tiny chunks take many times the limit.
+async fn read(mut body: Body, kept: usize) -> Option<Vec<u8>> {
+    let (mut bytes, mut length) = (Vec::new(), 0);
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let chunk = frame.ok()?.into_data().unwrap_or_default();
-        if bytes.len() + chunk.len() > BODY_BYTES_MAX {
+        length += chunk.len();
+        if length > BODY_BYTES_MAX {
             return None;
         }
-        bytes.extend_from_slice(&chunk);
+        bytes.extend_from_slice(&chunk[..chunk.len().min(kept - bytes.len())]);
     }
     Some(bytes)
 }
@@ -201,6 +207,14 @@ mod tests {
     fn token(value: &str) -> Option<String> {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
         Given::of(&headers).map(|given| given.token)
+    }
+
+    #[tokio::test]
+    async fn only_the_beginning_of_an_untrusted_body_is_kept() {
+        let kept = async |length, kept| read(vec![0; length].into(), kept).await.map(|bytes| bytes.len());
+        assert_eq!(kept(BODY_BYTES_MAX, BODY_BYTES_MAX).await, Some(BODY_BYTES_MAX));
+        assert_eq!(kept(BODY_BYTES_MAX, UNTRUSTED_BYTES_KEPT).await, Some(UNTRUSTED_BYTES_KEPT));
+        assert_eq!(kept(BODY_BYTES_MAX + 1, UNTRUSTED_BYTES_KEPT).await, None);
     }
 
     #[test]

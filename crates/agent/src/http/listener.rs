@@ -7,6 +7,7 @@ use axum::Router;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use peers::metered::{established, limit_handshake};
 use peers::{Admission, Slot};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -61,8 +62,8 @@ async fn negotiate(
     if first != [TLS_HANDSHAKE] {
         return Box::pin(serve(socket, connection, router)).await;
     }
-    let stream = timeout(READ_LIMIT, Box::pin(tls.accept(socket))).await.ok()?.ok()?;
-    Box::pin(serve(stream, Connection { is_tls: true, ..connection }, router)).await
+    let stream = timeout(READ_LIMIT, Box::pin(tls.accept(limit_handshake(socket)))).await.ok()?.ok()?;
+    Box::pin(serve(established(stream), Connection { is_tls: true, ..connection }, router)).await
 }
 
 async fn serve(
