@@ -39,9 +39,7 @@ pub fn read_with_key(cert: &Path, key: &Path, provider: &CryptoProvider) -> Resu
 }
 
 fn read_pem(path: &Path) -> Result<Vec<u8>, String> {
-    /// Leaves room for a bundle of public authorities.
-    const BYTES_MAX: u64 = 16 << 20;
-    text_file::read_bytes(path, BYTES_MAX).map_err(|e| in_file(path, &e))
+    text_file::read_pem(path).map_err(|e| in_file(path, &e))
 }
 
 /// A message about a file.
