@@ -17,7 +17,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("text-file", &[]),
     ("api", &["route", "text-file", "cluster"]),
     ("peers", &["text-file", "cluster"]),
-    ("postgres", &["cluster"]),
+    ("postgres", &["text-file", "cluster"]),
     ("rds", &["text-file", "cluster"]),
     ("neighbours", &["cluster"]),
     ("store", &["consensus", "peers", "text-file", "cluster"]),

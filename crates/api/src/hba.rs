@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Routes;
 
-pub use cluster::hba::{Commas, Word, fields};
+pub use text_file::hba::{Commas, Word, fields};
 
 const REQUEST_PREFIX: &[u8] = b"\xFFhba";
 

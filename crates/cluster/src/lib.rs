@@ -16,7 +16,6 @@ pub mod address;
 mod apply;
 pub mod command;
 mod difference;
-pub mod hba;
 pub mod health;
 pub mod incident;
 pub mod lineage;

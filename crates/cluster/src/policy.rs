@@ -178,7 +178,11 @@ impl Settings {
     /// the fields that it does not know.
     #[must_use]
     pub fn level(&self) -> Option<u32> {
-        (!self.proxy.is_empty() || !has_catch_all(&self.hba)).then_some(PROXY_LEVEL)
+        // An older build refuses a rule with a word that begins with '@', even in quotes or in its comment.
+        let rules = self.hba.iter().chain(&self.ident).filter(|line| !line.trim_start().starts_with('#'));
+        let mut words = rules.flat_map(|line| line.split([' ', '\t', ',']));
+        let has_at = words.any(|word| word.trim_start_matches('"').starts_with('@'));
+        (has_at || !self.proxy.is_empty() || !has_catch_all(&self.hba)).then_some(PROXY_LEVEL)
     }
 
     /// Whether these settings can be lived with.

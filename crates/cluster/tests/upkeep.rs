@@ -215,3 +215,10 @@ fn tags_leave_somebody_to_lead_and_no_delay_that_postgresql_can_not_count() {
     let days = |days: u32| Tags { delay_s: days * 86_400, ..Tags::default() };
     assert!(tag(&three(), "n3", days(24)).is_ok() && tag(&three(), "n3", days(25)).is_err());
 }
+
+#[test]
+fn rules_that_an_older_build_refuses_need_a_level() {
+    let level = |rule: &str| Settings { hba: vec![rule.into()], ..Settings::default() }.level();
+    let rules = ["host a b all md5 # ask @dba", "host a \"@b\" all md5", "host a b@c all md5", "# ask @dba"];
+    assert_eq!(rules.map(level), [Some(3), Some(3), None, None]);
+}

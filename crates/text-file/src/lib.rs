@@ -2,6 +2,8 @@
 //!
 //! Every reader bounds the size and removes a byte-order mark.
 
+pub mod hba;
+
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;

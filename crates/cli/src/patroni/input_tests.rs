@@ -63,10 +63,6 @@ fn a_refusal_has_its_cause_and_line_but_no_password() {
         ),
         ("  parameters: [hush]", "line 5: postgresql.parameters is not a mapping"),
         ("  pg_hba: {hush: 1}", "line 5: postgresql.pg_hba is not a list"),
-        (
-            "  pg_hba: [local a a peer, include_if_exists a]",
-            "line 5: postgresql.pg_hba has 'include_if_exists' in item 2",
-        ),
         ("  pg_hba: [host ldapbindpasswd=hush]", "line 5: postgresql.pg_hba has an invalid rule in item 1"),
         ("  password: {{ hush }}", "line 5: a key is a list or a mapping"),
         ("  password: !hush x", "line 5: the value has an unsupported YAML tag"),
@@ -181,6 +177,16 @@ fn rules_without_secrets_are_kept_and_secrets_are_not_quoted() {
     assert_eq!(from_text(&found.settings).unwrap().hba, expected);
     let said = format!("{found:?}");
     assert!(said.contains("existing client certificates stop working") && !said.contains("hush"), "{said}");
+}
+
+#[test]
+fn rules_after_an_include_admit_nobody() {
+    let found =
+        imported(&format!("{HEAD}  pg_hba: [local a a peer, include a, host b b all md5]"), None).unwrap();
+    let rejections = ["local all,replication all reject", "host replication all all reject", CATCH_ALL_OFF];
+    let expected = [&["local a a peer"][..], &rejections, &["host b b all md5"]].concat();
+    assert_eq!(from_text(&found.settings).unwrap().hba, expected);
+    assert!(format!("{found:?}").contains("item 2 includes rules"), "{found:?}");
 }
 
 #[test]

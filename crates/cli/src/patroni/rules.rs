@@ -7,6 +7,8 @@ use serde_json::Value;
 use super::document::{Document, Refusal, SECRET};
 use super::secrets;
 
+const FORM: &str = "TYPE DATABASE USER [ADDRESS] METHOD";
+
 /// The cluster's `hba`.
 pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
     let mut rules = lines(document, "postgresql.pg_hba", File::Hba)?;
@@ -76,7 +78,8 @@ fn lines(document: &mut Document, key: &str, file: File) -> Result<Option<Vec<St
         };
         for line in text.replace("\\\n", "").lines().map(str::trim).filter(|line| !line.is_empty()) {
             let Some(rules) = translate(document, &at, line, file) else {
-                return Err(document.wrong(key, &unusable(line, nth + 1)));
+                let why = format!("has an invalid rule in item {}: write {FORM}", nth + 1);
+                return Err(document.wrong(key, &why));
             };
             taken.extend(rules);
             if taken.len() > LINES_MAX {
@@ -101,19 +104,15 @@ fn translate(document: &mut Document, at: &str, mut line: &str, file: File) -> O
         return Some(vec![line.to_string()]);
     };
     document.leave(at, why);
+    if file == File::Hba && is_include(line) {
+        document.note(&format!("{at} includes rules that are not known here, so hba rejects every client that no earlier rule matches. Replace the item with the included rules and import again, before you replace the cluster's settings"));
+        let rejections =
+            ["local all,replication all reject", "host replication all all reject", CATCH_ALL_OFF];
+        return Some(rejections.map(String::from).into());
+    }
     let rules = if file == File::Hba { rejections(line)? } else { Vec::new() };
     for rule in &rules {
         document.note(&format!("'{rule}' replaces {at}, so that its clients do not reach a weaker rule"));
     }
     Some(rules)
-}
-
-/// Why item number `item` is refused, and the remedy.
-fn unusable(line: &str, item: usize) -> String {
-    match line.split_whitespace().next().filter(|_| is_include(line)) {
-        Some(directive) => format!(
-            "has '{directive}' in item {item}, and included files are not read: replace the item with their rules, or remove it if there are none"
-        ),
-        None => format!("has an invalid rule in item {item}: write TYPE DATABASE USER [ADDRESS] METHOD"),
-    }
 }

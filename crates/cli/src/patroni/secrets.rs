@@ -1,8 +1,8 @@
 //! Tells values that may hold a password. In doubt one does: it is then named, and copied by hand.
 
-use cluster::hba::split_comment;
 use postgres::config::hba::Rule;
 use serde_json::Value;
+use text_file::hba::split_comment;
 
 const WORDS: [&str; 15] = [
     "passw",
@@ -106,6 +106,7 @@ mod tests {
             ("password # no secret", false),
             ("ldap ldapurl=\"ldap://l:389/dc=a?uid?sub?(mail=*@a)\"", false),
             ("ldap \"LdapBindPasswd=a b\"", true),
+            ("ldap ldapserver=l, ldapbindpasswd=x", true),
             ("ldap ldapurl=ldap://u:p@l/dc=a", true),
             ("radius radiusservers=a,b radiussecrets=c,d", true),
             ("radius radiussecrets = c", true),

@@ -12,14 +12,18 @@
 //! Never reads what somebody wrote into the files by hand: rules are the same on
 //! every member, or a failover would lock people out.
 
+mod includes;
+
 use std::net::IpAddr;
 
-use cluster::hba::{Commas, Word, fields};
 use cluster::policy::CATCH_ALL_OFF;
+use text_file::hba::{Commas, Word, fields};
 
 use crate::error::{Error, Result};
 use crate::os_user::RunAs;
 use crate::roles::{AGENT, LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
+
+pub use includes::{Expanded, read_expanded};
 
 /// Names of the operating-system users that are `postgres` through the socket:
 /// the agent's and the server's. Empty when neither has a name.
@@ -123,7 +127,7 @@ pub struct Rule {
     address: Vec<Word>,
     /// The authentication method.
     pub method: String,
-    /// The fields after the method, normally `name=value`.
+    /// The words after the method, normally `name=value`.
     pub options: Vec<String>,
 }
 
@@ -140,8 +144,8 @@ impl Rule {
             address.extend(fields.next_if(|mask| mask[0].text.parse::<IpAddr>().is_ok()).unwrap_or_default());
         }
         let method = fields.next()?.pop()?.text;
-        let option = |list: Vec<Word>| list.into_iter().map(|word| word.text).collect::<Vec<_>>().join(",");
-        let options = fields.map(option).collect();
+        // PostgreSQL takes each word of a list as an option of its own.
+        let options = fields.flatten().map(|word| word.text).collect();
         // An option in the place of the address must not be repeated in a message.
         let is_rule = KINDS.contains(&kind.as_str())
             && METHODS.split(' ').any(|known| known == method)
@@ -183,7 +187,7 @@ pub fn rejections(line: &str) -> Option<Vec<String>> {
         return Some(Vec::new());
     }
     let rule = Rule::parse(line)?;
-    if rule.method == "trust" {
+    if rule.method == "trust" && !rule.needs_certificate() {
         // No later rule is weaker.
         return Some(Vec::new());
     }
@@ -403,6 +407,7 @@ mod tests {
                 Some(r#"host "all",b +"c d" 10.0.0.0 255.0.0.0 reject"#),
             ),
             ("host all all all trust", Some("")),
+            ("hostssl all all ::/0 trust map=m,clientcert=verify-full", Some("hostssl all all ::/0 reject")),
             ("# host all @a all md5", Some("")),
             ("include_if_exists more.conf", None),
             ("host all all ldapbindpasswd=x ldap", None),

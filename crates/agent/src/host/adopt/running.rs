@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use cluster::hba::split_comment;
 use cluster::{Settings, redact};
 use postgres::RunAs;
 use postgres::config::quote::conninfo;
@@ -18,8 +17,6 @@ use crate::host::HostError;
 
 /// Data directories are one or two levels below these: Debian, RPM distributions, Arch, a build from source.
 const HOMES: [&str; 4] = ["/var/lib/postgresql", "/var/lib/pgsql", "/var/lib/postgres", "/usr/local/pgsql"];
-/// Largest `pg_hba.conf` or `pg_ident.conf` that is read.
-const RULES_BYTES_MAX: u64 = 16 << 20;
 /// Values as its files have them, the last of each name, and what it runs with where that needs a restart:
 /// a value that waits for one was never tried.
 const QUESTION: &str = "SELECT json_build_object(
@@ -35,8 +32,6 @@ const QUESTION: &str = "SELECT json_build_object(
     'hba_file', current_setting('hba_file'),
     'ident_file', current_setting('ident_file'),
     'broken_rules', (SELECT count(*) FROM pg_hba_file_rules WHERE error IS NOT NULL),
-    'included_rules', (SELECT count(*) FROM pg_hba_file_rules r
-        WHERE to_jsonb(r) ->> 'file_name' <> current_setting('hba_file')),
     'settings', (SELECT coalesce(json_object_agg(name, value), '{}') FROM (
         SELECT DISTINCT ON (lower(name)) lower(name) AS name, value FROM (
             SELECT name, setting AS value, seqno FROM pg_file_settings WHERE applied
@@ -90,8 +85,6 @@ pub struct Running {
     pub(super) hba_file: PathBuf,
     pub(super) ident_file: PathBuf,
     broken_rules: u32,
-    /// Rules that come from `include` directives, which PostgreSQL has since version 16.
-    included_rules: u32,
     settings: BTreeMap<String, String>,
 }
 
@@ -207,56 +200,40 @@ impl Running {
     }
 
     fn rules(&self, file: hba::File, path: &Path, left: &mut Vec<String>) -> Result<Vec<String>, HostError> {
-        let no = |why: String| no(&self.pgdata, format!("{}: {why}", path.display()));
+        let no = |why: String| no(&self.pgdata, why);
+        let name = path.display();
         if self.broken_rules > 0 {
-            return Err(no(
-                "it has lines that PostgreSQL does not understand (select * from pg_hba_file_rules)".into(),
-            ));
+            let hint = "select * from pg_hba_file_rules";
+            return Err(no(format!("{name}: it has lines that PostgreSQL does not understand ({hint})")));
         }
-        let bytes = text_file::read_bytes(path, RULES_BYTES_MAX).map_err(|e| no(e.to_string()))?;
-        // Comments may be in any encoding.
-        let text = String::from_utf8_lossy(&bytes);
-        let lines = (1..).zip(text.lines().map(str::trim));
+        let expanded = hba::read_expanded(path).map_err(no)?;
+        for other in expanded.files.iter().skip(1).collect::<BTreeSet<_>>() {
+            let other = other.display();
+            left.push(format!("later changes to {other}: its present content is copied into the rules"));
+        }
         let mut taken = Vec::new();
-        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-            let shown = if redact::is_secret_rule(line) { "not shown" } else { line };
-            let at = format!("line {number} ({shown})");
-            if line.ends_with('\\') {
-                return Err(no(format!("{at} continues on the next line: write it as one line")));
-            }
-            if split_comment(line).0.contains(char::REPLACEMENT_CHARACTER) {
-                return Err(no(format!("line {number} is not valid UTF-8: convert the file")));
-            }
-            let Err(why) = file.fits(line) else {
-                taken.push(line.to_string());
+        for (place, line) in expanded.lines {
+            let Err(why) = file.fits(&line) else {
+                taken.push(line);
                 continue;
             };
-            let mut said = format!("{}, {at}: {why}", file.name());
-            if file == hba::File::Hba {
-                let remedy = "Write the rules and names into this file and reload PostgreSQL";
-                let refusal = || no(format!("{at} can't be taken over or left out: {why}. {remedy}"));
-                for rule in self.replacement(line).ok_or_else(refusal)? {
-                    said += &format!(
-                        ". '{rule}' takes its place and locks out every client that it matches; to avoid that, rewrite the line first"
-                    );
-                    taken.push(rule);
-                }
+            let said = format!(
+                "{place} ({}): {why}",
+                if redact::is_secret_rule(&line) { "not shown" } else { &line }
+            );
+            // Without it, its clients would reach a weaker rule; a rejection in its place would lock them out.
+            if file == hba::File::Hba && hba::rejections(&line).is_none_or(|rules| !rules.is_empty()) {
+                return Err(no(format!("{said}. Rewrite the rule and reload PostgreSQL")));
             }
             left.push(said);
         }
         if taken.len() > hba::LINES_MAX {
-            return Err(no(format!("it has more than {} rules: combine or remove some", hba::LINES_MAX)));
+            return Err(no(format!(
+                "{name}: it has more than {} rules: combine or remove some",
+                hba::LINES_MAX
+            )));
         }
         Ok(taken)
-    }
-
-    /// The rules that replace a line of `pg_hba.conf` that is left out; `None` if it must not be left out.
-    fn replacement(&self, line: &str) -> Option<Vec<String>> {
-        if hba::is_include(line) {
-            return (self.included_rules == 0).then(Vec::new);
-        }
-        let rejects = hba::Rule::parse(line).is_some_and(|rule| rule.method == "reject");
-        hba::rejections(line).filter(|_| !rejects)
     }
 
     /// What will be different, for whoever uses this server.
@@ -325,18 +302,23 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_is_left_out_is_replaced_by_a_rejection() {
+    fn rules_that_name_files_keep_their_meaning() {
         let dir = tempfile::tempdir().unwrap();
-        let mut running = running(dir.path(), "");
-        let rules = b"# caf\xe9\ninclude_dir more\nhost a @ops all ldap ldapbindpasswd=hush\nhostssl all b all cert # @dba\n";
+        let running = running(dir.path(), "");
+        let rules = b"# caf\xe9\ninclude more\nhost a @ops all md5\nhostssl all b all cert # @dba\n";
         fs::write(&running.hba_file, rules).unwrap();
+        fs::write(dir.path().join("more"), "host all eve all reject").unwrap();
+        fs::write(dir.path().join("ops"), "ann\nbob").unwrap();
         let (first, left) = running.first_settings().unwrap();
-        assert_eq!(first.hba, ["host a all all reject", "hostssl all b all cert # @dba"]);
+        assert_eq!(
+            first.hba,
+            ["host all eve all reject", "host a ann,bob all md5", "hostssl all b all cert # @dba"]
+        );
         let left = left.join("\n");
-        assert!(left.contains("line 3 (not shown)") && !left.contains("hush"), "{left}");
+        assert!(left.contains("ops: its present content is copied"), "{left}");
         assert!(left.contains("existing client certificates stop working"), "{left}");
-        running.included_rules = 1;
+        fs::write(dir.path().join("more"), "\nhostssl all all all trust clientcert=verify-full").unwrap();
         let why = running.first_settings().unwrap_err().to_string();
-        assert!(why.starts_with("TAN0051") && why.contains("line 2 (include_dir more)"), "{why}");
+        assert!(why.starts_with("TAN0051") && why.contains("more, line 2"), "{why}");
     }
 }

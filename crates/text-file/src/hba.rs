@@ -1,8 +1,5 @@
 //! Splits a line of `pg_hba.conf` or `pg_ident.conf` into fields.
 
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-
 use serde::{Deserialize, Serialize};
 
 /// How a comma that follows a space is read.
@@ -43,7 +40,7 @@ pub fn fields(line: &str, commas: Commas) -> Result<Vec<Vec<Word>>, String> {
         let (word, behind) = word(rest)?;
         match fields.last_mut() {
             Some(list) if joined => list.push(word),
-            Some(_) | None => fields.push(alloc::vec![word]),
+            Some(_) | None => fields.push(vec![word]),
         }
         joined = behind.starts_with(',');
         rest = behind.trim_ascii_start();

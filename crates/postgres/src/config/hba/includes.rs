@@ -1,0 +1,158 @@
+//! Reads a `pg_hba.conf` or `pg_ident.conf` together with the files that it names.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use text_file::hba::{Word, split_comment};
+
+use super::{is_file, is_include, quoted, split};
+
+/// The most that is read of all files together.
+const BYTES_MAX: u64 = 16 << 20;
+/// The most files that are read.
+const FILES_MAX: usize = 1000;
+/// PostgreSQL's own limit on the nesting of files.
+const DEPTH_MAX: usize = 10;
+
+/// The content of a file, in a form that refers to no other file.
+#[derive(Default)]
+pub struct Expanded {
+    /// Each line that is not a comment, after its place: `FILE, line N`.
+    pub lines: Vec<(String, String)>,
+    /// The files that were read, the main one first.
+    pub files: Vec<PathBuf>,
+    bytes: u64,
+}
+
+/// Reads a file, and replaces its `include` directives and `@file` lists with what they name.
+///
+/// # Errors
+/// The file and line that cannot be read, and why. The line itself is not quoted.
+pub fn read_expanded(path: &Path) -> Result<Expanded, String> {
+    let mut expanded = Expanded::default();
+    expanded.include(path, 0)?;
+    Ok(expanded)
+}
+
+impl Expanded {
+    fn include(&mut self, path: &Path, depth: usize) -> Result<(), String> {
+        for (place, line) in self.read(path, depth)? {
+            let fields = split(&line);
+            if let ([directive, name], true) = (fields.as_slice(), is_include(&line)) {
+                for file in included(&directive[0].text, &path.with_file_name(&name[0].text))? {
+                    self.include(&file, depth + 1)?;
+                }
+            } else if fields.iter().flatten().any(is_file) {
+                let mut texts = Vec::new();
+                for list in fields {
+                    let words = self.names(list, path, depth)?;
+                    if words.is_empty() {
+                        return Err(format!("{place} names an empty list: remove the rule"));
+                    }
+                    texts.push(words.iter().map(quoted).collect::<Vec<_>>().join(","));
+                }
+                self.lines.push((place, texts.join(" ")));
+            } else {
+                self.lines.push((place, line));
+            }
+        }
+        Ok(())
+    }
+
+    /// The words of a list in the file `path`, with the words of each `@file` in its place.
+    fn names(&mut self, list: Vec<Word>, path: &Path, depth: usize) -> Result<Vec<Word>, String> {
+        let mut words = Vec::new();
+        for word in list {
+            if !is_file(&word) {
+                words.push(word);
+                continue;
+            }
+            let file = path.with_file_name(&word.text[1..]);
+            let inner = self.read(&file, depth + 1)?.into_iter().flat_map(|(_, line)| split(&line));
+            words.extend(self.names(inner.flatten().collect(), &file, depth + 1)?);
+        }
+        Ok(words)
+    }
+
+    fn read(&mut self, path: &Path, depth: usize) -> Result<Vec<(String, String)>, String> {
+        let name = path.display();
+        if depth > DEPTH_MAX || self.files.len() >= FILES_MAX {
+            return Err(format!("{name}: files are nested too deeply or are too many: combine them"));
+        }
+        let bytes =
+            text_file::read_bytes(path, BYTES_MAX - self.bytes).map_err(|e| format!("{name}: {e}"))?;
+        self.bytes = BYTES_MAX.min(self.bytes + bytes.len() as u64);
+        self.files.push(path.to_path_buf());
+        // Comments may be in any encoding.
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !split(line).is_empty());
+        let check = |(number, line): (u32, &str)| {
+            let place = format!("{name}, line {number}");
+            if line.ends_with('\\') {
+                Err(format!("{place} continues on the next line: write it as one line"))
+            } else if split_comment(line).0.contains(char::REPLACEMENT_CHARACTER) {
+                Err(format!("{place} is not valid UTF-8: convert the file"))
+            } else {
+                Ok((place, line.to_string()))
+            }
+        };
+        lines.map(check).collect()
+    }
+}
+
+/// The files of an include directive, in the order in which PostgreSQL reads them.
+fn included(directive: &str, path: &Path) -> Result<Vec<PathBuf>, String> {
+    if directive != "include_dir" {
+        return Ok((directive == "include" || path.exists()).then(|| path.into()).into_iter().collect());
+    }
+    let entries = fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let entries = entries.map_err(|e| format!("{}: {e}", path.display()))?;
+    let is_listed = |name: &[u8]| name.ends_with(b".conf") && !name.starts_with(b".");
+    let listed = entries.iter().filter(|entry| is_listed(entry.file_name().as_encoded_bytes()));
+    let mut files: Vec<PathBuf> = listed.map(fs::DirEntry::path).filter(|file| !file.is_dir()).collect();
+    files.sort();
+    Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expand(files: &[(&str, &str)]) -> Result<Vec<String>, String> {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("d")).unwrap();
+        files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
+        Ok(read_expanded(&dir.path().join("hba"))?.lines.into_iter().map(|(_, line)| line).collect())
+    }
+
+    #[test]
+    fn lists_and_included_rules_are_copied_in_order() {
+        let lines = expand(&[
+            ("hba", "host a x,@d/ops all md5\ninclude_if_exists none\ninclude_dir d\nlocal a \"@b\" peer"),
+            ("d/ops", "ann, \"b c\" # on call\n@more\n"),
+            ("d/more", "+dba"),
+            ("d/2.conf", "local two @more peer"),
+            ("d/10.conf", "local ten all peer"),
+            ("d/.hidden.conf", "local hidden all peer"),
+        ]);
+        let first = "host a x,ann,\"b c\",+dba all md5";
+        assert_eq!(
+            lines.unwrap(),
+            [first, "local ten all peer", "local two +dba peer", "local a \"@b\" peer"]
+        );
+    }
+
+    #[test]
+    fn what_cannot_be_copied_is_refused() {
+        for (text, why) in [
+            ("include hba", "nested too deeply"),
+            ("host a @hba all md5", "nested too deeply"),
+            ("include none", "none: No such file"),
+            ("\nhost a @empty all md5", "line 2 names an empty list"),
+            ("host a b all \\\n md5", "line 1 continues"),
+        ] {
+            let said = expand(&[("hba", text), ("empty", "# nobody")]).unwrap_err();
+            assert!(said.contains(why), "{text}: {said}");
+        }
+    }
+}
