@@ -236,7 +236,10 @@ mod tests {
             ("[databases]\nb = host=@tmp\n", "without a file"),
             ("[databases]\nb = host=db,db2 port=5433\n", "several hosts"),
             ("[databases]\nb = host=db port=5433 colour=red\n", "colour"),
-            ("[databases]\nb = host=db port\n", "port"),
+            (
+                "[databases]\nb = host=db port\n",
+                "line 7: expected key=value or key='value' at connection parameter number 2",
+            ),
             ("[users]\nu = pool_mode=often\n", "pool_mode"),
             ("[else]\na = b\n", "[else]"),
         ] {
