@@ -3,24 +3,56 @@
 //! rustls buffers up to 64 kB of an unfinished handshake message, which adds up when every connection of a
 //! listener holds one.
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Join, ReadHalf, Take, WriteHalf};
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Join, ReadBuf, ReadHalf, Take, WriteHalf};
 use tokio_rustls::server::TlsStream;
 
-/// A client's part of a handshake is a few kB. rustls may read the first 16 kB record of data with it, and 4 kB
-/// beyond that, and would take reaching the limit there for the end of the stream.
-const HANDSHAKE_BYTES_MAX: u64 = 32 << 10;
+/// Enough for a repeated post-quantum `ClientHello` and a chain of large certificates.
+const HANDSHAKE_BYTES_MAX: u64 = 12 << 10;
 
-/// A socket whose input ends at a limit.
-pub type Metered<S> = Join<Take<ReadHalf<S>>, WriteHalf<S>>;
+/// A socket whose input stalls at a limit.
+pub type Metered<S> = Join<Stalling<ReadHalf<S>>, WriteHalf<S>>;
 
-/// Prepares an accepted socket for the handshake, which fails if the client sends too much.
+/// Stalls at its limit instead of ending: rustls may read on after a handshake, and would remember an end.
+pub struct Stalling<R>(Take<R>);
+
+impl<R: AsyncRead + Unpin> AsyncRead for Stalling<R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.0.limit() == 0 { Poll::Pending } else { Pin::new(&mut self.0).poll_read(cx, buf) }
+    }
+}
+
+/// Prepares an accepted socket for the handshake. One that is too large never ends, so it needs a deadline.
 pub fn limit_handshake<S: AsyncRead + AsyncWrite>(socket: S) -> Metered<S> {
     let (reader, writer) = tokio::io::split(socket);
-    tokio::io::join(reader.take(HANDSHAKE_BYTES_MAX), writer)
+    tokio::io::join(Stalling(reader.take(HANDSHAKE_BYTES_MAX)), writer)
 }
 
 /// Lifts the limit once the handshake is complete.
 pub fn established<S: AsyncRead + AsyncWrite>(mut stream: TlsStream<Metered<S>>) -> TlsStream<Metered<S>> {
-    stream.get_mut().0.reader_mut().set_limit(u64::MAX);
+    stream.get_mut().0.reader_mut().0.set_limit(u64::MAX);
     stream
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn input_stalls_at_the_limit() {
+        let (mut socket, mut bytes) = (limit_handshake(io::Cursor::new(vec![0; 60_000])), vec![0; 60_000]);
+        let (mut read, mut cx) = (ReadBuf::new(&mut bytes), Context::from_waker(Waker::noop()));
+        assert!(Pin::new(&mut socket).poll_read(&mut cx, &mut read).is_ready());
+        assert!(Pin::new(&mut socket).poll_read(&mut cx, &mut read).is_pending());
+        assert_eq!(read.filled().len() as u64, HANDSHAKE_BYTES_MAX);
+    }
 }

@@ -20,7 +20,7 @@ pub const CONNECTIONS_MAX: usize = 256;
 /// The time allowed for a TLS handshake, for the head of a request, and for its body.
 pub const READ_LIMIT: Duration = Duration::from_secs(10);
 /// The largest head of a request.
-const HEAD_BYTES_MAX: usize = 32 << 10;
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The pause after a failed `accept`, which mostly means that no file descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The first byte of a TLS handshake; no HTTP method begins with it.

@@ -124,17 +124,6 @@ fn idle_connections_make_room(node: &PlannedNode) {
     assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
 }
 
-/// The connection is closed well before the deadline of 10 s, which would end it too.
-fn an_oversized_handshake_is_cut_off(node: &PlannedNode) {
-    let mut socket = TcpStream::connect((node.address.as_str(), node.api)).unwrap();
-    socket.set_read_timeout(Some(std::time::Duration::from_secs(8))).unwrap();
-    // Two full records of a ClientHello that announces 60 kB.
-    let record = [&b"\x16\x03\x01\x40\x00\x01\x00\xf0\x00"[..], &[0; 16380]].concat();
-    let _ = socket.write_all(&record.repeat(2));
-    let ended = socket.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
-}
-
 #[test]
 fn the_api_is_closed_by_default_and_keeps_secrets() {
     told(async {
@@ -143,7 +132,6 @@ fn the_api_is_closed_by_default_and_keeps_secrets() {
         every_route_checks_token_and_size(&leader, &story.stage.client().token.unwrap());
         secrets_are_not_shown(&story, &leader).await;
         idle_connections_make_room(&leader);
-        an_oversized_handshake_is_cut_off(&leader);
         assert_eq!(story.term().await, term);
     });
 }
