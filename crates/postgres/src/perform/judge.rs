@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use cluster::policy::LIMITS;
+use cluster::redact::is_secret_rule;
 use serde::{Deserialize, Serialize};
 
 use crate::config::hba::{self, File};
@@ -218,7 +219,19 @@ fn line(file: &str, number: usize) -> &str {
 }
 
 fn bad(file: File, line: &str, why: &str) -> String {
-    Error::BadRule { file: file.name(), line: line.to_string(), why: why.to_string() }.to_string()
+    // PostgreSQL quotes the word that it cannot read, which may be part of a password. It quotes only known
+    // names after "authentication option" and "authentication method".
+    let is_safe = !is_secret_rule(line)
+        || ["authentication option \"", "authentication method \""]
+            .iter()
+            .any(|start| why.starts_with(start));
+    let why = match why.split_once([':', '"']).filter(|_| !is_safe) {
+        Some((what, _)) => {
+            format!("{}. A password with spaces or commas needs double quotes", what.trim_end())
+        }
+        None => why.to_string(),
+    };
+    Error::BadRule { file: file.name(), line: line.to_string(), why }.to_string()
 }
 
 /// Libraries that every session loads, and that are not there; `libdir` is what `$libdir` stands for.
@@ -256,6 +269,23 @@ fn changed(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reason_for_a_refusal_quotes_no_part_of_a_password() {
+        let reason = |line, why| bad(File::Hba, line, why).replace(line, "");
+        let secret = "host a a all ldap ldapbindpasswd=my hush";
+        for why in [
+            "authentication option not in name=value format: hush",
+            "unrecognized authentication option name: \"hush\"",
+            "could not parse LDAP URL \"ldap://u:hush@l\": Bad parameter",
+        ] {
+            assert!(
+                !reason(secret, why).contains("hush") && reason(secret, why).contains(&why[..20]),
+                "{why}"
+            );
+            assert!(reason("host a a all md5 x", why).ends_with(why));
+        }
+    }
 
     #[test]
     fn only_what_differs_is_asked_for() {
