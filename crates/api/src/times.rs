@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use jiff::fmt::temporal::{DateTimeParser, Pieces};
+use jiff::tz::Disambiguation;
 use jiff::{Span, SpanRelativeTo, Timestamp, Zoned, civil};
 
 const DURATION_FORMS: &str = "expected a duration such as 500ms, 90s, 10min, 1h30m or 2d";
+/// As in PostgreSQL.
+const OFFSET_LIMIT_S: i32 = 16 * 3600;
 const TIME_FORMS: &str = "write +10m, 2026-11-24T02:00:00Z, 2026-11-24T03:00+01:00 or Unix milliseconds";
 
 /// Parses a duration with units, or in ISO 8601. A day has 24 hours.
@@ -59,7 +63,10 @@ pub fn time(text: &str, now_ms: u64) -> Result<u64, String> {
 
 fn timestamp(text: &str) -> Result<Timestamp, String> {
     if text.ends_with(']') {
-        return text.parse().map(|zoned: Zoned| zoned.timestamp()).map_err(|why| format!("{why}"));
+        let zoned: Zoned = text.parse().map_err(|why| format!("{why}"))?;
+        let exact = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
+        let skipped = |_| "that time is skipped or repeated by a clock change; add its offset".to_string();
+        return exact.map(|_| zoned.timestamp()).map_err(skipped);
     }
     if let Ok(zoned) = jiff::fmt::rfc2822::parse(text) {
         return Ok(zoned.timestamp());
@@ -67,6 +74,10 @@ fn timestamp(text: &str) -> Result<Timestamp, String> {
     let utc = ["UTC", "utc", "GMT"].iter().find_map(|zone| text.strip_suffix(zone));
     let iso = utc.map_or_else(|| text.to_string(), |rest| format!("{}Z", rest.trim_end()));
     let iso = iso.replace(" +", "+").replace(" -", "-");
+    let offset = Pieces::parse(&iso).ok().and_then(|pieces| pieces.to_numeric_offset());
+    if offset.is_some_and(|offset| offset.seconds().abs() >= OFFSET_LIMIT_S) {
+        return Err("the offset must be less than 16 hours".to_string());
+    }
     // This also accepts numbers without a leading zero.
     let unpadded =
         || Timestamp::strptime("%Y-%m-%d %H:%M:%S %z", iso.replace('T', " ").replace('Z', " +0000"));
@@ -139,6 +150,9 @@ mod tests {
             ("2026-11-24T02:00:00", "time zone is missing"),
             ("2026-11-24", "time zone is missing"),
             ("2026-11-24T25:00:00Z", "invalid time"),
+            ("2026-11-24T02:00+25:00", "less than 16 hours"),
+            ("2027-03-28T02:30[Europe/Berlin]", "clock change"),
+            ("2027-10-31T02:30[Europe/Berlin]", "clock change"),
             ("tomorrow", "invalid time"),
             ("1969-01-01T00:00:00Z", "out of range"),
             ("+", "expected a duration"),

@@ -27,21 +27,39 @@ fn later(at_ms: Option<u64>) -> Option<u64> {
 }
 
 async fn plan(desk: &Desk, at_ms: u64, task: Task) -> Answer {
+    plan_with(desk, at_ms, task, "").await
+}
+
+/// `end` is the result of [`ends`].
+async fn plan_with(desk: &Desk, at_ms: u64, task: Task, end: &str) -> Answer {
     let said = format!("it is planned: {task}");
+    let (state, when) = schedule(desk, at_ms, task).await?;
+    Ok(done(&state, format!("{said} {when}{end}"), false))
+}
+
+/// Schedules a task, and describes its number and time.
+async fn schedule(
+    desk: &Desk,
+    at_ms: u64,
+    task: Task,
+) -> Result<(std::sync::Arc<ClusterState>, String), axum::response::Response> {
     let state = submit(desk, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
-    Ok(done(&state, format!("{said} (number {id})"), false))
+    let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
+    Ok((state, format!("(number {id}) at {}", at.unwrap_or(jiff::Timestamp::MAX))))
 }
 
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
+/// Returns the words that add the end to the answer.
 async fn ends(
     desk: &Desk,
     from_ms: u64,
     for_ms: Option<u64>,
     task: Task,
-) -> Result<(), axum::response::Response> {
-    let Some(for_ms) = for_ms else { return Ok(()) };
-    submit(desk, Change::Plan { at_ms: from_ms.saturating_add(for_ms), task }).await.map(drop)
+) -> Result<String, axum::response::Response> {
+    let Some(for_ms) = for_ms else { return Ok(String::new()) };
+    let (_, when) = schedule(desk, from_ms.saturating_add(for_ms), task).await?;
+    Ok(format!("; its end is planned {when}"))
 }
 
 pub(super) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
@@ -135,12 +153,13 @@ pub(super) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
         let pause = Command { at_ms: 0, by: desk.config.name.clone(), change: Change::Pause };
         desk.shared.picture().state.apply(&pause).map_err(|why| unwise(why.into()))?;
     }
-    ends(&desk, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
+    let end =
+        ends(&desk, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
     if let Some(at) = later(when.at_ms) {
-        return plan(&desk, at, Task::Pause).await;
+        return plan_with(&desk, at, Task::Pause, &end).await;
     }
     let state = submit(&desk, Change::Pause).await?;
-    Ok(done(&state, "automatic failover is paused".to_string(), false))
+    Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
 pub(super) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
@@ -156,8 +175,8 @@ pub(super) async fn maintenance(State(desk): State<Desk>, Path(node): Path<Strin
     let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
-        ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
-        return plan(&desk, at, task(asked.on)).await;
+        let end = ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
+        return plan_with(&desk, at, task(asked.on), &end).await;
     }
     let leads = foresee(&desk, &node, asked.on).await.map_err(unwise)?;
     if asked.dry_run {
@@ -168,18 +187,18 @@ pub(super) async fn maintenance(State(desk): State<Desk>, Path(node): Path<Strin
         let said = format!("{first}maintenance of {node} would {word}{lost}");
         return Ok(done(&desk.shared.picture().state, said, true));
     }
-    ends(&desk, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
+    let end = ends(&desk, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
         let state = submit(&desk, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
         return Ok(done(
             &state,
-            format!("another takes over from {node}, and then its maintenance begins"),
+            format!("another takes over from {node}, and then its maintenance begins{end}"),
             false,
         ));
     }
     let state = submit(&desk, Change::Maintain { node: node.clone(), on: asked.on }).await?;
     let word = if asked.on { "has begun" } else { "is over" };
-    Ok(done(&state, format!("maintenance of {node} {word}"), false))
+    Ok(done(&state, format!("maintenance of {node} {word}{end}"), false))
 }
 
 /// Whether another has to take over first.

@@ -9,6 +9,9 @@ pub fn parse(text: &str) -> Result<u64, String> {
     let now = crate::when::now_ms();
     let at = times::time(text, now)?;
     match at.checked_sub(now) {
+        None if text.parse::<u64>().is_ok() => {
+            Err("the time is in the past; a number counts Unix milliseconds".to_string())
+        }
         None => Err("the time is in the past".to_string()),
         Some(ahead) if ahead > YEAR_MS => Err("the time is more than a year ahead".to_string()),
         Some(_) => Ok(at),
