@@ -189,8 +189,9 @@ fn unauthorized(role: Role, needed: Role, has_token: bool) -> Response {
         (_, Role::Reader) => "this agent requires a token for reads",
         _ => "this changes the cluster and needs its token",
     };
-    let advice = "Give the cluster's token with --token-file FILE or $TANIST_TOKEN_FILE";
-    let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, advice);
+    let token = if needed == Role::Reader { "read-only" } else { "cluster's" };
+    let advice = format!("Give the {token} token with --token-file FILE or $TANIST_TOKEN_FILE");
+    let mut answer = problem(StatusCode::UNAUTHORIZED, "TAN0615", what, &advice);
     if needed == Role::Reader {
         // Makes a browser ask for the token.
         let challenge =

@@ -159,7 +159,8 @@ fn accepted(judged: &Judged, settings: &Settings, were_in_force: bool) -> Result
     let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
     let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
     let all = judged.refused.iter().map(|(why, nodes)| {
-        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        let mut nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        nodes.sort();
         format!("{} (says {})", plain(why), nodes.join(", "))
     });
     Err(problem(

@@ -127,7 +127,7 @@ impl Document {
         match (&dynamic, &first) {
             (Some(_), Some(_)) => it.leave("bootstrap.dcs", "--dynamic takes its place"),
             (Some(_), None) => {}
-            (None, _) => it.note("bootstrap.dcs is how the cluster began. For what is in force, give the output of 'patronictl show-config' with --dynamic"),
+            (None, _) => it.note("the file does not show changes made with patronictl. For the settings in force, give the output of 'patronictl show-config' with --dynamic"),
         }
         if let (true, Value::Object(first)) =
             (it.rest["citus"].is_object(), first.get_or_insert(Map::new().into()))

@@ -27,12 +27,13 @@ pub fn hba(document: &mut Document) -> Result<Vec<String>, Refusal> {
         return Ok(Vec::new());
     };
     let own = rules.iter().take_while(|line| *line != CATCH_ALL_OFF);
-    let parsed: Vec<Rule> = own.filter_map(|line| Rule::parse(line)).collect();
+    let parsed: Vec<Rule> = own.clone().filter_map(|line| Rule::parse(line)).collect();
     if parsed.iter().any(Rule::needs_certificate) {
         document.note(CLIENT_CERTIFICATES);
     }
-    if parsed.iter().any(|rule| rule.method == "reject" && rule.covers("hostssl all all 0.0.0.0/0 reject")) {
-        document.note("a rule of hba rejects all remaining clients, proxies included. Add rules for the proxies' addresses before it, or remove it");
+    let rejects_all = |rule: Rule| rule.method == "reject" && rule.covers("hostssl all all 0.0.0.0/0 reject");
+    if let Some(line) = own.clone().find(|line| Rule::parse(line).is_some_and(rejects_all)) {
+        document.note(&format!("'{line}' rejects all remaining clients, proxies included. Add rules for the proxies' addresses before it"));
     }
     // PostgreSQL rejects a client that no rule matches, whereas Tanist's catch-all would admit it.
     let is_covered = |everyone: &&str| parsed.iter().any(|rule| rule.covers(everyone));

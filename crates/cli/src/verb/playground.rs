@@ -181,6 +181,12 @@ fn show(stage: &Stage, json: bool) -> Result<()> {
         };
         say::out(&format!("  {:<10}  {server}, API {}{netns}", node.name, node.api));
     }
-    say::out("  'tanist status', 'tanist switchover', 'tanist playground down' go on from here");
+    if std::fs::canonicalize("playground").ok() == std::fs::canonicalize(&document.dir).ok() {
+        say::out("  Next: 'tanist status', 'tanist switchover', 'tanist playground down'");
+    } else {
+        let apis = document.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
+        let token = document.token_file.display();
+        say::out(&format!("  For other commands, set TANIST_API={apis} and TANIST_TOKEN_FILE={token}"));
+    }
     Ok(())
 }

@@ -255,7 +255,9 @@ async fn lines(
             let before = lines.len();
             lines.retain(|l| words(l) != words(line));
             if lines.len() == before {
-                bail!("TAN0033: there is no such line of the cluster's. Nothing was changed");
+                bail!(
+                    "TAN0033: the cluster has no such line. 'tanist settings hba' and 'tanist settings ident' list them. Nothing was changed"
+                );
             }
             *how
         }
@@ -282,6 +284,11 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
         Some((file, Err(_))) => now.settings.all_differences(&super::settings_text::read(file, now)?),
     };
+    if changes.iter().any(|line| line.contains(api::settings::HIDDEN)) {
+        eprintln!(
+            "note: one side was read without the cluster's token, so its hidden values appear as changes"
+        );
+    }
     if json {
         say::out(&serde_json::to_string(&changes)?);
     } else if changes.is_empty() {

@@ -77,7 +77,9 @@ fn load(file: &str) -> Result<String> {
 }
 
 fn parsed(text: &str, file: &str, now: &Document) -> Result<Settings> {
-    from_text_over(text, &now.settings).map_err(|why| anyhow!("TAN0030: '{file}' says no settings: {why}"))
+    from_text_over(text, &now.settings).map_err(|why| {
+        anyhow!("TAN0030: '{file}' is not a settings file: {why}. 'tanist settings show' prints the format")
+    })
 }
 
 fn again(file: &str) -> String {

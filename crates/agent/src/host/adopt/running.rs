@@ -31,7 +31,8 @@ const QUESTION: &str = "SELECT json_build_object(
     'config_file', current_setting('config_file'),
     'hba_file', current_setting('hba_file'),
     'ident_file', current_setting('ident_file'),
-    'broken_rules', (SELECT count(*) FROM pg_hba_file_rules WHERE error IS NOT NULL),
+    'broken_rule', (SELECT coalesce(to_jsonb(r) ->> 'file_name', current_setting('hba_file')) || ', line ' || line_number
+        FROM pg_hba_file_rules r WHERE error IS NOT NULL LIMIT 1),
     'settings', (SELECT coalesce(json_object_agg(name, value), '{}') FROM (
         SELECT DISTINCT ON (lower(name)) lower(name) AS name, value FROM (
             SELECT name, setting AS value, seqno FROM pg_file_settings WHERE applied
@@ -84,7 +85,8 @@ pub struct Running {
     pub(super) config_file: PathBuf,
     pub(super) hba_file: PathBuf,
     pub(super) ident_file: PathBuf,
-    broken_rules: u32,
+    /// The file and line of the first rule that PostgreSQL refuses.
+    broken_rule: Option<String>,
     settings: BTreeMap<String, String>,
 }
 
@@ -202,14 +204,13 @@ impl Running {
     fn rules(&self, file: hba::File, path: &Path, left: &mut Vec<String>) -> Result<Vec<String>, HostError> {
         let no = |why: String| no(&self.pgdata, why);
         let name = path.display();
-        if self.broken_rules > 0 {
-            let hint = "select * from pg_hba_file_rules";
-            return Err(no(format!("{name}: it has lines that PostgreSQL does not understand ({hint})")));
+        if let Some(place) = &self.broken_rule {
+            return Err(no(format!("{place} is invalid: 'SELECT * FROM pg_hba_file_rules' shows why")));
         }
         let expanded = hba::read_expanded(path).map_err(no)?;
         for other in expanded.files.iter().skip(1).collect::<BTreeSet<_>>() {
             let other = other.display();
-            left.push(format!("later changes to {other}: its present content is copied into the rules"));
+            left.push(format!("the reference to {other}; its present content is copied into the rules"));
         }
         let mut taken = Vec::new();
         for (place, line) in expanded.lines {
@@ -242,6 +243,7 @@ impl Running {
         let owned = |n: &&String| parameters::is_owned(n) && !UNFELT.contains(&n.as_str());
         let ours: Vec<&str> = self.settings.keys().filter(owned).map(String::as_str).collect();
         let mut all = vec![
+            format!("It keeps its programs, in {}.", self.bin.display()),
             format!("Its socket is in {} then, and not in {} any more.", data_dir.join("run").display(), self.sockets),
             "A client that matches no rule of pg_hba.conf may then log in with its password; 'tanist settings hba catch-all off' refuses such clients.".to_string(),
         ];
@@ -315,7 +317,7 @@ mod tests {
             ["host all eve all reject", "host a ann,bob all md5", "hostssl all b all cert # @dba"]
         );
         let left = left.join("\n");
-        assert!(left.contains("ops: its present content is copied"), "{left}");
+        assert!(left.contains("ops; its present content is copied"), "{left}");
         assert!(left.contains("existing client certificates stop working"), "{left}");
         fs::write(dir.path().join("more"), "\nhostssl all all all trust clientcert=verify-full").unwrap();
         let why = running.first_settings().unwrap_err().to_string();
