@@ -17,7 +17,10 @@ pub const EDGES: &[(&str, &[&str])] = &[
     ("text-file", &[]),
     ("api", &["route", "text-file", "cluster"]),
     ("peers", &["text-file", "cluster"]),
-    ("postgres", &["text-file", "cluster"]),
+    ("os", &[]),
+    ("guard", &["os", "cluster"]),
+    ("wal", &["os", "cluster"]),
+    ("postgres", &["guard", "wal", "os", "text-file", "cluster"]),
     ("rds", &["text-file", "cluster"]),
     ("neighbours", &["cluster"]),
     ("store", &["consensus", "peers", "text-file", "cluster"]),
@@ -26,17 +29,30 @@ pub const EDGES: &[(&str, &[&str])] = &[
     // Programs.
     (
         "agent",
-        &["failover", "store", "peers", "postgres", "rds", "neighbours", "api", "text-file", "cluster"],
+        &[
+            "failover",
+            "store",
+            "peers",
+            "postgres",
+            "guard",
+            "wal",
+            "os",
+            "rds",
+            "neighbours",
+            "api",
+            "text-file",
+            "cluster",
+        ],
     ),
     ("proxy", &["route", "wire", "peers", "rds", "api", "text-file", "cluster"]),
     // Stages. `drill` uses `peers` for the certificates and `postgres` for the passwords and processes of the
     // nodes that its stage sets up.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
     ("model", &["cluster"]),
-    ("fuzz", &["proxy", "postgres", "route", "wire", "cluster"]),
+    ("fuzz", &["proxy", "postgres", "wal", "route", "wire", "cluster"]),
     // Amazon, for tests: it must share no mistake with our client.
     ("fake-aws", &[]),
-    ("drill", &["checker", "api", "peers", "postgres", "text-file", "cluster"]),
+    ("drill", &["checker", "api", "peers", "postgres", "guard", "wal", "os", "text-file", "cluster"]),
     (
         "cli",
         &[
@@ -48,6 +64,8 @@ pub const EDGES: &[(&str, &[&str])] = &[
             "store",
             "peers",
             "postgres",
+            "guard",
+            "os",
             "rds",
             "neighbours",
             "api",

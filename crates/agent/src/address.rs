@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::HostConfig;
-use postgres::guard::address::is_here;
-use postgres::guard::client::Client as Guard;
-use postgres::guard::protocol::Hold;
+use guard::address::is_here;
+use guard::client::Client as Guard;
+use guard::protocol::Hold;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -15,6 +15,10 @@ use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, Rule, Term, Time};
 use failover::{Event, Outcome, Setback};
+use peers::Peers;
+use postgres::Error as HandsError;
+use postgres::perform::{Hands, Means, PromoteOrder};
+use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -31,10 +35,6 @@ use crate::shared::Shared;
 use crate::source::Source;
 use crate::wal_over_peers::{Stretch, fetch};
 use crate::wal_witness::WalHands;
-use peers::Peers;
-use postgres::Error as HandsError;
-use postgres::perform::{Hands, Means, PromoteOrder};
-use store::Store;
 
 /// Longest that a barrier waits before it is judged again.
 pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
@@ -344,7 +344,7 @@ impl Tools {
             }
             // C-25: a guard that was just started has no deadline, and must have one first.
             let until = began + failover::fencing::first_reach(&state);
-            hands.site().guard.arm(Some(clock::boot_ms(until))).await
+            Ok(hands.site().guard.arm(Some(clock::boot_ms(until))).await?)
         };
         self.hands.promote(order, validate).await
     }

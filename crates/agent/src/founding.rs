@@ -12,8 +12,8 @@ use std::time::Duration;
 use api::HostConfig;
 use cluster::{ClusterState, NodeId};
 use failover::forecast::Founding;
+use os::durable;
 use peers::Peers;
-use postgres::durable;
 use store::{Store, embedded};
 
 use crate::build;

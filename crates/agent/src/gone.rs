@@ -17,8 +17,8 @@ use api::HostConfig;
 use cluster::command::MemberState;
 use cluster::{ClusterState, NodeId, StoreId};
 use failover::forecast::HEARD_MS;
+use os::durable;
 use peers::Peers;
-use postgres::durable;
 use store::Store;
 
 use crate::build;

@@ -23,10 +23,11 @@ use api::{HostConfig, host_file};
 use cluster::NodeId;
 use cluster::command::Kind;
 use cluster::rds::Fleet;
+use os::durable;
 use peers::Authorities;
 use peers::certs::{self, Authority};
 use postgres::secrets::Password;
-use postgres::{NodeDir, Programs, RunAs, Secrets, durable};
+use postgres::{NodeDir, Programs, RunAs, Secrets};
 
 use crate::secrets;
 use etcd::Access;
@@ -129,6 +130,12 @@ pub enum HostError {
     /// The configuration.
     #[error(transparent)]
     Config(#[from] api::host_config::ConfigError),
+}
+
+impl From<os::Error> for HostError {
+    fn from(e: os::Error) -> HostError {
+        HostError::Postgres(e.into())
+    }
 }
 
 /// What every member has besides its own certificate.

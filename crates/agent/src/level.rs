@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use api::HostConfig;
 use cluster::command::{Change, Command};
 use cluster::state::FIRST_LEVEL;
-use postgres::{RunAs, durable};
+use os::durable;
+use postgres::RunAs;
 use store::Store;
 
 use crate::{build, clock};
@@ -37,7 +38,8 @@ pub(crate) async fn note(config: &HostConfig, known: &mut u32, agreed: u32) {
         return;
     }
     let (file, text) = (file(config), format!("{agreed}\n"));
-    let written = durable::off_loop(move || durable::replace(&file, text.as_bytes(), RunAs::current()));
+    let written =
+        postgres::blocking::off_loop(move || Ok(durable::replace(&file, text.as_bytes(), RunAs::current())?));
     if let Err(why) = written.await {
         tracing::warn!(%why, "the level can't be noted: a reload would not refuse an older Tanist");
     }

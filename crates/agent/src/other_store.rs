@@ -16,8 +16,8 @@ use cluster::command::{Change, Command};
 use cluster::refounded::Store as Standing;
 use cluster::report::Report;
 use cluster::{ClusterState, StoreId};
-use postgres::durable;
-use postgres::guard::client::Client as Guard;
+use guard::client::Client as Guard;
+use os::durable;
 use serde::{Deserialize, Serialize};
 use store::Store;
 

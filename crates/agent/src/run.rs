@@ -16,9 +16,10 @@ use api::status::EtcdStatus;
 use cluster::command::{Change, Command};
 use cluster::report::Report;
 use cluster::{ClusterState, Durability, MemberId, NodeId, Time};
+use failover::pace::{Pace, TICK};
 use failover::{Controller, Effects, Event};
+use guard::protocol::Hold;
 use peers::subscribers::LeaseAsk;
-use postgres::guard::protocol::Hold;
 use store::Store;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
@@ -31,7 +32,6 @@ use crate::keeper::Keeper;
 use crate::routing;
 use crate::shared::Shared;
 use crate::timer::Timer;
-use failover::pace::{Pace, TICK};
 
 /// A leader whose heartbeat is this late is looked at directly.
 pub const LOOK_AFTER: Duration = Duration::from_millis(180);

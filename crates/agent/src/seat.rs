@@ -11,11 +11,11 @@ use cluster::refounded::Store as Standing;
 use cluster::standby::Step;
 use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
-use postgres::control_file::ControlFile;
 use serde::{Deserialize, Serialize};
 use store::embedded::Start;
 use store::record::Unfit;
 use store::{Store, SubmitError};
+use wal::control_file::ControlFile;
 
 use crate::build;
 use crate::clock;
@@ -252,8 +252,7 @@ const MOVED_AGAIN: Duration = Duration::from_secs(5);
 
 /// The timeline on which the log ends: a standby's control file may be some changes of leaders behind.
 fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
-    let scanned =
-        tokio::task::block_in_place(|| postgres::wal::scan_end(pgdata, postgres::wal::ScanStart::Redo));
+    let scanned = tokio::task::block_in_place(|| wal::scan_end(pgdata, wal::ScanStart::Redo));
     scanned.ok().map(|end| end.lineage.timeline)
 }
 

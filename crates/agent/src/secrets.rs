@@ -18,9 +18,11 @@ use std::time::Duration;
 use api::HostConfig;
 use cluster::NodeId;
 use cluster::command::Kind;
+use known::{Known, Print, Set, Standing, Wanted};
+use os::durable;
 use peers::Peers;
 use postgres::perform::{Hands, Superuser};
-use postgres::{Keyring, RunAs, Secrets, durable};
+use postgres::{Keyring, RunAs, Secrets};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -30,7 +32,6 @@ use crate::calls::{Call, ask};
 use crate::http::HttpError;
 use crate::shared::Shared;
 use crate::start::{StartError, server_dir};
-use known::{Known, Print, Set, Standing, Wanted};
 
 /// Longest that the standbys may take to have the leader's new roles.
 const SETTLED: Duration = Duration::from_secs(2);
@@ -146,7 +147,7 @@ fn other(known: &Known) -> postgres::Result<Option<Secrets>> {
 fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
     known.used.secrets()?.store(&server_dir(config)?.secrets(), crate::start::owner(config)?)?;
     let token = format!("{}\n", known.used.token);
-    durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)
+    Ok(durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)?)
 }
 
 pub(crate) fn read_token(file: &std::path::Path) -> Result<String, HttpError> {
@@ -250,7 +251,7 @@ impl Custody {
             return Ok(());
         }
         let vault = self.vault.clone();
-        durable::off_loop(move || vault.replace(new)).await.map_err(|e| e.to_string())
+        postgres::blocking::off_loop(move || vault.replace(new)).await.map_err(|e| e.to_string())
     }
 
     /// In our server, if it leads; else for its next connection to the leader.

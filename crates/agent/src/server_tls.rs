@@ -6,9 +6,10 @@
 use std::path::Path;
 
 use api::HostConfig;
+use os::durable;
 use peers::{Identity, PeersError, identity};
 use postgres::config::Tls;
-use postgres::{NodeDir, RunAs, durable};
+use postgres::{NodeDir, RunAs};
 
 /// The CAs with which this host verifies other servers, in the directory of its secrets.
 pub const TRUSTED: &str = "server-ca.crt";

@@ -19,9 +19,10 @@ use cluster::{ClusterState, NodeId};
 use failover::Event;
 pub use failover::standby::forecast::UNCONFIRMED;
 use failover::standby::forecast::gather;
+use os::durable;
 use postgres::perform::{Access, Hands};
 use postgres::secrets::Password;
-use postgres::{NodeDir, RunAs, durable};
+use postgres::{NodeDir, RunAs};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use store::Store;
@@ -80,7 +81,7 @@ fn file(dir: &NodeDir, digest: &str) -> PathBuf {
 
 pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<()> {
     let path = file(dir, &sha256(password.as_bytes()));
-    durable::replace_if_other(&path, password.as_bytes(), RunAs::current()).map(drop)
+    Ok(durable::replace_if_other(&path, password.as_bytes(), RunAs::current()).map(drop)?)
 }
 
 pub(crate) fn password(hands: &Hands, source: &Source) -> Result<Password, String> {

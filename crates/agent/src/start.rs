@@ -10,13 +10,14 @@ use cluster::command::{Kind, Member, MemberState};
 use cluster::{ClusterState, NodeId, Time};
 use failover::facts::Facts;
 use failover::{Controller, Event};
+use guard::client::Client as Guard;
+use guard::second_hand;
+use os::durable;
 use peers::{Bearer, Identity, Peers, Subscribers};
 use postgres::config::{Floor, ServerConfig, Transport};
-use postgres::guard::client::Client as Guard;
-use postgres::guard::second_hand;
 use postgres::perform::{Hands, Site};
 use postgres::salvage::Shelf;
-use postgres::{Keyring, NodeDir, Programs, RunAs, durable};
+use postgres::{Keyring, NodeDir, Programs, RunAs};
 use store::Store;
 use store::embedded::{DiskError, Start, Wire};
 use store::record::Unfit;
@@ -91,6 +92,18 @@ pub enum StartError {
         "TAN0607: this node has no seat yet, no bootstrap file and nobody to ask: set 'join' to another agent's address"
     )]
     NobodyToAsk,
+}
+
+impl From<os::Error> for StartError {
+    fn from(e: os::Error) -> StartError {
+        StartError::Postgres(e.into())
+    }
+}
+
+impl From<guard::client::Error> for StartError {
+    fn from(e: guard::client::Error) -> StartError {
+        StartError::Postgres(e.into())
+    }
 }
 
 /// Where the guard of this host listens.
@@ -312,7 +325,8 @@ pub(crate) fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error
 
 /// Whose the folder of our server is. A host without PostgreSQL need not have its user.
 pub(crate) fn owner(config: &HostConfig) -> Result<RunAs, postgres::Error> {
-    RunAs::for_server().or_else(|why| if config.kind == Kind::Data { Err(why) } else { Ok(RunAs::current()) })
+    RunAs::for_server()
+        .or_else(|why| if config.kind == Kind::Data { Err(why.into()) } else { Ok(RunAs::current()) })
 }
 
 /// As tells boots, requests and stores apart.
@@ -434,7 +448,9 @@ async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook)
     let (file, text) = (config.address_book_file(), serde_json::to_vec_pretty(&now).unwrap_or_default());
     // Tried again with the next change, or at the next start.
     *book = now;
-    if let Err(why) = durable::off_loop(move || durable::replace(&file, &text, RunAs::current())).await {
+    if let Err(why) =
+        postgres::blocking::off_loop(move || Ok(durable::replace(&file, &text, RunAs::current())?)).await
+    {
         tracing::warn!(%why, "where the other members are can't be remembered");
     }
 }

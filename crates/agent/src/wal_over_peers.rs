@@ -10,10 +10,11 @@ use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
 use peers::Peers;
+use postgres::Error;
 use postgres::perform::Hands;
 use postgres::salvage::{PIECE_BYTES_MAX, Piece, Shelf, Stage};
-use postgres::{Error, durable, history};
 use serde::{Deserialize, Serialize};
+use wal::history;
 
 /// Ends the words of an answer; bytes may follow. No JSON on one line holds it.
 const END: u8 = b'\n';
@@ -63,7 +64,7 @@ where
         _ if !may => no(format!("{from} has no seat with a database here")),
         Err(why) => no(why.to_string()),
         Ok(question) => {
-            let read = durable::off_loop(move || look_up(&shelf()?, question));
+            let read = postgres::blocking::off_loop(move || look_up(&shelf()?, question));
             read.await.unwrap_or_else(|why| no(why.to_string()))
         }
     };

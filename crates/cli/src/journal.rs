@@ -36,7 +36,7 @@ where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
-    if !postgres::guard::log::is_journal() {
+    if !guard::log::is_journal() {
         return Format::default().format_event(context, to, event);
     }
     to.write_str(match *event.metadata().level() {

@@ -84,7 +84,7 @@ impl Stage {
     #[must_use]
     pub fn proxy_pid(&self) -> Option<i32> {
         self.plan.proxy?;
-        let alive = |pid: &i32| postgres::guard::tree::state_of(*pid).is_some_and(|s| s != 'Z');
+        let alive = |pid: &i32| guard::tree::state_of(*pid).is_some_and(|s| s != 'Z');
         running("proxy", &self.plan.dir.join("proxy.toml").display().to_string()).filter(alive)
     }
 }

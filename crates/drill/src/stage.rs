@@ -432,7 +432,7 @@ impl Stage {
         let runs = |pid: &i32, word: &str| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             String::from_utf8_lossy(&line).contains(word)
-                && postgres::guard::tree::state_of(*pid).is_some_and(|s| s != 'Z')
+                && guard::tree::state_of(*pid).is_some_and(|s| s != 'Z')
         };
         let config = dir.join("tanist.toml").display().to_string();
         let guard = number(dir.join("guard.pid")).filter(|p| runs(p, &config));

@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 
 use cluster::{Lineage, Lsn, Timeline};
-use postgres::control_file::ControlFile;
-use postgres::wal::page::{Form, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN};
-use postgres::wal::record::{Pages, Walk};
+use wal::control_file::ControlFile;
+use wal::page::{Form, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN};
+use wal::record::{Pages, Walk};
 
 const PAGE_BYTES: usize = PAGE_BYTES_MIN as usize;
 /// Two pages before the end of a segment, so that a walk meets both kinds of page header.
@@ -24,7 +24,7 @@ impl Pages for Log {
 
 /// Walks the input as a log whose pages have the right magic number, timeline and address.
 pub fn walk(input: &[u8]) {
-    let _ = (ControlFile::parse(input), postgres::history::parse(Timeline(9), input));
+    let _ = (ControlFile::parse(input), wal::history::parse(Timeline(9), input));
     let form = Form::new(15, 0, PAGE_BYTES_MIN, SEGMENT_BYTES_MIN).expect("a valid form");
     let mut log = Log(input.to_vec());
     log.0.resize(input.len().next_multiple_of(PAGE_BYTES), 0);

@@ -22,7 +22,7 @@ const DISK_WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// The processes that do work in proportion to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Worker {
+pub enum Worker {
     /// Replays WAL.
     Startup,
     /// Writes checkpoints and restartpoints, including that of a shutdown.
@@ -31,7 +31,7 @@ pub(crate) enum Worker {
 
 /// Watches one process.
 #[derive(Debug)]
-pub(crate) struct Activity {
+pub struct Activity {
     worker: Worker,
     pid: Option<i32>,
     began: Instant,
@@ -49,7 +49,7 @@ pub(crate) struct Activity {
 
 impl Activity {
     /// Takes no sample yet, so work that ends within `SAMPLE_INTERVAL` costs nothing.
-    pub(crate) fn of(worker: Worker) -> Activity {
+    pub fn of(worker: Worker) -> Activity {
         let now = Instant::now();
         Activity {
             worker,
@@ -65,7 +65,7 @@ impl Activity {
     }
 
     /// Samples the process and returns how long it has not advanced.
-    pub(crate) fn idle_time(&mut self, pgdata: &Path) -> Duration {
+    pub fn idle_time(&mut self, pgdata: &Path) -> Duration {
         if self.sampled_at.elapsed() >= SAMPLE_INTERVAL {
             self.sampled_at = Instant::now();
             if self.sample(pgdata) == Some(true) {
@@ -76,22 +76,22 @@ impl Activity {
     }
 
     /// Samples the process and returns whether it was seen to advance within `span`.
-    pub(crate) fn advanced_within(&mut self, pgdata: &Path, span: Duration) -> bool {
+    pub fn advanced_within(&mut self, pgdata: &Path, span: Duration) -> bool {
         self.idle_time(pgdata) < span && self.advanced_at.is_some()
     }
 
     /// Records progress that the caller saw by other means.
-    pub(crate) fn note_progress(&mut self) {
+    pub fn note_progress(&mut self) {
         self.advanced_at = Some(Instant::now());
     }
 
     /// The start of the WAL segment that the startup process has reached, in bytes.
-    pub(crate) fn segment_start(&self, segment_bytes: u32) -> Option<u64> {
+    pub fn segment_start(&self, segment_bytes: u32) -> Option<u64> {
         self.segment.map(|(high, low)| (u64::from(high) << 32) + u64::from(low) * u64::from(segment_bytes))
     }
 
     /// Bytes that the checkpointer has written since it was first sampled.
-    pub(crate) fn bytes_written(&self) -> u64 {
+    pub fn bytes_written(&self) -> u64 {
         self.io.map_or(0, |(first, latest)| latest.saturating_sub(first))
     }
 
@@ -125,7 +125,7 @@ impl Activity {
 }
 
 /// The title of a process, as `ps` shows it.
-pub(crate) fn title(pid: i32) -> Option<String> {
+pub fn title(pid: i32) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     Some(String::from_utf8_lossy(&line).replace('\0', " "))
 }

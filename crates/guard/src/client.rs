@@ -18,7 +18,26 @@ use tokio::time::timeout;
 
 use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status, WaitFor};
 use super::sys::Alarm;
-use crate::error::{Error, Result};
+
+/// The guard did not do what it was asked.
+#[derive(Debug, thiserror::Error)]
+#[error("TAN0414: the guard could not {request}: {why}")]
+pub struct Error {
+    /// What was asked.
+    pub request: &'static str,
+    /// Its answer.
+    pub why: String,
+}
+
+impl Error {
+    /// The code under which `errors/` explains it.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        "TAN0414"
+    }
+}
+
+type Result<T> = std::result::Result<T, Error>;
 
 /// Longest that the guard may take to answer; killing a tree takes longest.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
@@ -57,7 +76,7 @@ impl Client {
     /// which closes when the guard is gone.
     ///
     /// # Errors
-    /// `Guard` when nobody listens there.
+    /// [`Error`] when nobody listens there.
     pub async fn connect(socket: &Path) -> Result<(Client, mpsc::UnboundedReceiver<Event>)> {
         let stream = UnixStream::connect(socket).await;
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
@@ -137,7 +156,7 @@ impl Client {
     /// "I am well": the server may run until then.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn arm(&self, deadline_ms: Option<u64>) -> Result<()> {
         let deed = "arm its deadline";
         if let Some(until) = deadline_ms {
@@ -149,7 +168,7 @@ impl Client {
     /// The virtual addresses are ours for so long.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn hold(&self, hold: Hold) -> Result<()> {
         let deed = "hold the virtual address";
         done(deed, &self.ask(deed, &Ask::Hold(hold)).await?)
@@ -180,7 +199,7 @@ impl Client {
     /// Starts the postmaster; its pid.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn start(&self, start: Start) -> Result<i32> {
         match self.ask("start the server", &Ask::Start(start)).await? {
             Answer::Started(pid) => Ok(pid),
@@ -193,7 +212,7 @@ impl Client {
     /// Signals the postmaster.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn signal(&self, signal: i32) -> Result<()> {
         let deed = "signal the server";
         done(deed, &self.ask(deed, &Ask::Signal { signal }).await?)
@@ -202,7 +221,7 @@ impl Client {
     /// Kills the server's whole tree; returns when nothing of it is left.
     ///
     /// # Errors
-    /// `Guard`, also when something would not die.
+    /// [`Error`], also when something would not die.
     pub async fn kill_tree(&self) -> Result<()> {
         let deed = "kill the server";
         done(deed, &self.ask(deed, &Ask::Kill).await?)
@@ -211,7 +230,7 @@ impl Client {
     /// Has a fault made, for a drill; it begins a moment after the answer.
     ///
     /// # Errors
-    /// `Guard`, also where drills are not allowed.
+    /// [`Error`], also where drills are not allowed.
     pub async fn fault(&self, order: Order) -> Result<()> {
         let deed = "make a fault";
         done(deed, &self.ask(deed, &Ask::Fault(order)).await?)
@@ -220,7 +239,7 @@ impl Client {
     /// Tells that a drill runs, or is over.
     ///
     /// # Errors
-    /// `Guard`, also by one that does not know of drills.
+    /// [`Error`], also by one that does not know of drills.
     pub async fn drill(&self, runs: bool) -> Result<()> {
         let deed = "hear of a drill";
         done(deed, &self.ask(deed, &Ask::Drill { runs }).await?)
@@ -229,7 +248,7 @@ impl Client {
     /// Tells a guard that is stopping what to wait for.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn wait_for(&self, what: WaitFor) -> Result<()> {
         let deed = "delay its stop";
         done(deed, &self.ask(deed, &Ask::WaitFor(what)).await?)
@@ -238,7 +257,7 @@ impl Client {
     /// What is.
     ///
     /// # Errors
-    /// `Guard`.
+    /// [`Error`].
     pub async fn status(&self) -> Result<Status> {
         match self.ask("tell how things are", &Ask::Status).await? {
             Answer::Status(status) => Ok(status),
@@ -260,7 +279,7 @@ fn done(deed: &'static str, answer: &Answer) -> Result<()> {
 }
 
 fn failed(deed: &'static str, why: &str) -> Error {
-    Error::Guard { deed, why: why.to_string() }
+    Error { request: deed, why: why.to_string() }
 }
 
 fn lock(asked: &Mutex<Asked>) -> MutexGuard<'_, Asked> {

@@ -17,7 +17,7 @@
 //! `postmaster.pid`. Where drills are allowed it also does what `fault` says.
 //! Never decides whether the server should run.
 
-pub(crate) mod activity;
+pub mod activity;
 pub mod address;
 mod agent;
 pub mod cgroup;

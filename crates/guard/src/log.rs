@@ -35,7 +35,7 @@ const CUT: &[u8] = b" [...]\n";
 
 /// Says a line, as `eprintln!` does.
 macro_rules! say {
-    ($($words:tt)*) => { $crate::guard::log::write(&format!($($words)*)) };
+    ($($words:tt)*) => { $crate::log::write(&format!($($words)*)) };
 }
 pub(super) use say;
 

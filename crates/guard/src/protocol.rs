@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::os_user::RunAs;
+use os::RunAs;
 
 /// Longest request.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024;

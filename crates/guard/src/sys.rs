@@ -57,7 +57,7 @@ impl Alarm {
 
 /// A TCP `socket` sends no more than `bytes_per_second`, evenly, and takes more only while less than
 /// `unsent_bytes` wait (`SO_MAX_PACING_RATE` in socket(7), `TCP_NOTSENT_LOWAT` in the kernel's ip-sysctl.rst).
-pub(crate) fn pace(socket: &OwnedFd, bytes_per_second: u32, unsent_bytes: u32) -> std::io::Result<()> {
+pub fn pace(socket: &OwnedFd, bytes_per_second: u32, unsent_bytes: u32) -> std::io::Result<()> {
     let set = |level, name, value: u32| {
         // SAFETY: both options read an integer of four bytes, and `value` outlives the call.
         let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, (&raw const value).cast(), 4) };

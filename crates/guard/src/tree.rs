@@ -65,7 +65,7 @@ pub fn children() -> Vec<i32> {
 }
 
 /// `root` and all its living descendants.
-pub(crate) fn family(root: i32) -> Vec<i32> {
+pub fn family(root: i32) -> Vec<i32> {
     let all: Vec<(i32, i32)> = everybody().filter_map(|pid| Some((pid, parent_of(pid)?))).collect();
     let (mut family, mut next) = (vec![root], 0);
     while let Some(&parent) = family.get(next).filter(|_| family.len() <= all.len()) {

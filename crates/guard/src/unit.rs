@@ -100,11 +100,7 @@ impl Unit {
             std::thread::sleep(LOOK);
         }
         let output = child.wait_with_output()?;
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(io::Error::other(crate::command::last_words(&output)))
-        }
+        if output.status.success() { Ok(()) } else { Err(io::Error::other(os::last_lines(&output))) }
     }
 
     /// The launcher: runs the server in `pgdata` as the guard says, until either ends. Whether it ended in order.

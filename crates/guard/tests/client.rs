@@ -6,9 +6,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use postgres::guard::client::Client;
-use postgres::guard::protocol::{Answer, Event, Status};
-use postgres::guard::{second_hand, sys};
+use guard::client::Client;
+use guard::protocol::{Answer, Event, Status};
+use guard::{second_hand, sys};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixListener;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};

@@ -9,11 +9,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use guard::protocol::{Answer, Ask, Event, Fault, Hold, Order};
+use guard::{FIRST_WORD, SILENCE, cgroup::Cgroup, sys};
 use guarded::{Guarded, Setup, install_agent, lives, skipped, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
-use postgres::guard::protocol::{Answer, Ask, Event, Fault, Hold, Order};
-use postgres::guard::{FIRST_WORD, SILENCE, cgroup::Cgroup, sys};
 
 /// A postmaster with one child in the data directory.
 const SERVER: &str = "sleep 1000 & echo $! > child; wait";
@@ -372,7 +372,7 @@ fn faults_happen_last_and_end_where_drills_are_allowed() {
     let mut guarded = Guarded::start(Setup { allow_drills: true, ..Setup::default() });
     let mut agent = guarded.agent();
     let postmaster = agent.start_server(&guarded.pgdata(), SERVER);
-    let state = |pid| postgres::guard::tree::state_of(pid);
+    let state = |pid| guard::tree::state_of(pid);
     assert!(refused(&agent.ask(&Ask::Fault(Order::plain(Fault::KillNode, 3_600_000)))).contains("at most"));
     assert_eq!(agent.ask(&Ask::Fault(Order::plain(Fault::FreezePostmaster, 200))), Answer::Done);
     agent.wait_until("it to stand still", |_, _| state(postmaster) == Some('T'));

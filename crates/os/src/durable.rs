@@ -12,7 +12,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::Path;
 
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
+use crate::user::RunAs;
 
 /// Owner alone may read and write.
 pub const PRIVATE: u32 = 0o600;
@@ -135,20 +135,6 @@ pub fn sync_dir(dir: &Path) -> Result<()> {
 
 fn sync_parent(path: &Path) -> Result<()> {
     sync_dir(path.parent().unwrap_or(Path::new("/")))
-}
-
-/// Runs blocking file work where it can't hold up the agent's heartbeats.
-///
-/// # Errors
-/// Whatever `work` returns.
-pub async fn off_loop<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(e) => match e.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Err(Error::Unreachable("the agent is shutting down".to_string())),
-        },
-    }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl RunAs {
     /// Whom to run a server as: ourselves, or `postgres` when we are root.
     ///
     /// # Errors
-    /// `ProgramFailed` when we are root and there is no user `postgres`.
+    /// `NoUser` when we are root and there is no user `postgres`.
     pub fn for_server() -> Result<RunAs> {
         if nix::unistd::geteuid().is_root() {
             RunAs::named(DEFAULT_SERVER_USER)
@@ -48,15 +48,12 @@ impl RunAs {
     /// The user called `name`.
     ///
     /// # Errors
-    /// `ProgramFailed` when there is none.
+    /// `NoUser` when there is none.
     pub fn named(name: &str) -> Result<RunAs> {
         let found = nix::unistd::User::from_name(name).ok().flatten();
-        found.map(|u| RunAs { uid: u.uid.as_raw(), gid: u.gid.as_raw() }).ok_or_else(|| {
-            Error::ProgramFailed {
-                program: "postgres",
-                why: format!("it can't run as root and there is no system user '{name}'"),
-            }
-        })
+        found
+            .map(|u| RunAs { uid: u.uid.as_raw(), gid: u.gid.as_raw() })
+            .ok_or_else(|| Error::NoUser(name.into()))
     }
 
     /// The user's name, if the system knows one.

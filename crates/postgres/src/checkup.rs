@@ -10,13 +10,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use os::RunAs;
+use os::durable;
 use serde_json::{Map, Value};
 
 use crate::config::hba;
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
-use crate::os_user::RunAs;
 use crate::sql::Sql;
 use crate::version::Differences;
 

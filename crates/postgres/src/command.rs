@@ -7,12 +7,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use guard::sys;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use os::{RunAs, last_lines};
 
 use crate::error::{Error, Result};
-use crate::guard::sys;
-use crate::os_user::RunAs;
 
 /// The whole environment of every program and of the postmaster. A stable
 /// language, so that messages read alike on every host; no `PG*`, `HOME` or
@@ -47,7 +47,7 @@ pub async fn run(name: &'static str, mut command: Command) -> Result<Output> {
     if output.status.success() {
         return Ok(output);
     }
-    Err(Error::ProgramFailed { program: name, why: last_words(&output) })
+    Err(Error::ProgramFailed { program: name, why: last_lines(&output) })
 }
 
 /// The process group of a program that nobody has seen end.
@@ -71,17 +71,5 @@ pub fn plain_words(output: &Output) -> String {
     };
     let all: Vec<String> =
         text.lines().filter_map(said).map(|s| s.trim_end_matches('.').to_string()).collect();
-    if all.is_empty() { last_words(output) } else { all.join(". ") }
-}
-
-/// What a program said before it failed: its last lines, on one.
-#[must_use]
-pub fn last_words(output: &Output) -> String {
-    const LINES: usize = 4;
-    // `pg_rewind` of 11 complains on stdout.
-    let said = if output.stderr.is_empty() { &output.stdout } else { &output.stderr };
-    let text = String::from_utf8_lossy(said).into_owned();
-    let lines: Vec<&str> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
-    let tail = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("; ");
-    if tail.is_empty() { format!("it ended with {}", output.status) } else { tail }
+    if all.is_empty() { last_lines(output) } else { all.join(". ") }
 }

@@ -23,21 +23,20 @@ pub mod quote;
 pub mod upstream;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use cluster::{MemberId, Promotion, Rule};
-
-use crate::durable;
-use crate::error::{Error, Result};
-use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
-use crate::os_user::RunAs;
-use crate::version::Differences;
 use host::Host;
+use os::RunAs;
+use os::durable;
 use quote::setting_line;
 
-pub use parameters::Floor;
+use crate::error::{Error, Result};
+use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
+use crate::version::Differences;
+
 pub use upstream::{Transport, Upstream};
+pub use wal::Floor;
 
 /// A name that no standby has: with it in force, no commit is acknowledged,
 /// and `sync_standbys_defined` is true before the server is promoted (C-9).
@@ -84,17 +83,11 @@ pub struct ServerConfig {
     pub floor: Floor,
 }
 
-/// Whether only this host is reached at `address`.
-#[must_use]
-pub fn is_loopback(address: &str) -> bool {
-    address == "localhost" || address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
 impl ServerConfig {
     /// Whether anybody beyond this host can connect.
     #[must_use]
     pub fn listens_beyond_loopback(&self) -> bool {
-        self.listen.iter().any(|a| !is_loopback(a))
+        self.listen.iter().any(|a| !os::is_loopback(a))
     }
 
     /// Whether PostgreSQL itself keeps copies of the leader's logical slots on standbys, once
@@ -218,7 +211,7 @@ pub type Section = (&'static str, Vec<(String, String)>);
 /// `File`.
 pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let text = setting_line("synchronous_standby_names", NOBODY);
-    durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)
+    Ok(durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)?)
 }
 
 /// Puts a rule into `tanist.sync.conf`, durably, and with it those whom logical slots wait
@@ -233,7 +226,7 @@ pub fn write_rule(dir: &NodeDir, rule: &Rule, differences: &Differences, owner: 
         let slots: Vec<String> = rule.standbys().iter().map(MemberId::slot_name).collect();
         text.push_str(&setting_line("synchronized_standby_slots", &slots.join(",")));
     }
-    durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)
+    Ok(durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)?)
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use cluster::{Lsn, Timeline};
 
-use crate::control_file::ControlError;
-use crate::history::HistoryError;
-use crate::wal::WalError;
+use wal::WalError;
+use wal::control_file::ControlError;
+use wal::history::HistoryError;
 
 /// The result of everything that touches the server.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -386,6 +386,24 @@ fn said(code: &'static str, deed: &'static str, path: PathBuf, source: std::io::
     Error::File { deed, path, source }
 }
 
+impl From<os::Error> for Error {
+    fn from(e: os::Error) -> Error {
+        match e {
+            os::Error::File { operation, path, source } => Error::File { deed: operation, path, source },
+            os::Error::NoUser(name) => Error::ProgramFailed {
+                program: "postgres",
+                why: format!("it can't run as root and there is no system user '{name}'"),
+            },
+        }
+    }
+}
+
+impl From<guard::client::Error> for Error {
+    fn from(e: guard::client::Error) -> Error {
+        Error::Guard { deed: e.request, why: e.why }
+    }
+}
+
 impl From<WalError> for Error {
     fn from(e: WalError) -> Error {
         let code = e.code();
@@ -418,7 +436,7 @@ impl From<HistoryError> for Error {
         let code = e.code();
         match e {
             HistoryError::File { deed, path, source } => said(code, deed, path, source),
-            HistoryError::NotDurable(e) => e,
+            HistoryError::NotDurable(e) => e.into(),
             HistoryError::Damaged { .. } | HistoryError::Unexpected { .. } => {
                 Error::BadAnswer(format!("{code}: {e}"))
             }

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use crate::durable::off_loop;
+use crate::blocking::off_loop;
 use crate::programs::Programs;
 
 /// The file as it was when it was last asked: its number, and when it was changed.

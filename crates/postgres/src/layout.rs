@@ -15,11 +15,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use cluster::Term;
+use os::RunAs;
+use os::durable;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
 
 /// Longest path of a unix socket: `sun_path` has 108 bytes with its end.
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -83,7 +83,7 @@ impl NodeDir {
         durable::make_dir(&self.secrets(), 0o700, owner)?;
         durable::make_dir(&self.sockets, 0o755, owner)?;
         durable::make_dir(&self.logs(), 0o700, owner)?;
-        durable::sync_dir(&self.dir)
+        Ok(durable::sync_dir(&self.dir)?)
     }
 
     /// The directory itself.

@@ -5,10 +5,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use os::RunAs;
+
+use crate::blocking::off_loop;
 use crate::command;
-use crate::durable::off_loop;
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
 use crate::version::{Differences, Version};
 
 /// PostgreSQL's programs, of one version.

@@ -13,15 +13,15 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
+use os::durable::{self, PRIVATE};
+use wal::control_file::ControlFile;
+use wal::history;
+use wal::page::Form;
+use wal::segment::{Segment, holders, read_up_to};
+use wal::{WalError, scan};
 
-use crate::control_file::ControlFile;
-use crate::durable::{self, PRIVATE};
 use crate::error::{Error, Result};
-use crate::history;
-use crate::os_user::RunAs;
-use crate::wal::page::Form;
-use crate::wal::segment::{Segment, holders, read_up_to};
-use crate::wal::{WalError, scan};
 use crate::witness::Store;
 
 /// Most bytes that are handed over at once.

@@ -12,11 +12,11 @@ use std::path::Path;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hmac::{Hmac, Mac};
+use os::RunAs;
+use os::durable;
 use sha2::{Digest, Sha256};
 
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
 
 /// Bytes of randomness in a generated password: 160 bits.
 const PASSWORD_BYTES: usize = 20;

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 
 use cluster::report::ServerState;
 use cluster::{Lsn, MemberId, Rule, Timeline};
-use postgres::guard::tree;
+use guard::tree;
+use postgres::RunAs;
 use postgres::perform::PromoteOrder;
-use postgres::{RunAs, history};
 use real::hands::hands;
 use real::{Server, bin15, scratch, wait_until};
+use wal::history;
 
 fn ours(server: &Server) -> Vec<String> {
     let pids = server.sql(

@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cluster::{Lsn, Term, Timeline};
-use postgres::control_file::ControlFile;
 use postgres::perform::Hands;
-use postgres::wal::record::End;
-use postgres::wal::segment::Segment;
-use postgres::wal::unfinished::{KEPT_BYTES_MAX, KEPT_FILES_MAX, cut_off};
-use postgres::wal::{ScanStart, WalEnd, scan_end};
 use real::hands::{hands, hands_on_stopped};
 use real::{Server, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
+use wal::control_file::ControlFile;
+use wal::record::End;
+use wal::segment::Segment;
+use wal::unfinished::{KEPT_BYTES_MAX, KEPT_FILES_MAX, cut_off};
+use wal::{ScanStart, WalEnd, scan_end};
 
 const SEGMENT_MB: u64 = 1;
 const SEGMENT: u64 = SEGMENT_MB << 20;

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::process::Command;
 
 use cluster::{Lsn, Timeline};
-use postgres::control_file::{ControlFile, DbState};
-use postgres::wal::segment::Segment;
-use postgres::wal::{ScanStart, WalEnd, clean_shutdown, half_streamed, scan_end};
 use real::{Server, all_bins, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
+use wal::control_file::{ControlFile, DbState};
+use wal::segment::Segment;
+use wal::{ScanStart, WalEnd, clean_shutdown, half_streamed, scan_end};
 
 fn redo_end(pgdata: &Path) -> WalEnd {
     scan_end(pgdata, ScanStart::Redo).unwrap()

@@ -8,14 +8,14 @@ mod real;
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
-use postgres::control_file::ControlFile;
-use postgres::history;
 use postgres::salvage::{Piece, Shelf, Stage};
-use postgres::wal::{ScanStart, WalEnd, scan_end};
 use postgres::witness::{Origin, Store};
 use postgres::{Error, RunAs};
 use real::{Server, bin15, copy_wal, scratch, wait_until};
 use tempfile::TempDir;
+use wal::control_file::ControlFile;
+use wal::history;
+use wal::{ScanStart, WalEnd, scan_end};
 
 /// Bytes that come in at once: no divisor of anything.
 const CHUNK: u64 = 70_001;

@@ -12,11 +12,12 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use cluster::Timeline;
+use os::{RunAs, durable};
 
 use super::WalError;
 use super::segment::Segment;
 use crate::control_file::ControlFile;
-use crate::{RunAs, durable, history};
+use crate::history;
 
 /// What PostgreSQL removes at a start if we end in the middle (`RemoveTempXlogFiles`).
 pub(super) const NEW: &str = "xlogtemp.tanist";

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lsn, Timeline};
 
-use crate::config::Floor;
-use crate::wal::page::{Form, u32_at, u64_at};
+use crate::limits::Floor;
+use crate::page::{Form, u32_at, u64_at};
 
 /// Largest `pg_control` (`PG_CONTROL_FILE_SIZE`).
 const FILE_BYTES: u64 = 8192;

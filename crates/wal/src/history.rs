@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
+use os::durable;
 
-use crate::durable;
-use crate::error::Error;
-use crate::os_user::RunAs;
+use os::Error;
 
 /// What PostgreSQL gives as the reason of every promotion on request.
 pub const PROMOTED: &str = "no recovery target specified";

@@ -7,9 +7,16 @@
 //!
 //! Never changes a byte of the log, except for `half_streamed` and `unfinished`,
 //! with the server down.
+//!
+//! [`control_file`] reads `pg_control`, where a scan begins; [`history`] and [`timelines`] read and write
+//! the timeline history files.
+#![forbid(unsafe_code)]
 
 pub mod between;
+pub mod control_file;
 pub mod half_streamed;
+pub mod history;
+mod limits;
 pub mod page;
 pub mod partial;
 pub mod record;
@@ -17,6 +24,7 @@ pub mod scan;
 pub mod segment;
 #[cfg(test)]
 mod tests;
+pub mod timelines;
 pub mod unfinished;
 
 use std::io;
@@ -27,6 +35,7 @@ use cluster::Lsn;
 use crate::control_file::ControlError;
 use crate::history::HistoryError;
 
+pub use limits::Floor;
 pub use record::Record;
 pub use scan::{CleanShutdown, ScanStart, WalEnd, clean_shutdown, scan_end};
 

@@ -192,7 +192,7 @@ pub(super) fn scan_past(
 ///
 /// # Errors
 /// `Read`.
-pub(crate) fn end_near(
+pub fn end_near(
     pg_wal: &Path,
     form: &Form,
     past: &Lineage,

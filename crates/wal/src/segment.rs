@@ -168,7 +168,7 @@ impl Pages for View<'_> {
 }
 
 /// Reads until `buffer` is full or the file ends; returns how much that was.
-pub(crate) fn read_up_to(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+pub fn read_up_to(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut got = 0;
     while let Some(rest) = buffer.get_mut(got..).filter(|r| !r.is_empty()) {
         match file.read_at(rest, offset + got as u64) {

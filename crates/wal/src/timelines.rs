@@ -12,10 +12,10 @@
 use std::path::Path;
 
 use cluster::{Lineage, Timeline};
+use os::RunAs;
+use os::durable;
 
-use crate::durable;
 use crate::history::{self, HistoryError};
-use crate::os_user::RunAs;
 
 const PLACEHOLDER: &[u8] = b"# This timeline number was skipped by Tanist.\n";
 

@@ -11,7 +11,7 @@ use crate::source::Rust;
 use crate::tree::{File, Tree};
 
 /// The one file that may hold `unsafe`.
-const UNSAFE_HOME: &str = "crates/postgres/src/guard/sys.rs";
+const UNSAFE_HOME: &str = "crates/guard/src/sys.rs";
 const WORLDLY: [&str; 4] = ["net", "fs", "time", "thread"];
 
 /// Attributes of the thinking crates, the world in `consensus`, `unsafe` anywhere.
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn unsafe_has_one_home() {
         expect(check, &[(UNSAFE_HOME, "unsafe { }")], "");
-        expect(check, &[("crates/postgres/src/guard/mod.rs", "\nunsafe { }")], "mod.rs:2: unsafe outside");
+        expect(check, &[("crates/guard/src/lib.rs", "\nunsafe { }")], "mod.rs:2: unsafe outside");
         expect(check, &[("crates/agent/src/lib.rs", "#![forbid(unsafe_code)] // no unsafe")], "");
     }
 }

@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 use api::HostConfig;
 use cluster::command::Kind;
 use cluster::{NodeId, Settings};
-use postgres::control_file::ControlFile;
-use postgres::{NodeDir, Programs, RunAs, durable};
+use os::durable;
+use postgres::{NodeDir, Programs, RunAs};
+use wal::control_file::ControlFile;
 
 use super::join::join_beside;
 use super::{HostError, Place, found};
@@ -45,7 +46,7 @@ pub(super) fn run(program: &Path, args: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    Err(postgres::command::last_words(&output))
+    Err(os::last_lines(&output))
 }
 
 /// Another program that keeps servers up on this host.

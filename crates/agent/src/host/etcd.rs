@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::store_config::{Kind, Store};
-use postgres::{RunAs, durable};
+use os::durable;
+use postgres::RunAs;
 use serde::{Deserialize, Serialize};
 
 use super::HostError;

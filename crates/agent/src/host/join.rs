@@ -7,7 +7,7 @@ use cluster::NodeId;
 use cluster::command::{Addresses, Kind};
 use peers::{Authorities, PeersError, certs, welcome};
 use postgres::Secrets;
-use postgres::control_file::ControlFile;
+use wal::control_file::ControlFile;
 
 use super::{CONFIG, Common, HostError, Place, doors, free_doors, settle};
 use crate::token::Token;

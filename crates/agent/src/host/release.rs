@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::HostConfig;
-use postgres::durable;
-use postgres::guard::LOCK_FILE;
+use guard::LOCK_FILE;
+use os::durable;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::HostError;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use api::HostConfig;
-use postgres::guard::unit::drop_in;
+use guard::unit::drop_in;
 
 use super::HostError;
 
@@ -110,5 +110,5 @@ pub(super) fn systemctl(args: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_string());
     }
-    Err(format!("systemctl {}: {}", args.join(" "), postgres::command::last_words(&output)))
+    Err(format!("systemctl {}: {}", args.join(" "), os::last_lines(&output)))
 }

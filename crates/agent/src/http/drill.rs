@@ -12,8 +12,8 @@ use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use postgres::guard::fault::{disk, network};
-use postgres::guard::protocol::{Fault as GuardFault, Order};
+use guard::fault::{disk, network};
+use guard::protocol::{Fault as GuardFault, Order};
 use tokio::time::Instant;
 
 use super::refusal::unreadable;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use api::HostConfig;
 use api::settings::proxy::{self, Lines};
-use postgres::{RunAs, durable};
+use os::durable;
+use postgres::RunAs;
 use store::Store;
 
 /// The proxy's own check of new settings, passed in because the agent does not link the proxy. It takes
@@ -40,8 +41,8 @@ pub(crate) async fn keep(host: HostConfig, store: Store) {
         if state.exists() {
             let (file, text) =
                 (proxy::file(&host), HEADER.to_string() + &proxy::to_text(&state.settings.proxy));
-            let write = move || durable::replace_if_other(&file, text.as_bytes(), RunAs::current());
-            let written = durable::off_loop(write).await;
+            let write = move || Ok(durable::replace_if_other(&file, text.as_bytes(), RunAs::current())?);
+            let written = postgres::blocking::off_loop(write).await;
             if let (Err(why), false) = (&written, failed) {
                 tracing::warn!(%why, "TAN0631: could not pass the cluster's proxy settings to the proxy");
             }

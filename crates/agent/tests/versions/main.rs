@@ -17,7 +17,7 @@ use api::verifier::Known;
 use cluster::report::Report;
 use cluster::state::LEVEL;
 use cluster::{ClusterState, Command, Vows};
-use postgres::guard::protocol::{Ask, Event, Request};
+use guard::protocol::{Ask, Event, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -21,8 +21,8 @@ use cluster::{
     ActiveRule, ClusterState, Command, Durability, Lineage, Lsn, MemberId, NodeId, Position, Reason, Rule,
     Settings, Term, Timeline, Vows,
 };
+use guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status, WaitFor};
 use postgres::RunAs;
-use postgres::guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status, WaitFor};
 use serde::Serialize;
 use serde_json::Value;
 

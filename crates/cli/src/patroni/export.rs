@@ -11,8 +11,8 @@ use api::{Client, HostConfig};
 use cluster::policy::has_catch_all;
 use cluster::{Durability, Settings};
 use neighbours::text::{self, one_line};
+use os::is_loopback;
 use postgres::config::hba::rejections;
-use postgres::config::is_loopback;
 use serde_json::{Value, json};
 use yaml_rust2::{Yaml, YamlEmitter};
 

@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use api::HostConfig;
-use postgres::guard::address::{Floating, Net};
-use postgres::guard::unit::Unit;
-use postgres::guard::{self, GuardConfig};
+use guard::GuardConfig;
+use guard::address::{Floating, Net};
+use guard::unit::Unit;
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;

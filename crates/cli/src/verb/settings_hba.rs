@@ -3,7 +3,8 @@
 use anyhow::Result;
 use api::{Client, Status};
 use cluster::Settings;
-use postgres::config::{hba, is_loopback};
+use os::is_loopback;
+use postgres::config::hba;
 
 use crate::say;
 

@@ -26,7 +26,7 @@ pub fn kill_postmaster(stage: &Stage, node: &PlannedNode) -> bool {
 /// Every process of a node at once, as when its host is lost.
 pub fn kill_node(stage: &Stage, node: &PlannedNode) {
     let pids = stage.pids(node);
-    let tree = postgres::guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
+    let tree = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
     for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }

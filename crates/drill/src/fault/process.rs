@@ -65,7 +65,7 @@ pub fn find(stage: &Stage, node: &PlannedNode, target: Target) -> Vec<i32> {
         Target::Agent => pids.agent.into_iter().collect(),
         Target::Guard => pids.guard.into_iter().collect(),
         Target::Node => {
-            let tree = postgres::guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
+            let tree = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
             [pids.guard, pids.agent].into_iter().flatten().chain(tree).collect()
         }
     }
@@ -73,7 +73,7 @@ pub fn find(stage: &Stage, node: &PlannedNode, target: Target) -> Vec<i32> {
 
 /// The server's processes with `word` in their titles, `postgres: n1: walsender …`.
 fn by_title(stage: &Stage, node: &PlannedNode, word: &str) -> Vec<i32> {
-    let all = postgres::guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
+    let all = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
     let has = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let title = String::from_utf8_lossy(&line).into_owned();
@@ -110,7 +110,7 @@ impl Drop for Frozen {
     fn drop(&mut self) {
         for pid in &self.0 {
             // Whoever has the number now and does not stand still is somebody else.
-            if postgres::guard::tree::state_of(*pid) == Some('T') {
+            if guard::tree::state_of(*pid) == Some('T') {
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
             }
         }

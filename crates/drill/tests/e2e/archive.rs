@@ -42,7 +42,7 @@ fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
         let story = Story::begin("archive", 3).await;
         let gaps = |node: &PlannedNode| story.stage.plan.node_dir(node).join("unarchived");
         let archive = story.stage.plan.node_dir(&story.leader().await).with_file_name("archive");
-        postgres::durable::make_dir(&archive, 0o700, RunAs::for_server().unwrap()).unwrap();
+        os::durable::make_dir(&archive, 0o700, RunAs::for_server().unwrap()).unwrap();
         // As in PostgreSQL's manual, it fails on a file that is in the archive already.
         let to = archive.join("%f").display().to_string();
         let command = format!("archive_command=test ! -e ../hold && test ! -f {to} && cp %p {to}");

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use drill::Stage;
 use drill::app::App;
+use guard::tree::state_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use postgres::guard::tree::state_of;
 use serde_json::Value;
 use tokio_postgres::{Client, NoTls};
 

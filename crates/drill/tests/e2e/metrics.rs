@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::Vitals;
 use drill::fault::process::freeze;
 use drill::layout::PlannedNode;
-use postgres::guard::tree;
+use guard::tree;
 use serde_json::Value;
 
 use crate::story::{Story, binary, sql_beside, told, wait_until, wait_until_async};

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use checker::Fate;
 use drill::layout::free_port;
 use drill::verdict::examine;
-use postgres::os_user::RunAs;
+use os::RunAs;
 
 use crate::story::{Story, tanist, told, try_tanist, wait_until};
 

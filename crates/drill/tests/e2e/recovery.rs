@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use api::verbs::{Done, FailoverBody};
 use drill::fault::{self, process};
 use drill::layout::PlannedNode;
-use postgres::guard::tree;
+use guard::tree;
 use tokio_postgres::{Client, NoTls};
 
 use crate::story::{PATIENCE, Story, sql_beside, tanist, told, wait_until, wait_until_async};

@@ -12,7 +12,8 @@ use drill::layout::{Options, PlannedNode};
 use drill::verdict::examine;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use postgres::{NodeDir, RunAs, Secrets, durable};
+use os::durable;
+use postgres::{NodeDir, RunAs, Secrets};
 use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 

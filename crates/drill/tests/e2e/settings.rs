@@ -83,7 +83,7 @@ fn settings_reach_every_server_and_what_waits_for_a_restart_comes_with_one() {
     });
 }
 
-/// The second promotion of one server never ended: see `postgres::wal::partial`.
+/// The second promotion of one server never ended: see `wal::partial`.
 #[test]
 fn soak_leaders_change_on_and_on_with_an_archive_and_summaries() {
     told(async {

@@ -26,7 +26,7 @@ fn log(story: &Story, node: &PlannedNode) -> String {
 
 fn is_shut_down_cleanly(story: &Story, node: &PlannedNode) -> bool {
     let pgdata = story.stage.plan.node_dir(node).join("pgdata");
-    postgres::wal::clean_shutdown(&pgdata).unwrap().is_some()
+    wal::clean_shutdown(&pgdata).unwrap().is_some()
 }
 
 /// Restarts `node` with a proxy of its own; returns that proxy's port and URL.

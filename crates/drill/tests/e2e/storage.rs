@@ -18,7 +18,7 @@ fn move_and_link(path: &Path, volume: &Path) {
 }
 
 fn server_directory(path: PathBuf) -> PathBuf {
-    postgres::durable::make_dir(&path, 0o700, RunAs::for_server().unwrap()).unwrap();
+    os::durable::make_dir(&path, 0o700, RunAs::for_server().unwrap()).unwrap();
     path
 }
 
@@ -92,7 +92,7 @@ impl Mount {
         fs::create_dir_all(&at).unwrap();
         let args = ["-t", "tmpfs", "-o", "size=256m,mode=755", "tmpfs"];
         assert!(Command::new("mount").args(args).arg(&at).status().unwrap().success());
-        postgres::durable::make_dir(&at.join("lost+found"), 0o700, RunAs::current()).unwrap();
+        os::durable::make_dir(&at.join("lost+found"), 0o700, RunAs::current()).unwrap();
         Mount(at)
     }
 

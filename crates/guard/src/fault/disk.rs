@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 
-use crate::guard::cgroup::{locate, locate_v1};
+use crate::cgroup::{locate, locate_v1};
 
 /// Writes that the disk still does in a second: a commit takes two or three.
 pub const WRITES_A_SECOND: u32 = 25;

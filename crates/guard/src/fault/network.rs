@@ -11,7 +11,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::config::is_loopback;
+use os::is_loopback;
 
 /// The table that holds our rules and nothing else.
 const TABLE: &str = "tanist_drill";

@@ -12,16 +12,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use guard::address::{Floating, Net};
+use guard::cgroup::Cgroup;
+use guard::protocol::{Answer, Ask, Event, Start, Status};
+use guard::{GuardConfig, tree};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::Pid;
-use postgres::RunAs;
-use postgres::guard::address::{Floating, Net};
-use postgres::guard::cgroup::Cgroup;
-use postgres::guard::protocol::{Answer, Ask, Event, Start, Status};
-use postgres::guard::{self, GuardConfig, tree};
+use os::RunAs;
 
 /// Generous: what is waited for takes well under a second on an idle machine.
 pub const LIMIT: Duration = Duration::from_secs(60);

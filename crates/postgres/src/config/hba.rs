@@ -17,10 +17,10 @@ mod includes;
 use std::net::IpAddr;
 
 use cluster::policy::CATCH_ALL_OFF;
+use os::RunAs;
 use text_file::hba::{Commas, Word, fields};
 
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
 use crate::roles::{AGENT, LINKS, MONITOR, REPLICATION, REWIND, SUPERUSER};
 
 pub use includes::{Expanded, read_expanded};

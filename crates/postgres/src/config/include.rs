@@ -3,11 +3,12 @@
 //!
 //! Never touches a line that says something about another setting.
 
+use os::RunAs;
+use os::durable;
+
 use crate::config::parameters;
-use crate::durable;
 use crate::error::Result;
 use crate::layout::{MAIN_CONF, NodeDir};
-use crate::os_user::RunAs;
 
 /// Makes `include 'tanist.conf'` the last line of `postgresql.conf`. Returns
 /// whether the file changed.
@@ -17,7 +18,7 @@ use crate::os_user::RunAs;
 pub fn include_ours_last(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let path = dir.conf("postgresql.conf");
     let text = durable::text_if_there(&path)?;
-    durable::replace_if_other(&path, with_include_last(&text).as_bytes(), owner)
+    Ok(durable::replace_if_other(&path, with_include_last(&text).as_bytes(), owner)?)
 }
 
 /// The text of `postgresql.conf`, if it lacks our include or says something of ours behind it. One that is
@@ -63,7 +64,7 @@ pub fn strip_overrides(dir: &NodeDir, owner: RunAs) -> Result<bool> {
         return Ok(false);
     }
     tracing::warn!("settings of ours had been overridden by ALTER SYSTEM; they were taken out again");
-    durable::replace_if_other(&path, kept.as_bytes(), owner)
+    Ok(durable::replace_if_other(&path, kept.as_bytes(), owner)?)
 }
 
 fn without_owned(text: &str) -> String {

@@ -15,45 +15,6 @@ use crate::version::Differences;
 /// The setting in which the servers of a standby cluster show a `cluster::standby::Notice`, as JSON.
 pub(crate) const NOTICE: &str = "tanist.follows";
 
-/// What a standby must have at least, as the primary's WAL says (its control
-/// file holds it): below it, recovery pauses (14 and newer) or stops. 0: unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Floor {
-    /// `max_connections`.
-    pub max_connections: u32,
-    /// `max_worker_processes`.
-    pub max_worker_processes: u32,
-    /// `max_wal_senders`.
-    pub max_wal_senders: u32,
-    /// `max_prepared_transactions`.
-    pub max_prepared_transactions: u32,
-    /// `max_locks_per_transaction`.
-    pub max_locks_per_transaction: u32,
-}
-
-impl Floor {
-    /// Each limit, by its name.
-    pub fn of(limit: impl Fn(&str) -> u32) -> Floor {
-        Floor {
-            max_connections: limit("max_connections"),
-            max_worker_processes: limit("max_worker_processes"),
-            max_wal_senders: limit("max_wal_senders"),
-            max_prepared_transactions: limit("max_prepared_transactions"),
-            max_locks_per_transaction: limit("max_locks_per_transaction"),
-        }
-    }
-
-    /// Whether any limit is lower than in `other`.
-    #[must_use]
-    pub fn is_below(&self, other: &Floor) -> bool {
-        self.max_connections < other.max_connections
-            || self.max_worker_processes < other.max_worker_processes
-            || self.max_wal_senders < other.max_wal_senders
-            || self.max_prepared_transactions < other.max_prepared_transactions
-            || self.max_locks_per_transaction < other.max_locks_per_transaction
-    }
-}
-
 /// Either end of a replication stream between members gives up on a silent peer after this long.
 const STREAM_TIMEOUT: &str = "5s";
 

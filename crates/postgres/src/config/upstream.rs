@@ -9,13 +9,13 @@
 use std::path::PathBuf;
 
 use cluster::{MemberId, Term};
+use os::RunAs;
+use os::durable;
 
 use crate::config::parameters::walsender_options;
 use crate::config::quote::{conninfo, setting_line};
-use crate::durable;
 use crate::error::Result;
 use crate::layout::{NodeDir, TRIGGER_FILE, UPSTREAM_CONF, term_of_passfile};
-use crate::os_user::RunAs;
 use crate::roles::REPLICATION;
 use crate::version::Differences;
 
@@ -131,7 +131,7 @@ pub fn write(
     owner: RunAs,
 ) -> Result<bool> {
     let text = text_for(dir, upstream, differences);
-    durable::replace_if_other(&dir.conf(file_name(differences)), text.as_bytes(), owner)
+    Ok(durable::replace_if_other(&dir.conf(file_name(differences)), text.as_bytes(), owner)?)
 }
 
 /// Whether `write` would change nothing.
@@ -184,7 +184,7 @@ pub fn make_standby_again(dir: &NodeDir, differences: &Differences, owner: RunAs
         return Ok(());
     }
     let settings = if differences.standby_signal { String::new() } else { text_for(dir, None, differences) };
-    durable::replace(&file, format!("{PROMOTED}{settings}").as_bytes(), owner)
+    Ok(durable::replace(&file, format!("{PROMOTED}{settings}").as_bytes(), owner)?)
 }
 
 /// Whether the server has left recovery since the last `make_standby`.

@@ -43,7 +43,7 @@ fn a_copy_is_no_cure_for_a_host_that_will_not_read_or_write() {
             assert_eq!(error.is_of_the_data(), of_the_data, "{error}");
         }
     }
-    let not_durable = HistoryError::NotDurable(Error::file("fsync", path())(io(28)));
+    let not_durable = HistoryError::NotDurable(os::Error::file("fsync", path())(io(28)));
     assert!(!Error::from(WalError::from(not_durable)).is_of_the_data());
     assert!(Error::from(WalError::NoRecord(Lsn(8))).is_of_the_data());
     assert!(Error::from(ControlError::Damaged("its checksum is wrong")).is_of_the_data());
@@ -53,7 +53,7 @@ fn a_copy_is_no_cure_for_a_host_that_will_not_read_or_write() {
 #[test]
 fn a_control_file_that_can_not_be_read_is_no_bad_data() {
     let dir = tempfile::tempdir().unwrap();
-    let read = || Error::from(crate::wal::scan_end(dir.path(), crate::wal::ScanStart::Redo).unwrap_err());
+    let read = || Error::from(wal::scan_end(dir.path(), wal::ScanStart::Redo).unwrap_err());
     assert!(read().is_of_the_data(), "there is none");
     // A link to itself: ELOOP, which root gets too.
     std::fs::create_dir(dir.path().join("global")).unwrap();

@@ -7,7 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::durable::off_loop;
+use crate::blocking::off_loop;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 

@@ -7,7 +7,6 @@ use std::sync::{MutexGuard, PoisonError};
 
 use cluster::report::{ServerReport, ServerState};
 
-use crate::durable;
 use crate::error::Error;
 use crate::perform::Hands;
 
@@ -70,7 +69,7 @@ impl Hands {
     /// A server that has gone down by itself may have said why.
     pub(super) async fn look_for_panic(&self) {
         let log = self.site.log.clone();
-        let Ok(tail) = durable::off_loop(move || Ok(tail(&log))).await else { return };
+        let Ok(tail) = crate::blocking::off_loop(move || Ok(tail(&log))).await else { return };
         let recovery = recovery_failure_in(&tail).map(Error::StartFailed);
         let mut failure = self.failure();
         failure.recovery_failed = recovery.as_ref().is_some_and(Error::is_of_the_data);

@@ -17,10 +17,10 @@ use cluster::policy::LIMITS;
 use cluster::redact::is_secret_rule;
 use serde::{Deserialize, Serialize};
 
+use crate::blocking::off_loop;
 use crate::config::hba::{self, File};
 use crate::config::quote::literal;
 use crate::config::{Floor, ServerConfig};
-use crate::durable::off_loop;
 use crate::error::{Error, Result};
 use crate::perform::{Hands, promotion};
 use crate::sql::{Sql, read, text};

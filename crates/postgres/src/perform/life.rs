@@ -5,22 +5,21 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use cluster::report::{Progress, ServerReport};
+use guard::activity::{Activity, Worker};
+use guard::protocol::Start;
+use guard::tree;
+use os::durable;
 use tokio::time::timeout;
+use wal::control_file::{ControlFile, DbState};
 
 use crate::command::{ENVIRONMENT, command, run};
 use crate::config::include;
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, upstream};
-use crate::control_file::{ControlFile, DbState};
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::guard::activity::{Activity, Worker};
-use crate::guard::protocol::Start;
-use crate::guard::tree;
 use crate::layout::{NodeDir, TRIGGER_FILE};
 use crate::perform::{Hands, WalEnd};
 use crate::secrets::SUPERUSER_FILE;
-use crate::wal;
 
 /// A start fails when recovery has not advanced for this long.
 pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);
@@ -124,7 +123,7 @@ impl Hands {
             self.remove_slots_unless_logical()?;
             self.prepare_directory()?;
             let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
-            let restored = durable::off_loop(move || {
+            let restored = crate::blocking::off_loop(move || {
                 wal::partial::restore_or_tell(&pgdata, owner);
                 Ok(())
             });

@@ -13,11 +13,12 @@
 //!
 //! Never runs on a server that crashed: that one recovers as a standby, with the limits it had.
 
+use os::durable;
+use wal::control_file::{ControlFile, DbState};
+
 use crate::command::{command, run};
 use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{Floor, ServerConfig, upstream};
-use crate::control_file::{ControlFile, DbState};
-use crate::durable;
 use crate::error::Result;
 use crate::perform::Hands;
 

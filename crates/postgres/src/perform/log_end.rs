@@ -7,12 +7,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::{Lineage, Lsn};
+use wal::ScanStart;
+use wal::control_file::{ControlFile, DbState};
 
-use crate::control_file::{ControlFile, DbState};
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
-use crate::wal::{self, ScanStart};
 
 /// An election does not wait longer for a login that a catalog lock may be blocking.
 const LOGIN_PATIENCE: Duration = Duration::from_millis(200);
@@ -54,7 +53,7 @@ impl Hands {
     pub(super) async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalEnd> {
         let _turn = self.scans.turn.lock().await;
         let (pgdata, from) = (self.site.dir.pgdata(), self.scan_start(replayed));
-        let found = durable::off_loop(move || {
+        let found = crate::blocking::off_loop(move || {
             let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo))?;
             found.sync(&pgdata)?;
             let control = ControlFile::read(&pgdata)?;

@@ -36,14 +36,14 @@ use std::sync::atomic::AtomicI32;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::MemberId;
+use guard::client::Client;
+use os::RunAs;
 
 use crate::config::{ServerConfig, Transport};
 use crate::error::{Error, Result};
-use crate::guard::client::Client;
 use crate::installed::Installed;
 use crate::keyring::Keyring;
 use crate::layout::NodeDir;
-use crate::os_user::RunAs;
 use crate::perform::pending::Pending;
 use crate::programs::Programs;
 use crate::sql::Sql;

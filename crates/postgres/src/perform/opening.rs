@@ -7,17 +7,18 @@
 use std::time::{Duration, Instant};
 
 use cluster::{Lsn, Rule, Timeline};
+use guard::activity::{Activity, Worker};
+use wal::control_file::{ControlFile, DbState};
+use wal::history;
+use wal::timelines;
+use wal::{between, partial};
 
 use crate::config::{include, upstream};
-use crate::control_file::{ControlFile, DbState};
 use crate::error::{Error, Result};
-use crate::guard::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
 use crate::perform::replay::PROGRESS_EXPIRES;
 use crate::perform::{Hands, WalEnd};
 use crate::sql::{Sql, read, text};
-use crate::wal::{between, partial};
-use crate::{history, timelines};
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);

@@ -13,10 +13,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::PoisonError;
 
+use guard::sys;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use crate::guard::sys;
 use crate::perform::Hands;
 
 /// The `application_name` of a member's copy; no member has one like it.

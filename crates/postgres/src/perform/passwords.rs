@@ -14,9 +14,9 @@ use std::path::Path;
 
 use cluster::MemberId;
 
+use crate::blocking::off_loop;
 use crate::config::quote::literal;
 use crate::config::upstream;
-use crate::durable::off_loop;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};

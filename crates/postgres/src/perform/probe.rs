@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
+use guard::tree;
 use tokio_postgres::SimpleQueryRow;
+use wal::control_file::ControlFile;
+use wal::history;
 
 use crate::config::upstream;
-use crate::control_file::ControlFile;
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::guard::tree;
-use crate::history;
 use crate::layout::term_of_passfile;
 use crate::perform::pending::PENDING;
 use crate::perform::{Hands, WalEnd};
@@ -253,7 +252,8 @@ impl Hands {
             return trouble(ServerState::Empty, 0, String::new());
         }
         let pgdata = self.site.dir.pgdata();
-        let control = durable::off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
+        let control =
+            crate::blocking::off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
         let end = self.still_end().await;
         // A directory that can't be started is for an operator, not to be tried or made anew.
         let unfit = self.check_version().err().map(|e| e.to_string());

@@ -6,10 +6,10 @@
 
 use cluster::Promotion;
 use nix::sys::signal::Signal;
+use os::durable;
 use tokio::time::timeout;
 
 use crate::command::{command, run};
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::TRIGGER_FILE;
 use crate::perform::Hands;
@@ -87,13 +87,13 @@ impl Hands {
             Way::TriggerFile => {
                 durable::replace(&dir.conf(TRIGGER_FILE), b"", owner)?;
                 // Wakes the startup process, which else looks only when its timer runs out.
-                self.site.guard.signal(Signal::SIGHUP as i32).await
+                Ok(self.site.guard.signal(Signal::SIGHUP as i32).await?)
             }
         }
     }
 
     async fn signal_promotion(&self) -> Result<()> {
         durable::replace(&self.site.dir.pgdata().join("promote"), b"", self.site.run_as)?;
-        self.site.guard.signal(Signal::SIGUSR1 as i32).await
+        Ok(self.site.guard.signal(Signal::SIGUSR1 as i32).await?)
     }
 }

@@ -6,12 +6,13 @@ use std::path::Path;
 
 use cluster::Lsn;
 use cluster::report::Progress;
+use os::durable;
+use wal::control_file::ControlFile;
+use wal::segment;
 
 use crate::command::command;
 use crate::config::quote::conninfo;
 use crate::config::{Transport, upstream};
-use crate::control_file::ControlFile;
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::perform::life::remove_tree;
 use crate::perform::replica::watchdog::{STALL_LIMIT, Watchdog};
@@ -19,7 +20,6 @@ use crate::perform::replica::{CopyOrder, watched};
 use crate::perform::{Hands, split_address};
 use crate::roles::REWIND;
 use crate::version::Differences;
-use crate::wal::segment;
 
 /// Most bytes of diverged WAL that are kept aside for an audit.
 pub const KEPT_BYTES_MAX: u64 = 256 << 20;

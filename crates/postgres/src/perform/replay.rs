@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use cluster::Lsn;
 use cluster::report::{Progress, ServerReport, ServerState};
+use guard::activity::{Activity, Worker};
+use wal::control_file::{ControlFile, DbState};
 
-use crate::control_file::{ControlFile, DbState};
 use crate::error::Result;
-use crate::guard::activity::{Activity, Worker};
 use crate::perform::Hands;
 
 /// Work that has not advanced for this long is no longer reported as under way.
@@ -93,7 +93,7 @@ impl Hands {
 
     /// Whether the title of a walreceiver says that it has received WAL.
     pub(super) fn is_receiving(&self) -> bool {
-        let titles = self.walreceivers().into_iter().filter_map(crate::guard::activity::title);
+        let titles = self.walreceivers().into_iter().filter_map(guard::activity::title);
         titles.into_iter().any(|title| title.contains(" streaming "))
     }
 }

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use cluster::report::Progress;
 use cluster::{Lsn, MemberId, Rule};
+use guard::activity::{Activity, Worker};
 use tokio::time::timeout;
 
 use crate::error::{Error, Result};
-use crate::guard::activity::{Activity, Worker};
 use crate::perform::life::LOOK;
 use crate::perform::{Hands, replay};
 use crate::sql::{Sql, read, text};

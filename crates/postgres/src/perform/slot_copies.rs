@@ -14,10 +14,10 @@ use std::sync::{MutexGuard, PoisonError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
 use cluster::report::UNCOPIED_SLOT;
+use os::durable;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryRow;
 
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::SHARED_SLOT;
 use crate::perform::Hands;
@@ -222,7 +222,7 @@ impl Hands {
 /// A slot is there whole or not at all: PostgreSQL removes folders named `*.tmp` when it starts.
 fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
     std::fs::rename(&from, &to).map_err(Error::file("rename", from))?;
-    to.parent().map_or(Ok(()), durable::sync_dir)
+    Ok(to.parent().map_or(Ok(()), durable::sync_dir)?)
 }
 
 async fn oldest_wal(sql: &Sql) -> Result<Lsn> {

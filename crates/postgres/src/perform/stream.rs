@@ -4,20 +4,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster::{Lineage, Lsn, Term};
+use guard::tree;
+use os::RunAs;
+use os::durable;
+use wal::ScanStart;
+use wal::control_file::ControlFile;
+use wal::timelines;
 
 use crate::config::{Upstream, upstream};
-use crate::control_file::ControlFile;
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::guard::tree;
 use crate::layout::term_of_passfile;
-use crate::os_user::RunAs;
 use crate::perform::life::LOOK;
 use crate::perform::{Hands, split_address};
 use crate::roles::REPLICATION;
 use crate::salvage::Stage;
-use crate::timelines;
-use crate::wal::{self, ScanStart};
 
 /// Longest that a cut ack path may take to be gone.
 pub const CUT_LIMIT: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ impl Hands {
 
     /// Processes of our server with that word in their title.
     pub(super) fn titled(&self, word: &str) -> Vec<i32> {
-        let title = |pid: &i32| crate::guard::activity::title(*pid).is_some_and(|title| title.contains(word));
+        let title = |pid: &i32| guard::activity::title(*pid).is_some_and(|title| title.contains(word));
         tree::pids(&self.site.dir.pgdata()).into_iter().filter(title).collect()
     }
 
@@ -103,7 +103,7 @@ impl Hands {
                 removed |= durable::remove(&entry.path())?;
             }
         }
-        if removed { durable::sync_dir(&secrets) } else { Ok(()) }
+        if removed { Ok(durable::sync_dir(&secrets)?) } else { Ok(()) }
     }
 
     /// Streams from the leader of `term` at `address`; starts the server if it is down.
@@ -172,7 +172,7 @@ impl Hands {
     async fn leads_behind_a_hole(&self) -> bool {
         let replayed = self.replayed_at_least().await;
         let (pgdata, from) = (self.site.dir.pgdata(), self.scan_start(replayed));
-        let looked = durable::off_loop(move || {
+        let looked = crate::blocking::off_loop(move || {
             let look = |from| wal::unfinished::leads_behind_a_hole(&pgdata, from);
             Ok(look(from).or_else(|_| look(ScanStart::Redo))?)
         });
@@ -206,7 +206,7 @@ impl Hands {
         let pgdata = self.site.dir.pgdata();
         let keep = self.site.dir.dir().join("lost").join("unfinished");
         let held = self.cutting.clone().lock_owned().await;
-        let cut = durable::off_loop(move || {
+        let cut = crate::blocking::off_loop(move || {
             let _held = held;
             if tree::is_alive(&pgdata) {
                 return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
@@ -229,7 +229,7 @@ impl Hands {
     /// As `Stage::finish`.
     pub async fn put_in_place(&self, stage: Stage, lineage: Lineage, to: Lsn) -> Result<()> {
         let held = self.cutting.clone().lock_owned().await;
-        let put = durable::off_loop(move || {
+        let put = crate::blocking::off_loop(move || {
             let _held = held;
             stage.finish(&lineage, to)
         });
@@ -244,7 +244,7 @@ impl Hands {
     pub(super) async fn settle_timelines(&self) -> Result<()> {
         let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
         let scan = self.wal_end_from(None).await;
-        durable::off_loop(move || {
+        crate::blocking::off_loop(move || {
             let pg_wal = pgdata.join("pg_wal");
             let settled = scan.and_then(|scan| keep_only(&pgdata, &scan.lineage, owner));
             timelines::remove_dangling(&pg_wal)?;

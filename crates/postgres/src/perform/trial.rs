@@ -12,11 +12,13 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use os::RunAs;
+use os::durable;
+
+use crate::blocking::off_loop;
 use crate::command::{self, command};
 use crate::config::quote::setting_line;
-use crate::durable::{self, off_loop};
 use crate::error::{Error, Result};
-use crate::os_user::RunAs;
 use crate::perform::Hands;
 use crate::perform::life::remove_tree;
 

@@ -9,14 +9,15 @@ use std::time::{Duration, SystemTime};
 
 use cluster::report::{ServerReport, ServerState};
 use cluster::{Lsn, Timeline};
+use guard::tree;
+use os::durable;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use crate::blocking::off_loop;
 use crate::config::upstream;
-use crate::durable::{self, off_loop};
 use crate::error::Error;
-use crate::guard::tree;
 use crate::perform::{Hands, Probe};
 
 /// Longest that a postmaster may take to answer a request that needs no login.

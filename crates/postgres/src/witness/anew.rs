@@ -12,11 +12,11 @@ use cluster::lineage::INITDB_TIMELINE;
 use cluster::{Lineage, Lsn, Timeline};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
+use wal::history;
+use wal::segment::holders;
 
 use crate::RunAs;
 use crate::error::{Error, Result};
-use crate::history;
-use crate::wal::segment::holders;
 use crate::witness::receiver::{CONNECT_LIMIT, Upstream};
 use crate::witness::replication::{Heard, Replication, System};
 use crate::witness::store::{Origin, Store};

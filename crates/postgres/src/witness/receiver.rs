@@ -21,14 +21,14 @@ use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use wal::page::Form;
+use wal::segment::holders;
 
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::keyring::Keyring;
 use crate::perform::WalEnd;
 use crate::version::Version;
-use crate::wal::page::Form;
-use crate::wal::segment::holders;
 use crate::witness::replication::{Heard, Replication};
 use crate::witness::store::Store;
 

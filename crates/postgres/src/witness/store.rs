@@ -18,16 +18,16 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
+use os::durable::{self, PRIVATE};
 use serde::{Deserialize, Serialize};
+use wal::history;
+use wal::page::Form;
+use wal::scan;
+use wal::segment::{self, Segment, holders};
 
-use crate::durable::{self, PRIVATE};
 use crate::error::{Error, Result};
-use crate::history;
-use crate::os_user::RunAs;
 use crate::perform::WalEnd;
-use crate::wal::page::Form;
-use crate::wal::scan;
-use crate::wal::segment::{self, Segment, holders};
 
 /// Name of the file that tells whose log it is.
 const ORIGIN: &str = "origin";
@@ -107,7 +107,7 @@ impl Store {
 
     fn write_origin(&self) -> Result<()> {
         let text = serde_json::to_vec(&self.origin).unwrap_or_default();
-        durable::replace(&self.dir.join(ORIGIN), &text, self.owner)
+        Ok(durable::replace(&self.dir.join(ORIGIN), &text, self.owner)?)
     }
 
     /// Where the files are.
@@ -148,7 +148,8 @@ impl Store {
     /// `File`, or that it is no history.
     pub fn keep_history(&self, timeline: Timeline, text: &[u8]) -> Result<()> {
         history::parse(timeline, text)?;
-        durable::replace_if_other(&self.dir.join(history::file_name(timeline)), text, self.owner).map(|_| ())
+        Ok(durable::replace_if_other(&self.dir.join(history::file_name(timeline)), text, self.owner)
+            .map(|_| ())?)
     }
 
     /// Where the log ends (C-1), on disk when this returns; `None` while no record is whole.

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use postgres::control_file::{ControlFile, DbState};
+use wal::control_file::{ControlFile, DbState};
 
 use crate::real::{Server, run, wait_until};
 use crate::stage::process::{self, Frozen};

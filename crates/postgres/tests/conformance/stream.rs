@@ -4,8 +4,8 @@
 
 use cluster::Lsn;
 use nix::sys::signal::Signal;
-use postgres::control_file::{ControlFile, DbState};
-use postgres::wal::{ScanStart, clean_shutdown, scan_end};
+use wal::control_file::{ControlFile, DbState};
+use wal::{ScanStart, clean_shutdown, scan_end};
 
 use crate::real::wait_until;
 use crate::stage::process::{self, Frozen, send, wait_until_gone};

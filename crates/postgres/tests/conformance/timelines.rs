@@ -5,8 +5,10 @@
 use std::fs;
 
 use cluster::{Lineage, Lsn, Timeline};
-use postgres::wal::{ScanStart, between, scan_end};
-use postgres::{RunAs, history, timelines};
+use postgres::RunAs;
+use wal::history;
+use wal::timelines;
+use wal::{ScanStart, between, scan_end};
 
 use crate::real::{Server, wait_until};
 use crate::stage::process::{self, Frozen};

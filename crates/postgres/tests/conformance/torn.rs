@@ -11,11 +11,11 @@ use std::path::PathBuf;
 
 use cluster::{Lsn, Timeline};
 use postgres::RunAs;
-use postgres::control_file::ControlFile;
-use postgres::history;
-use postgres::wal::record::End;
-use postgres::wal::segment::Segment;
-use postgres::wal::{ScanStart, WalEnd, scan_end};
+use wal::control_file::ControlFile;
+use wal::history;
+use wal::record::End;
+use wal::segment::Segment;
+use wal::{ScanStart, WalEnd, scan_end};
 
 use crate::real::{Server, wait_until};
 use crate::stage::process::{self, Frozen};

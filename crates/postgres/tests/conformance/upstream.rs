@@ -12,7 +12,7 @@ use cluster::Lsn;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use postgres::RunAs;
-use postgres::wal::{ScanStart, scan_end};
+use wal::{ScanStart, scan_end};
 
 use crate::real::{Server, wait_until};
 use crate::stage::process::{self, send, wait_until_gone};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use guard::client::Client;
+use guard::protocol::{Answer, Event, Request, Start, Status};
+use guard::tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use postgres::config::{ServerConfig, Transport};
-use postgres::guard::client::Client;
-use postgres::guard::protocol::{Answer, Event, Request, Start, Status};
-use postgres::guard::tree;
 use postgres::perform::{Hands, Site};
 use postgres::{Keyring, NodeDir, Programs, RunAs, Secrets};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use api::HostConfig;
 use api::host_config::Postgres;
+use guard::{tree, unit::drop_in};
+use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
 use postgres::config::quote::{conninfo, literal, setting_line};
-use postgres::guard::{tree, unit::drop_in};
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
 use postgres::sql::Sql;
-use postgres::{NodeDir, Programs, RunAs, durable};
+use postgres::{NodeDir, Programs, RunAs};
 use serde::Deserialize;
 
 use super::rename;

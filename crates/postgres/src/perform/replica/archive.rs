@@ -15,17 +15,18 @@ use std::time::{Duration, Instant};
 
 use cluster::report::{FROM_ARCHIVE, Progress};
 use cluster::{Lineage, Lsn, Term};
+use os::durable;
+use wal::control_file::ControlFile;
+use wal::page::{self, Form};
+use wal::segment;
 
 use super::remote::RemoteWal;
 use super::{CopyOrder, Means, watched};
+use crate::blocking::off_loop;
 use crate::command::command;
-use crate::control_file::ControlFile;
-use crate::durable::{self, off_loop};
 use crate::error::{Error, Result};
 use crate::perform::rebuild::progress;
 use crate::perform::{Hands, WalEnd};
-use crate::wal::page::{self, Form};
-use crate::wal::segment;
 
 /// Longest that fetching a file from the archive may make no progress.
 const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
@@ -189,7 +190,11 @@ impl Hands {
     /// Or this server would archive it again, should it ever lead.
     fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
         durable::sync_dir(&pgdata.join("pg_wal"))?;
-        durable::replace(&pgdata.join(format!("pg_wal/archive_status/{name}.done")), b"", self.site.run_as)
+        Ok(durable::replace(
+            &pgdata.join(format!("pg_wal/archive_status/{name}.done")),
+            b"",
+            self.site.run_as,
+        )?)
     }
 
     async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {

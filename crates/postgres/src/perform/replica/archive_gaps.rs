@@ -8,13 +8,13 @@
 //! Never writes to the archive: it marks files as ready, and the server's own archiver does the rest.
 
 use cluster::{Lsn, Timeline};
+use os::durable;
+use wal::control_file::ControlFile;
+use wal::history;
 
 use super::Means;
 use super::archive::file_name;
-use crate::control_file::ControlFile;
-use crate::durable;
 use crate::error::Result;
-use crate::history;
 use crate::perform::Hands;
 
 /// With so many files in a row in the archive, older ones are too. One would not do: some tools

@@ -7,12 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
+use os::durable;
 use serde::{Deserialize, Serialize};
 
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
-use crate::os_user::RunAs;
 
 const LEDGER: &str = "archived.json";
 /// Holds one entry for each gap until the operator removes it.
@@ -75,8 +75,8 @@ impl Ledger {
 
     pub fn store(ledger: Option<&Ledger>, dir: &NodeDir, owner: RunAs) -> Result<()> {
         let path = dir.dir().join(LEDGER);
-        let Some(ledger) = ledger else { return durable::remove(&path).map(drop) };
-        durable::replace(&path, &serde_json::to_vec(ledger).unwrap_or_default(), owner)
+        let Some(ledger) = ledger else { return Ok(durable::remove(&path).map(drop)?) };
+        Ok(durable::replace(&path, &serde_json::to_vec(ledger).unwrap_or_default(), owner)?)
     }
 }
 
@@ -96,7 +96,7 @@ pub(super) fn record_gap(dir: &NodeDir, name: &str, segment: Option<&Path>, owne
         owner.with_its_rights(|| fs::write(&marker, "")).map_err(Error::file("create", &marker))?;
     }
     durable::sync_dir(&gaps)?;
-    durable::sync_dir(dir.dir())
+    Ok(durable::sync_dir(dir.dir())?)
 }
 
 /// The warning about recorded gaps, if there are any.

@@ -7,13 +7,14 @@
 
 use std::time::{Duration, Instant};
 
+use wal::history;
+use wal::segment::Segment;
+
 use super::archive_ledger::{Deferred, Ledger, record_gap};
 use super::archive_status::WalDir;
 use crate::error::{Error, Result};
-use crate::history;
 use crate::perform::Hands;
 use crate::sql::{read, text};
-use crate::wal::segment::Segment;
 
 /// A deferred file is given up after failing this many retries while other files were archived.
 const RETRIES_MAX: u32 = 2;

@@ -4,16 +4,17 @@ use std::fs;
 use std::path::PathBuf;
 
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
+use os::durable;
+use wal::control_file::ControlFile;
+use wal::history;
+use wal::page::Form;
+use wal::segment::Segment;
 
 use super::archive::file_name;
 use super::archive_ledger::Ledger;
-use crate::control_file::ControlFile;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
-use crate::os_user::RunAs;
-use crate::wal::page::Form;
-use crate::wal::segment::Segment;
-use crate::{durable, history};
 
 /// `pg_wal` and its `archive_status`, as seen from one timeline.
 pub struct WalDir {
@@ -95,7 +96,7 @@ impl WalDir {
         } else if self.has_status(name, "done") {
             self.mark(name, "done", "ready")
         } else {
-            durable::replace(&self.status(name, "ready"), b"", owner)
+            Ok(durable::replace(&self.status(name, "ready"), b"", owner)?)
         }
     }
 }

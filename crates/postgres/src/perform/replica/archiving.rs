@@ -16,10 +16,10 @@ use std::time::Instant;
 use cluster::{Lsn, Timeline};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use os::durable;
 
 use super::archive_ledger::{Archived, Ledger, gap_warning, record_gap};
 use super::archive_status::WalDir;
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
 use crate::perform::{Hands, Probe};

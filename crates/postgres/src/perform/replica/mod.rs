@@ -27,21 +27,22 @@ use std::path::Path;
 use cluster::report::Progress;
 use cluster::{Lsn, Timeline};
 
+use crate::blocking::off_loop;
 use crate::command::command;
-use crate::control_file::ControlFile;
-use crate::durable::{self, off_loop};
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::perform::rebuild::progress;
-use crate::wal::{self, ScanStart};
 pub use archive_ledger::Archived;
 pub(super) use archiving::Archiving;
 pub use archiving::PausedArchiver;
 pub use means::{Means, Method};
+use os::durable;
 use plan::CopyPlan;
 pub use source::Access;
 use tablespaces::Tablespace;
 pub(super) use volumes::remove_empty_lost_and_found;
+use wal::ScanStart;
+use wal::control_file::ControlFile;
 use watchdog::{STALL_LIMIT, Watchdog};
 
 /// What a backup tool may leave that would steer the server instead of us.

@@ -7,7 +7,7 @@ use super::space::{self, Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
 use super::tablespaces::Tablespace;
 use super::volumes::Volumes;
 use super::{CopyOrder, Means};
-use crate::durable::off_loop;
+use crate::blocking::off_loop;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::perform::life::remove_tree;

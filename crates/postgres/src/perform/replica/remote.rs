@@ -7,20 +7,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster::{Lineage, Timeline};
+use os::RunAs;
+use os::durable;
 use serde::de::DeserializeOwned;
+use wal::control_file::ControlFile;
+use wal::history;
+use wal::page::Form;
+use wal::segment::Segment;
 
 use super::CopyOrder;
 use super::archive::{FETCHED, file_name};
 use crate::command::run;
-use crate::control_file::ControlFile;
-use crate::durable;
 use crate::error::{Error, Result};
-use crate::history;
-use crate::os_user::RunAs;
 use crate::perform::Hands;
 use crate::roles::{REPLICATION, REWIND};
-use crate::wal::page::Form;
-use crate::wal::segment::Segment;
 
 /// Longest that another server may take to answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use cluster::standby::{Sight, Source};
 use cluster::{Lsn, Timeline};
+use os::durable;
+use wal::page::Form;
 
 use super::remote::{FILES, Files, RemoteWal};
 use crate::command::run;
@@ -18,9 +20,8 @@ use crate::config::Transport;
 use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
 use crate::perform::{Hands, rebuild, split_address};
+use crate::roles;
 use crate::secrets::Password;
-use crate::wal::page::Form;
-use crate::{durable, roles};
 
 /// Longest that a look may take: a proxy with no leader holds it for longer, and an operator waits for it.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);

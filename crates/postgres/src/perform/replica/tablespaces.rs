@@ -7,10 +7,11 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use os::durable;
+
 use super::CopyOrder;
 use super::space::nearest_existing;
 use super::volumes::require_writable;
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::STAGING;
 use crate::perform::life::remove_tree;
@@ -110,7 +111,7 @@ fn move_up(place: &Path) -> Result<()> {
         fs::rename(entry.path(), &to).map_err(Error::file("rename", entry.path()))?;
     }
     remove_tree(&fresh)?;
-    durable::sync_dir(place)
+    Ok(durable::sync_dir(place)?)
 }
 
 /// The links in `pg_tblspc`, and where each leads.

@@ -14,13 +14,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use os::RunAs;
+use os::durable;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::tablespaces;
-use crate::durable;
 use crate::error::{Error, Result};
 use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_volume};
-use crate::os_user::RunAs;
 use crate::perform::life::remove_tree;
 
 /// Marks a staged copy that is complete and durable.
@@ -85,7 +85,7 @@ impl Volumes {
 
     /// Creates the staging directory, for a method that expects it to exist.
     pub fn create_staging(&self) -> Result<()> {
-        self.data_rights().with_its_rights(|| durable::make_dir(&self.staging, 0o700, self.owner))
+        Ok(self.data_rights().with_its_rights(|| durable::make_dir(&self.staging, 0o700, self.owner))?)
     }
 
     /// Moves the WAL of the staged copy to the WAL volume, for methods that cannot write it there.
@@ -193,7 +193,7 @@ impl Volumes {
                     remove_entry(&entry)?;
                 }
             }
-            durable::sync_dir(&real)
+            Ok(durable::sync_dir(&real)?)
         })
     }
 
@@ -212,7 +212,7 @@ impl Volumes {
                     remove_entry(&entry)?;
                 }
             }
-            durable::sync_dir(wal)
+            Ok(durable::sync_dir(wal)?)
         })
     }
 
@@ -260,7 +260,7 @@ fn move_entries(from: &Path, to: &Path, except: &[&str]) -> Result<()> {
             rename(&entry, &destination)?;
         }
     }
-    durable::sync_dir(to)
+    Ok(durable::sync_dir(to)?)
 }
 
 fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
@@ -274,7 +274,7 @@ fn copy_tree(from: &Path, to: &Path, owner: RunAs) -> Result<()> {
             copied.map_err(Error::file("copy", &entry))?;
         }
     }
-    durable::sync_dir(to)
+    Ok(durable::sync_dir(to)?)
 }
 
 /// A directory that does not exist has no entries.

@@ -8,9 +8,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::durable::off_loop;
-use crate::guard::tree;
-use crate::os_user::RunAs;
+use guard::tree;
+use os::RunAs;
+
+use crate::blocking::off_loop;
 
 /// A rewind or a copy that has not advanced for this long is killed.
 pub const STALL_LIMIT: Duration = Duration::from_secs(600);

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use cluster::report::Progress;
+use guard::sys;
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -17,10 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use super::space::tree_bytes;
 use super::watchdog::Watchdog;
+use crate::blocking::off_loop;
 use crate::command::Unfinished;
-use crate::durable::off_loop;
 use crate::error::{Error, Result};
-use crate::guard::sys;
 use crate::perform::rebuild::progress;
 
 /// Lines that are kept for an error.

@@ -1,0 +1,15 @@
+//! Describes how a child process failed.
+
+use std::process::Output;
+
+/// What a program said before it failed: its last lines, on one.
+#[must_use]
+pub fn last_lines(output: &Output) -> String {
+    const LINES: usize = 4;
+    // `pg_rewind` of 11 complains on stdout.
+    let said = if output.stderr.is_empty() { &output.stdout } else { &output.stderr };
+    let text = String::from_utf8_lossy(said).into_owned();
+    let lines: Vec<&str> = text.lines().map(str::trim).filter(|l| !l.is_empty()).collect();
+    let tail = lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("; ");
+    if tail.is_empty() { format!("it ended with {}", output.status) } else { tail }
+}
