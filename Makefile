@@ -13,7 +13,7 @@ help: ## this list
 
 demo: ## a cluster of three on this machine: load, switchover, a crash, a lost node, a verdict
 	@tools/install demo
-	cargo run --locked --package cli -- demo $(ARGS)
+	cargo run --locked --package tanist -- demo $(ARGS)
 
 check: ## format, lints, house rules, pure tests; no root, no network, nothing installed
 	@tools/check
@@ -33,12 +33,12 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 	@bin="$$(tools/postgresql 18)" && TANIST_DIFFERENTIAL_BIN="$$bin" TANIST_DIFFERENTIAL_SEEDS=$(or $(WORKLOADS),1..10001) \
 		cargo test --locked --package proxy --test differential -- --nocapture
 	@tools/versions
-	@cargo test --locked --package drill --test e2e -- --test-threads 1 ::soak_
-	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package drill --test e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: upkeep:: worst::
-	@cargo build --locked --quiet --package cli
+	@cargo test --locked --package e2e -- --test-threads 1 ::soak_
+	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: upkeep:: worst::
+	@cargo build --locked --quiet --package tanist
 	@tools/handbook --soak
 	@cargo clippy --locked --quiet --package rds --features aws -- -D warnings
-	@cargo build --locked --quiet --package cli --package fake-aws --features cli/aws
+	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
 
 bench: ## every figure of docs/benchmarks.md, beside Patroni in the same run (hours; BENCH="--help" for less)
@@ -54,7 +54,7 @@ bench-proxy: ## every figure of docs/proxy-benchmarks.md, beside PgBouncer and H
 faults: ## every fault on a real cluster, written to docs/fault-matrix.md; goes on where it was (root, hours; ARGS="--only link")
 	@tools/install test
 	@$(MAKE) --no-print-directory release
-	$(BINARY) faults --state docs/fault-matrix.jsonl --table docs/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
+	cargo run --locked --profile sim --package fault-matrix -- --binary $(BINARY) --state docs/fault-matrix.jsonl --table docs/fault-matrix.md --commit "$$(git describe --always --dirty)" $(ARGS)
 
 install: release ## put the binary into $(PREFIX)/bin
 	install -D -m 755 $(BINARY) $(DESTDIR)$(PREFIX)/bin/tanist

@@ -9,15 +9,15 @@ use std::process::Command;
 
 use api::verbs::Done;
 use api::{Client, ClientError, Status, Trust};
-use drill::fault;
-use drill::layout::PlannedNode;
 use peers::certs::Authority;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{PATIENCE, Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
 
 /// The files that declare routes.
 const ROUTERS: [&str; 2] =
-    [include_str!("../../../agent/src/http.rs"), include_str!("../../../agent/src/http/patroni.rs")];
+    [include_str!("../../crates/agent/src/http.rs"), include_str!("../../crates/agent/src/http/patroni.rs")];
 const READ_TOKEN: &str = "only-for-reading-0123456789";
 const SECRET: &str = "hunter2-5d1c";
 

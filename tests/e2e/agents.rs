@@ -2,9 +2,9 @@
 
 use api::verbs::{Done, SwitchoverBody};
 use api::{Client, ClientError, Status};
+use playground::fault;
 
 use crate::story::{PATIENCE, Story, told, wait_until_async};
-use drill::fault;
 
 #[test]
 fn an_agent_that_dies_or_freezes_touches_neither_server_nor_term() {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 use postgres::RunAs;
 
 use crate::story::{Story, sql_beside, tanist, told, wait_until};

@@ -5,9 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use drill::fault;
-use drill::fault::disk::Disk;
-use drill::layout::{Options, PlannedNode};
+use playground::fault;
+use playground::fault::disk::Disk;
+use playground::layout::{Options, PlannedNode};
 
 use crate::story::{Story, may_be_root, sql_beside, told, wait_until_quiet};
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use drill::layout::PlannedNode;
+use playground::layout::PlannedNode;
 
 use crate::neighbours::{Beside, folder, logs, steer, write};
 use crate::story::{Story, told, wait_until};
@@ -14,7 +14,7 @@ use crate::story::{Story, told, wait_until};
 /// A port that is free for both.
 fn free_port() -> u16 {
     loop {
-        let port = drill::layout::free_port().unwrap();
+        let port = playground::layout::free_port().unwrap();
         if UdpSocket::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }

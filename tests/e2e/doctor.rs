@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use drill::layout::PlannedNode;
+use playground::layout::PlannedNode;
 use serde_json::Value;
 
 use crate::story::{PATIENCE, Story, sql_beside, told};

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use drill::Stage;
 use drill::app::App;
 use guard::tree::state_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use playground::Stage;
 use serde_json::Value;
 use tokio_postgres::{Client, NoTls};
 

@@ -1,10 +1,10 @@
 //! Clusters whose state is kept in a real etcd, which fails as well.
 
 use api::store_config::Store;
+use playground::fault;
 
 use crate::servers::{Etcd, is_there};
 use crate::story::{Story, tanist, told, try_tanist, wait_until, wait_until_quiet};
-use drill::fault;
 
 async fn begin(name: &str, etcd: &Etcd) -> Story {
     let store: Store = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();

@@ -1,10 +1,10 @@
 //! Servers that die, hang or hand over: somebody else leads, and nothing is lost.
 
 use cluster::Durability;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{Story, sql_beside, told, wait_until_quiet};
-use drill::fault;
-use drill::layout::PlannedNode;
 
 #[test]
 fn a_switchover_there_and_back_loses_nothing() {

@@ -3,8 +3,8 @@
 
 use std::path::PathBuf;
 
-use drill::matrix::ledger::{Verdict, read};
-use drill::matrix::{Asked, run};
+use fault_matrix::ledger::{Verdict, read};
+use fault_matrix::{Asked, run};
 
 use crate::story::{binary, may_be_root, told, turn};
 

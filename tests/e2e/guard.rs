@@ -7,8 +7,8 @@ use std::process::Command;
 use api::Client;
 use api::verbs::{Done, Fault, FaultBody};
 use cluster::Durability;
-use drill::fault::process::{self, Target};
-use drill::layout::PlannedNode;
+use playground::fault::process::{self, Target};
+use playground::layout::PlannedNode;
 
 use crate::story::{Story, told, wait_until};
 

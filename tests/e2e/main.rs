@@ -35,7 +35,7 @@ mod refusals;
 mod restored;
 mod routes;
 mod secrets;
-#[path = "../../../store/tests/servers/mod.rs"]
+#[path = "../../crates/store/tests/servers/mod.rs"]
 mod servers;
 mod settings;
 mod shutdown;

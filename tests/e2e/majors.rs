@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 use postgres::layout::TRIGGER_FILE;
 use postgres::programs::Programs;
 use postgres::version::Version;

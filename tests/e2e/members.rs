@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use playground::fault;
+use playground::layout::PlannedNode;
+
 use crate::story::{Story, may_be_root, sql_beside, told, wait_until};
-use drill::fault;
-use drill::layout::PlannedNode;
 
 #[test]
 fn reinit_makes_a_copy_anew_while_writes_flow() {

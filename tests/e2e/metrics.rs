@@ -7,9 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use api::Vitals;
-use drill::fault::process::freeze;
-use drill::layout::PlannedNode;
 use guard::tree;
+use playground::fault::process::freeze;
+use playground::layout::PlannedNode;
 use serde_json::Value;
 
 use crate::story::{Story, binary, sql_beside, told, wait_until, wait_until_async};

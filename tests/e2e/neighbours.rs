@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use checker::Fate;
-use drill::layout::free_port;
 use drill::verdict::examine;
 use os::RunAs;
+use playground::layout::free_port;
 
 use crate::story::{Story, tanist, told, try_tanist, wait_until};
 

@@ -1,7 +1,7 @@
 //! Links that are cut silently, in network namespaces.
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{PATIENCE, Story, may_be_root, sql_beside, told};
 

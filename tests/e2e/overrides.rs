@@ -1,7 +1,7 @@
 //! Nobody switches quorum commit off, or opens a server, by the way.
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};
 

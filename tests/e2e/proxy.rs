@@ -1,6 +1,6 @@
 //! Clients behind the proxy: a failover is a pause, and what they are told is true.
 
-use drill::fault;
+use playground::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 

@@ -45,7 +45,7 @@ fn a_members_proxy_follows_the_settings_of_the_cluster() {
         assert!(said.contains("when a proxy is restarted: proxy.threads"), "{said}");
         wait_until(|| show().contains("restart required for threads"), "the pending restart").await;
         let config = story.stage.plan.node_dir(&node).join("tanist.toml");
-        let pid = || drill::processes::running("proxy", &config.display().to_string());
+        let pid = || playground::processes::running("proxy", &config.display().to_string());
         let old = pid().unwrap();
         kill(Pid::from_raw(old), Signal::SIGKILL).unwrap();
         wait_until(|| pid().is_some_and(|new| new != old), "the next proxy").await;

@@ -1,8 +1,8 @@
 //! Readers behind the proxy: who answers them, whatever happens meanwhile.
 
-use drill::fault;
-use drill::fault::process::{Target, find, freeze};
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::fault::process::{Target, find, freeze};
+use playground::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio_postgres::{Client, NoTls};
 

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use api::verbs::{Done, FailoverBody};
-use drill::fault::{self, process};
-use drill::layout::PlannedNode;
 use guard::tree;
+use playground::fault::{self, process};
+use playground::layout::PlannedNode;
 use tokio_postgres::{Client, NoTls};
 
 use crate::story::{PATIENCE, Story, sql_beside, tanist, told, wait_until, wait_until_async};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::verbs::{Done, FailoverBody, SwitchoverBody};
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{PATIENCE, Story, sql_beside, told, wait_until};
 

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use api::Status;
 use api::store_config::Store;
-use drill::fault::kill_node;
-use drill::layout::PlannedNode;
+use playground::fault::kill_node;
+use playground::layout::PlannedNode;
 
 use crate::servers::{Etcd, is_there};
 use crate::story::{Story, sql_beside, told, try_tanist, wait_until};

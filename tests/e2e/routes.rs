@@ -3,9 +3,9 @@
 use api::routes::{Drained, Routes};
 use api::verbs::{Done, SwitchoverBody};
 use cluster::state::Phase;
-use drill::layout::PlannedNode;
 use peers::subscription::{Said, Saying};
 use peers::{Identity, subscribe};
+use playground::layout::PlannedNode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! Settings for every member at once: judged before they are agreed, and in force afterwards.
 
-use drill::layout::PlannedNode;
+use playground::layout::PlannedNode;
 
 use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 use crate::upkeep::release;

@@ -4,9 +4,9 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use drill::layout::PlannedNode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use playground::layout::PlannedNode;
 use tokio_postgres::NoTls;
 
 use crate::proxy::{client, rows};

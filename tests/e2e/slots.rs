@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{Story, sql_beside, tanist, told, wait_until};
 use crate::upkeep::release;

@@ -1,9 +1,9 @@
 //! What status and history report on every agent.
 
 use api::{Client, Status};
-use drill::layout::PlannedNode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use playground::layout::PlannedNode;
 
 use crate::proxy::client;
 use crate::story::{Story, sql_beside, tanist, told, wait_until_async};

@@ -5,8 +5,8 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use drill::fault;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
 use postgres::RunAs;
 
 use crate::story::{Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};

@@ -10,10 +10,10 @@ use api::Status;
 use api::client::ClientError;
 use api::verbs::{Done, SwitchoverBody};
 use checker::{Fate, History};
-use drill::Stage;
-use drill::layout::{Options, PlannedNode};
 use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE, prepare};
 use drill::verdict::examine;
+use playground::Stage;
+use playground::layout::{Options, PlannedNode};
 use tokio::sync::{Mutex, MutexGuard};
 
 /// Longest that any condition is waited for.
@@ -28,8 +28,9 @@ pub fn binary() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let profile = test.parent().and_then(Path::parent).unwrap().to_path_buf();
     if std::env::var_os("TANIST_E2E_BUILT").is_none() {
-        let built =
-            Command::new(env!("CARGO")).args(["build", "--quiet", "--locked", "--package", "cli"]).status();
+        let built = Command::new(env!("CARGO"))
+            .args(["build", "--quiet", "--locked", "--package", "tanist"])
+            .status();
         assert!(built.is_ok_and(|s| s.success()), "the binary could not be built");
     }
     profile.join("tanist")
@@ -183,7 +184,7 @@ impl Story {
     /// The leader's host is gone until another one leads.
     pub async fn lose_leader(&self) {
         let (leader, term) = (self.leader().await, self.term().await);
-        drill::fault::kill_node(&self.stage, &leader);
+        playground::fault::kill_node(&self.stage, &leader);
         self.next_term(term).await;
         self.stage.start(&leader).unwrap();
     }

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use drill::fault::process::{Target, find, freeze};
+use playground::fault::process::{Target, find, freeze};
 use tokio_postgres::{Client, NoTls};
 
 use crate::story::{Story, told, wait_until};
@@ -18,7 +18,7 @@ async fn client(url: &str) -> Client {
 
 /// The story's proxy, begun anew with strict reads: where its figures are.
 fn begin_strictly(story: &Story) -> u16 {
-    let port = drill::layout::free_port().unwrap();
+    let port = playground::layout::free_port().unwrap();
     let mut file = OpenOptions::new().append(true).open(story.stage.plan.dir.join("proxy.toml")).unwrap();
     write!(file, "read_consistency = \"strict\"\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n").unwrap();
     story.stage.stop_proxy();
@@ -70,7 +70,7 @@ fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failover
         reader.batch_execute("SELECT 3").await.unwrap();
         story.whole().await;
         let (leader, term) = (story.leader().await, story.term().await);
-        drill::fault::kill_node(&story.stage, &leader);
+        playground::fault::kill_node(&story.stage, &leader);
         story.next_term(term).await;
         reader.batch_execute("SELECT 4").await.unwrap();
         story.stage.start(&leader).unwrap();

@@ -3,10 +3,10 @@
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
-use drill::fault;
-use drill::layout::PlannedNode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use playground::fault;
+use playground::layout::PlannedNode;
 use tokio_postgres::error::SqlState;
 
 use crate::proxy::client;

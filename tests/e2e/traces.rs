@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use drill::fault;
+use playground::fault;
 use serde_json::Value;
 
 use crate::story::{PATIENCE, Story, told, wait_until};

@@ -9,10 +9,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use drill::fault;
-use drill::layout::PlannedNode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::proxy::client;
 use crate::story::{

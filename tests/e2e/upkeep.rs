@@ -8,7 +8,7 @@ use api::Status;
 use api::status::MemberStatus;
 use api::upkeep::{MaintenanceBody, RestartBody};
 use api::verbs::Done;
-use drill::layout::PlannedNode;
+use playground::layout::PlannedNode;
 
 use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 

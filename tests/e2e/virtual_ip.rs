@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use drill::fault;
-use drill::isolate::Network;
-use drill::layout::PlannedNode;
+use playground::fault;
+use playground::layout::PlannedNode;
+use playground::netns::Network;
 
 use crate::story::{Story, may_be_root, told, wait_until};
 

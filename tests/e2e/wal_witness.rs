@@ -1,7 +1,7 @@
 //! Two data nodes and a witness that keeps WAL: every promise of three nodes, in `quorum`.
 
-use drill::fault;
-use drill::layout::{Options, PlannedNode};
+use playground::fault;
+use playground::layout::{Options, PlannedNode};
 
 use crate::story::{Story, may_be_root, told};
 

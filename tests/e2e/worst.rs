@@ -2,10 +2,10 @@
 
 use api::verbs::{Done, FoundingBody};
 use api::{Client, ClientError};
-use drill::fault;
-use drill::layout::PlannedNode;
 use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE};
 use drill::verdict::examine;
+use playground::fault;
+use playground::layout::PlannedNode;
 
 use crate::story::{PATIENCE, Story, told, wait_until_async};
 

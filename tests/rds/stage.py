@@ -114,7 +114,7 @@ class Stage(contextlib.ExitStack):
 
 
 class Fake:
-    """crates/fake-aws, with a primary `shop`."""
+    """testing/fake-aws, with a primary `shop`."""
 
     def __init__(self, stage, **primary):
         self.stage = stage

@@ -45,14 +45,32 @@ pub const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("proxy", &["route", "wire", "peers", "rds", "api", "text-file", "cluster"]),
-    // Stages. `drill` uses `peers` for the certificates and `postgres` for the passwords and processes of the
-    // nodes that its stage sets up.
+    // Stages. `playground` uses `peers` for the certificates and `postgres` for the passwords and processes of the
+    // nodes that it sets up.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
     ("model", &["cluster"]),
-    ("fuzz", &["proxy", "postgres", "wal", "route", "wire", "cluster"]),
+    ("fuzz", &["proxy", "wal", "route", "wire", "cluster"]),
     // Amazon, for tests: it must share no mistake with our client.
     ("fake-aws", &[]),
-    ("drill", &["checker", "api", "peers", "postgres", "guard", "wal", "os", "text-file", "cluster"]),
+    ("playground", &["api", "peers", "postgres", "guard", "cluster"]),
+    ("drill", &["playground", "checker", "api", "text-file", "cluster"]),
+    ("fault-matrix", &["drill", "playground", "checker", "api", "cluster"]),
+    (
+        "e2e",
+        &[
+            "fault-matrix",
+            "drill",
+            "playground",
+            "checker",
+            "api",
+            "peers",
+            "postgres",
+            "guard",
+            "wal",
+            "os",
+            "cluster",
+        ],
+    ),
     (
         "cli",
         &[
@@ -60,7 +78,7 @@ pub const EDGES: &[(&str, &[&str])] = &[
             "proxy",
             "drill",
             "doctor",
-            "sim",
+            "playground",
             "store",
             "peers",
             "postgres",

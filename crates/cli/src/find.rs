@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::address_book::each_once;
 use api::host_config::{HostConfig, each};
 use api::{Client, Trust};
-use drill::Stage;
+use playground::Stage;
 
 use crate::verb::host;
 

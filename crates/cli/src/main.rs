@@ -76,8 +76,6 @@ enum Verb {
     Demo(verb::demo::Args),
     /// Rehearse failures under load: a plan, a report, a verdict.
     Drill(verb::drill::Args),
-    #[command(hide = true)]
-    Faults(verb::faults::Args),
     /// Who leads, since when and why; what is wrong and what to do.
     Status,
     /// What would hurt in the next failover, and what mends it.
@@ -172,7 +170,6 @@ fn asking(cli: &Cli) -> anyhow::Result<ExitCode> {
                 let own_token = find::token_file_named(cli.token_file.as_deref()).is_some();
                 verb::drill::run(args, (client, own_token), cli.yes, cli.json).await
             }
-            Verb::Faults(args) => verb::faults::run(args, cli.json).await,
             Verb::Status => verb::look::status(&client()?, cli.json).await,
             Verb::Doctor(args) => verb::doctor::run(&client()?, args, cli.json).await,
             Verb::History(args) => verb::history::run(&client()?, args, cli.json).await,

@@ -27,7 +27,7 @@ const AGAIN: Duration = Duration::from_millis(100);
 
 /// Where to connect, and how.
 #[derive(Clone)]
-pub(crate) struct Server {
+pub struct Server {
     /// One for each host of the URL.
     hosts: Vec<Config>,
     /// Which of them did last.
@@ -40,7 +40,7 @@ impl Server {
     ///
     /// # Errors
     /// What is wrong with it, or with the CA's file.
-    pub(crate) fn new(url: &str) -> Result<Server, String> {
+    pub fn new(url: &str) -> Result<Server, String> {
         if !url.contains("://") {
             return Err("it is no URL such as postgresql://USER@HOST:PORT/DATABASE".to_string());
         }
@@ -76,7 +76,7 @@ impl Server {
 
     /// Connects to the first host that answers as the URL wants it; the task of a
     /// connection ends with it.
-    pub(crate) async fn connect(&self) -> Option<Client> {
+    pub async fn connect(&self) -> Option<Client> {
         let mut tries = JoinSet::new();
         let last = self.last.load(Ordering::Relaxed);
         self.try_host(&mut tries, last);

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use checker::law::{ack_durable, no_resurrect};
 use checker::{Fate, History};
+use playground::stage::Stage;
 
 use crate::load::read_back;
-use crate::stage::Stage;
 
 /// Longest that a member may take to hold all that was acknowledged.
 pub const CATCH_UP_LIMIT: Duration = Duration::from_secs(60);

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use cluster::command::Kind;
 use serde::{Deserialize, Serialize};
 
-use crate::isolate::INTERFACE;
 use crate::layout::{PlannedNode, PlannedProxy};
+use crate::netns::INTERFACE;
 use crate::stage::Stage;
 
 /// The document of `playground up` and `status`.

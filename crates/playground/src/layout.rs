@@ -8,7 +8,7 @@ use cluster::command::Kind;
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::isolate::Network;
+use crate::netns::Network;
 
 /// Marks a cluster that a demo made and may remove, in its folder.
 pub const DEMO_MARK: &str = "made-by-demo";

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::furnish::write;
 use crate::layout::PlannedProxy;
 use crate::processes::running;
+use crate::provision::write;
 use crate::stage::{Stage, StageError, folder};
 
 /// Longest that the proxy may take to listen.

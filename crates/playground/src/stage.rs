@@ -13,10 +13,10 @@ use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
 use postgres::RunAs;
 
-use crate::furnish::{program, reachable, write};
-use crate::isolate::Network;
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
+use crate::netns::Network;
 use crate::processes::{Pids, child_of, running};
+use crate::provision::{program, reachable, write};
 
 /// Longest that a cluster may take to be whole.
 pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
@@ -112,7 +112,8 @@ pub struct Stage {
     pub plan: Plan,
 }
 
-pub(crate) fn folder(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
+/// Wraps an I/O error with the path that it concerns.
+pub fn folder(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
     let path = path.display().to_string();
     move |e| StageError::Folder { path, why: e.to_string() }
 }

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use cluster::Durability;
+use playground::fault::clock::{self, Clock};
+use playground::fault::link::Way;
+use playground::fault::process::{self, Frozen, Target};
+use playground::fault::{disk, link, power};
+use playground::layout::PlannedNode;
+use playground::stage::StageError;
 use tokio::task::block_in_place;
 
 use super::cell::{Blow, Cell, Fault, Role};
 use super::scene::Scene;
-use crate::fault::clock::{self, Clock};
-use crate::fault::link::Way;
-use crate::fault::process::{self, Frozen, Target};
-use crate::fault::{disk, link, power};
-use crate::layout::PlannedNode;
-use crate::stage::StageError;
 
 /// After so long a service manager starts a guard again that was killed.
 const RESTART: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ pub async fn strike(scene: &Scene, cell: &Cell, aim: &Aim) -> Result<(Instant, I
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
     block_in_place(|| drop(held));
     match cell.fault {
-        Fault::CutOff => crate::fault::heal(&scene.stage, &aim.node).map_err(words)?,
+        Fault::CutOff => playground::fault::heal(&scene.stage, &aim.node).map_err(words)?,
         Fault::Clock(_) => aim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
         Fault::Process(..)
         | Fault::CutFromOne
@@ -133,7 +133,7 @@ fn begin(scene: &Scene, cell: &Cell, aim: &Aim) -> Result<Held, String> {
                 Blow::Stop(_) => Ok(Held::Still(process::freeze(&pids))),
             }
         }
-        Fault::CutOff => crate::fault::cut(stage, node).map(|()| Held::Nothing).map_err(words),
+        Fault::CutOff => playground::fault::cut(stage, node).map(|()| Held::Nothing).map_err(words),
         Fault::CutFromOne => cut(&aim.one_other(cell), Way::Both),
         Fault::CutOneWay(way) => cut(&aim.others, way),
         Fault::PortClosed => link::close_port(stage, node, &aim.others).map(Held::Cut).map_err(words),
@@ -163,7 +163,7 @@ impl Aim {
 
 /// An idle session on a standby.
 async fn reader(scene: &Scene, node: &PlannedNode) -> Option<tokio_postgres::Client> {
-    crate::server::Server::new(&scene.stage.url_of(node)).ok()?.connect().await
+    drill::server::Server::new(&scene.stage.url_of(node)).ok()?.connect().await
 }
 
 /// Much log, so that a full disk is full for it. A server that ends of it does not answer.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cluster::Durability;
 
-use crate::fault::link::Way;
-use crate::fault::process::Target;
+use playground::fault::link::Way;
+use playground::fault::process::Target;
 
 /// How long a link is cut, a disk full or hung, and a clock wrong.
 const CUT: Duration = Duration::from_secs(8);

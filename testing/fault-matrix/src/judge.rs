@@ -8,10 +8,10 @@ use checker::law::{ack_durable, append, no_resurrect, register};
 use checker::{Fate, History, Operation, gap};
 use cluster::Durability;
 use cluster::policy::Timing;
+use drill::load::read_back_of;
+use drill::verdict::CATCH_UP_LIMIT;
 
 use super::scene::{Loads, Scene};
-use crate::load::read_back_of;
-use crate::verdict::CATCH_UP_LIMIT;
 
 /// In async a standby is never further behind than this while all is well.
 const BEHIND: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use std::io::Write as _;
 use std::path::Path;
 
 use cluster::Durability;
+use playground::stage::{StageError, folder};
 use serde::{Deserialize, Serialize};
 
 use super::cell::{Cell, all};
 use super::scene::HEAL_LIMIT;
-use crate::stage::{StageError, folder};
 
 /// How a cell ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

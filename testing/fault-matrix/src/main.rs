@@ -1,22 +1,25 @@
-//! `faults`: the fault matrix on real servers, for whoever works on Tanist.
-//!
-//! Hidden: it takes root, makes namespaces, mounts disks, and takes hours.
+//! Runs the fault matrix on real servers. It needs root, creates namespaces, mounts disks, and takes hours.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use drill::matrix::ledger::Verdict;
-use drill::matrix::{Asked, run as run_matrix};
-
-use crate::say;
+use clap::Parser;
+use fault_matrix::ledger::Verdict;
+use fault_matrix::{Asked, run as run_matrix};
 
 /// A cell failed.
 const LIMIT_NOT_MET: u8 = 3;
 
-#[derive(clap::Args)]
-pub struct Args {
+#[derive(Parser)]
+struct Args {
+    /// The `tanist` program to test.
+    #[arg(long, value_name = "FILE")]
+    binary: PathBuf,
+    /// Print the results as JSON.
+    #[arg(long)]
+    json: bool,
     /// Where its clusters are made.
     #[arg(long, default_value = "/var/tmp/tanist-faults")]
     dir: PathBuf,
@@ -46,10 +49,12 @@ pub struct Args {
     list: bool,
 }
 
-pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
+#[tokio::main]
+async fn main() -> Result<ExitCode> {
+    let args = Args::parse();
     let asked = Asked {
         dir: args.dir.clone(),
-        binary: None,
+        binary: Some(std::path::absolute(&args.binary)?),
         pg_bin: args.pg_bin.clone(),
         state: args.state.clone(),
         table: args.table.clone(),
@@ -60,20 +65,20 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
     };
     let cells = asked.cells();
     if cells.is_empty() {
-        bail!("TAN0718: no cell of the fault matrix is named like that. 'tanist faults --list' names all");
+        bail!("TAN0718: no cell of the fault matrix is named like that. --list names all");
     }
     if args.list {
-        cells.iter().for_each(|c| say::out(&c.id()));
+        cells.iter().for_each(|c| println!("{}", c.id()));
         return Ok(ExitCode::SUCCESS);
     }
     let tell = |text: &str| {
-        if !json {
-            say::out(text);
+        if !args.json {
+            println!("{text}");
         }
     };
     let lines = run_matrix(&asked, tell).await?;
-    if json {
-        say::out(&serde_json::to_string(&lines)?);
+    if args.json {
+        println!("{}", serde_json::to_string(&lines)?);
     }
     let failed = lines.iter().any(|l| l.verdict == Verdict::Fail);
     Ok(if failed { ExitCode::from(LIMIT_NOT_MET) } else { ExitCode::SUCCESS })

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use playground::layout::find_postgres;
+use playground::stage::{StageError, folder};
 use tokio::task::block_in_place;
 
 use super::blow;
@@ -12,8 +14,6 @@ use super::cell::{Cell, all};
 use super::judge::judge;
 use super::ledger::{self, Line, Verdict};
 use super::scene::Scene;
-use crate::layout::find_postgres;
-use crate::stage::{StageError, folder};
 
 /// Time away beyond that of the fault that no cell may take.
 const AWAY_LIMIT: Duration = Duration::from_secs(30);

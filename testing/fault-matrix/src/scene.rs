@@ -9,14 +9,14 @@ use api::Status;
 use api::status::MemberStatus;
 use api::verbs::{Done, SwitchoverBody, TagsBody};
 use cluster::Durability;
+use drill::keys::{self, Keys};
+use drill::load::{Load, Manner, prepare};
+use playground::fault::disk::{self, Disk};
+use playground::fault::process::{self, Target};
+use playground::layout::{NODES, Options, PlannedNode};
+use playground::stage::{Stage, StageError, folder};
 
 use super::run::Asked;
-use crate::fault::disk::{self, Disk};
-use crate::fault::process::{self, Target};
-use crate::keys::{self, Keys};
-use crate::layout::{NODES, Options, PlannedNode};
-use crate::load::{Load, Manner, prepare};
-use crate::stage::{Stage, StageError, folder};
 
 /// Longest that a cluster may take to be whole after its fault has ended.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(60);

@@ -74,7 +74,9 @@ pub fn index(tree: &Tree) -> String {
 /// Every code in the program's own words, with one place where it is said.
 fn said(tree: &Tree) -> BTreeMap<String, (String, usize)> {
     let mut said = BTreeMap::new();
-    for (file, rust) in tree.rust().filter(|(f, _)| f.path.starts_with("crates/")) {
+    for (file, rust) in
+        tree.rust().filter(|(f, _)| ["crates/", "testing/"].iter().any(|d| f.path.starts_with(d)))
+    {
         for (at, _) in rust.spoken.match_indices("TAN") {
             if let Some(code) = rust.spoken.get(at..at + 7).filter(|c| is_code(c)) {
                 let place = (file.path.clone(), line_of(&rust.spoken, at));

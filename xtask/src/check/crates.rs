@@ -15,13 +15,13 @@ use crate::tree::{File, Tree};
 const ROOT: &str = "Cargo.toml";
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
 /// Crates that show errors to people, and so may drop their types.
-const ANYHOW: [&str; 2] = ["cli", "xtask"];
+const ANYHOW: [&str; 3] = ["cli", "fault-matrix", "xtask"];
 const LOCK_SOURCE: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
 /// Edges, versions, reasons, unused dependencies, and where the lock file fetches from.
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let ours = |name: &str| name == "xtask" || tree.exists(&format!("crates/{name}/Cargo.toml"));
+    let ours = |name: &str| allowed(name).is_some();
     for file in tree.ending(ROOT) {
         match file.text.parse::<Table>() {
             Err(error) => findings.push(Finding::new(&file.path, 1, format!("no TOML: {}", error.message()))),
@@ -54,7 +54,7 @@ fn manifest(tree: &Tree, file: &File, table: &Table, ours: &dyn Fn(&str) -> bool
                 .then(|| format!("{name} may not use {dependency}: the arrows are in xtask/src/edges.rs")),
             (dependency == "anyhow" && !ANYHOW.contains(&name))
                 .then(|| "anyhow below the edge of the program: use a `thiserror` enum".to_owned()),
-            (!is_used(tree, name, dependency)).then(|| format!("{dependency} is not used: remove it")),
+            (!is_used(tree, file, dependency)).then(|| format!("{dependency} is not used: remove it")),
         ];
         findings.extend(complaints.into_iter().flatten().map(|text| Finding::new(&file.path, line, text)));
     }
@@ -66,10 +66,10 @@ fn inherits(value: &Value) -> bool {
 }
 
 /// Whether any Rust file of the crate names `dependency`.
-fn is_used(tree: &Tree, name: &str, dependency: &str) -> bool {
-    let folder = if name == "xtask" { "xtask/".to_owned() } else { format!("crates/{name}/") };
+fn is_used(tree: &Tree, manifest: &File, dependency: &str) -> bool {
+    let folder = manifest.path.trim_end_matches(ROOT);
     let word = dependency.replace('-', "_");
-    tree.rust().any(|(f, rust)| f.path.starts_with(&folder) && words(&rust.code, &word).next().is_some())
+    tree.rust().any(|(f, rust)| f.path.starts_with(folder) && words(&rust.code, &word).next().is_some())
 }
 
 /// Each line under `[workspace.dependencies]` that fetches something says why.

@@ -9,8 +9,10 @@ use crate::source::line_of;
 use crate::tree::{File, Tree};
 
 const HISTORY: &str = "CHANGELOG.md";
-const FOLDERS: [&str; 10] = [
+const FOLDERS: [&str; 12] = [
     "crates/",
+    "testing/",
+    "tests/e2e/",
     "docs/",
     "errors/",
     "xtask/",

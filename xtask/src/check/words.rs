@@ -72,7 +72,7 @@ fn local(file: &File) -> Vec<Finding> {
 /// Calls of `sleep` in tests. A test that sleeps is slow when all is well and wrong when the machine is busy.
 fn sleeps(file: &File, rust: &Rust) -> Vec<Finding> {
     let modules = rust.test_modules();
-    let whole = file.path.contains("/tests/");
+    let whole = file.path.contains("/tests/") || file.path.starts_with("tests/e2e/");
     let waits: Vec<(usize, usize)> =
         functions(rust).into_iter().filter(|f| f.name.starts_with(WAITS)).map(|f| f.extent).collect();
     let within =

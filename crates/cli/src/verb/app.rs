@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use drill::Stage;
 use drill::app::{App, AppError};
+use playground::Stage;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::say;

@@ -8,10 +8,11 @@ use anyhow::{Result, anyhow, bail};
 use api::history::{self, Entry};
 use api::verbs::{Done, SwitchoverBody};
 use checker::{History, gap};
-use drill::layout::{DEMO_MARK, Options, PlannedNode};
 use drill::load::{CLIENTS, Load, prepare};
 use drill::verdict::{Findings, examine};
-use drill::{Stage, fault};
+use playground::Stage;
+use playground::fault;
+use playground::layout::{DEMO_MARK, Options, PlannedNode};
 
 use crate::say;
 

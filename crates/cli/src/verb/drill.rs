@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::Result;
 use api::Client;
 use api::checkup::shell_word;
+use drill::rehearsal::cluster::Survey;
 use drill::rehearsal::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
 use drill::rehearsal::run::{Stand, leave};
 use drill::rehearsal::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
 use drill::server::without_password;
-use drill::{Stage, rehearsal::cluster::Survey};
+use playground::Stage;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::say;

@@ -192,7 +192,7 @@ impl PlaceArgs {
             address: address.trim_start_matches('[').trim_end_matches(']').to_string(),
             dir: absolute(&self.dir)?,
             data_dir: absolute(&self.data_dir)?,
-            pg_bin: self.pg_bin.clone().or_else(drill::layout::find_postgres),
+            pg_bin: self.pg_bin.clone().or_else(playground::layout::find_postgres),
             unit: unit.map(String::from),
             listen: self.listen.clone(),
             ports,

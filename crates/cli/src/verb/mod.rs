@@ -8,7 +8,6 @@ pub mod demo;
 pub mod doctor;
 pub mod drill;
 pub mod export;
-pub mod faults;
 pub mod history;
 pub mod host;
 pub mod import;

@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use api::store_config::Store;
 use cluster::Durability;
-use drill::layout::{DEMO_MARK, Options};
-use drill::{Stage, StageError};
+use playground::Stage;
+use playground::StageError;
+use playground::layout::{DEMO_MARK, Options};
 
 use crate::say;
 
@@ -155,7 +156,7 @@ fn adopt(stage: &Stage) {
     let _ = std::fs::remove_file(stage.plan.dir.join(DEMO_MARK));
 }
 
-fn chosen(stage: &Stage, name: Option<&str>) -> Result<Vec<drill::layout::PlannedNode>> {
+fn chosen(stage: &Stage, name: Option<&str>) -> Result<Vec<playground::layout::PlannedNode>> {
     let Some(name) = name else { return Ok(stage.plan.nodes.clone()) };
     match stage.plan.node(name) {
         Some(node) => Ok(vec![node.clone()]),

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use api::status::MemberStatus;
 use api::verbs::{Ability, Notice};
 use api::{Client, ClientError, Status};
+use playground::fault::clock;
+use playground::stage::Stage;
 
 use super::error::DrillError;
 use super::plan::{Fault, Step};
-use crate::fault::clock;
 use crate::server::{Server, only};
-use crate::stage::Stage;
 
 /// Between two looks.
 pub const LOOK: Duration = Duration::from_millis(100);
