@@ -8,7 +8,8 @@ use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
 
 use postgres::Error as HandsError;
-use postgres::perform::{Probe, SlotNeed, WalEnd, split_address};
+use postgres::WalEnd;
+use postgres::perform::{Probe, SlotNeed, split_address};
 
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@
 use api::HostConfig;
 use api::verifier::Known;
 use bytes::Bytes;
-use postgres::config::quote::literal;
+use postgres::quote::literal;
 use postgres::sql::{Sql, text};
 
 /// Longest name of a user (PostgreSQL's `NAMEDATALEN` less one).

@@ -19,7 +19,6 @@ pub mod hba;
 pub mod host;
 pub mod include;
 pub mod parameters;
-pub mod quote;
 pub mod upstream;
 
 use std::collections::BTreeMap;
@@ -29,10 +28,10 @@ use cluster::{MemberId, Promotion, Rule};
 use host::Host;
 use os::RunAs;
 use os::durable;
-use quote::setting_line;
 
 use crate::error::{Error, Result};
 use crate::layout::{MAIN_CONF, NodeDir, SYNC_CONF, UPSTREAM_CONF};
+use crate::quote::setting_line;
 use crate::version::Differences;
 
 pub use upstream::{Transport, Upstream};

@@ -1,6 +1,6 @@
 //! The roles Tanist works through, each with the least rights.
 
-use crate::config::quote::literal;
+use crate::quote::literal;
 use crate::secrets::Secrets;
 
 /// Owns everything; only the agent, through the socket, and the operator.

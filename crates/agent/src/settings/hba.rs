@@ -4,7 +4,7 @@ use api::HostConfig;
 use api::hba::{Condition, Request, Rules};
 use bytes::Bytes;
 use cluster::ClusterState;
-use postgres::config::quote::literal;
+use postgres::quote::literal;
 use postgres::sql::Sql;
 
 /// The response to `request`.

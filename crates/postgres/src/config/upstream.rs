@@ -13,9 +13,9 @@ use os::RunAs;
 use os::durable;
 
 use crate::config::parameters::walsender_options;
-use crate::config::quote::{conninfo, setting_line};
 use crate::error::Result;
 use crate::layout::{NodeDir, TRIGGER_FILE, UPSTREAM_CONF, term_of_passfile};
+use crate::quote::{conninfo, setting_line};
 use crate::roles::REPLICATION;
 use crate::version::Differences;
 

@@ -9,9 +9,9 @@ use std::sync::{MutexGuard, PoisonError};
 
 use tokio_postgres::SimpleQueryRow;
 
-use crate::config::quote::literal;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
+use crate::quote::literal;
 use crate::sql::text;
 
 const ORIGINALS: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \

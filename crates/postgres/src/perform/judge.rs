@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
 use crate::config::hba::{self, File};
-use crate::config::quote::literal;
 use crate::config::{Floor, ServerConfig};
 use crate::error::{Error, Result};
 use crate::perform::{Hands, promotion};
+use crate::quote::literal;
 use crate::sql::{Sql, read, text};
 
 /// What a server says of settings that it may get.

@@ -18,8 +18,9 @@ use crate::config::parameters::ON_COMMAND_LINE;
 use crate::config::{ServerConfig, upstream};
 use crate::error::{Error, Result};
 use crate::layout::{NodeDir, TRIGGER_FILE};
-use crate::perform::{Hands, WalEnd};
+use crate::perform::Hands;
 use crate::secrets::SUPERUSER_FILE;
+use crate::wal_end::WalEnd;
 
 /// A start fails when recovery has not advanced for this long.
 pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);

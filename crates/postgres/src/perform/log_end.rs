@@ -6,28 +6,16 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::{Lineage, Lsn};
+use cluster::Lsn;
 use wal::ScanStart;
 use wal::control_file::{ControlFile, DbState};
 
 use crate::error::{Error, Result};
 use crate::perform::Hands;
+use crate::wal_end::WalEnd;
 
 /// An election does not wait longer for a login that a catalog lock may be blocking.
 const LOGIN_PATIENCE: Duration = Duration::from_millis(200);
-
-/// Where our log ends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalEnd {
-    /// Our past.
-    pub lineage: Lineage,
-    /// Start of the last whole record, which says whose it is (C-1).
-    pub last_start: Lsn,
-    /// Its end.
-    pub end: Lsn,
-    /// How far it is replayed; where the server does not tell, the point at which recovery begins.
-    pub replay: Lsn,
-}
 
 /// The result of the last scan.
 #[derive(Debug, Default)]

@@ -47,9 +47,9 @@ use crate::layout::NodeDir;
 use crate::perform::pending::Pending;
 use crate::programs::Programs;
 use crate::sql::Sql;
+use crate::wal_end::WalEnd;
 
 pub use judge::{Judgement, Waits};
-pub use log_end::WalEnd;
 pub use opening::PromoteOrder;
 pub use passwords::Superuser;
 pub use probe::Probe;

@@ -15,10 +15,11 @@ use wal::{between, partial};
 
 use crate::config::{include, upstream};
 use crate::error::{Error, Result};
+use crate::perform::Hands;
 use crate::perform::life::LOOK;
 use crate::perform::replay::PROGRESS_EXPIRES;
-use crate::perform::{Hands, WalEnd};
 use crate::sql::{Sql, read, text};
+use crate::wal_end::WalEnd;
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);

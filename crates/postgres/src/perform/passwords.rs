@@ -15,10 +15,10 @@ use std::path::Path;
 use cluster::MemberId;
 
 use crate::blocking::off_loop;
-use crate::config::quote::literal;
 use crate::config::upstream;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
+use crate::quote::literal;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};
 use crate::secrets::Password;
 use crate::sql::{Sql, text};

@@ -14,9 +14,10 @@ use wal::history;
 use crate::config::upstream;
 use crate::error::{Error, Result};
 use crate::layout::term_of_passfile;
+use crate::perform::Hands;
 use crate::perform::pending::PENDING;
-use crate::perform::{Hands, WalEnd};
 use crate::sql::{Sql, read, text};
+use crate::wal_end::WalEnd;
 
 /// What a probe found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

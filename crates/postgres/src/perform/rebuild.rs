@@ -11,13 +11,13 @@ use wal::control_file::ControlFile;
 use wal::segment;
 
 use crate::command::command;
-use crate::config::quote::conninfo;
 use crate::config::{Transport, upstream};
 use crate::error::{Error, Result};
 use crate::perform::life::remove_tree;
 use crate::perform::replica::watchdog::{STALL_LIMIT, Watchdog};
 use crate::perform::replica::{CopyOrder, watched};
 use crate::perform::{Hands, split_address};
+use crate::quote::conninfo;
 use crate::roles::REWIND;
 use crate::version::Differences;
 

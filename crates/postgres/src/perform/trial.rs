@@ -17,10 +17,10 @@ use os::durable;
 
 use crate::blocking::off_loop;
 use crate::command::{self, command};
-use crate::config::quote::setting_line;
 use crate::error::{Error, Result};
 use crate::perform::Hands;
 use crate::perform::life::remove_tree;
+use crate::quote::setting_line;
 
 /// There is one folder for it. Held by the work itself, which goes on when nobody waits for it any more.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

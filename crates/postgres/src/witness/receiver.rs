@@ -27,8 +27,8 @@ use wal::segment::holders;
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::keyring::Keyring;
-use crate::perform::WalEnd;
 use crate::version::Version;
+use crate::wal_end::WalEnd;
 use crate::witness::replication::{Heard, Replication};
 use crate::witness::store::Store;
 

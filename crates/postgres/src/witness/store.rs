@@ -27,7 +27,7 @@ use wal::scan;
 use wal::segment::{self, Segment, holders};
 
 use crate::error::{Error, Result};
-use crate::perform::WalEnd;
+use crate::wal_end::WalEnd;
 
 /// Name of the file that tells whose log it is.
 const ORIGIN: &str = "origin";

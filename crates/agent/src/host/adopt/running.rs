@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Settings, redact};
 use postgres::RunAs;
-use postgres::config::quote::conninfo;
 use postgres::config::{hba, parameters};
+use postgres::quote::conninfo;
 use postgres::unlogged::{self, Unlogged};
 use serde::Deserialize;
 

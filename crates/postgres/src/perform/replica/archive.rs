@@ -25,8 +25,9 @@ use super::{CopyOrder, Means, watched};
 use crate::blocking::off_loop;
 use crate::command::command;
 use crate::error::{Error, Result};
+use crate::perform::Hands;
 use crate::perform::rebuild::progress;
-use crate::perform::{Hands, WalEnd};
+use crate::wal_end::WalEnd;
 
 /// Longest that fetching a file from the archive may make no progress.
 const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
