@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn unsafe_has_one_home() {
         expect(check, &[(UNSAFE_HOME, "unsafe { }")], "");
-        expect(check, &[("crates/guard/src/lib.rs", "\nunsafe { }")], "mod.rs:2: unsafe outside");
+        expect(check, &[("crates/guard/src/lib.rs", "\nunsafe { }")], "lib.rs:2: unsafe outside");
         expect(check, &[("crates/agent/src/lib.rs", "#![forbid(unsafe_code)] // no unsafe")], "");
     }
 }
