@@ -222,12 +222,14 @@ fn is_file(word: &Word) -> bool {
     !word.quoted && word.text.starts_with('@')
 }
 
-/// A word as it is written in the file. The `+` of `+"a role"` stays outside the quotes.
+/// A word as it is written in the file. The `+` of `+"a role"` and the name of an option stay outside the quotes.
 fn quoted(word: &Word) -> String {
     if !word.quoted && !word.text.contains([' ', '\t', ',', '#', '"']) {
         return word.text.clone();
     }
-    let outside = word.text.chars().next().filter(|_| !word.quoted).map_or(0, char::len_utf8);
+    let name = word.text.split_once('=').filter(|(name, _)| name.bytes().all(|b| b.is_ascii_alphabetic()));
+    let first = word.text.chars().next().map_or(0, char::len_utf8);
+    let outside = if word.quoted { 0 } else { name.map_or(first, |(name, _)| name.len() + 1) };
     let (before, inside) = word.text.split_at(outside);
     format!("{before}\"{}\"", inside.replace('"', "\"\""))
 }

@@ -85,8 +85,14 @@ impl Expanded {
         self.files.push(path.to_path_buf());
         // Comments may be in any encoding.
         let text = String::from_utf8_lossy(&bytes);
-        let lines = (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !split(line).is_empty());
-        let check = |(number, line): (u32, &str)| {
+        let all: Vec<&str> = text.lines().map(str::trim).collect();
+        // From PostgreSQL 14, a comment that ends with a backslash takes the next line with it.
+        let hides_rule = |number: usize| {
+            all[number - 1].ends_with('\\') && all.get(number).is_some_and(|next| !split(next).is_empty())
+        };
+        let lines = (1..).zip(all.iter().copied());
+        let lines = lines.filter(|(number, line)| !split(line).is_empty() || hides_rule(*number));
+        let check = |(number, line): (usize, &str)| {
             let place = format!("{name}, line {number}");
             if line.ends_with('\\') {
                 Err(format!("{place} continues on the next line: write it as one line"))
@@ -143,10 +149,17 @@ mod tests {
     }
 
     #[test]
+    fn options_keep_their_names_outside_the_quotes() {
+        let rule = |users| format!("host a {users} all ldap ldapurl=\"ldap://u:p@h/dc=a,dc=b\"");
+        assert_eq!(expand(&[("hba", &rule("@ops")), ("ops", "ann")]).unwrap(), [rule("ann")]);
+    }
+
+    #[test]
     fn what_cannot_be_copied_is_refused() {
         for (text, why) in [
             ("include hba", "nested too deeply"),
             ("host a @hba all md5", "nested too deeply"),
+            ("# /\\\n# old \\\nlocal a b trust", "line 2 continues"),
             ("include none", "none: No such file"),
             ("\nhost a @empty all md5", "line 2 names an empty list"),
             ("host a b all \\\n md5", "line 1 continues"),
