@@ -97,6 +97,8 @@ struct Batch {
     again: Again,
     /// The client has got something of the first answer that is owed.
     answered: bool,
+    /// The first request only reads, and the server exits before it ends. Its partial answer is held back.
+    aborted: bool,
     /// The client has asked for answers before the end of a request.
     flushed: bool,
     /// Something in the extended batch that is open may end the transaction.

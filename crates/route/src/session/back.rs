@@ -5,6 +5,7 @@
 //! the client's stream in order.
 
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use wire::back::{self, Transaction};
 use wire::frame::{Header, int32};
@@ -13,6 +14,7 @@ use super::Session;
 use super::carry::reported_as;
 use super::front::Message;
 use super::handover::Reset;
+use super::texts::each;
 use super::wrap::Snapshot;
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect};
@@ -64,6 +66,9 @@ impl Session {
                 if self.from_server.left > 0 {
                     return (at, Heard::More);
                 }
+            }
+            if !self.batch.answered && !self.batch.aborted && is_cut_short(&buf[at..]) {
+                self.batch.aborted = self.rules.rides && self.is_retryable_read();
             }
             if self.shows_rows() {
                 at += self.pass_rows(&buf[at..], at, out);
@@ -118,10 +123,28 @@ impl Session {
         }
     }
 
-    /// Whether the answer to a statement in a transaction of ours can still be kept back as a whole.
+    /// Whether the first request is a read outside a transaction block that is kept to be run again.
+    #[cold]
+    fn is_retryable_read(&self) -> bool {
+        let single = self.transaction == Transaction::Idle && !self.wrapped && !self.proving && !self.tainted;
+        single && self.is_busy() && !self.batch.again.first().is_empty() && self.first_only_reads()
+    }
+
+    /// Whether answers are held back so that the request can still be run again.
+    pub(super) fn holds_answers(&self) -> bool {
+        (self.wrapped || self.batch.aborted) && !self.batch.answered
+    }
+
+    /// Takes the partial answer that was held back. The caller sends it before the error of a backend that was
+    /// terminated on purpose.
+    pub fn take_aborted_answer(&mut self) -> Vec<u8> {
+        if self.batch.aborted { core::mem::take(&mut self.held) } else { Vec::new() }
+    }
+
+    /// Whether the answer to a statement can still be kept back as a whole.
     fn may_hold(&self, message: &Message<'_>) -> bool {
         let room = self.held.len() as u64 + message.header.bytes() <= super::AGAIN_BYTES_MAX as u64;
-        self.wrapped && !self.batch.answered && room
+        self.holds_answers() && room
     }
 
     /// Whether what comes now is for the client.
@@ -190,7 +213,7 @@ impl Session {
     fn say_all_of_ours(&mut self, out: &mut Out) {
         while let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
             if let Some(Expect::Said { tag, .. }) = self.owed.pop_front() {
-                if self.tainted || self.wrapped && !self.batch.answered {
+                if self.tainted || self.holds_answers() {
                     back::bare(&mut self.held, tag);
                 } else {
                     self.batch.answered = true;
@@ -306,4 +329,20 @@ impl Session {
 /// Whether a message answers something: the others come at any time, and an error may end the connection.
 fn is_answer(tag: u8) -> bool {
     !matches!(tag, back::NOTICE | back::PARAMETER_STATUS | back::NOTIFICATION | back::ERROR)
+}
+
+/// Whether the server announces its exit in `bytes` before it ends a request. It flushes the answers that it has
+/// buffered together with that message, and a client that had seen them could not be spared an error.
+fn is_cut_short(bytes: &[u8]) -> bool {
+    // Nearly every read ends with ReadyForQuery. A longer answer could not be held back.
+    if matches!(bytes, [] | [.., back::READY, 0, 0, 0, 5, _]) {
+        return false;
+    }
+    let bytes = &bytes[..bytes.len().min(super::AGAIN_BYTES_MAX)];
+    each(bytes).take_while(|(tag, _)| *tag != back::READY).any(|(tag, body)| match tag {
+        back::ERROR => back::is_fatal(body),
+        // After a crash or an immediate shutdown (tcop/postgres.c).
+        back::NOTICE => back::field(body, b'R') == Some(b"quickdie"),
+        _ => false,
+    })
 }

@@ -37,7 +37,7 @@ impl Session {
             Some(Expect::Sync { .. } | Expect::Said { .. } | Expect::CopyEnd) | None => {}
             Some(Expect::Refused(bytes)) => {
                 let bytes = bytes.clone();
-                if self.wrapped && !self.batch.answered {
+                if self.holds_answers() {
                     self.held.extend_from_slice(&bytes);
                 } else {
                     self.batch.answered = true;

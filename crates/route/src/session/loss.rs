@@ -118,7 +118,8 @@ impl Session {
             self.pins.add(Pin::Settings);
         }
         if let Some(words) = self.cannot_stay(last_words) {
-            out.to_client.make(|to| to.extend_from_slice(&words));
+            let answer = self.take_aborted_answer();
+            out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
         }
         self.applying = false;
@@ -302,6 +303,7 @@ impl Session {
         self.takes.clear();
         self.batch.over = self.batch.number;
         self.batch.open = false;
+        self.batch.aborted = false;
         self.batch.ends = false;
     }
 

@@ -17,7 +17,12 @@ impl Session {
     pub(super) fn shows_rows(&self) -> bool {
         let theirs =
             matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)) | Expect::Execute { .. }));
-        theirs && !self.wrapped && !self.proving && !self.tainted && self.reset != Reset::Sent
+        theirs
+            && !self.wrapped
+            && !self.batch.aborted
+            && !self.proving
+            && !self.tainted
+            && self.reset != Reset::Sent
     }
 
     /// Passes the rows at the front, and the plain end of their request if that is all that there is behind them. `at`

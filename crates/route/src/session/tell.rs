@@ -100,7 +100,7 @@ impl Session {
     /// What was kept back so that a statement could be run again, which it can't or need not be.
     #[inline]
     pub(super) fn show_kept_back(&mut self, out: &mut Out) {
-        if self.wrapped && !self.held.is_empty() {
+        if (self.wrapped || self.batch.aborted) && !self.held.is_empty() {
             let held = core::mem::take(&mut self.held);
             out.to_client.make(|to| to.extend_from_slice(&held));
         }

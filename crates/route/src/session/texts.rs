@@ -169,7 +169,7 @@ fn closed(name: &[u8], messages: &[u8]) -> bool {
 }
 
 /// Messages with their types.
-fn each(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+pub(super) fn each(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = messages;
     core::iter::from_fn(move || {
         let header = Header::read(rest).ok().flatten()?;

@@ -375,3 +375,35 @@ fn requests_that_were_sent_together_are_run_again_once() {
         }
     }
 }
+
+/// A backend that is terminated sends the answers that it has buffered together with its error.
+#[test]
+fn a_read_is_run_again_when_answers_arrive_with_the_fatal_error() {
+    let steps = [step(run("SELECT 1"), &[], false)];
+    let direct = directly(&steps, &Shared::default());
+    for rules in all_rules() {
+        for worked in 0..4 {
+            let world = lives(&steps, rules, Death { worked, words: true, ..Death::ended() });
+            assert!(world.death.is_none(), "the server outlived {worked} messages");
+            assert_eq!(answers(&world.heard), direct, "{rules:?}, lost after {worked} messages");
+        }
+    }
+}
+
+/// After a crash or an immediate shutdown, a backend sends a warning instead of an error.
+#[test]
+fn a_read_is_run_again_after_the_warning_of_a_crash() {
+    let mut warning = Vec::new();
+    wire::put::message(&mut warning, wire::back::NOTICE, |to| {
+        for field in ["SWARNING", "VWARNING", "C57P02", "Mterminating connection", "Rquickdie", ""] {
+            wire::put::cstr(to, field.as_bytes());
+        }
+    });
+    for (rules, request) in all_rules().flat_map(|rules| [query, run].map(|say| (rules, say("SELECT 1")))) {
+        let mut world = lives(&[], rules, Death::ended());
+        world.crashes_with(&request.0, &warning);
+        world.goes_on(&[]);
+        let direct = directly(&[step(request, &[], false)], &Shared::default());
+        assert_eq!(answers(&world.heard), direct, "{rules:?}");
+    }
+}

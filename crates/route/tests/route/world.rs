@@ -156,7 +156,10 @@ impl World {
         let (used, heard) = self.session.back(backend, &came_in, &mut out);
         self.from_server = came_in[used..].to_vec();
         self.hand_on(&mut out, &came_in);
-        assert!(matches!(heard, Heard::More | Heard::Whole(_)), "{heard:?} {:?}", self.session);
+        let dies = self.death.is_some_and(|death| death.words && self.worked == death.worked);
+        let expected =
+            matches!(heard, Heard::More | Heard::Whole(_)) || dies && matches!(heard, Heard::Fatal(_));
+        assert!(expected, "{heard:?} {:?}", self.session);
     }
 
     /// The client says this, or has said it already, and the server that gets it is lost before it answers.
@@ -166,10 +169,21 @@ impl World {
         self.dies(Death { loss, ..Death::ended() });
     }
 
+    /// The client sends `request`, and the server sends only `message` before it closes the connection.
+    pub fn crashes_with(&mut self, request: &[u8], message: &[u8]) {
+        self.waiting.extend_from_slice(request);
+        self.front();
+        self.arrives(message);
+        self.dies(Death::ended());
+    }
+
     fn dies(&mut self, death: Death) {
+        let mut words = Vec::new();
+        Words::fatal("57P01", "terminating").put(&mut words);
         if death.words {
+            // PostgreSQL sends the error in one write with the answers that it had buffered.
             self.server.flush();
-            let sent = self.server.sent();
+            let sent = [self.server.sent(), words.clone()].concat();
             self.arrives(&sent);
         }
         self.death = None;
@@ -185,8 +199,6 @@ impl World {
             let rest = std::mem::take(&mut self.to_server);
             self.server.take(&rest);
         }
-        let mut words = Vec::new();
-        Words::fatal("57P01", "terminating").put(&mut words);
         let last_words = death.words.then(|| &words[wire::frame::HEADER_BYTES..]);
         self.server = Server::new(&self.shared);
         self.to_server.clear();
