@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::verbs::Problem;
+use crate::requests::Problem;
 use connect::{Endpoint, Failure, Socket};
 pub use connect::{Trust, is_loopback};
 
@@ -275,7 +275,7 @@ fn read<T: DeserializeOwned>(url: &str, status: u16, body: &[u8]) -> Result<T, C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verbs::Done;
+    use crate::requests::Done;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

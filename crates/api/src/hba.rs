@@ -7,7 +7,7 @@
 use cluster::ClusterState;
 use serde::{Deserialize, Serialize};
 
-use crate::Routes;
+use crate::routes::Routes;
 
 pub use text_file::hba::{Commas, Word, fields};
 

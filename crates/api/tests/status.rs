@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::Status;
+use api::assess::status;
+use api::assess::status_with;
 use api::proxies::ProxyStatus;
-use api::status::status_with;
-use api::{Status, status};
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::Stalls;
 use cluster::report::{Leading, Progress, Report, ServerReport, ServerState, StandbyProgress};

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use cluster::command::Addresses;
 use cluster::{ClusterState, NodeId};
 
-use crate::HostConfig;
+use crate::host::HostConfig;
 
 const FILE: &str = "members.json";
 

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use cluster::Durability;
 use cluster::command::Kind;
 
-use crate::HostConfig;
-use crate::host_config::{Postgres, ProxyPorts};
-use crate::store_config::Store;
+use crate::host::HostConfig;
+use crate::host::{Postgres, ProxyPorts};
+use crate::store::Store;
 
 /// A string, a list, a path or a number as TOML has it.
 fn value(of: impl serde::Serialize) -> String {
@@ -126,7 +126,8 @@ fn of_etcd(s: &Store) -> Vec<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host_config::{ApiAccess, Hooks, Listen, Postgres, PostgresTls, Tls};
+    use crate::access::{ApiAccess, PostgresTls};
+    use crate::host::{Hooks, Listen, Postgres, Tls};
     use crate::virtual_ip::VirtualIp;
 
     #[test]
@@ -148,7 +149,7 @@ mod tests {
             replica: crate::replica::Replica::default(),
             zone: "a".into(),
             priority: 0,
-            wal_max_mb: crate::host_config::wal_max_mb(),
+            wal_max_mb: crate::host::wal_max_mb(),
             listen: Listen { api: "[fd00::1]:8008, 127.0.0.1:8008".into(), peers: "[fd00::1]:8009".into() },
             api: ApiAccess { require_tls: true, ..ApiAccess::default() },
             postgres_tls: Some(PostgresTls { ca: "/own".into(), cert: None, key: None }),

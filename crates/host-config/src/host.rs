@@ -10,11 +10,10 @@ use cluster::command::{Addresses, Kind, Registration, Tags};
 use cluster::{Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
-pub use crate::access_config::{ApiAccess, PostgresTls};
-pub use crate::address::check_address;
-use crate::client::Trust;
+use crate::access::{ApiAccess, PostgresTls};
+use crate::address::check_address;
 use crate::replica::Replica;
-use crate::store_config::{self, Store};
+use crate::store::{self, Store};
 use crate::virtual_ip::VirtualIp;
 
 /// One host.
@@ -342,17 +341,10 @@ impl HostConfig {
         Ok(())
     }
 
-    /// How this host verifies the API of other members.
-    #[must_use]
-    pub fn trust(&self) -> Trust {
-        let ca = self.tls.ca.clone();
-        if self.api.require_tls { Trust::Require(ca) } else { Trust::Verify(ca) }
-    }
-
     /// The etcd that keeps the cluster state, if one does.
     #[must_use]
     pub fn etcd(&self) -> Option<&Store> {
-        self.store.as_ref().filter(|s| s.kind == store_config::Kind::Etcd)
+        self.store.as_ref().filter(|s| s.kind == store::Kind::Etcd)
     }
 
     /// Where others reach us.

@@ -3,11 +3,11 @@
 use cluster::ClusterState;
 use cluster::report::Report;
 
-use crate::problems::problem;
+use super::problems::problem;
 use crate::proxies::ProxyStatus;
+use crate::requests::Problem;
 use crate::status::MemberStatus;
 use crate::units::span;
-use crate::verbs::Problem;
 
 /// A member is away or does not do its work.
 const MEMBER: &str = "TAN0612";

@@ -6,8 +6,8 @@ use cluster::report::{Leading, Report};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, MemberId, Rule};
 
+use crate::requests::Problem;
 use crate::status::{MemberStatus, minority};
-use crate::verbs::Problem;
 
 pub(crate) fn problem(code: &str, what: String, advice: &str) -> Problem {
     Problem { code: code.to_string(), what, advice: advice.to_string() }

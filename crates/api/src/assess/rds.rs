@@ -8,8 +8,8 @@ use cluster::rds::{Instance, OBSERVERS_MIN, Standing};
 use cluster::state::Phase;
 
 use crate::outlook::Outlook;
+use crate::requests::Problem;
 use crate::status::{MemberStatus, Status};
-use crate::verbs::Problem;
 
 /// Adds the instances to `status`, which has the observers.
 pub(crate) fn complete(status: &mut Status, panel: &Panel<'_>) {

@@ -1,4 +1,4 @@
-//! Unit tests of `status`.
+//! Unit tests of `assess`.
 
 use super::*;
 use cluster::report::{Leading, ServerReport, StandbyProgress};

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use host_config::HostConfig;
 use hyper::Uri;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
@@ -33,6 +34,15 @@ pub enum Trust {
     Require(PathBuf),
     /// Plain HTTP: the server is not an agent.
     Plain,
+}
+
+impl Trust {
+    /// How a host verifies the API of other members.
+    #[must_use]
+    pub fn of_host(host: &HostConfig) -> Trust {
+        let ca = host.tls.ca.clone();
+        if host.api.require_tls { Trust::Require(ca) } else { Trust::Verify(ca) }
+    }
 }
 
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use toml::{Table, Value};
 
-use crate::HostConfig;
+use host_config::HostConfig;
 
 /// Dotted TOML keys and their values in TOML syntax.
 pub type Lines = BTreeMap<String, String>;

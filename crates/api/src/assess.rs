@@ -1,0 +1,305 @@
+//! Computes `/v1/status` from the cluster state and the members' reports. Every agent does so in the same way, from
+//! what it knows.
+
+mod member_problems;
+mod notes;
+mod problems;
+mod rds;
+mod standby;
+
+use std::collections::BTreeMap;
+
+use cluster::command::{Kind, Member, MemberState};
+use cluster::health::{Stalls, missing_wal};
+use cluster::rds::seen::Panel;
+use cluster::rds::step::Step;
+use cluster::report::{Report, ServerReport, ServerState};
+use cluster::state::{Phase, Switchover};
+use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId};
+
+use crate::operations::planned;
+use crate::outlook::{Outlook, outlook};
+use crate::proxies::ProxyStatus;
+use crate::requests::Problem;
+use crate::status::{EtcdStatus, MemberStatus, Status, Sync, minority};
+use member_problems::{of_member, warnings};
+use problems::{
+    few_acks, is_one_zone, no_etcd, no_majority, old_store, one_copy, one_zone, problems, read_only, stall,
+};
+
+use crate::routes::REPORT_AGE_MS_MAX;
+pub use member_problems::of_proxy as proxy_problem;
+
+/// A standby that has replayed all it received and lacks more than this does not know its delay.
+const CURRENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// The picture of one agent, whose own report is among `reports` with age 0.
+#[must_use]
+pub fn status(
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
+) -> Status {
+    status_with(state, reports, waiting, etcd, (&Stalls::default(), &[]))
+}
+
+/// The same with what an agent learns over time: stalled positions, and proxies in trouble.
+#[must_use]
+pub fn status_with(
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
+    (stalls, proxies): (&Stalls, &[ProxyStatus]),
+) -> Status {
+    let mut status = of_members(state, reports, waiting, etcd, stalls);
+    if let Some(panel) = Panel::of(state, reports) {
+        rds::complete(&mut status, &panel);
+    }
+    // Without a primary every proxy holds its clients, and the cause is listed already.
+    if status.writable {
+        status.problems.extend(proxies.iter().filter_map(proxy_problem));
+    }
+    status
+}
+
+fn of_members(
+    state: &ClusterState,
+    reports: &BTreeMap<NodeId, (Report, u64)>,
+    waiting: Option<String>,
+    etcd: Option<&EtcdStatus>,
+    stalls: &Stalls,
+) -> Status {
+    let fresh = |n: &NodeId| reports.get(n).filter(|(_, age)| *age < REPORT_AGE_MS_MAX).map(|(r, _)| r);
+    let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase != Phase::Revoking);
+    let leads = leader.and_then(|l| fresh(&l.node)).and_then(|r| r.leading.as_ref());
+    let open = state.ctl.phase == Phase::Open && leads.is_some_and(|l| l.writable);
+    let stalled = leads.filter(|_| open).and_then(|l| stall(state, l, stalls));
+    let writable = open && stalled.is_none();
+    let primary = leader.and_then(|l| fresh(&l.node));
+    let rule = weakest_rule(state);
+    let names = rule.iter().flat_map(|r| r.standbys()).map(|m| m.node.to_string()).collect();
+    let acks = rule.as_ref().map_or(0, cluster::Rule::acks);
+    let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
+    let members: Vec<MemberStatus> =
+        present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls)).collect();
+    let several = members.iter().filter(|m| !m.role.ends_with("witness")).count() > 1;
+    let lonely = acks == 0 && state.settings.durability != Durability::Async && several;
+    // WAL without a base is no second copy ((g), C-15).
+    let data = |m: &MemberId| state.member(m).is_some_and(|m| m.kind == Kind::Data);
+    let baseless = acks > 0 && several && !rule.iter().flat_map(|r| r.standbys()).any(data);
+    let agents = state.members.iter().filter(|(n, m)| m.votes() && fresh(n).is_some()).count();
+    let heard = who_agrees(state, agents, etcd);
+    let of_each = of_each_member(state, &members, reports.keys().filter_map(fresh), open.then_some(stalls));
+    let mut problems = problems(state, (open, primary.is_some()), lonely, &members, of_each);
+    problems.extend(stalled);
+    if let Some(cause) = old_store(state, reports.keys().filter_map(fresh)) {
+        // All else follows from it, and to wait or to copy a member anew would be bad advice.
+        problems = vec![cause];
+    }
+    problems.extend(etcd.and_then(|e| e.trouble.as_deref()).map(no_etcd));
+    let needs_votes = writable && etcd.is_none() && state.rds.is_none();
+    problems.extend(minority(&members).filter(|_| needs_votes).map(no_majority));
+    problems.extend(baseless.then(one_copy));
+    problems.extend(few_acks(state, acks).into_iter().chain(read_only(state)));
+    let near = rule.as_ref().zip(leader).filter(|(r, l)| is_one_zone(state, r, l));
+    problems.extend(near.map(|(_, l)| one_zone(state, l)));
+    let troubled = members.iter().any(|m| m.role == "leader" && m.trouble.is_some());
+    let foresee = |leads| if troubled { Outlook::unknown() } else { outlook(state, leads, heard) };
+    let status = Status {
+        cluster: state.cluster.clone(),
+        term: state.ctl.term.0,
+        revision: state.revision,
+        phase: phase(state.ctl.phase).to_string(),
+        leader: leader.map(|l| l.node.to_string()),
+        since_ms: state.ctl.since_ms,
+        why: why(state),
+        writable,
+        durability: state.settings.durability.to_string(),
+        sync: Sync { names, acks },
+        degraded: lonely || baseless || near.is_some(),
+        paused: state.ctl.paused,
+        switchover: state.ctl.target.as_ref().map(successor),
+        waiting,
+        members,
+        problems,
+        outlook: leads.filter(|_| writable).map(foresee).unwrap_or_default(),
+        restarts: state.restarts().into_iter().map(ToString::to_string).collect(),
+        plans: planned(state),
+        etcd: etcd.cloned(),
+        ..Status::default()
+    };
+    standby::amend(status, state, reports)
+}
+
+fn successor(switchover: &Switchover) -> String {
+    switchover.to.as_ref().map_or("anybody".to_string(), ToString::to_string)
+}
+
+/// The problems and warnings of all members. `stalls` is given while there is a primary to stream from.
+fn of_each_member<'a>(
+    state: &ClusterState,
+    members: &[MemberStatus],
+    reports: impl Iterator<Item = &'a Report>,
+    stalls: Option<&Stalls>,
+) -> Vec<Problem> {
+    let reports: BTreeMap<&str, &Report> = reports.map(|r| (r.member.node.as_str(), r)).collect();
+    let mut all = Vec::new();
+    for m in members {
+        let report = reports.get(m.name.as_str()).copied();
+        let follower = report.filter(|_| m.role == "standby" || m.role == "wal-witness");
+        let no_wal = follower.zip(stalls).and_then(|(report, stalls)| missing_wal(state, report, stalls));
+        all.extend(of_member(state, m, no_wal));
+        all.extend(report.into_iter().flat_map(warnings));
+    }
+    all
+}
+
+/// While one rule replaces another a commit may have obeyed either: what holds is the weaker one.
+/// Until somebody is elected, those of the term before bind.
+fn weakest_rule(state: &ClusterState) -> Option<cluster::Rule> {
+    let own = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
+    own.or_else(|| state.rules.iter().map(|r| &r.rule).min_by_key(|r| r.acks())).cloned()
+}
+
+/// How many members count as heard where a majority of them has to agree. An etcd that answers stands for all
+/// of them, however many are lost; without it nobody can be elected. In async the time that an election waits
+/// rests on the members themselves.
+fn who_agrees(state: &ClusterState, agents: usize, etcd: Option<&EtcdStatus>) -> usize {
+    match etcd {
+        Some(EtcdStatus { trouble: Some(_), .. }) => 0,
+        Some(_) if state.settings.durability != Durability::Async => 2 * state.members.len(),
+        Some(_) | None => agents,
+    }
+}
+
+fn phase(phase: Phase) -> &'static str {
+    match phase {
+        Phase::Open => "open",
+        Phase::Elected => "elected",
+        Phase::Revoking => "revoking",
+    }
+}
+
+/// Why the current term is led as it is: its newest telling event.
+#[must_use]
+pub fn why(state: &ClusterState) -> String {
+    use cluster::Reason as R;
+    let over_rds = |step: &Step| {
+        matches!(step, Step::Revoke { .. } | Step::Ask { .. } | Step::Abandon(_) | Step::Elect { .. })
+    };
+    let telling = |r: &R| {
+        matches!(r, R::Claimed { .. } | R::TermBegan { .. } | R::Elected { .. } | R::Standby(_))
+            || matches!(r, R::Rds(step) if over_rds(step))
+    };
+    let mine = state.history.iter().filter(|e| e.term == state.ctl.term && telling(&e.reason));
+    let all: Vec<String> = mine.map(|e| e.reason.to_string()).collect();
+    all.join("; ")
+}
+
+fn member(
+    state: &ClusterState,
+    node: &NodeId,
+    m: &Member,
+    (report, primary): (Option<&Report>, Option<&Report>),
+    stalls: &Stalls,
+) -> MemberStatus {
+    let id = MemberId::new(node.clone(), m.incarnation);
+    let leads = state.ctl.leader.as_ref() == Some(&id) && state.ctl.phase != Phase::Revoking;
+    let server = report.and_then(|r| r.server.as_ref());
+    let role = match m.kind {
+        Kind::Witness => "witness",
+        Kind::WalWitness => "wal-witness",
+        Kind::Data if leads => "leader",
+        Kind::Data => "standby",
+    };
+    let progress = report.and_then(|r| r.progress.as_ref());
+    let in_words = progress.map(|p| match p.percent {
+        Some(percent) => format!("{} {percent} %: {}", p.what, p.detail),
+        None => format!("{}: {}", p.what, p.detail),
+    });
+    let lag_bytes = server.zip(primary).and_then(|(server, primary)| lag_bytes(server, primary));
+    let receiving = report.is_some_and(|r| missing_wal(state, r, stalls).is_none());
+    let replay_lag_ms = server.zip(lag_bytes).and_then(|(s, lag)| replay_lag_ms(s, lag, receiving));
+    let tags = m.tags.named().into_iter().map(|(name, value)| (name.to_string(), value)).collect();
+    MemberStatus {
+        name: node.to_string(),
+        role: role.to_string(),
+        state: doing(m, report, leads).to_string(),
+        timeline: server.map_or(0, |s| s.lineage.timeline.0),
+        lsn: server.map_or(Lsn::ZERO, |s| s.end).to_string(),
+        lag_bytes: if leads { Some(0) } else { lag_bytes },
+        replay_lag_ms: if leads { Some(0) } else { replay_lag_ms },
+        sync: state.own_rules().all(|r| r.rule.names(&id)) && state.own_rules().next().is_some(),
+        api: m.addresses.api.clone(),
+        postgres: m.addresses.postgres.clone(),
+        progress: in_words,
+        standing: standing(&m.state).to_string(),
+        trouble: server.and_then(|s| s.trouble.clone()).or_else(|| match &m.state {
+            MemberState::Quarantined { why } => Some(why.clone()),
+            _ => None,
+        }),
+        tags,
+        build: report.map(|r| r.build.clone()).unwrap_or_default(),
+        maintenance: m.maintenance,
+        note: notes::in_words(
+            m,
+            server,
+            server.and_then(|s| s.upstream.as_ref()).filter(|up| !state.is_led_by(up)),
+        ),
+    }
+}
+
+/// `None` if either position is unknown, or if the standby's WAL has diverged from the primary's.
+fn lag_bytes(standby: &ServerReport, primary: &Report) -> Option<u64> {
+    let end = primary.leading.as_ref()?.end;
+    let follows = standby.streaming.is_some()
+        || primary.server.as_ref().is_some_and(|p| standby.lineage.can_follow(standby.end, &p.lineage));
+    (follows && end > Lsn::ZERO && standby.end > Lsn::ZERO).then(|| end.bytes_past(standby.end))
+}
+
+/// A standby reports 0 when it has replayed all that it received, or no commit yet. That is its
+/// delay only while it receives what the primary writes.
+fn replay_lag_ms(standby: &ServerReport, lag_bytes: u64, receiving: bool) -> Option<u64> {
+    let lacks = lag_bytes.saturating_add(standby.end.bytes_past(standby.replay));
+    let current = receiving && lacks <= CURRENT_BYTES_MAX;
+    (standby.replay_lag_ms > 0 || current).then_some(standby.replay_lag_ms)
+}
+
+fn standing(state: &MemberState) -> &'static str {
+    match state {
+        MemberState::Registered => "registered",
+        MemberState::Clone => "rebuild",
+        MemberState::Catchup => "catch-up",
+        MemberState::Voter => "voter",
+        MemberState::Removed => "removed",
+        MemberState::Quarantined { .. } => "quarantined",
+        MemberState::WrittenOff => "written-off",
+    }
+}
+
+fn doing(m: &Member, report: Option<&Report>, leads: bool) -> &'static str {
+    if matches!(m.state, MemberState::Quarantined { .. } | MemberState::WrittenOff) {
+        return "quarantined";
+    }
+    let Some(report) = report else { return "unreachable" };
+    match report.progress.as_ref().map(|p| p.what.as_str()) {
+        Some("clone") => return "cloning",
+        Some("rewind") => return "rewinding",
+        Some(_) | None => {}
+    }
+    let Some(server) = &report.server else { return "running" };
+    match server.state {
+        ServerState::Empty if m.state == MemberState::Clone && server.trouble.is_none() => "cloning",
+        ServerState::Empty | ServerState::Down => "stopped",
+        ServerState::Primary if leads => "running",
+        ServerState::Starting => "starting",
+        ServerState::Primary | ServerState::Promoting => "catching-up",
+        ServerState::Standby if server.streaming.is_some() && m.state == MemberState::Voter => "streaming",
+        ServerState::Standby => "catching-up",
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,22 @@
+//! The configuration of one host.
+//!
+//! [`HostConfig`] is the parsed and validated TOML file. [`mod@file`] writes that file with comments, as `tanist init` and
+//! `tanist join` do, and [`address_book`] stores the last known addresses of the other members beside it. Settings
+//! that apply to the whole cluster are part of the cluster state, not of this crate.
+#![forbid(unsafe_code)]
+
+mod access;
+mod address;
+pub mod address_book;
+pub mod file;
+mod host;
+pub mod replica;
+pub mod store;
+pub mod virtual_ip;
+
+pub use access::{ApiAccess, PostgresTls};
+pub use address::check_address;
+pub use host::{
+    ConfigError, Hooks, HostConfig, Listed, Listen, Postgres, ProxyPorts, Tls, check_unit, each, host_port,
+    wal_max_mb,
+};
