@@ -94,6 +94,29 @@ pub fn words<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = usize> + 
     })
 }
 
+/// The names that continue a path at the start of `rest`: one, or those at the top of a `{…}` group.
+pub fn names_after(rest: &str) -> Vec<String> {
+    if !rest.starts_with('{') {
+        return vec![first_name(rest)];
+    }
+    let mut names = Vec::new();
+    let mut depth = 0;
+    for (i, c) in rest.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        if depth == 0 {
+            break;
+        }
+        if depth == 1 && matches!(c, '{' | ',') {
+            names.push(first_name(rest[i + 1..].trim_start()));
+        }
+    }
+    names
+}
+
+fn first_name(text: &str) -> String {
+    text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
+}
+
 /// The line, from 1, of the byte at `offset` of `text`.
 pub fn line_of(text: &str, offset: usize) -> usize {
     1 + text.as_bytes()[..offset].iter().filter(|&&b| b == b'\n').count()

@@ -7,6 +7,7 @@ mod blanks;
 mod codes;
 mod crates;
 mod links;
+mod modules;
 mod notes;
 mod purity;
 mod shape;
@@ -20,9 +21,10 @@ use crate::tree::Tree;
 
 /// Every finding of every check, by file and line.
 pub fn all(tree: &Tree) -> Vec<Finding> {
-    let checks: [fn(&Tree) -> Vec<Finding>; 8] = [
+    let checks: [fn(&Tree) -> Vec<Finding>; 9] = [
         shape::check,
         crates::check,
+        modules::check,
         purity::check,
         words::check,
         codes::check,

@@ -7,7 +7,7 @@
 
 use crate::edges::THINKING;
 use crate::finding::Finding;
-use crate::source::Rust;
+use crate::source::{Rust, names_after};
 use crate::tree::{File, Tree};
 
 /// The one file that may hold `unsafe`.
@@ -72,29 +72,6 @@ fn world(file: &File, rust: &Rust) -> Vec<Finding> {
         }
     }
     findings
-}
-
-/// The names right after `std::`: one, or those at the top of a `{…}` group.
-fn names_after(rest: &str) -> Vec<String> {
-    if !rest.starts_with('{') {
-        return vec![first_name(rest)];
-    }
-    let mut names = Vec::new();
-    let mut depth = 0;
-    for (i, c) in rest.char_indices() {
-        depth += i32::from(c == '{') - i32::from(c == '}');
-        if depth == 0 {
-            break;
-        }
-        if depth == 1 && matches!(c, '{' | ',') {
-            names.push(first_name(rest[i + 1..].trim_start()));
-        }
-    }
-    names
-}
-
-fn first_name(text: &str) -> String {
-    text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect()
 }
 
 #[cfg(test)]
