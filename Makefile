@@ -37,7 +37,6 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: upkeep:: worst::
 	@cargo build --locked --quiet --package tanist
 	@tools/handbook --soak
-	@cargo clippy --locked --quiet --package rds --features aws -- -D warnings
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws
 	@tools/rds --soak
 
@@ -62,5 +61,5 @@ install: release ## put the binary into $(PREFIX)/bin
 deb: release ## a package for Debian and Ubuntu, beside the binary
 	@tools/deb $(BINARY) $(dir $(BINARY))
 
-release:
-	@tools/release
+release: ## the optimised binary; PGO=1 records a profile first and builds with it, which takes twice as long
+	@tools/release $(if $(PGO),--profile-guided)

@@ -14,14 +14,14 @@ use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE, prepare};
 use drill::verdict::examine;
 use playground::Stage;
 use playground::layout::{Options, PlannedNode};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Longest that any condition is waited for.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// The refusal of a switchover while every standby is still starting or catching up.
 const NO_STANDBY_READY: &str = "TAN0118";
-/// Two cores carry one cluster at a time.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+/// Limits the clusters that run at once to what two cores carry, whatever `--test-threads` says.
+static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
 /// The program under test: beside this test's own, built unless `TANIST_E2E_BUILT` says that it is, with other features.
 pub fn binary() -> PathBuf {
@@ -54,16 +54,16 @@ pub fn options(name: &str) -> Options {
     }
 }
 
-/// Held by whoever has a cluster.
-pub async fn turn() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().await
+/// Held by each test while it has a cluster.
+pub async fn turn() -> SemaphorePermit<'static> {
+    CLUSTERS.acquire().await.unwrap()
 }
 
 pub struct Story {
     pub stage: Stage,
     pub load: Option<Load>,
     dir: PathBuf,
-    _turn: MutexGuard<'static, ()>,
+    _turn: SemaphorePermit<'static>,
 }
 
 impl Drop for Story {
