@@ -4,47 +4,26 @@
 //! `listener` accepts connections, and `access` decides who may use which route.
 
 mod access;
-mod certificates;
-mod checkup;
 mod cookie;
 mod credentials;
-mod drill;
-mod events;
-mod figures;
-mod founding;
-mod hosts;
-mod informed;
+mod dashboard;
 mod listener;
-mod marks;
 mod origin;
 mod patroni;
-mod rds;
-mod refusal;
-mod secrets;
-mod session;
-mod settings;
-mod standby;
-mod tags;
-mod ui;
-mod upkeep;
-mod verbs;
+mod readiness;
+mod reply;
+mod v1;
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use api::history::Entry;
 use api::{HostConfig, host_config};
-use axum::Json;
 use axum::Router;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
-use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use guard::client::Client as Guard;
 use peers::{Admission, Peers};
-use serde::Deserialize;
 use store::Store;
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
@@ -52,37 +31,16 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::calls::Callee;
-use crate::shared::Shared;
-use crate::vitals::Meter;
+use crate::base::error::StartError;
+use crate::base::snapshot::Shared;
+use crate::dispatch::calls::Callee;
+use crate::telemetry::stats::Meter;
 use credentials::Credentials;
-pub(crate) use refusal::problem;
-
-/// Most history entries in one answer.
-pub const HISTORY_MAX: usize = 1000;
-
-/// Why there is no API.
-#[derive(Debug, thiserror::Error)]
-pub enum HttpError {
-    /// The address.
-    #[error("TAN0608: the API can't listen on {address}: {why}. Is another agent running there?")]
-    Listen {
-        /// Where.
-        address: String,
-        /// What the system said.
-        why: String,
-    },
-    /// The token.
-    #[error(
-        "TAN0609: the token file '{path}' can't be used: {why}. It must hold the token for changing verbs, mode 0600"
-    )]
-    Token {
-        /// Which file.
-        path: String,
-        /// What is wrong.
-        why: String,
-    },
-}
+use reply::problem;
+use v1::{
+    certificates, diagnostics, drill, events, join_tokens, members, new_store, operations, rds, secrets,
+    session, settings, site, stats, status, switchover, tags,
+};
 
 /// What handlers use.
 #[derive(Clone)]
@@ -110,7 +68,7 @@ pub(crate) async fn serve(
     store: Store,
     callee: Callee,
     peers: Peers,
-) -> Result<(), HttpError> {
+) -> Result<(), StartError> {
     let hands = callee.hands.clone();
     let guard = hands.site().guard.clone();
     let meter = Arc::new(Meter::new(config, hands, shared.clone(), store.clone()));
@@ -133,7 +91,7 @@ pub(crate) async fn serve(
     };
     let (bound, listens) = oneshot::channel();
     let address = config.listen.api.clone();
-    let unheard = |why: String| HttpError::Listen { address: address.clone(), why };
+    let unheard = |why: String| StartError::Listen { address: address.clone(), why };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
     runtime.spawn(desk.meter.clone().keep_ready());
     runtime.spawn(desk.credentials.clone().follow());
@@ -168,40 +126,40 @@ async fn answer(
 
 fn router(desk: Desk) -> Router {
     let router = Router::new()
-        .route("/v1/status", get(status))
-        .route("/v1/history", get(history))
+        .route("/v1/status", get(status::status))
+        .route("/v1/history", get(status::history))
         .route("/v1/events", get(events::events))
-        .route("/v1/checkup", get(checkup::checkup))
+        .route("/v1/checkup", get(diagnostics::checkup))
         .route("/v1/certificates", get(certificates::show))
         .route("/v1/certificates/rotate", post(certificates::rotate))
         .route("/v1/certificates/proxy/{name}", post(certificates::proxy))
         .route("/v1/secrets/rotate", post(secrets::rotate))
-        .route("/v1/switchover", post(verbs::switchover).delete(verbs::cancel))
-        .route("/v1/failover", post(verbs::failover))
+        .route("/v1/switchover", post(switchover::switchover).delete(switchover::cancel))
+        .route("/v1/failover", post(switchover::failover))
         .route("/v1/rds/policy", put(rds::set_policy))
-        .route("/v1/site/link", post(standby::link))
-        .route("/v1/site/follow", post(standby::follow))
-        .route("/v1/site/promote", post(standby::promote))
-        .route("/v1/pause", post(upkeep::pause))
-        .route("/v1/resume", post(upkeep::resume))
-        .route("/v1/reload", post(upkeep::reload))
-        .route("/v1/restart", post(upkeep::restart).delete(upkeep::cancel_restart))
-        .route("/v1/plans/{id}", delete(upkeep::unplan))
+        .route("/v1/site/link", post(site::link))
+        .route("/v1/site/follow", post(site::follow))
+        .route("/v1/site/promote", post(site::promote))
+        .route("/v1/pause", post(operations::pause))
+        .route("/v1/resume", post(operations::resume))
+        .route("/v1/reload", post(operations::reload))
+        .route("/v1/restart", post(operations::restart).delete(operations::cancel_restart))
+        .route("/v1/plans/{id}", delete(operations::unplan))
         .route("/v1/settings", get(settings::show).put(settings::put))
-        .route("/v1/reinit/{node}", post(verbs::reinit))
-        .route("/v1/members", post(verbs::add_member))
-        .route("/v1/members/{node}", delete(verbs::remove_member))
+        .route("/v1/reinit/{node}", post(members::reinit))
+        .route("/v1/members", post(members::add_member))
+        .route("/v1/members/{node}", delete(members::remove_member))
         .route("/v1/members/{node}/tags", post(tags::set))
-        .route("/v1/members/{node}/maintenance", post(upkeep::maintenance))
-        .route("/v1/members/{node}/token", post(hosts::invite));
+        .route("/v1/members/{node}/maintenance", post(operations::maintenance))
+        .route("/v1/members/{node}/token", post(join_tokens::invite));
     // The layer holds for what stands before it.
     let router = patroni::verbs(router)
-        .route_layer(from_fn_with_state(desk.clone(), informed::wait))
-        .route("/v1/store/new", post(founding::found))
+        .route_layer(from_fn_with_state(desk.clone(), readiness::wait))
+        .route("/v1/store/new", post(new_store::found))
         .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
-        .route("/ui/{file}", get(ui::file))
-        .route("/v1/vitals", get(figures::vitals))
-        .route("/metrics", get(figures::metrics))
+        .route("/ui/{file}", get(dashboard::file))
+        .route("/v1/vitals", get(stats::vitals))
+        .route("/metrics", get(stats::metrics))
         .route("/v1/drill", get(drill::notice).put(drill::pin).post(drill::claim))
         .route("/v1/drill/fault", post(drill::fault))
         .route("/v1/drill/faults", get(drill::abilities));
@@ -226,24 +184,4 @@ fn policy(desk: &Desk) -> access::Policy {
         reads_need_token: desk.config.api.read_token_file.is_some(),
         health_checks: patroni::health_check_paths().collect(),
     }
-}
-
-async fn status(State(desk): State<Desk>) -> Response {
-    let picture = desk.shared.aged();
-    Json(desk.shared.status(&picture)).into_response()
-}
-
-#[derive(Deserialize)]
-struct Since {
-    since: Option<u64>,
-}
-
-async fn history(State(desk): State<Desk>, query: Result<Query<Since>, QueryRejection>) -> Response {
-    let Ok(Query(q)) = query else {
-        return problem(StatusCode::BAD_REQUEST, "TAN0616", "'since' is not a number", "Give a revision");
-    };
-    let picture = desk.shared.picture();
-    let since = q.since.unwrap_or(0);
-    let entries = picture.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
-    Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
 }

@@ -1,55 +1,57 @@
-//! The daemon on each host: report, think, act, repeat.
+//! The daemon that runs on each host of a cluster.
 //!
-//! Thin: `failover` thinks, `store` agrees, `peers` carries, `postgres` does.
-//! Here they are wired together and nothing is decided.
+//! The agent decides nothing itself. It connects `failover` (decisions), `store` (the cluster state),
+//! `peers` (transport) and `postgres` (the local server). [`start::run`] starts it.
+//!
+//! ```text
+//!   monitor, dispatch, store ── events ──▶ Agent (Controller) ──▶ Executor ──▶ PostgreSQL
+//!                                            │       └──▶ DurableState, store, heartbeats
+//!                                            └──▶ Snapshot ──▶ http, telemetry, proxies
+//! ```
+//!
+//! `Agent` is the main loop. It feeds events to the controller, writes promises to `DurableState`,
+//! hands actions to the `Executor`, and publishes a `Snapshot` that every other task reads through
+//! `Shared`. The `Dispatcher` answers other agents, and `ApiState` is what the HTTP handlers use.
+//!
+//! A module imports only from the rows below its own:
+//!
+//! | modules | job |
+//! |---|---|
+//! | `start` | wiring |
+//! | `run`, `http` | the main loop; `/v1`, Patroni's API and the dashboard |
+//! | `dispatch`, `setup` | answers to other agents; init, join, adopt and release of a host |
+//! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
+//! | `security`, `standby_cluster`, `telemetry`, `wal_witness` | certificates and secrets; the source cluster; metrics; kept WAL |
+//! | `rpc`, `monitor`, `settings`, `wal_transfer`, `rds_observer` | calls to other agents; probes; settings; WAL from peers; RDS |
+//! | `secret_rotation` | the pure steps of a password rotation |
+//! | `base` | paths, clocks, durable state, the snapshot |
 #![forbid(unsafe_code)]
 
-pub mod address;
-mod archive;
-pub mod build;
-pub mod calls;
-mod certificates;
-mod chores;
-pub mod clock;
-pub mod disk_watch;
-pub mod executor;
-pub mod founding;
-pub mod gone;
-pub mod hooks;
-pub mod host;
-pub mod http;
-mod incidents;
-pub mod keeper;
-mod kept_in;
-mod level;
-mod listen;
-pub mod metrics;
-mod observer;
-pub mod other_store;
-pub mod overrides;
-pub mod preflight;
-mod proxy_troubles;
-pub mod routing;
-pub mod run;
-pub mod seat;
-mod secrets;
-mod server_tls;
+mod actions;
+mod base;
+mod dispatch;
+mod http;
+mod membership;
+mod monitor;
+mod rds_observer;
+mod rpc;
+mod run;
+mod secret_rotation;
+mod security;
 pub mod settings;
-pub mod shared;
-mod shutdown;
-mod slot_copies;
-pub mod source;
-pub mod standby;
+mod setup;
+mod standby_cluster;
 pub mod start;
-mod timer;
-pub mod token;
-pub mod traces;
-mod turn;
-pub mod verifier;
-pub mod vitals;
-pub mod vows;
-pub mod wal_house;
-pub mod wal_over_peers;
-pub mod wal_witness;
-pub mod watchers;
-pub mod welcome;
+mod telemetry;
+mod wal_transfer;
+mod wal_witness;
+
+pub use base::error::StartError;
+pub use membership::join::{JoinAnswer, JoinRequest};
+pub use security::token;
+pub use setup::{host, preflight};
+
+/// What the command line needs to set up a standby cluster.
+pub mod standby {
+    pub use crate::standby_cluster::{UNCONFIRMED, check};
+}

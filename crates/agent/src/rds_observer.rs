@@ -26,8 +26,8 @@ use store::Store;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::sleep;
 
-use crate::clock;
-use crate::shared::Shared;
+use crate::base::clock;
+use crate::base::snapshot::Shared;
 use watch::Watch;
 
 /// Between two turns.

@@ -25,13 +25,14 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::build;
-use crate::clock;
-use crate::executor::{Executor, Tools};
-use crate::keeper::Keeper;
-use crate::routing;
-use crate::shared::Shared;
-use crate::timer::Timer;
+use crate::actions::context::Tools;
+use crate::actions::executor::Executor;
+use crate::actions::routing;
+use crate::base::build;
+use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::durable_state::Keeper;
+use crate::base::snapshot::Shared;
+use crate::base::timer::Timer;
 
 /// A leader whose heartbeat is this late is looked at directly.
 pub const LOOK_AFTER: Duration = Duration::from_millis(180);
@@ -48,8 +49,6 @@ pub const CLOSELY: Duration = Duration::from_secs(10);
 pub const LATE: Duration = Duration::from_millis(100);
 /// What people and probes see is made anew on every change, and else this often while anything turns.
 pub const PICTURE: Duration = Duration::from_millis(50);
-/// Longest that a command may be on its way.
-pub const SUBMIT_LIMIT: Duration = Duration::from_secs(2);
 
 /// What the loop is wired to.
 pub struct Wires {

@@ -5,8 +5,6 @@
 //!
 //! Never speaks to an agent of the source: only to its proxies and servers, as any client does.
 
-mod deeds;
-
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,22 +15,24 @@ use cluster::command::Kind;
 use cluster::standby::{Follows, Look, Notice, Source, Stage};
 use cluster::{ClusterState, NodeId};
 use failover::Event;
-pub use failover::standby::forecast::UNCONFIRMED;
 use failover::standby::forecast::gather;
 use os::durable;
+use peers::Peers;
 use postgres::perform::{Access, Hands};
 use postgres::secrets::Password;
 use postgres::{NodeDir, RunAs};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use store::Store;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::calls::{Call, Callee};
-use crate::start::random_number;
-use crate::token::sha256;
+use crate::base::digest::sha256;
+use crate::base::random::random_number;
+use crate::base::snapshot::Shared;
+use crate::rpc::{self, Call, StandbyCall};
+
+pub use failover::standby::forecast::UNCONFIRMED;
 
 /// Between two looks at the source.
 const LOOK: Duration = Duration::from_secs(2);
@@ -40,27 +40,6 @@ const LOOK: Duration = Duration::from_secs(2);
 const WITHDRAWN: Duration = Duration::from_millis(200);
 /// Longest that the standbys may take to have a link's role.
 const ROLE_LIMIT: Duration = Duration::from_secs(2);
-
-/// What members ask each other about a source.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Ask {
-    /// The asker lacks the link's password, and is sent it: `true`.
-    Lack,
-    /// Keep this password of a link: `true`.
-    Keep(String),
-    /// Look at this source now, with this password: a `Look`.
-    Look(Box<Source>, String),
-    /// Of the leader: whether it made the role of a link.
-    Role {
-        /// Its name.
-        role: String,
-        /// What PostgreSQL keeps of its password.
-        verifier: String,
-        /// Also where it is there.
-        renew: bool,
-    },
-}
 
 /// Whether a link is whole.
 ///
@@ -100,70 +79,89 @@ pub(crate) fn notice(state: &ClusterState) -> Option<String> {
     Some(json!(notice).to_string())
 }
 
-/// The answer to a member's question.
-pub(crate) async fn answer(callee: Callee, from: NodeId, asked: Ask) -> Result<Value, String> {
-    let (state, hands) = (callee.secrets.shared.picture().state.clone(), &callee.hands);
-    let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
-    let text = |e: postgres::Error| e.to_string();
-    match asked {
-        Ask::Lack => {
-            let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
-            let keep = Call::Standby(Ask::Keep(password(hands, source)?.reveal().to_string()));
-            crate::calls::ask(&callee.secrets.peers, &member.addresses.peers, &keep).await
-        }
-        Ask::Keep(password) => {
-            keep_password(&hands.site().dir, &password).map(|()| json!(true)).map_err(text)
-        }
-        Ask::Look(source, password) => {
-            let (name, password) =
-                (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
-            let access = hands.access(&name, &source, &password).map_err(text)?;
-            let look = look_everywhere(hands, &access, &source).await;
-            access.discard();
-            Ok(json!(look))
-        }
-        Ask::Role { role, verifier, renew } => {
-            let made = hands.make_link_role(&role, &verifier, renew).await.map_err(text)?;
-            // Or a failover could take the role back after the link was given out.
-            for active in state.rules.iter().filter(|_| made) {
-                hands.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
-            }
-            Ok(json!(made))
-        }
-    }
+/// This member's side of the link to the source cluster.
+#[derive(Clone)]
+pub(crate) struct StandbyCluster {
+    pub me: NodeId,
+    pub kind: Kind,
+    pub hands: Arc<Hands>,
+    pub peers: Peers,
+    pub shared: Arc<Shared>,
 }
 
-/// Tells the loop how the source is, for as long as there is one.
-pub(crate) async fn watch(callee: Callee, store: Store, events: mpsc::UnboundedSender<Event>) {
-    let (mut agreed, mut proxy) = (store.watch(), None);
-    loop {
-        let Ok(state) = agreed.wait_for(|s| s.standby().is_some()).await.map(|s| s.clone()) else { return };
-        let Some(follows) = state.standby() else { continue };
-        fetch_password(&callee, &state, &follows.source).await;
-        if callee.certificates.config.kind == Kind::Data {
-            tokio::select! {
-                look = look_in_stage(&callee.hands, follows, proxy.take()) => {
-                    proxy = look.as_ref().ok().map(|sight| sight.address.clone());
-                    let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+impl StandbyCluster {
+    /// The answer to a member's question.
+    pub async fn answer(self, from: NodeId, asked: StandbyCall) -> Result<Value, String> {
+        let (state, hands) = (self.shared.picture().state.clone(), &self.hands);
+        let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
+        let text = |e: postgres::Error| e.to_string();
+        match asked {
+            StandbyCall::Lack => {
+                let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
+                let keep = Call::Standby(StandbyCall::Keep(password(hands, source)?.reveal().to_string()));
+                rpc::ask(&self.peers, &member.addresses.peers, &keep).await
+            }
+            StandbyCall::Keep(password) => {
+                keep_password(&hands.site().dir, &password).map(|()| json!(true)).map_err(text)
+            }
+            StandbyCall::Look(source, password) => {
+                let (name, password) =
+                    (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
+                let access = hands.access(&name, &source, &password).map_err(text)?;
+                let look = look_everywhere(hands, &access, &source).await;
+                access.discard();
+                Ok(json!(look))
+            }
+            StandbyCall::Role { role, verifier, renew } => {
+                let made = hands.make_link_role(&role, &verifier, renew).await.map_err(text)?;
+                // Or a failover could take the role back after the link was given out.
+                for active in state.rules.iter().filter(|_| made) {
+                    hands.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
                 }
-                _ = agreed.wait_for(|s| s.ctl.term != state.ctl.term || s.standby().is_none()) => {}
+                Ok(json!(made))
             }
         }
-        let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
-        if agreed.borrow().standby().is_none() {
-            // Its hosts may join this cluster one day.
-            callee.hands.set_access(None);
+    }
+
+    /// Tells the loop how the source is, for as long as there is one.
+    pub async fn watch(self, store: Store, events: mpsc::UnboundedSender<Event>) {
+        let (mut agreed, mut proxy) = (store.watch(), None);
+        loop {
+            let Ok(state) = agreed.wait_for(|s| s.standby().is_some()).await.map(|s| s.clone()) else {
+                return;
+            };
+            let Some(follows) = state.standby() else { continue };
+            self.fetch_password(&state, &follows.source).await;
+            if self.kind == Kind::Data {
+                tokio::select! {
+                    look = look_in_stage(&self.hands, follows, proxy.take()) => {
+                        proxy = look.as_ref().ok().map(|sight| sight.address.clone());
+                        let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
+                    }
+                    _ = agreed.wait_for(|s| s.ctl.term != state.ctl.term || s.standby().is_none()) => {}
+                }
+            }
+            let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
+            if agreed.borrow().standby().is_none() {
+                // Its hosts may join this cluster one day.
+                self.hands.set_access(None);
+            }
         }
     }
-}
 
-async fn fetch_password(callee: &Callee, state: &ClusterState, source: &Source) {
-    for (node, _) in state.members.iter().filter(|(_, m)| m.has_seat()) {
-        if password(&callee.hands, source).is_ok() {
-            return;
-        }
-        if let Err(why) = callee.ask_member::<bool>(state, node, &Call::Standby(Ask::Lack)).await {
-            tracing::debug!(%node, %why, "gave no password of the link");
+    async fn fetch_password(&self, state: &ClusterState, source: &Source) {
+        for (node, member) in state.members.iter().filter(|(_, m)| m.has_seat()) {
+            if password(&self.hands, source).is_ok() {
+                return;
+            }
+            let answer = if *node == self.me {
+                self.clone().answer(node.clone(), StandbyCall::Lack).await
+            } else {
+                rpc::ask(&self.peers, &member.addresses.peers, &Call::Standby(StandbyCall::Lack)).await
+            };
+            if let Err(why) = answer {
+                tracing::debug!(%node, %why, "gave no password of the link");
+            }
         }
     }
 }
@@ -209,7 +207,7 @@ async fn look_everywhere(hands: &Arc<Hands>, access: &Access, source: &Source) -
     gather(source, &looks)
 }
 
-async fn look_at(hands: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
+pub(crate) async fn look_at(hands: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
     match hands.sight(access, address).await {
         Ok(sight) if sight.sysid == sysid => Ok(sight),
         Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),

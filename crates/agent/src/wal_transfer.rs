@@ -6,6 +6,9 @@
 //!
 //! Never sends what was not asked for.
 
+use std::sync::Arc;
+
+use api::HostConfig;
 use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
@@ -15,6 +18,8 @@ use postgres::perform::Hands;
 use postgres::salvage::{PIECE_BYTES_MAX, Piece, Shelf, Stage};
 use serde::{Deserialize, Serialize};
 use wal::history;
+
+use crate::base::paths::{pgdata, wal_dir};
 
 /// Ends the words of an answer; bytes may follow. No JSON on one line holds it.
 const END: u8 = b'\n';
@@ -52,11 +57,8 @@ pub struct Stretch {
     pub to: Lsn,
 }
 
-/// Answers somebody who asks for WAL; `shelf` is where ours is.
-pub async fn answer<F>(state: &ClusterState, from: &NodeId, body: &[u8], shelf: F) -> Bytes
-where
-    F: FnOnce() -> postgres::Result<Shelf> + Send + 'static,
-{
+/// Answers a member's request for WAL.
+pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
     let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
     let question = serde_json::from_slice::<Question>(body);
     let no = |why: String| (Answer::No(why), Vec::new());
@@ -64,7 +66,7 @@ where
         _ if !may => no(format!("{from} has no seat with a database here")),
         Err(why) => no(why.to_string()),
         Ok(question) => {
-            let read = postgres::blocking::off_loop(move || look_up(&shelf()?, question));
+            let read = postgres::blocking::off_loop(move || look_up(&shelf(&config)?, question));
             read.await.unwrap_or_else(|why| no(why.to_string()))
         }
     };
@@ -149,4 +151,13 @@ async fn ask(
 
 fn unasked() -> Error {
     Error::BadAnswer("it answered what was not asked".to_string())
+}
+
+/// Where the WAL is that we may be asked for.
+fn shelf(config: &HostConfig) -> postgres::Result<Shelf> {
+    if config.kind == Kind::Data {
+        Shelf::of_server(&pgdata(config))
+    } else {
+        Shelf::of_witness(&wal_dir(config))
+    }
 }

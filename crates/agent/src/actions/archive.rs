@@ -2,8 +2,6 @@
 //!
 //! Never lets a deed fail over the archive: a cluster must not depend on one.
 
-mod questions;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,10 +14,9 @@ use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::calls::ask;
-use crate::executor::Tools;
-use crate::shared::{Picture, Shared};
-pub use questions::Question;
+use super::context::Tools;
+use crate::base::snapshot::{Picture, Shared};
+use crate::rpc::{Call, StorageCall, ask};
 
 /// Longest that a new primary waits for another member's archived position.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
@@ -124,7 +121,7 @@ impl Tools {
             if *node != me && picture.scene().alive(node).is_some_and(|report| report.server.is_some()) {
                 let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
                 asked.spawn(async move {
-                    let call = Question::Archived.call();
+                    let call = Call::Storage(StorageCall::Archived);
                     timeout(ASK_LIMIT, ask::<Option<Archived>>(&peers, &address, &call)).await.ok()?.ok()?
                 });
             }

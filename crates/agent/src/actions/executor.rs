@@ -15,26 +15,18 @@ use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lsn, MemberId, Position, Rule, Term, Time};
 use failover::{Event, Outcome, Setback};
-use peers::Peers;
 use postgres::Error as HandsError;
-use postgres::perform::{Hands, Means, PromoteOrder};
+use postgres::perform::PromoteOrder;
 use store::Store;
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::address::Addresses;
-use crate::archive::keep_position;
-use crate::clock;
-use crate::disk_watch::DiskWatch;
-use crate::hooks::Hooks;
-use crate::keeper::Keeper;
-use crate::routing::{Routing, is_handed_over};
-use crate::shared::Shared;
-use crate::source::Source;
-use crate::wal_over_peers::{Stretch, fetch};
-use crate::wal_witness::WalHands;
+use super::archive::keep_position;
+use super::context::{Tools, called_off};
+use super::routing::is_handed_over;
+use super::slot_copies;
+use crate::base::clock;
+use crate::wal_transfer::{Stretch, fetch};
 
 /// Longest that a barrier waits before it is judged again.
 pub const BARRIER_LIMIT: Duration = Duration::from_secs(5);
@@ -49,39 +41,6 @@ const STORE_READ_AGAIN: Duration = Duration::from_millis(200);
 
 /// Between two questions to a hook that refuses, on the only host that could lead.
 const HOOK_AGAIN: Duration = Duration::from_secs(5);
-
-/// What a deed may use.
-#[derive(Clone)]
-pub struct Tools {
-    /// The own server.
-    pub hands: Arc<Hands>,
-    /// What a witness that keeps WAL has in its place.
-    pub wal: Option<Arc<WalHands>>,
-    /// Other agents, who may have WAL for us.
-    pub peers: Peers,
-    /// What everybody last said.
-    pub shared: Arc<Shared>,
-    /// Who routes clients, and is told before they lose their server.
-    pub routing: Arc<Routing>,
-    /// The promises.
-    pub keeper: Arc<Keeper>,
-    /// Whether the disk hangs.
-    pub disk: Arc<DiskWatch>,
-    /// Commands of the operator's.
-    pub hooks: Hooks,
-    /// How copies are made here, and how the WAL archive is read.
-    pub replica: Arc<Means>,
-    /// Addresses that this host has while it leads.
-    pub addresses: Addresses,
-    /// The store, to validate a promotion.
-    pub store: Store,
-    /// Where other members are.
-    pub source: Source,
-    /// To the agent's loop.
-    pub events: mpsc::UnboundedSender<Event>,
-    /// Where deeds run, which may block.
-    pub runtime: Handle,
-}
 
 /// The deed under way.
 pub struct Executor {
@@ -135,15 +94,6 @@ impl Tools {
         self.tell(Event::Done(Box::new(action), outcome));
     }
 
-    pub(crate) fn vow(&self, change: impl FnOnce(&mut cluster::Vows)) -> Result<(), HandsError> {
-        self.keeper.vow(change).map_err(|e| called_off(&e.to_string()))
-    }
-
-    /// The loop's end of the channel only closes when the agent ends.
-    pub(crate) fn tell(&self, event: Event) {
-        let _ = self.events.send(event);
-    }
-
     async fn perform(&self, action: &Action) -> Result<Outcome, HandsError> {
         if let Some(wal) = &self.wal {
             return self.perform_on_wal(wal, action).await;
@@ -177,7 +127,7 @@ impl Tools {
                 self.follow(*term, leader).await?;
             }
             Action::Restart { pid, term, leader } => {
-                crate::slot_copies::before_restart(
+                slot_copies::before_restart(
                     &self.hands,
                     &self.peers,
                     &self.shared.picture(),
@@ -370,21 +320,6 @@ impl Tools {
         Ok(())
     }
 
-    /// Attaching is itself a promise: to that term, and to having attached (O-8).
-    pub(crate) fn vow_to_follow(&self, term: Term) -> Result<(), HandsError> {
-        let vows = self.keeper.vows();
-        if vows.promise > term {
-            return Err(called_off("a later term is promised"));
-        }
-        if vows.promise < term || vows.attached < term {
-            self.vow(|v| {
-                v.promise = v.promise.max(term);
-                v.attached = v.attached.max(term);
-            })?;
-        }
-        Ok(())
-    }
-
     async fn follow(&self, term: Term, leader: &MemberId) -> Result<(), HandsError> {
         self.vow_to_follow(term)?;
         let address = self.source.postgres_address(leader)?;
@@ -432,8 +367,4 @@ async fn read_patiently(store: &Store) -> Result<(Time, Arc<ClusterState>), Hand
         }
         sleep(STORE_READ_AGAIN).await;
     }
-}
-
-fn called_off(why: &str) -> HandsError {
-    HandsError::CalledOff(why.to_string())
 }

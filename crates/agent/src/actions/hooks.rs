@@ -9,9 +9,8 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
 use api::host_config::Hooks as Config;
-use api::status;
+use api::{HostConfig, status};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -19,7 +18,7 @@ use store::Store;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::start::pgdata;
+use crate::base::paths::pgdata;
 
 /// Longest that a promotion waits for its hook: after 60 s others elect somebody else.
 pub const PRE_PROMOTE_MAX: Duration = Duration::from_secs(45);

@@ -21,8 +21,8 @@ use peers::Subscribers;
 use peers::subscribers::{LeaseAsk, Present};
 use tokio::time::timeout;
 
-use crate::shared::Shared;
-use crate::source::Source;
+use crate::base::cluster_view::Source;
+use crate::base::snapshot::Shared;
 
 /// Longest that a hand-over waits until its subscribers have drained; what runs then
 /// is ended by the shutdown.

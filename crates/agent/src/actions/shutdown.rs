@@ -19,11 +19,10 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::calls::{Call, Callee, ask};
-use crate::clock;
-use crate::run::SUBMIT_LIMIT;
-use crate::shared::Shared;
-use crate::watchers;
+use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::snapshot::Shared;
+use crate::monitor::probes;
+use crate::rpc::{Call, ask};
 
 /// Between two steps.
 const STEP: Duration = Duration::from_millis(50);
@@ -44,21 +43,14 @@ pub(crate) struct Stopper {
 }
 
 impl Stopper {
-    pub fn new(callee: &Callee, store: &Store) -> Stopper {
-        let host = &callee.certificates;
-        Stopper {
-            me: host.config.name.clone(),
-            guard: callee.hands.site().guard.clone(),
-            store: store.clone(),
-            peers: host.peers.clone(),
-            shared: host.shared.clone(),
-        }
+    pub fn new(me: NodeId, guard: Guard, store: Store, peers: Peers, shared: Arc<Shared>) -> Stopper {
+        Stopper { me, guard, store, peers, shared }
     }
 
     /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
     pub async fn listen(self, mut events: mpsc::UnboundedReceiver<Event>, probe: Arc<Notify>) {
         let (others, others_rx) = mpsc::unbounded_channel();
-        tokio::spawn(watchers::hear_guard(others_rx, probe));
+        tokio::spawn(probes::hear_guard(others_rx, probe));
         let mut stopper = Some(self);
         while let Some(event) = events.recv().await {
             if event != Event::Stopping {

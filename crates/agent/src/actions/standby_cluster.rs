@@ -9,8 +9,8 @@ use failover::Event;
 use postgres::perform::{Access, CopyOrder};
 use postgres::{Error, Result};
 
-use super::{look_at, password};
-use crate::executor::Tools;
+use super::context::Tools;
+use crate::standby_cluster::{look_at, password};
 
 impl Tools {
     /// Carries out `Action::Track`.

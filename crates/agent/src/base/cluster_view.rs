@@ -6,10 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
-
-use postgres::Error as HandsError;
-use postgres::WalEnd;
 use postgres::perform::{Probe, SlotNeed, split_address};
+use postgres::{Error as HandsError, WalEnd};
 
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]

@@ -11,8 +11,51 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cluster::Vows;
+
+/// The election state and its file, shared by the main loop and the actions.
+#[derive(Debug)]
+pub struct Keeper {
+    path: PathBuf,
+    file: Mutex<VowsFile>,
+}
+
+impl Keeper {
+    /// Opens or makes the file.
+    ///
+    /// # Errors
+    /// As `VowsFile::open`.
+    pub fn open(path: &Path) -> Result<Keeper, VowsError> {
+        Ok(Keeper { path: path.to_owned(), file: Mutex::new(VowsFile::open(path)?) })
+    }
+
+    /// What is promised, on disk.
+    #[must_use]
+    pub fn vows(&self) -> Vows {
+        self.lock().vows().clone()
+    }
+
+    /// Changes the promises; returns once that is on disk.
+    ///
+    /// # Errors
+    /// As `VowsFile::write`; nothing is then promised anew.
+    pub fn vow(&self, change: impl FnOnce(&mut Vows)) -> Result<(), VowsError> {
+        let mut file = self.lock();
+        let mut vows = file.vows().clone();
+        change(&mut vows);
+        if vows == *file.vows() {
+            return Ok(());
+        }
+        file.write(&self.path, vows)
+    }
+
+    /// A thread that panicked while writing left the file as it was or as it meant.
+    fn lock(&self) -> MutexGuard<'_, VowsFile> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// Bytes of one slot. Promises take a few hundred.
 pub const SLOT_BYTES: usize = 16 * 1024;
@@ -21,7 +64,7 @@ const HEADER_BYTES: usize = 20;
 
 /// The file, and what it says.
 #[derive(Debug)]
-pub struct VowsFile {
+struct VowsFile {
     file: File,
     seq: u64,
     vows: Vows,

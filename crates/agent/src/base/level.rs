@@ -10,7 +10,7 @@ use os::durable;
 use postgres::RunAs;
 use store::Store;
 
-use crate::{build, clock};
+use super::{build, clock};
 
 fn file(config: &HostConfig) -> PathBuf {
     config.data_dir.join("level")

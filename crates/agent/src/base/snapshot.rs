@@ -1,7 +1,5 @@
 //! What the agent's loop lets others read: the HTTP API above all.
 
-mod troubled_proxies;
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -21,10 +19,9 @@ use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
 use tokio::sync::watch;
 
-use crate::chores::Chores;
-use crate::clock;
-pub(crate) use troubled_proxies::PROXIES_MAX;
-use troubled_proxies::ProxyTroubles;
+use super::clock;
+use super::periodic::Chores;
+use super::troubled_proxies::ProxyTroubles;
 
 /// An agent whose loop has not turned for longer stands still.
 pub const STILL_MS: u64 = 3_000;
@@ -58,6 +55,12 @@ pub struct Picture {
 }
 
 impl Picture {
+    /// Whether the main loop has run recently.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        clock::boot_ms(clock::now()).saturating_sub(self.turned_ms) < STILL_MS
+    }
+
     /// The input of the forecasts.
     #[must_use]
     pub fn scene(&self) -> Scene<'_> {

@@ -1,132 +1,35 @@
-//! What one agent asks of another about that one's own host, and the answers.
-//!
-//! Both are JSON, so that agents of two builds understand each other: what the other does
-//! not know it says so, and does nothing.
+//! Answers the calls of other agents, and of this agent's own HTTP API.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use api::certificates::HostCertificate;
-use api::proxies::ProxyStatus;
 use bytes::Bytes;
-use cluster::command::Kind;
 use cluster::{ClusterState, NodeId, Settings};
-use peers::Peers;
 use postgres::perform::{Hands, Judgement};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use store::Store;
 
-use crate::certificates::{Certificates, Print};
-use crate::secrets::{self, Custody};
-use crate::shared::Shared;
-use crate::{founding, settings, slot_copies};
+use super::storage;
+use crate::membership::force_new_store;
+use crate::rpc::{Answer, Call, ask};
+use crate::security::certificates::Certificates;
+use crate::security::secrets::Custody;
+use crate::settings::proxy;
+use crate::standby_cluster::StandbyCluster;
 
-/// A question.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Call {
-    /// What its server says of these settings: a `postgres::perform::Judgement`.
-    Settings(Box<Settings>),
-    /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
-    Follow {
-        /// Who does.
-        founder: NodeId,
-    },
-    /// Whether it is there: `true`.
-    Here,
-    /// Whether its service is being stopped: `true` or `false`.
-    Stopping,
-    /// These proxies have told the caller that their clients are not served: `true`.
-    TroubledProxies(Vec<ProxyStatus>),
-    /// What it shows and believes: an `api::certificates::HostCertificate`.
-    Certificate,
-    /// A certificate for whoever asks, PEM, if it has the key.
-    Sign {
-        /// The print of the authority.
-        by: Print,
-        /// The hosts that it is good for.
-        hosts: Vec<String>,
-        /// The request, PEM.
-        request: String,
-    },
-    /// Let whoever asks, and nobody else, give everybody new certificates: `true`.
-    BeginRotation,
-    /// It is through with that: `true`.
-    EndRotation,
-    /// Have a new certificate: `true`.
-    Renew {
-        /// Of this authority; without it that of the old one.
-        by: Option<Print>,
-    },
-    /// Believe this authority as well: `true`.
-    Believe {
-        /// Its certificate, PEM.
-        certificates: String,
-        /// Its key, PEM.
-        keys: String,
-    },
-    /// Believe one authority alone: `true`.
-    ForgetOthers {
-        /// Its print.
-        but: Print,
-    },
-    /// About its passwords and its token.
-    Secrets(secrets::Ask),
-    /// About a cluster that ours follows, or that is to follow ours.
-    Standby(crate::standby::Ask),
-    /// Of the leader: a list of `postgres::perform::LogicalSlot`.
-    LogicalSlots,
-    /// Of the leader: the names of its logical slots with `failover`.
-    FailoverSlots,
-    /// The names of its logical slots that are to outlive a change of leaders, or of its copies of them.
-    SlotNames,
-    /// About the data that it stores.
-    Storage(crate::archive::Question),
-}
-
-/// What a called agent uses.
+/// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
 pub(crate) struct Callee {
     pub hands: Arc<Hands>,
     pub certificates: Arc<Certificates>,
     pub secrets: Arc<Custody>,
+    pub standby: StandbyCluster,
     pub deeds: tokio::runtime::Handle,
-    pub check_proxy: settings::proxy::Check,
-}
-
-type Answer = Result<Value, String>;
-
-/// Asks the agent at `address`.
-///
-/// # Errors
-/// Why there is no answer, in words.
-pub async fn ask<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
-    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
-    let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
-    let answer: Answer = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
-    serde_json::from_value(answer?).map_err(|e| e.to_string())
+    pub check_proxy: proxy::Check,
 }
 
 impl Callee {
-    /// Begins the tasks that keep up what can be asked about: certificates, passwords, settings and slots.
-    pub fn keep(&self, store: &Store, shared: &Arc<Shared>) {
-        self.deeds.spawn(self.certificates.clone().keep());
-        self.deeds.spawn(self.secrets.clone().keep());
-        let host = &self.certificates.config;
-        if host.kind == Kind::Data {
-            self.deeds.spawn(settings::keep(
-                self.hands.clone(),
-                shared.clone(),
-                store.clone(),
-                host.name.clone(),
-            ));
-            self.deeds.spawn(settings::proxy::keep(host.clone(), store.clone()));
-            self.deeds.spawn(slot_copies::keep(self.clone(), shared.clone(), host.name.clone()));
-        }
-    }
-
     /// The answer to a call of another agent.
     pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
         let answer = match serde_json::from_slice(body) {
@@ -189,7 +92,7 @@ impl Callee {
             }
             Call::Secrets(asked) => self.secrets.answer(from, asked).await,
             Call::Standby(asked) => {
-                let answering = crate::standby::answer(self.clone(), from.clone(), asked.clone());
+                let answering = self.standby.clone().answer(from.clone(), asked.clone());
                 self.deeds.spawn(answering).await.map_err(|e| e.to_string())?
             }
             Call::LogicalSlots => {
@@ -203,9 +106,11 @@ impl Callee {
                 self.hands.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
             Call::SlotNames => self.hands.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
-            Call::Storage(question) => question.clone().answer(self).await,
+            Call::Storage(question) => {
+                storage::answer(question.clone(), self.hands.clone(), &certificates.config, &self.deeds).await
+            }
             Call::Settings(settings) => self.judge(settings).await,
-            Call::Follow { founder } => founding::agree(founder).map(|()| Value::from(true)),
+            Call::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
         }
     }
 

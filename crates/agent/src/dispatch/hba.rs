@@ -7,6 +7,8 @@ use cluster::ClusterState;
 use postgres::quote::literal;
 use postgres::sql::Sql;
 
+use crate::base::paths;
+
 /// The response to `request`.
 pub(crate) async fn answer(config: &HostConfig, state: &ClusterState, request: &Request) -> Bytes {
     let is_delayed = state.members.get(&config.name).is_some_and(|member| member.tags.delay_s > 0);
@@ -25,7 +27,7 @@ pub(crate) async fn answer(config: &HostConfig, state: &ClusterState, request: &
 /// `None` if this host has no server that answers.
 async fn evaluate(config: &HostConfig, conditions: &[Condition]) -> Option<Vec<bool>> {
     let port = config.postgres.as_ref()?.port;
-    let sql = Sql::connect(&crate::start::server_dir(config).ok()?, port).await.ok()?;
+    let sql = Sql::connect(&paths::server_dir(config).ok()?, port).await.ok()?;
     let all: Vec<String> = conditions.iter().map(expression).collect();
     let query = format!("SELECT array_to_string(ARRAY[{}]::boolean[], '')", all.join(", "));
     let results = sql.value("evaluate pg_hba.conf rules", &query).await.ok()?;

@@ -13,11 +13,12 @@ use store::Store;
 use store::embedded::Wire;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::calls::Callee;
-use crate::other_store::Doorkeeper;
-use crate::shared::Shared;
-use crate::start::shelf;
-use crate::{seat, settings, verifier, wal_over_peers};
+use super::calls::Callee;
+use super::{hba, verifier};
+use crate::base::snapshot::Shared;
+use crate::membership::join;
+use crate::membership::other_store::Doorkeeper;
+use crate::wal_transfer;
 
 /// Serves them until the agent ends. What takes a while is answered beside the others.
 pub(crate) async fn to_peers(
@@ -44,12 +45,12 @@ pub(crate) async fn to_peers(
             Word::Request => {
                 let store = store.clone();
                 reply(message.answer, async move {
-                    seat::give_seat(&store, &config.cluster, &shared.picture(), from, &body).await
+                    join::give_seat(&store, &config.cluster, &shared.picture(), from, &body).await
                 });
             }
             Word::Wal => reply(message.answer, async move {
                 let state = shared.picture().state.clone();
-                wal_over_peers::answer(&state, &from, &body, move || shelf(&config)).await
+                wal_transfer::answer(config, &state, &from, &body).await
             }),
             Word::Call => {
                 let callee = callee.clone();
@@ -57,7 +58,7 @@ pub(crate) async fn to_peers(
             }
             Word::Verifier => reply(message.answer, async move {
                 match api::hba::Request::from_bytes(&body) {
-                    Some(request) => settings::hba::answer(&config, &shared.picture().state, &request).await,
+                    Some(request) => hba::answer(&config, &shared.picture().state, &request).await,
                     None => verifier::answer(&config, &body).await,
                 }
             }),

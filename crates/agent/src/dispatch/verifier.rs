@@ -10,6 +10,8 @@ use bytes::Bytes;
 use postgres::quote::literal;
 use postgres::sql::{Sql, text};
 
+use crate::base::paths;
+
 /// Longest name of a user (PostgreSQL's `NAMEDATALEN` less one).
 const NAME_BYTES_MAX: usize = 63;
 /// What the names of our own roles begin with.
@@ -28,7 +30,7 @@ pub async fn answer(config: &HostConfig, body: &[u8]) -> Bytes {
 }
 
 async fn look(config: &HostConfig, port: u16, name: &str) -> postgres::Result<Known> {
-    let sql = Sql::connect(&crate::start::server_dir(config)?, port).await?;
+    let sql = Sql::connect(&paths::server_dir(config)?, port).await?;
     let question = format!(
         "SELECT rolpassword AS verifier FROM pg_authid WHERE rolname = {} AND rolcanlogin \
          AND rolpassword LIKE 'SCRAM-SHA-256$%' AND (rolvaliduntil IS NULL OR rolvaliduntil > now())",

@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 use super::credentials::Credentials;
 use super::listener::{Connection, READ_LIMIT};
-use super::refusal::problem;
+use super::reply::problem;
 use super::{cookie, origin};
-use crate::secrets::Vault;
+use crate::security::secrets::Vault;
 
 /// The largest body of a request.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;

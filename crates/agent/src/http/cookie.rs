@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, header};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-use crate::clock;
+use crate::base::clock;
 
 /// A `Set-Cookie` value for a session that ends at `until_ms`. A `life` of zero removes the cookie.
 pub fn issue(key: &[u8; 32], until_ms: u64, life: Duration, is_tls: bool) -> String {

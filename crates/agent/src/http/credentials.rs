@@ -11,6 +11,8 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
+use crate::security::secrets;
+
 /// How often the operator's files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -73,7 +75,7 @@ impl Credentials {
                 Err(why) => loaded.problem = Some(format!("api.cert and api.key: {why}")),
             }
         }
-        match self.config.read_token_file.as_deref().map(crate::secrets::strong_token) {
+        match self.config.read_token_file.as_deref().map(secrets::strong_token) {
             None => {}
             Some(Ok(token)) => loaded.read_token = Some(token),
             Some(Err(why)) => loaded.problem = Some(format!("api.read_token_file: {why}")),

@@ -9,7 +9,8 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::{Desk, problem};
+use super::Desk;
+use super::reply::problem;
 
 /// One file of the dashboard.
 struct File {

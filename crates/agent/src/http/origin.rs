@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use cluster::ClusterState;
 
-use super::refusal::problem;
+use super::reply::problem;
 
 /// Our dashboard sends it with every request that changes something.
 pub const OURS: &str = "x-tanist";

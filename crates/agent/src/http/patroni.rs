@@ -7,18 +7,16 @@ mod actions;
 mod checks;
 mod config;
 mod documents;
-mod here;
+mod node;
 
 use axum::Router;
+use axum::extract::{RawQuery, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, post};
 
-use axum::extract::{RawQuery, State};
+use super::{Desk, dashboard, origin};
 use checks::Check;
-use here::Here;
-
-use super::{Desk, origin, ui};
 
 /// What balancers ask.
 pub(super) fn health_checks(mut router: Router<Desk>) -> Router<Desk> {
@@ -49,15 +47,10 @@ pub(super) fn verbs(router: Router<Desk>) -> Router<Desk> {
         .route("/reinitialize", post(actions::reinitialize))
 }
 
-/// Whether the agent's loop has not turned for so long that what is known here is old.
-pub(super) fn stands_still(desk: &Desk) -> bool {
-    !Here::of(desk).is_live()
-}
-
 /// The dashboard for people, Patroni's answer for everything else.
 async fn root(State(desk): State<Desk>, headers: HeaderMap) -> Response {
     if origin::wants_page(&headers) {
-        return ui::page(&desk);
+        return dashboard::page(&desk);
     }
     checks::answer(desk, Check::Primary, None).await
 }

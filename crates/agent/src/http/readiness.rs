@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::Desk;
 use super::access::Role;
-use crate::shared::Picture;
+use crate::base::snapshot::Picture;
 
 /// After so long an agent has heard whoever is there.
 const YOUNG: Duration = Duration::from_millis(1500);

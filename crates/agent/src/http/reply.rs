@@ -1,9 +1,20 @@
-//! The API's error documents.
+//! What all handlers share: parsing a request, submitting a change, and building the reply.
 
-use api::verbs::Problem;
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use api::verbs::{Done, Problem};
 use axum::Json;
+use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use cluster::command::{Change, Command, MemberState};
+use cluster::{ClusterState, NodeId};
+use failover::forecast::Unwise;
+use serde::de::DeserializeOwned;
+use store::SubmitError;
+
+use super::Desk;
+use crate::base::clock;
 
 /// A refusal as people and scripts read it.
 pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Response {
@@ -14,4 +25,74 @@ pub fn problem(status: StatusCode, code: &str, what: &str, advice: &str) -> Resp
 /// Says why a request cannot be parsed, without quoting its values.
 pub fn unreadable(error: &impl ToString) -> String {
     format!("the request can't be read: {}", text_file::without_values(&error.to_string()))
+}
+
+pub(super) type Answer = Result<Response, Response>;
+
+pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Response> {
+    if bytes.is_empty() || bytes.as_ref() == b"null" {
+        return Ok(T::default());
+    }
+    let bad = |e: serde_json::Error| {
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
+    };
+    serde_json::from_slice(bytes).map_err(bad)
+}
+
+/// A node that was taken out has no store to ask: the client goes to the next.
+pub(crate) fn has_seat(desk: &Desk) -> Result<(), Response> {
+    let state = &desk.shared.picture().state;
+    let gone = state.members.get(&desk.config.name).is_some_and(|m| m.state == MemberState::Removed);
+    if !gone {
+        return Ok(());
+    }
+    let what = format!("{} is no member of the cluster any more", desk.config.name);
+    Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Ask an agent that is, with --api URL"))
+}
+
+pub(super) async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
+    has_seat(desk)?;
+    let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change };
+    desk.store.submit(command).await.map_err(|e| match e {
+        SubmitError::Refused(why) => problem(
+            StatusCode::CONFLICT,
+            why.code(),
+            &why.to_string(),
+            "Nothing was changed; 'tanist status' shows how things are",
+        ),
+        SubmitError::Unknown => {
+            let what = "the store did not answer in time, so whether it was done is not known";
+            problem(
+                StatusCode::GATEWAY_TIMEOUT,
+                "TAN0201",
+                what,
+                "Look with 'tanist status' before trying again",
+            )
+        }
+        SubmitError::Down => problem(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "TAN0202",
+            "this node's store is not running",
+            "Ask another node",
+        ),
+        SubmitError::Distrusted(why) => {
+            let (code, what) = why.split_once(": ").unwrap_or(("TAN0215", &why));
+            problem(StatusCode::SERVICE_UNAVAILABLE, code, what, "Nothing was changed")
+        }
+    })
+}
+
+pub(super) fn done(state: &ClusterState, said: String, dry_run: bool) -> Response {
+    Json(Done { said, term: state.ctl.term.0, dry_run }).into_response()
+}
+
+pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
+    let bad = |e: cluster::node::BadName| {
+        problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
+    };
+    NodeId::new(name).map_err(bad)
+}
+
+pub(super) fn unwise(e: Unwise) -> Response {
+    problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
 }

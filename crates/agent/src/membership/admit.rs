@@ -28,11 +28,12 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::clock;
-use crate::host::etcd::Access;
-use crate::seat::is_heard;
-use crate::shared::Shared;
-use crate::start::server_dir;
+use super::etcd_access::Access;
+use super::join::is_heard;
+use crate::base::paths::server_dir;
+use crate::base::snapshot::Shared;
+use crate::base::{clock, digest};
+use crate::security::certificates::no_key;
 
 /// Longest that a host which wants to join may take to be reached.
 const REACH_LIMIT: Duration = Duration::from_secs(2);
@@ -116,7 +117,7 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
     if asked.cluster != config.cluster {
         return Err(format!("TAN0604: this is cluster '{}', not '{}'", config.cluster, asked.cluster));
     }
-    let sha256 = crate::token::sha256(&asked.secret);
+    let sha256 = digest::sha256(&asked.secret);
     let change = Change::Redeem { node: name.clone(), sha256, addresses: asked.addresses.clone() };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
     let refused = |why: cluster::Refused| format!("{}: {why}", why.code());
@@ -238,7 +239,8 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind:
         passwords: secrets.reveal(),
         api_token: api_token.trim().to_string(),
         agents: agents(state, &asked.name),
-        etcd: Access::read(config.store.as_ref()).map_err(|e| e.to_string())?,
+        etcd: Access::read(config.store.as_ref())
+            .map_err(|why| format!("{why}. Nothing was changed here"))?,
     })
 }
 
@@ -250,11 +252,6 @@ pub(crate) fn signer(
 ) -> Result<Option<peers::certs::Authority>, peers::PeersError> {
     let own = identity::chain(&config.tls.cert)?;
     Ok(own.first().and_then(|c| authorities.signer_of(c)).and_then(|print| authorities.signer(&print)))
-}
-
-/// What a member without the key says.
-pub(crate) fn no_key(me: &NodeId) -> String {
-    format!("{me} has no key of the cluster's authority, so it can't sign")
 }
 
 /// Where everybody else with a seat is.

@@ -16,12 +16,10 @@ use os::durable;
 use peers::Peers;
 use store::{Store, embedded};
 
-use crate::build;
-use crate::calls::{self, Call};
-use crate::gone::set_aside;
-use crate::other_store::copy;
-use crate::seat;
-use crate::turn::Turn;
+use super::retired_store::{copy, set_aside};
+use crate::base::member_lock::Turn;
+use crate::base::{build, paths};
+use crate::rpc::{self, Call};
 
 /// A survivor follows one founder for so long, and no other.
 const TURN: Duration = Duration::from_secs(10);
@@ -90,7 +88,7 @@ pub async fn found(
     for node in founding.survivors.iter().filter(|n| *n != me) {
         let address = founding.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
         let call = Call::Follow { founder: me.clone() };
-        calls::ask::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
+        rpc::ask::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
     }
     let contested = store.state().contested.is_some();
     if !contested && store.read().await.is_ok() {
@@ -100,7 +98,7 @@ pub async fn found(
         // All hear of it there, and go on with their lives.
         return store.found(founding.state.clone()).await.map_err(NotFounded::Disk);
     }
-    let dir = seat::store_dir(config);
+    let dir = paths::store_dir(config);
     prepare(&dir, config, &founding.state, store.health().applied).map_err(NotFounded::Disk)?;
     let generation = founding.state.store.generation;
     tracing::warn!(generation, "the store is founded anew, as an operator asked; this agent begins anew");

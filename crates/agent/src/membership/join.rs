@@ -1,28 +1,20 @@
-//! How a node comes to its seat: as before, by making the cluster, or by
-//! asking somebody who has one.
+//! Joining the cluster: the request of a node without a store, and a member's answer to it.
 
 use std::time::Duration;
 
 use api::HostConfig;
-use api::standby::Link;
 use bytes::Bytes;
-use cluster::command::{Addresses, Change, Command, Kind, Member, MemberState};
+use cluster::command::{Addresses, Change, Command, Member, MemberState};
 use cluster::refounded::Store as Standing;
-use cluster::standby::Step;
 use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
 use serde::{Deserialize, Serialize};
-use store::embedded::Start;
 use store::record::Unfit;
 use store::{Store, SubmitError};
-use wal::control_file::ControlFile;
 
-use crate::build;
-use crate::clock;
-use crate::gone::{is_gone, was_out};
-use crate::other_store::Kept;
-use crate::shared::Picture;
-use crate::start::random_number;
+use super::retired_store::Kept;
+use crate::base::snapshot::Picture;
+use crate::base::{build, clock};
 
 /// Between two rounds of asking for a seat, at first and at most.
 pub const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
@@ -223,108 +215,17 @@ async fn seat(store: &Store, known: &ClusterState, node: NodeId, request: JoinRe
     }
 }
 
-/// How this node's store starts: a disk that remembers goes on, a bootstrap
-/// file makes the group once, anybody else asks.
-///
-/// # Errors
-/// Its store is elsewhere than is configured, in words.
-pub fn known_start(config: &HostConfig) -> Result<Option<Start>, String> {
-    if crate::kept_in::was_member(config)? {
-        return Ok(Some(Start::Again));
-    }
-    Ok(makes_cluster(config).then_some(Start::Bootstrap))
-}
-
-/// Whether the bootstrap file is there, for a node that was in no cluster before.
-#[must_use]
-pub fn makes_cluster(config: &HostConfig) -> bool {
-    config.bootstrap.as_ref().is_some_and(|f| f.exists()) && !was_out(&store_dir(config))
-}
-
-/// Where the store and the promises are.
-#[must_use]
-pub fn store_dir(config: &HostConfig) -> std::path::PathBuf {
-    config.data_dir.join("store")
-}
-
-/// Between two looks whether an adopted database is in its place.
-const MOVED_AGAIN: Duration = Duration::from_secs(5);
-
-/// The timeline on which the log ends: a standby's control file may be some changes of leaders behind.
-fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
-    let scanned = tokio::task::block_in_place(|| wal::scan_end(pgdata, wal::ScanStart::Redo));
-    scanned.ok().map(|end| end.lineage.timeline)
-}
-
 /// A new cluster has settings of a higher level from its claim on, before its level is raised.
 fn level_to_join(state: &cluster::ClusterState) -> u32 {
     state.level.max(state.settings.level().unwrap_or_default())
 }
 
-/// Claims the cluster that this node makes; a claim that stands is as good.
-pub async fn claim(config: &HostConfig, store: &Store) {
-    // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
-    // An observer finds its fleet there.
-    let mut first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
-    let rds = (config.kind == Kind::Witness)
-        .then(|| serde_json::from_slice(&std::mem::take(&mut first)).ok())
-        .flatten();
-    let pgdata = crate::start::pgdata(config);
-    let link = serde_json::from_slice::<Link>(&first).ok();
-    let keep =
-        |link: &Link| crate::standby::keep_password(&crate::start::server_dir(config)?, &link.password);
-    while let Some(Err(why)) = link.as_ref().map(keep) {
-        tracing::error!(%why, "the link's password can't be kept");
-        tokio::time::sleep(MOVED_AGAIN).await;
-    }
-    // Where there is to be a database already, none is made in its place.
-    while link.is_none() && !first.is_empty() && ControlFile::read(&pgdata).is_err() {
-        tracing::error!(
-            "TAN0052: the database that was taken over is not in '{}' yet: move it there",
-            pgdata.display()
-        );
-        tokio::time::sleep(MOVED_AGAIN).await;
-    }
-    let linked = link.as_ref().map(|link| link.settings.clone());
-    let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
-    let mut settings = cluster::Settings { durability: config.durability, ..first };
-    if rds.is_none() && link.is_none() {
-        settings.proxy = api::settings::proxy::recommended();
-    }
-    let (cluster, members) = (config.cluster.clone(), config.registrations());
-    let there = ControlFile::read(&pgdata);
-    let change = Change::Claim {
-        cluster,
-        settings: Box::new(settings),
-        members,
-        store: random_number(),
-        adopts: there.ok().map(|found| newest_timeline(&pgdata).unwrap_or(found.timeline)),
-        rds,
-    };
-    let change = match link {
-        Some(Link { source, .. }) => Change::Standby(Step::Begin { claim: Box::new(change), source }),
-        None => change,
-    };
-    let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
-    let mut told = None;
-    loop {
-        match store.submit(command.clone()).await {
-            Ok(_) => break crate::level::raise_new_cluster(config, store).await,
-            Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
-            // The same again is no news.
-            Err(why) if told.as_ref() == Some(&why) => {}
-            Err(why) => {
-                tracing::warn!(%why, "the cluster can't be claimed yet");
-                told = Some(why);
-            }
-        }
-        tokio::time::sleep(ASK_AGAIN.0).await;
-    }
-    if let Some(file) = &config.bootstrap
-        && let Err(why) = std::fs::remove_file(file)
-    {
-        tracing::warn!(%why, "the bootstrap file could not be removed; remove it by hand");
-    }
+/// Whether the seat number `had` of `node` is nobody's any more, by a state that
+/// knows that it was given: numbers only grow, and none is given twice.
+#[must_use]
+pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
+    let seated = |m: &cluster::command::Member| m.raft_id == had && m.state != MemberState::Removed;
+    state.exists() && state.raft_id_next > had && !state.members.get(node).is_some_and(seated)
 }
 
 #[cfg(test)]
@@ -375,5 +276,31 @@ mod tests {
         assert!(!heard(&[(report("n2", &[]), HEARD_LATELY_MS)]));
         assert!(heard(&[(report("n1", &[("n2", 900)]), 900)]), "heard by another");
         assert!(!heard(&[(report("n1", &[("n2", 900)]), 1_200)]), "that is too long ago");
+    }
+
+    fn state(next: u64, seat: Option<(u64, MemberState)>) -> ClusterState {
+        let mut s = ClusterState { raft_id_next: next, ..ClusterState::default() };
+        s.ctl.term = cluster::Term(1);
+        if let Some((raft_id, state)) = seat {
+            let seat = Member { incarnation: 1, raft_id, state, ..Member::default() };
+            s.members.insert(me(), seat);
+        }
+        s
+    }
+
+    fn me() -> NodeId {
+        NodeId::new("n2").unwrap()
+    }
+
+    #[test]
+    fn a_seat_is_gone_only_by_a_state_that_knew_it() {
+        let voter = MemberState::Voter;
+        assert!(!is_gone(&ClusterState::default(), &me(), 4), "nothing is known");
+        assert!(!is_gone(&state(5, Some((4, voter.clone()))), &me(), 4), "it stands");
+        assert!(!is_gone(&state(4, Some((3, voter.clone()))), &me(), 4), "an older state");
+        assert!(is_gone(&state(6, Some((5, voter))), &me(), 4), "a later life");
+        assert!(is_gone(&state(5, Some((4, MemberState::Removed))), &me(), 4), "taken out");
+        assert!(is_gone(&state(5, Some((0, MemberState::Registered))), &me(), 4), "may join again");
+        assert!(is_gone(&state(5, None), &me(), 4), "nobody of that name");
     }
 }

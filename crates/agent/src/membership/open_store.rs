@@ -2,17 +2,16 @@
 
 use std::path::Path;
 
-use api::HostConfig;
-use api::store_config;
+use api::{HostConfig, store_config};
 use cluster::ClusterState;
 use peers::{Kind as Word, Peers};
 use store::embedded::{self, DiskError, Outgoing, Start, Wire};
 use store::{Store, etcd};
 
-use crate::build;
-use crate::disk_watch::stamp;
-use crate::seat::store_dir;
-use crate::start::random_number;
+use crate::base::build;
+use crate::base::paths::store_dir;
+use crate::base::random::random_number;
+use crate::monitor::stamp;
 
 /// A store, and where the words of other members' stores go in: none come where an etcd keeps the state.
 pub(crate) type Opened = (Store, Option<Wire>);

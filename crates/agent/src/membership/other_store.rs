@@ -6,98 +6,23 @@
 //! founding has its seat there, and goes on with its life and its promises; one that was
 //! declared dead is let in as somebody new.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::HostConfig;
+use cluster::ClusterState;
 use cluster::command::{Change, Command};
 use cluster::refounded::Store as Standing;
 use cluster::report::Report;
-use cluster::{ClusterState, StoreId};
 use guard::client::Client as Guard;
-use os::durable;
-use serde::{Deserialize, Serialize};
 use store::Store;
 
-use crate::clock;
-use crate::gone::set_aside;
-use crate::seat;
+use super::retired_store::{Kept, set_aside};
+use crate::base::{clock, paths};
 
 /// Between two times that a server is killed for a rival, until the store has agreed that there is one.
 const KILL_AGAIN: Duration = Duration::from_secs(1);
-const FILE: &str = "kept";
-
-/// What is left of the store that was given up: what its member may go on with, and whom to ask.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
-    /// The store that was given up.
-    pub store: StoreId,
-    /// The member's life in it; 0: none.
-    pub life: u32,
-    /// Where the others' agents listened.
-    pub others: Vec<String>,
-}
-
-impl Kept {
-    /// What the store at `dir`, which is not there any more, left behind.
-    #[must_use]
-    pub fn of(dir: &Path) -> Kept {
-        let text = std::fs::read(aside(dir).join(FILE)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
-    }
-
-    fn from(config: &HostConfig, state: &ClusterState) -> Kept {
-        let others = state.members.iter().filter(|(n, _)| **n != config.name);
-        let others = others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect();
-        let life = state.members.get(&config.name).map_or(0, |m| m.incarnation);
-        Kept { store: state.store, life, others }
-    }
-
-    /// Sets a store aside whose promises can't be believed, for a new life among the same members.
-    ///
-    /// # Errors
-    /// What the disk said.
-    pub(crate) fn begin_anew(config: &HostConfig, state: &ClusterState) -> Result<(), String> {
-        let (dir, kept) = (seat::store_dir(config), Kept { life: 0, ..Kept::from(config, state) });
-        kept.write(&dir).map_err(|e| e.to_string())?;
-        set_aside(&dir).map_err(|e| e.to_string())
-    }
-
-    fn write(&self, dir: &Path) -> std::io::Result<()> {
-        let path = dir.join(FILE);
-        std::fs::write(&path, serde_json::to_vec(self)?)?;
-        std::fs::File::open(&path)?.sync_all()
-    }
-
-    /// The promises go with the life: back to where the new store will be.
-    ///
-    /// # Errors
-    /// What the disk said.
-    pub fn restore_promises(&self, dir: &Path) -> std::io::Result<()> {
-        std::fs::create_dir_all(dir)?;
-        copy(&aside(dir).join("vows"), &dir.join("vows"))
-    }
-
-    /// A life goes on once: its promises are in the new store now, and may change there.
-    pub fn forget(dir: &Path) {
-        if let Err(why) = durable::remove(&aside(dir).join(FILE)) {
-            tracing::error!(%why, "what a store that was given up has left can't be removed");
-        }
-    }
-}
-
-fn aside(dir: &Path) -> PathBuf {
-    dir.with_extension("gone")
-}
-
-/// A copy that is on disk when this returns.
-pub(crate) fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::copy(from, to)?;
-    std::fs::File::open(to)?.sync_all()?;
-    to.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all())
-}
 
 /// Looks at where reports come from.
 #[derive(Clone)]
@@ -167,7 +92,7 @@ impl Doorkeeper {
             "TAN0212: the store was founded anew without this node; its server is killed, and it asks for a seat there"
         );
         let kept = Kept::from(&self.config, state);
-        let (dir, guard) = (seat::store_dir(&self.config), self.guard.clone());
+        let (dir, guard) = (paths::store_dir(&self.config), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {
                 tracing::error!(%why, "the server of a store that was given up can't be killed");
@@ -210,27 +135,5 @@ impl Doorkeeper {
                 tracing::warn!(%why, "the store has not agreed yet that there is a rival");
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_life_goes_on_once() {
-        let root = tempfile::tempdir().unwrap();
-        let dir = root.path().join("store");
-        std::fs::create_dir(&dir).unwrap();
-        std::fs::write(dir.join("vows"), "promised").unwrap();
-        assert_eq!(Kept::of(&dir), Kept::default());
-        let kept = Kept { store: StoreId { generation: 1, id: 5 }, life: 3, others: vec!["a:1".into()] };
-        kept.write(&dir).unwrap();
-        set_aside(&dir).unwrap();
-        assert_eq!(Kept::of(&dir), kept);
-        kept.restore_promises(&dir).unwrap();
-        assert_eq!(std::fs::read(dir.join("vows")).unwrap(), b"promised");
-        Kept::forget(&dir);
-        assert_eq!(Kept::of(&dir), Kept::default());
     }
 }

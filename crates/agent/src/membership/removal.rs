@@ -9,33 +9,22 @@
 //! Never judges by silence alone: either the own state says so, or a member's
 //! that is certainly newer.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::HostConfig;
-use cluster::command::MemberState;
-use cluster::{ClusterState, NodeId, StoreId};
+use cluster::{ClusterState, StoreId};
 use failover::forecast::HEARD_MS;
-use os::durable;
 use peers::Peers;
 use store::Store;
 
-use crate::build;
-use crate::other_store::Kept;
-use crate::seat::{self, JoinAnswer, JoinRequest};
-use crate::shared::Shared;
+use super::join::{self, JoinAnswer, JoinRequest, is_gone};
+use super::retired_store::{Kept, set_aside};
+use crate::base::snapshot::Shared;
+use crate::base::{build, paths};
 
 /// Between two looks at the own seat.
 pub const LOOK: Duration = Duration::from_secs(3);
-
-/// Whether the seat number `had` of `node` is nobody's any more, by a state that
-/// knows that it was given: numbers only grow, and none is given twice.
-#[must_use]
-pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
-    let seated = |m: &cluster::command::Member| m.raft_id == had && m.state != MemberState::Removed;
-    state.exists() && state.raft_id_next > had && !state.members.get(node).is_some_and(seated)
-}
 
 /// Looks after the own seat; once it is gone, sets the store aside and ends the
 /// agent, which the guard starts anew.
@@ -72,7 +61,7 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
         let aside = if in_etcd {
             Kept::begin_anew(&config, &store.state())
         } else {
-            set_aside(&seat::store_dir(&config)).map_err(|e| e.to_string())
+            set_aside(&paths::store_dir(&config)).map_err(|e| e.to_string())
         };
         match aside {
             Ok(()) => std::process::exit(0),
@@ -104,61 +93,9 @@ async fn is_told_so(config: &HostConfig, peers: &Peers, had: u64, store: StoreId
     let level = build::level();
     let request = JoinRequest { cluster, addresses, nonce: 0, had, level, store, life: 0 };
     for address in &config.agents_to_ask() {
-        if let Ok(JoinAnswer::Gone) = seat::ask(peers, address, &request).await {
+        if let Ok(JoinAnswer::Gone) = join::ask(peers, address, &request).await {
             return true;
         }
     }
     false
-}
-
-/// Keeps the last one only: it is of no use but to whoever looks for what happened.
-pub(crate) fn set_aside(dir: &Path) -> Result<(), postgres::Error> {
-    let aside = dir.with_extension("gone");
-    if aside.exists() {
-        std::fs::remove_dir_all(&aside).map_err(postgres::Error::file("remove", &aside))?;
-    }
-    std::fs::rename(dir, &aside).map_err(postgres::Error::file("rename", dir))?;
-    if let Err(why) = durable::sync_dir(dir.parent().unwrap_or(dir)) {
-        // After a crash it may be there again, and is set aside again.
-        tracing::warn!(%why, "the store that was set aside may come back after a crash");
-    }
-    Ok(())
-}
-
-/// Whether a store was set aside here: such a node was in a cluster, and founds none.
-#[must_use]
-pub fn was_out(dir: &Path) -> bool {
-    dir.with_extension("gone").exists()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use cluster::command::Member;
-
-    fn state(next: u64, seat: Option<(u64, MemberState)>) -> ClusterState {
-        let mut s = ClusterState { raft_id_next: next, ..ClusterState::default() };
-        s.ctl.term = cluster::Term(1);
-        if let Some((raft_id, state)) = seat {
-            let seat = Member { incarnation: 1, raft_id, state, ..Member::default() };
-            s.members.insert(me(), seat);
-        }
-        s
-    }
-
-    fn me() -> NodeId {
-        NodeId::new("n2").unwrap()
-    }
-
-    #[test]
-    fn a_seat_is_gone_only_by_a_state_that_knew_it() {
-        let voter = MemberState::Voter;
-        assert!(!is_gone(&ClusterState::default(), &me(), 4), "nothing is known");
-        assert!(!is_gone(&state(5, Some((4, voter.clone()))), &me(), 4), "it stands");
-        assert!(!is_gone(&state(4, Some((3, voter.clone()))), &me(), 4), "an older state");
-        assert!(is_gone(&state(6, Some((5, voter))), &me(), 4), "a later life");
-        assert!(is_gone(&state(5, Some((4, MemberState::Removed))), &me(), 4), "taken out");
-        assert!(is_gone(&state(5, Some((0, MemberState::Registered))), &me(), 4), "may join again");
-        assert!(is_gone(&state(5, None), &me(), 4), "nobody of that name");
-    }
 }

@@ -4,8 +4,6 @@
 //! A disk that hangs keeps commits from being acknowledged, and is no reason for
 //! anybody else to miss the leader, whose agent and port answer as ever.
 
-pub(crate) mod stamp;
-
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,8 +14,8 @@ use std::time::Duration;
 use cluster::Time;
 use failover::speech::STALL_LIMIT;
 
-use crate::clock;
-use crate::source::Source;
+use crate::base::clock;
+use crate::base::cluster_view::Source;
 
 /// Between two looks at the disk.
 const LOOK: Duration = Duration::from_secs(1);

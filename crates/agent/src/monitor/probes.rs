@@ -19,10 +19,10 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::chores::ROUND;
-use crate::clock;
-use crate::shared::Shared;
-use crate::source::Source;
+use crate::base::clock;
+use crate::base::cluster_view::Source;
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
 
 /// Between two probes while nothing moves, and while something does.
 pub const PROBE: (Duration, Duration) = (ROUND, Duration::from_millis(100));

@@ -23,14 +23,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use store::Store;
 use store::embedded::Start;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use crate::calls::Callee;
-use crate::chores::ROUND;
-use crate::seat::store_dir;
-use crate::shared::Shared;
+use crate::base::paths::{self, store_dir};
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
 
 type Events = mpsc::UnboundedSender<Event>;
 
@@ -58,16 +58,15 @@ pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
 /// Keeps the stamps of the WAL and of the embedded store up to date until the agent ends.
 pub(crate) fn watch(
     config: &HostConfig,
-    callee: &Callee,
+    hands: &Arc<Hands>,
     (store, shared): (&Store, &Arc<Shared>),
     events: &Events,
+    deeds: &Handle,
 ) {
     let known = (store.clone(), shared.clone());
-    callee.deeds.spawn(watch_wal(config.clone(), callee.hands.clone(), known, events.clone()));
+    deeds.spawn(watch_wal(config.clone(), hands.clone(), known, events.clone()));
     if !store.is_elsewhere() {
-        callee
-            .deeds
-            .spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
+        deeds.spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
     }
 }
 
@@ -94,7 +93,7 @@ async fn watch_wal(
 ) {
     let wal = match config.kind {
         Kind::Data => hands.site().dir.pgdata().join("pg_wal"),
-        Kind::WalWitness => config.data_dir.join("wal"),
+        Kind::WalWitness => paths::wal_dir(&config),
         Kind::Witness => return,
     };
     let files = Files::of(&config, &wal, hands.site().run_as);

@@ -16,7 +16,7 @@ use rds::{Error, Event, Point};
 use tokio::time::sleep;
 
 use super::{Observer, TURN, ms};
-use crate::clock;
+use crate::base::clock;
 
 /// Between two questions by SQL: at rest, and while the primary is in doubt.
 const PROBE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(150));

@@ -3,13 +3,15 @@
 //! ```text
 //!   old ──offered──▶ old, and new ──using──▶ new, and old ──forgetting──▶ new
 //! ```
-//! Nobody goes a step before everybody has gone the one before it ([`super::order`]). So whatever a
+//! Nobody goes a step before everybody has gone the one before it ([`super::steps`]). So whatever a
 //! member uses, every other one knows.
 
 use cluster::NodeId;
 use postgres::secrets::Password;
 use postgres::{Result as Done, Secrets};
 use serde::{Deserialize, Serialize};
+
+use crate::base::digest;
 
 /// By which sets are told apart, and nothing can be learnt: a digest of its random passwords.
 pub type Print = String;
@@ -65,7 +67,7 @@ impl Set {
     /// Without what people may have changed on one host: the superuser's, and the token.
     #[must_use]
     pub fn print(&self) -> Print {
-        crate::token::sha256(self.passwords[1..].join("\n").as_bytes())
+        digest::sha256(self.passwords[1..].join("\n").as_bytes())
     }
 }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use cluster::NodeId;
 
-use super::known::{Print, Standing};
+use super::state::{Print, Standing};
 
 /// What every member knows.
 pub type Standings = BTreeMap<NodeId, Standing>;
@@ -76,7 +76,7 @@ fn target(all: &Standings) -> Option<Print> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secrets::known::{Known, Set};
+    use crate::secret_rotation::state::{Known, Set};
 
     /// What someone who asks for new secrets still has to say to whom, by what he saw last.
     type Operator = Vec<(NodeId, Call)>;

@@ -21,12 +21,12 @@ use postgres::perform::Hands;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use crate::calls::{Call, ask};
-use crate::clock;
-use crate::server_tls;
-use crate::shared::Shared;
-use crate::start::server_dir;
-use crate::turn::Turn;
+use super::server_tls;
+use crate::base::clock;
+use crate::base::member_lock::Turn;
+use crate::base::paths::server_dir;
+use crate::base::snapshot::Shared;
+use crate::rpc::{Call, Fingerprint, ask};
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -49,9 +49,6 @@ pub(crate) struct Certificates {
     /// the other's forgotten.
     pub rotation: Turn,
 }
-
-/// Whose key an authority's certificates are signed with: its print.
-pub type Print = String;
 
 impl Certificates {
     /// Looks until the agent ends.
@@ -86,7 +83,7 @@ impl Certificates {
     }
 
     /// The print of the authority that signed our certificate.
-    fn authority(&self) -> Result<Print, String> {
+    fn authority(&self) -> Result<Fingerprint, String> {
         let own = identity::chain(&self.config.tls.cert).map_err(|e| e.to_string())?;
         let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
         let unsigned = || "the certificate is not of an authority that this host believes".to_string();
@@ -123,7 +120,7 @@ impl Certificates {
     ///
     /// # Errors
     /// Why it has none, in words; the old one stays.
-    pub async fn renew(&self, by: Option<&Print>) -> Result<(), String> {
+    pub async fn renew(&self, by: Option<&Fingerprint>) -> Result<(), String> {
         let _turn = self.turn.lock().await;
         let text = |e: peers::PeersError| e.to_string();
         let by = by.map_or_else(|| self.authority(), |by| Ok(by.clone()))?;
@@ -158,9 +155,15 @@ impl Certificates {
     ///
     /// # Errors
     /// Why not, in words.
-    pub fn sign(&self, node: &NodeId, by: &Print, hosts: &[String], request: &str) -> Result<String, String> {
+    pub fn sign(
+        &self,
+        node: &NodeId,
+        by: &Fingerprint,
+        hosts: &[String],
+        request: &str,
+    ) -> Result<String, String> {
         let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
-        let signer = all.signer(by).ok_or_else(|| crate::welcome::no_key(&self.config.name))?;
+        let signer = all.signer(by).ok_or_else(|| no_key(&self.config.name))?;
         signer.answer(node, hosts, request).map_err(|e| e.to_string())
     }
 
@@ -189,7 +192,7 @@ impl Certificates {
     ///
     /// # Errors
     /// In words.
-    pub async fn forget_others(&self, print: &Print) -> Result<(), String> {
+    pub async fn forget_others(&self, print: &Fingerprint) -> Result<(), String> {
         if self.authority()? != *print {
             return Err("its certificate is of the old authority still".to_string());
         }
@@ -226,4 +229,9 @@ impl Certificates {
             replaces_secrets: false,
         })
     }
+}
+
+/// What a member without the key says.
+pub(crate) fn no_key(me: &NodeId) -> String {
+    format!("{me} has no key of the cluster's authority, so it can't sign")
 }

@@ -1,15 +1,13 @@
 //! The cluster's own secrets on this host: the passwords of Tanist's roles, and the API's token.
 //! They lie in files, are shown and taken by this agent, and can be replaced while everything runs.
 //!
-//! Replacing them goes in steps that everybody takes together ([`order`]), and between the first and
-//! the last both old and new ones are good ([`known`]). They travel by mutual TLS only, and only to
+//! Replacing them goes in steps that everybody takes together (`secret_rotation::steps`), and between the first and
+//! the last both old and new ones are good (`secret_rotation::state`). They travel by mutual TLS only, and only to
 //! the address that is agreed for a member: whoever merely asks gets none.
 //!
 //! Never logs them, and never ends a connection for them but those of strangers.
 
-pub(crate) mod follow;
-pub(crate) mod known;
-pub(crate) mod order;
+mod sync;
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -18,59 +16,22 @@ use std::time::Duration;
 use api::HostConfig;
 use cluster::NodeId;
 use cluster::command::Kind;
-use known::{Known, Print, Set, Standing, Wanted};
 use os::durable;
 use peers::Peers;
 use postgres::perform::{Hands, Superuser};
 use postgres::{Keyring, RunAs, Secrets};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
 
-use crate::calls::{Call, ask};
-use crate::http::HttpError;
-use crate::shared::Shared;
-use crate::start::{StartError, server_dir};
+use crate::base::error::StartError;
+use crate::base::paths::{self, server_dir};
+use crate::base::snapshot::Shared;
+use crate::rpc::{Answer, Call, SecretsCall, ask};
+use crate::secret_rotation::state::{Known, Print, Set, Wanted};
 
 /// Longest that the standbys may take to have the leader's new roles.
 const SETTLED: Duration = Duration::from_secs(2);
-
-/// What is asked of a member about its secrets.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Ask {
-    /// What it knows: a `Standing`.
-    Standing,
-    /// Whose the superuser's password is: a `Superuser`.
-    Superuser,
-    /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
-    Hand {
-        /// Which set.
-        print: Print,
-        /// To whom.
-        to: NodeId,
-        /// What that one knew.
-        seen: Standing,
-    },
-    /// Know this set as well: `true`.
-    Offer {
-        /// It.
-        set: Set,
-        /// What was known there.
-        seen: Standing,
-    },
-    /// Use this one: `true`.
-    Use(Print),
-    /// Whether its server leads, and our roles have this one there: `true`.
-    Settle(Print),
-    /// Know nothing older than this one: `true`.
-    Forget(Print),
-    /// The asker knows none that is good: it is sent all that is known here: `true`.
-    Lack,
-    /// All that the sender knows, for one that said so: `true`.
-    Take(Box<Known>),
-}
 
 /// Where they lie, and in what state they are.
 pub(crate) struct Vault {
@@ -85,7 +46,7 @@ impl Vault {
     /// Reads the files of this host.
     ///
     /// # Errors
-    /// `NoSecrets`, `Http` where the token is of no use, `Postgres`.
+    /// `NoSecrets`, `Token` where the token is of no use, `Postgres`.
     pub fn open(config: &HostConfig) -> Result<Vault, StartError> {
         let dir = server_dir(config)?.secrets();
         let between = between(config);
@@ -145,13 +106,13 @@ fn other(known: &Known) -> postgres::Result<Option<Secrets>> {
 
 /// The files that people, programs and the next start read have what is in use.
 fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
-    known.used.secrets()?.store(&server_dir(config)?.secrets(), crate::start::owner(config)?)?;
+    known.used.secrets()?.store(&server_dir(config)?.secrets(), paths::owner(config)?)?;
     let token = format!("{}\n", known.used.token);
     Ok(durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)?)
 }
 
-pub(crate) fn read_token(file: &std::path::Path) -> Result<String, HttpError> {
-    strong_token(file).map_err(|why| HttpError::Token { path: file.display().to_string(), why })
+pub(crate) fn read_token(file: &std::path::Path) -> Result<String, StartError> {
+    strong_token(file).map_err(|why| StartError::Token { path: file.display().to_string(), why })
 }
 
 /// Reads a token, and refuses one that is short enough to be guessed.
@@ -173,19 +134,19 @@ pub(crate) struct Custody {
     pub turn: Mutex<Option<Wanted>>,
 }
 
-type Answer = Result<Value, String>;
-
 impl Custody {
     /// The answer to a question of `from`.
     ///
     /// # Errors
     /// Why not, in words.
-    pub async fn answer(&self, from: &NodeId, asked: &Ask) -> Answer {
+    pub async fn answer(&self, from: &NodeId, asked: &SecretsCall) -> Answer {
         let text = |e: postgres::Error| e.to_string();
         match asked {
-            Ask::Standing => serde_json::to_value(self.vault.known().standing()).map_err(|e| e.to_string()),
-            Ask::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
-            Ask::Superuser => {
+            SecretsCall::Standing => {
+                serde_json::to_value(self.vault.known().standing()).map_err(|e| e.to_string())
+            }
+            SecretsCall::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
+            SecretsCall::Superuser => {
                 let found: Superuser = self.hands.superuser().await.map_err(text)?;
                 serde_json::to_value(found).map_err(|e| e.to_string())
             }
@@ -198,30 +159,32 @@ impl Custody {
     }
 
     /// Whoever has no seat any more may have a certificate still, and has no say.
-    async fn change(&self, from: &NodeId, asked: &Ask) -> Result<(), String> {
+    async fn change(&self, from: &NodeId, asked: &SecretsCall) -> Result<(), String> {
         if !self.shared.picture().state.members.get(from).is_some_and(|m| m.has_seat()) {
             return Err(format!("{from} is no member of the cluster"));
         }
         match asked {
-            Ask::Standing | Ask::Superuser => Ok(()),
-            Ask::Hand { print, to, seen } => {
+            SecretsCall::Standing | SecretsCall::Superuser => Ok(()),
+            SecretsCall::Hand { print, to, seen } => {
                 let set = self.set(print).ok_or("it does not know those passwords any more")?;
-                self.send(to, Ask::Offer { set, seen: seen.clone() }).await
+                self.send(to, SecretsCall::Offer { set, seen: seen.clone() }).await
             }
-            Ask::Offer { set, seen } => self.put(|known| known.offered(set.clone(), seen)).await,
-            Ask::Use(print) => {
+            SecretsCall::Offer { set, seen } => self.put(|known| known.offered(set.clone(), seen)).await,
+            SecretsCall::Use(print) => {
                 self.put(|known| known.using(print)).await?;
                 self.take_into_use().await
             }
-            Ask::Settle(print) => self.settle(print).await,
-            Ask::Forget(print) => {
+            SecretsCall::Settle(print) => self.settle(print).await,
+            SecretsCall::Forget(print) => {
                 let known = self.vault.known();
                 self.put(|known| known.forgetting(print)).await?;
                 self.end_strangers(known.replaces_superuser()).await;
                 Ok(())
             }
-            Ask::Lack => self.send(from, Ask::Take(Box::new(Known::clone(&self.vault.known())))).await,
-            Ask::Take(theirs) => {
+            SecretsCall::Lack => {
+                self.send(from, SecretsCall::Take(Box::new(Known::clone(&self.vault.known())))).await
+            }
+            SecretsCall::Take(theirs) => {
                 let wanted = self.turn.lock().await.take().ok_or("it has asked for no passwords")?;
                 self.put(|known| wanted.given(from, known, Known::clone(theirs))).await?;
                 self.take_into_use().await
@@ -234,7 +197,7 @@ impl Custody {
     }
 
     /// Secrets go where the member is by agreement, whoever asked for them, and to ourselves directly.
-    async fn send(&self, to: &NodeId, asked: Ask) -> Result<(), String> {
+    async fn send(&self, to: &NodeId, asked: SecretsCall) -> Result<(), String> {
         if *to == self.config().name {
             return Box::pin(self.change(to, &asked)).await;
         }

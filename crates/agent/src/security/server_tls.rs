@@ -7,9 +7,11 @@ use std::path::Path;
 
 use api::HostConfig;
 use os::durable;
-use peers::{Identity, PeersError, identity};
+use peers::{Bearer, Identity, PeersError, identity};
 use postgres::config::Tls;
 use postgres::{NodeDir, RunAs};
+
+use crate::base::error::StartError;
 
 /// The CAs with which this host verifies other servers, in the directory of its secrets.
 pub const TRUSTED: &str = "server-ca.crt";
@@ -67,4 +69,14 @@ pub fn install(config: &HostConfig, dir: &NodeDir, run_as: RunAs) -> Result<Tls,
     // A client certificate of the cluster's CA marks a proxy, so PostgreSQL must accept no other.
     let ca = if own.is_some() { write(&read(&member.ca)?, "client-ca.crt")? } else { trusted };
     Ok(Tls { cert: write(&read(cert)?, "server.crt")?, key: write(&read(key)?, "server.key")?, ca })
+}
+
+/// This member's identity, provided that the certificate is this node's.
+pub(crate) fn own_identity(config: &HostConfig) -> Result<Identity, StartError> {
+    let identity = identity(config)?;
+    if *identity.bearer() == Bearer::Node(config.name.clone()) {
+        return Ok(identity);
+    }
+    let path = config.tls.cert.display().to_string();
+    Err(StartError::OtherNode { path, found: identity.bearer().clone(), name: config.name.clone() })
 }

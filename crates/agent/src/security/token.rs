@@ -9,7 +9,8 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use cluster::NodeId;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
+
+use crate::base::digest::sha256;
 
 /// So that it is known for what it is, and in which version.
 const PREFIX: &str = "tanist1-";
@@ -57,12 +58,6 @@ impl Token {
     pub fn sha256(&self) -> String {
         sha256(&self.secret)
     }
-}
-
-/// The same of a secret that was shown.
-#[must_use]
-pub fn sha256(secret: &[u8]) -> String {
-    peers::authorities::hex(&Sha256::digest(secret))
 }
 
 impl FromStr for Token {

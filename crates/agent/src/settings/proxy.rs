@@ -9,6 +9,8 @@ use os::durable;
 use postgres::RunAs;
 use store::Store;
 
+use crate::base::paths;
+
 /// The proxy's own check of new settings, passed in because the agent does not link the proxy. It takes
 /// the host whose files are to be checked too, the settings in force and the new ones. It returns the
 /// changed keys that require a restart, or why the settings are invalid. It may read files.
@@ -22,7 +24,7 @@ const HEADER: &str = "# Written by the agent. Change these settings with 'tanist
 /// access rules, so its proxy waits for them. A member that an older version runs never gets the file.
 #[must_use]
 pub fn are_known(host: &HostConfig) -> bool {
-    proxy::file(host).exists() || crate::seat::store_dir(host).join("vows").exists()
+    proxy::file(host).exists() || paths::store_dir(host).join("vows").exists()
 }
 
 /// Keeps the file equal to the agreed settings.

@@ -9,9 +9,9 @@
 //! of an earlier life is ever written over.
 
 pub mod adopt;
-pub(crate) mod etcd;
+mod etcd;
 mod join;
-mod place;
+mod layout;
 pub mod release;
 pub mod unit;
 
@@ -29,10 +29,12 @@ use peers::certs::{self, Authority};
 use postgres::secrets::Password;
 use postgres::{NodeDir, Programs, RunAs, Secrets};
 
-use crate::secrets;
-use etcd::Access;
+use crate::base::paths;
+use crate::membership::etcd_access::Access;
+use crate::security::{secrets, token};
+
 pub use join::{join, renew};
-pub use place::{Place, Ports};
+pub use layout::{Place, Ports};
 
 /// Name of the configuration in its folder.
 pub const CONFIG: &str = "tanist.toml";
@@ -42,7 +44,7 @@ pub const CONFIG: &str = "tanist.toml";
 pub enum HostError {
     /// The token.
     #[error(transparent)]
-    Token(#[from] crate::token::NoToken),
+    Token(#[from] token::NoToken),
     /// Something is there.
     #[error(
         "TAN0036: there is '{}' already, so this host belongs to a cluster. Nothing was changed: 'tanist run' starts it. To begin anew, stop it and move {} and {} away: its database is there", .found.display(), .dir.display(), .data_dir.display()
@@ -200,7 +202,7 @@ fn found(
     place.must_be_free()?;
     let mut config = place.config(cluster, name, kind)?;
     config.bootstrap = Some(place.data_dir.join("bootstrap"));
-    let etcd = Access::read(place.store.as_ref())?;
+    let etcd = Access::read(place.store.as_ref()).map_err(HostError::Refused)?;
     config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
     drop(doors(&config, taken)?);
     etcd::must_have_room(place.store.as_ref(), cluster)?;
@@ -224,7 +226,7 @@ fn settle(
     (certificate, key): (&str, &str),
     first: &[u8],
 ) -> Result<PathBuf, HostError> {
-    let (server, own) = (crate::start::owner(config)?, RunAs::current());
+    let (server, own) = (paths::owner(config)?, RunAs::current());
     durable::make_dir(dir, 0o755, own)?;
     let home = NodeDir::new(&config.data_dir)?;
     home.create(server)?;
@@ -249,13 +251,13 @@ fn settle(
 /// others can be asked to try whether they reach it.
 fn doors(config: &HostConfig, taken: Option<u16>) -> Result<Vec<TcpListener>, HostError> {
     let free = |address: &String| taken.is_none_or(|port| !address.ends_with(&format!(":{port}")));
-    place::listened_on(config).into_iter().filter(free).map(|address| open(&address)).collect()
+    layout::listened_on(config).into_iter().filter(free).map(|address| open(&address)).collect()
 }
 
 /// The same for a member, whose agent or server may listen already. Where nobody can, the
 /// member that tries it says so.
 fn free_doors(config: &HostConfig) -> Vec<TcpListener> {
-    place::listened_on(config).iter().filter_map(|address| open(address).ok()).collect()
+    layout::listened_on(config).iter().filter_map(|address| open(address).ok()).collect()
 }
 
 fn open(address: &str) -> Result<TcpListener, HostError> {
@@ -266,7 +268,7 @@ fn open(address: &str) -> Result<TcpListener, HostError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secrets::known::{Known, Set};
+    use crate::secret_rotation::state::{Known, Set};
     use std::os::unix::fs::PermissionsExt;
 
     pub(crate) fn place(at: &Path) -> Place {

@@ -10,10 +10,12 @@ use cluster::address::host_of;
 use cluster::command::Kind;
 use postgres::{Programs, Secrets};
 
-use crate::host::HostError;
-use crate::secrets::read_token;
-use crate::start::{StartError, own_identity, server_dir};
-use crate::{build, level};
+use super::host::HostError;
+use crate::base::error::StartError;
+use crate::base::paths::server_dir;
+use crate::base::{build, level};
+use crate::security::secrets::read_token;
+use crate::security::server_tls::own_identity;
 
 /// Why an agent would not start.
 #[derive(Debug, thiserror::Error)]

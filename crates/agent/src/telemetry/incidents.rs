@@ -10,10 +10,9 @@ use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::chores::ROUND;
-use crate::clock;
-use crate::run::SUBMIT_LIMIT;
-use crate::shared::Shared;
+use crate::base::clock::{self, SUBMIT_LIMIT};
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
 
 /// Looks once a round, until the agent ends.
 pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<Shared>) {

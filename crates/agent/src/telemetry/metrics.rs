@@ -5,16 +5,16 @@
 //! standbys vanish from its page with its leadership. Explained in docs/metrics.md, which a
 //! test holds against this.
 
-mod agreed;
-mod changes;
-mod measured;
+mod cluster_state;
+mod host;
+mod leader_changes;
 
 use api::Vitals;
 use api::exposition::{Form, Page};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
 
-use crate::shared::Picture;
+use crate::base::snapshot::Picture;
 
 /// What the page is made of.
 pub struct Scene<'a> {
@@ -41,9 +41,9 @@ impl Scene<'_> {
 pub fn page(scene: &Scene<'_>, form: Form) -> String {
     let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
     let mut page = Page::new("tanist_", form, &labels);
-    agreed::write(&mut page, scene);
-    changes::write(&mut page, &scene.picture.state);
-    measured::write(&mut page, scene.vitals, scene.has_server());
+    cluster_state::write(&mut page, scene);
+    leader_changes::write(&mut page, &scene.picture.state);
+    host::write(&mut page, scene.vitals, scene.has_server());
     page.end()
 }
 

@@ -11,9 +11,10 @@ use cluster::NodeId;
 use peers::Peers;
 use tokio::time::timeout;
 
-use crate::calls::{Call, ask};
-use crate::chores::ROUND;
-use crate::shared::{PROXIES_MAX, Shared};
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
+use crate::base::troubled_proxies::PROXIES_MAX;
+use crate::rpc::{Call, ask};
 
 /// How long passing it on to one agent may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);

@@ -22,9 +22,9 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock;
-use crate::shared::Shared;
-use crate::start::{pgdata, wal_dir};
+use crate::base::clock;
+use crate::base::paths::{pgdata, wal_dir};
+use crate::base::snapshot::Shared;
 
 /// A measurement that began less than this ago is given again.
 pub const FRESH: Duration = Duration::from_millis(250);

@@ -7,22 +7,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster::local::Rebuild;
-use cluster::report::{Recruited, ServerReport, ServerState};
-use cluster::{Action, Lsn, MemberId, Term};
-use failover::Outcome;
+use cluster::report::{ServerReport, ServerState};
+use cluster::{Lsn, MemberId};
 use os::is_loopback;
 use peers::Identity;
-use postgres::WalEnd;
 use postgres::perform::split_address;
 use postgres::witness::{Receiver, Store, Upstream, begin_anew};
-use postgres::{Error as HandsError, Keyring, RunAs};
+use postgres::{Error as HandsError, Keyring, RunAs, WalEnd};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-
-use crate::executor::Tools;
-use crate::wal_house;
 
 /// PostgreSQL's request for TLS, and its yes.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -32,7 +26,7 @@ const SSL_YES: u8 = b'S';
 pub struct WalHands {
     dir: PathBuf,
     identity: Identity,
-    secrets: Keyring,
+    pub secrets: Keyring,
     /// More than so many bytes is trouble: then it wants out of the rule, and drops what it may.
     bytes_max: u64,
     keeps: Mutex<Keeps>,
@@ -144,7 +138,7 @@ impl WalHands {
     }
 
     /// C-5: nothing is acknowledged any more when this returns.
-    async fn cut(&self) -> Result<(), HandsError> {
+    pub async fn cut(&self) -> Result<(), HandsError> {
         let mut keeps = self.keeps.lock().await;
         if let Keeps::Receiving(receiver) = &mut *keeps {
             *keeps = match receiver.stop().await? {
@@ -166,14 +160,14 @@ impl WalHands {
     }
 
     /// Where the log ends, by the look after the cut; on disk.
-    async fn wal_end(&self) -> Option<WalEnd> {
+    pub async fn wal_end(&self) -> Option<WalEnd> {
         match &*self.keeps.lock().await {
             Keeps::Still(_, end) => end.clone(),
             Keeps::Unread | Keeps::Nothing | Keeps::Receiving(_) => None,
         }
     }
 
-    async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), HandsError> {
+    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), HandsError> {
         let again = |k: &Keeps| matches!(k, Keeps::Receiving(r) if r.term() == up.term && !r.is_dead());
         if again(&*self.keeps.lock().await) {
             return Ok(());
@@ -192,7 +186,7 @@ impl WalHands {
         Ok(())
     }
 
-    async fn begin_anew(
+    pub async fn begin_anew(
         &self,
         up: &Upstream,
         leader: &MemberId,
@@ -250,85 +244,4 @@ pub(crate) async fn connect(
         return Err(HandsError::Unreachable(format!("{who} answers at {address} for {leader}")));
     }
     Ok(Box::new(stream))
-}
-
-impl Tools {
-    /// As `perform`, on a witness that keeps WAL.
-    pub(crate) async fn perform_on_wal(
-        &self,
-        hands: &WalHands,
-        action: &Action,
-    ) -> Result<Outcome, HandsError> {
-        match action {
-            Action::Recruit { term } => return self.recruit_wal(hands, *term).await.map(Outcome::Recruited),
-            Action::Fence { term } => {
-                hands.cut().await?;
-                self.vow(|v| v.resigned = v.resigned.max(*term))?;
-            }
-            Action::Follow { term, leader, afresh } => {
-                self.vow_to_follow(*term)?;
-                if *afresh {
-                    hands.cut().await?;
-                }
-                let address = self.source.postgres_address(leader)?;
-                hands.follow(self.upstream(hands, *term)?, leader, &address).await?;
-            }
-            Action::Clone { term, leader } => {
-                let address = self.source.postgres_address(leader)?;
-                self.vow(|v| v.rebuilding = Some(Rebuild::Clone))?;
-                self.tell(failover::Event::Vows(Box::new(self.keeper.vows())));
-                let up = self.upstream(hands, *term)?;
-                let sysid = hands.begin_anew(&up, leader, &address, self.oldest_needed()).await?;
-                self.vow(|v| (v.rebuilding, v.sysid) = (None, sysid))?;
-            }
-            Action::Stop => hands.cut().await?,
-            Action::Initdb
-            | Action::StartCut
-            | Action::HandOver { .. }
-            | Action::Prepare { .. }
-            | Action::FastForward { .. }
-            | Action::Promote { .. }
-            | Action::Barrier { .. }
-            | Action::ChangeRule { .. }
-            | Action::Restart { .. }
-            | Action::Rewind { .. }
-            | Action::Track { .. }
-            | Action::Checkpoint { .. } => {
-                return Err(HandsError::CalledOff("a witness has no database".to_string()));
-            }
-        }
-        Ok(Outcome::Done)
-    }
-
-    /// C2 a to c.
-    async fn recruit_wal(&self, hands: &WalHands, term: Term) -> Result<Recruited, HandsError> {
-        self.vow(|v| v.promise = v.promise.max(term))?;
-        hands.cut().await?;
-        match hands.wal_end().await {
-            Some(end) => {
-                let position = self.source.position_of(&end);
-                Ok(Recruited { term, position, lineage: end.lineage, replay: end.end })
-            }
-            None => {
-                // It blocks, but discovers nothing (C-3).
-                Ok(Recruited {
-                    term,
-                    position: None,
-                    lineage: cluster::Lineage::default(),
-                    replay: Lsn::ZERO,
-                })
-            }
-        }
-    }
-
-    fn upstream(&self, hands: &WalHands, term: Term) -> Result<Upstream, HandsError> {
-        let me = self.source.state().member_id(&self.source.me());
-        let me = me.ok_or_else(|| HandsError::CalledOff("this node has no seat yet".to_string()))?;
-        Ok(Upstream { term, me, secrets: hands.secrets.clone() })
-    }
-
-    /// The least place that a data node is known to have reached.
-    fn oldest_needed(&self) -> Option<Lsn> {
-        wal_house::positions(&self.shared.picture()).into_iter().flatten().min()
-    }
 }

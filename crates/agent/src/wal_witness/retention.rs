@@ -15,10 +15,10 @@ use failover::Event;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use crate::shared::{Picture, Shared};
-use crate::source::Source;
-use crate::wal_witness::WalHands;
-use crate::watchers::{KEEP, until_next_probe};
+use super::receiver::WalHands;
+use crate::base::cluster_view::Source;
+use crate::base::snapshot::{Picture, Shared};
+use crate::monitor::probes::{KEEP, until_next_probe};
 
 /// Looks now and then, or when asked.
 pub async fn probe(

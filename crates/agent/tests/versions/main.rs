@@ -11,7 +11,7 @@ mod samples;
 
 use std::path::{Path, PathBuf};
 
-use agent::seat::{JoinAnswer, JoinRequest};
+use agent::{JoinAnswer, JoinRequest};
 use api::routes::{Drained, Routes};
 use api::verifier::Known;
 use cluster::report::Report;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use agent::seat::{JoinAnswer, JoinRequest};
+use agent::{JoinAnswer, JoinRequest};
 use api::routes::{Drained, Own, routes};
 use api::verifier::Known;
 use cluster::command::{

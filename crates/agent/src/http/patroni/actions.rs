@@ -22,11 +22,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::Desk;
-use super::here::Here;
-use crate::clock;
+use super::node::Here;
+use crate::base::clock;
 use crate::http::access::BODY_BYTES_MAX;
-use crate::http::verbs::{Answer, submit};
-use crate::http::{upkeep, verbs};
+use crate::http::reply::{Answer, submit};
+use crate::http::v1::{members, operations, switchover};
 
 /// Longest that an answer waits for what was asked for.
 const DONE_LIMIT: Duration = Duration::from_secs(60);
@@ -120,7 +120,7 @@ async fn switch(desk: Desk, asked: Asked) -> Result<Said, Response> {
         Err(said) => return Ok(said),
     };
     let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
-    if let Err(no) = verbs::switchover(State(desk.clone()), json(&body)).await {
+    if let Err(no) = switchover::switchover(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     if at_ms.is_some() {
@@ -147,7 +147,7 @@ pub(in crate::http) async fn failover(State(desk): State<Desk>, bytes: Bytes) ->
     }
     let term = desk.store.state().ctl.term.0;
     let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
-    if let Err(no) = verbs::failover(State(desk.clone()), json(&body)).await {
+    if let Err(no) = switchover::failover(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     Ok(moved(&desk, "Fail", term, Some(&candidate)).await.into_response())
@@ -183,7 +183,7 @@ pub(in crate::http) async fn cancel_switchover(State(desk): State<Desk>) -> Answ
     if desk.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
     }
-    verbs::cancel(State(desk)).await?;
+    switchover::cancel(State(desk)).await?;
     Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
 }
 
@@ -266,7 +266,7 @@ pub(in crate::http) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> 
     }
     let (me, before) = (desk.config.name.clone(), postmaster(&desk));
     let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
-    if let Err(no) = upkeep::restart(State(desk.clone()), json(&body)).await {
+    if let Err(no) = operations::restart(State(desk.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
     }
     if at_ms.is_some() {
@@ -304,14 +304,14 @@ pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>) -> Answer 
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
 pub(in crate::http) async fn reload(State(desk): State<Desk>) -> Answer {
-    upkeep::reload(State(desk), Bytes::new()).await?;
+    operations::reload(State(desk), Bytes::new()).await?;
     Ok(say(StatusCode::ACCEPTED, "reload scheduled").into_response())
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
 pub(in crate::http) async fn reinitialize(State(desk): State<Desk>) -> Answer {
     let me = desk.config.name.to_string();
-    match verbs::reinit(State(desk), Path(me)).await {
+    match members::reinit(State(desk), Path(me)).await {
         Ok(_) => Ok(say(StatusCode::OK, "reinitialize started").into_response()),
         Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
     }

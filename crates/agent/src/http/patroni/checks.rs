@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::Desk;
 use super::documents::{document, tags};
-use super::here::{Here, Waits};
+use super::node::{Here, Waits};
 
 /// `maximum_lag_on_failover`, Patroni's limit for `/readiness` where none is given, in bytes.
 const READY_LAG_MAX: u64 = 1 << 20;

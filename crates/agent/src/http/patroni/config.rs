@@ -15,9 +15,8 @@ use serde_json::{Map, Value, json};
 
 use super::Desk;
 use crate::http::access::Role;
-use crate::http::refusal::unreadable;
-use crate::http::verbs::{Answer, submit};
-use crate::http::{problem, settings};
+use crate::http::reply::{Answer, problem, submit, unreadable};
+use crate::http::v1::settings;
 
 const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
 

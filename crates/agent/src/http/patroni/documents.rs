@@ -11,8 +11,8 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::Desk;
-use super::here::{Here, Waits};
-use crate::clock;
+use super::node::{Here, Waits};
+use crate::base::clock;
 
 /// As Patroni prints moments: `2026-12-22 13:51:29.000000+00:00`.
 pub(super) fn moment(unix_ms: u64) -> Value {

@@ -8,8 +8,8 @@ use cluster::state::Phase;
 use cluster::{Lsn, MemberId, NodeId};
 
 use super::Desk;
-use crate::clock;
-use crate::shared::{Picture, STILL_MS};
+use crate::base::clock;
+use crate::base::snapshot::Picture;
 
 pub(super) struct Here {
     pub picture: Arc<Picture>,
@@ -66,8 +66,7 @@ impl Here {
 
     /// Whether the agent's loop has turned of late.
     pub fn is_live(&self) -> bool {
-        let now = clock::boot_ms(clock::now());
-        now.saturating_sub(self.picture.turned_ms) < STILL_MS
+        self.picture.is_live()
     }
 
     /// A standby that readers may be sent to, however old what it shows is: while a leader is

@@ -23,10 +23,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::verbs::{Answer, body, done, parse_node};
-use super::{Desk, problem};
-use crate::calls::Call;
-use crate::certificates::ROTATION_LIMIT;
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, parse_node, problem};
+use crate::rpc::Call;
+use crate::security::certificates::{self, ROTATION_LIMIT};
 
 /// The answer of every member to the same call.
 async fn ask_all<T: DeserializeOwned>(desk: &Desk, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
@@ -51,13 +51,13 @@ async fn have_all(desk: &Desk, call: &Call) -> Result<(), Response> {
     Err(problem(StatusCode::CONFLICT, "TAN0660", &what, advice))
 }
 
-pub(super) async fn show(State(desk): State<Desk>) -> Response {
+pub(crate) async fn show(State(desk): State<Desk>) -> Response {
     let all = ask_all::<HostCertificate>(&desk, &Call::Certificate).await;
     let document: Document = all.into_iter().map(|(node, said)| (node.to_string(), said)).collect();
     Json(document).into_response()
 }
 
-pub(super) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: RotateBody = body(&bytes)?;
     // Nothing begins while somebody is away who would miss it.
     have_all(&desk, &Call::Here).await?;
@@ -142,7 +142,7 @@ fn newest(desk: &Desk, finish: bool) -> Result<(String, String, String), Respons
     let youngest = signs
         .max_by_key(|(_, known)| (known.until_ms, known.name().to_string()))
         .map(|(print, _)| print.clone());
-    let Some(youngest) = youngest else { return Err(failed(crate::welcome::no_key(&desk.config.name))) };
+    let Some(youngest) = youngest else { return Err(failed(certificates::no_key(&desk.config.name))) };
     let begun = all.all().count() > 1;
     if begun || finish {
         let one = all.only(&youngest);
@@ -155,7 +155,7 @@ fn newest(desk: &Desk, finish: bool) -> Result<(String, String, String), Respons
 }
 
 /// What a proxy on a host of its own needs.
-pub(super) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) -> Answer {
+pub(crate) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) -> Answer {
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&desk, true)?;
     let failed = |e: peers::PeersError| {
@@ -169,7 +169,7 @@ pub(super) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) ->
     let all = Authorities::load(&desk.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| {
         let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        problem(StatusCode::CONFLICT, "TAN0641", &crate::welcome::no_key(&desk.config.name), advice)
+        problem(StatusCode::CONFLICT, "TAN0641", &certificates::no_key(&desk.config.name), advice)
     })?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
     let state = desk.shared.picture().state.clone();

@@ -27,10 +27,12 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::{Desk, problem};
-use crate::clock;
-use crate::start::{pgdata, server_dir};
-use crate::wal_witness::connect;
+use crate::base::clock;
+use crate::base::paths::{pgdata, server_dir};
+use crate::http::Desk;
+use crate::http::reply::problem;
+use crate::security::server_tls;
+use crate::wal_witness::receiver::connect;
 
 /// Longest that somebody waits for another's checkup to end.
 const TURN_LIMIT: Duration = Duration::from_secs(1);
@@ -45,7 +47,7 @@ const INVALID_PASSWORD: &str = "28P01";
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-pub(super) async fn checkup(State(desk): State<Desk>) -> Response {
+pub(crate) async fn checkup(State(desk): State<Desk>) -> Response {
     let name = desk.config.name.clone();
     // A task of its own: one whose client has gone keeps its turn until it is done.
     let examined = tokio::spawn(examine(desk)).await.ok().flatten();
@@ -69,7 +71,7 @@ async fn examine(desk: Desk) -> Option<Checkup> {
         proxies: desk.shared.proxies(),
         replaces_secrets: desk.callee.secrets.vault.known().other.is_some(),
         plain_tokens: !desk.config.api.require_tls && !listens_on_loopback(&desk.config),
-        file_problem: desk.credentials.problem().or_else(|| crate::server_tls::problem(&desk.config)),
+        file_problem: desk.credentials.problem().or_else(|| server_tls::problem(&desk.config)),
         ..Checkup::default()
     };
     let config = || HostConfig::clone(&desk.config);
@@ -228,7 +230,7 @@ async fn logins(config: HostConfig, member: MemberId, address: String) -> Checku
 
 /// As they are on disk now, which is what the agent's next start takes.
 fn credentials(config: &HostConfig) -> Result<(Identity, Secrets), String> {
-    let identity = crate::server_tls::identity(config);
+    let identity = server_tls::identity(config);
     let secrets = server_dir(config).and_then(|dir| Secrets::load(&dir.secrets()));
     let secrets = secrets.map_err(|e| e.to_string())?.ok_or("its passwords are not there")?;
     Ok((identity.map_err(|e| e.to_string())?, secrets))

@@ -16,9 +16,9 @@ use guard::fault::{disk, network};
 use guard::protocol::{Fault as GuardFault, Order};
 use tokio::time::Instant;
 
-use super::refusal::unreadable;
-use super::verbs::Answer;
-use super::{Desk, problem};
+use crate::base::paths;
+use crate::http::Desk;
+use crate::http::reply::{Answer, problem, unreadable};
 
 /// A drill that has said nothing for so long is not shown any more.
 pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(super) async fn claim(State(desk): State<Desk>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
+pub(crate) async fn claim(State(desk): State<Desk>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
     desk.board.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
@@ -76,11 +76,11 @@ pub(super) async fn claim(State(desk): State<Desk>, RawQuery(claimant): RawQuery
     Ok(Json(Done::default()).into_response())
 }
 
-pub(super) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
+pub(crate) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
     Json(desk.board.read())
 }
 
-pub(super) async fn pin(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn pin(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let notice = notice_in(&bytes)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if desk.config.allow_drills {
@@ -90,7 +90,7 @@ pub(super) async fn pin(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     Ok(Json(Done::default()).into_response())
 }
 
-pub(super) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     allowed(&desk)?;
     let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
@@ -118,7 +118,7 @@ pub(super) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(super) async fn abilities(State(desk): State<Desk>) -> Answer {
+pub(crate) async fn abilities(State(desk): State<Desk>) -> Answer {
     allowed(&desk)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {
@@ -149,7 +149,7 @@ fn why_not(config: &HostConfig, fault: Fault) -> Option<String> {
         Fault::FreezeAgent | Fault::KillAgent | Fault::KillNode => None,
         Fault::FreezePostmaster | Fault::KillPostmaster => serverless(),
         Fault::CutNetwork => network::why_not(&config.address, api_port(config)),
-        Fault::SlowDisk => serverless().or_else(|| disk::why_not(&crate::start::pgdata(config))),
+        Fault::SlowDisk => serverless().or_else(|| disk::why_not(&paths::pgdata(config))),
     }
 }
 

@@ -34,10 +34,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::marks::{Marked, entries};
 use super::settings::for_all;
-use super::{Desk, origin, patroni, problem};
-use crate::clock;
+use super::timeline::{Marked, entries};
+use crate::base::clock;
+use crate::http::reply::problem;
+use crate::http::{Desk, dashboard, origin};
 
 /// Most watchers of one agent.
 pub const WATCHERS_MAX: usize = 32;
@@ -68,8 +69,8 @@ struct Told {
     vitals: Option<Bytes>,
 }
 
-pub(super) async fn events(State(desk): State<Desk>, headers: HeaderMap) -> Response {
-    if patroni::stands_still(&desk) {
+pub(crate) async fn events(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+    if !desk.shared.picture().is_live() {
         let what = format!("the agent of {} stands still and knows nothing new", desk.config.name);
         let advice = "Ask another agent, and look at this one's log and at its host's disk";
         return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice);
@@ -182,7 +183,7 @@ impl Crowd {
             *told = Told::default();
             return false;
         }
-        if patroni::stands_still(desk) {
+        if !desk.shared.picture().is_live() {
             return true;
         }
         for event in told.news(desk, figures) {
@@ -192,7 +193,7 @@ impl Crowd {
     }
 
     fn tell_vitals(&self, desk: &Desk, vitals: &BTreeMap<String, Vitals>) {
-        if patroni::stands_still(desk) {
+        if !desk.shared.picture().is_live() {
             return;
         }
         let event = event("vitals", vitals);
@@ -210,7 +211,7 @@ impl Told {
     /// Who we are, and all that was told so far.
     fn greeting(&self, desk: &Desk) -> Vec<Bytes> {
         let agent =
-            Agent { node: desk.config.name.to_string(), at_ms: clock::unix_ms(), page: super::ui::version() };
+            Agent { node: desk.config.name.to_string(), at_ms: clock::unix_ms(), page: dashboard::version() };
         let mut all = vec![event("agent", &agent)];
         all.extend(self.status.as_ref().map(|s| event("status", s)));
         all.extend(self.settings.as_ref().map(|s| event("settings", &for_all(s))));

@@ -12,12 +12,12 @@ use cluster::NodeId;
 use cluster::command::{Change, Kind, Member, MemberState, Registration, Tags, Ticket};
 use peers::{Authorities, identity};
 
-use super::verbs::{Answer, body, parse_node, submit};
-use super::{Desk, problem};
-use crate::clock;
-use crate::seat::{HEARD_LATELY_MS, is_heard};
-use crate::token::Token;
-use crate::welcome::agents;
+use crate::base::clock;
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, parse_node, problem, submit};
+use crate::membership::admit::agents;
+use crate::membership::join::{HEARD_LATELY_MS, is_heard};
+use crate::security::token::Token;
 
 /// So long after its last word nobody counts a node as heard: others speak several times in half a second.
 const ECHO: Duration = Duration::from_millis(HEARD_LATELY_MS + 500);
@@ -27,7 +27,7 @@ pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 const ASK_MAX: usize = 4;
 
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
-pub(super) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
     // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
     // is waited out, so that only one that goes on speaking is refused.

@@ -12,16 +12,17 @@ use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
 use failover::forecast::{self, Unfounded};
 
-use super::verbs::{Answer, body, done};
-use super::{Desk, problem};
-use crate::shared::Picture;
-use crate::start::random_number;
-use crate::{clock, founding};
+use crate::base::clock;
+use crate::base::random::random_number;
+use crate::base::snapshot::Picture;
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, problem};
+use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(super) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: FoundingBody = body(&bytes)?;
     let picture = desk.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
@@ -40,7 +41,7 @@ pub(super) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     if asked.dry_run {
         return Ok(done(&picture.state, format!("It would be done: {foretold}"), true));
     }
-    let founded = founding::found(&desk.config, &desk.peers, &desk.store, &foretold).await;
+    let founded = force_new_store::found(&desk.config, &desk.peers, &desk.store, &foretold).await;
     let advice = "Nothing was changed; 'tanist status' shows how things are";
     founded.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))?;
     Ok(done(&foretold.state, foretold.to_string(), false))

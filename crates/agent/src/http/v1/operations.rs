@@ -15,11 +15,11 @@ use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::forecast::{self, Order, Turns, Unwise};
 
-use super::verbs::{Answer, body, done, parse_node, submit, unlogged_rows, unwise};
-use super::{Desk, problem};
-use crate::clock;
-use crate::settings::judge;
-use crate::slot_copies::with_lacking;
+use super::members::unlogged_rows;
+use crate::base::clock;
+use crate::dispatch::fan_out::{judge, with_lacking};
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, parse_node, problem, submit, unwise};
 
 /// A moment that is still to come.
 fn later(at_ms: Option<u64>) -> Option<u64> {
@@ -62,7 +62,7 @@ async fn ends(
     Ok(format!("; its end is planned {when}"))
 }
 
-pub(super) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
         return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
@@ -132,12 +132,12 @@ fn foretold(state: &ClusterState, turns: &Turns) -> String {
     said
 }
 
-pub(super) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
+pub(crate) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
     let state = submit(&desk, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on".to_string(), false))
 }
 
-pub(super) async fn reload(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn reload(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
         return plan(&desk, at, Task::Reload).await;
@@ -146,7 +146,7 @@ pub(super) async fn reload(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     Ok(done(&state, "every server reads its configuration again".to_string(), false))
 }
 
-pub(super) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
@@ -162,7 +162,7 @@ pub(super) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
-pub(super) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
         return plan(&desk, at, Task::Resume).await;
@@ -171,7 +171,7 @@ pub(super) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     Ok(done(&state, "automatic failover is on".to_string(), false))
 }
 
-pub(super) async fn maintenance(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn maintenance(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
@@ -215,7 +215,7 @@ async fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
     Ok(false)
 }
 
-pub(super) async fn unplan(State(desk): State<Desk>, Path(id): Path<String>) -> Answer {
+pub(crate) async fn unplan(State(desk): State<Desk>, Path(id): Path<String>) -> Answer {
     let known = id.parse().map_err(|_| {
         let why = Refused::NoSuchPlan(0);
         problem(

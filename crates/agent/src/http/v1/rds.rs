@@ -14,8 +14,8 @@ use cluster::rds::step::Step;
 use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
 
-use super::verbs::{Answer, body, done, submit};
-use super::{Desk, problem};
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, problem, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
@@ -32,7 +32,7 @@ const VERBS: [&str; 8] = [
 ];
 
 /// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
-pub(super) async fn refuse_others(State(desk): State<Desk>, request: Request, next: Next) -> Response {
+pub(crate) async fn refuse_others(State(desk): State<Desk>, request: Request, next: Next) -> Response {
     let applies =
         request.method().is_safe() || VERBS.iter().any(|verb| request.uri().path().starts_with(verb));
     if applies || desk.store.state().rds.is_none() {
@@ -42,7 +42,7 @@ pub(super) async fn refuse_others(State(desk): State<Desk>, request: Request, ne
     }
 }
 
-pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
+pub(crate) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
@@ -94,7 +94,7 @@ pub(super) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(super) async fn set_policy(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn set_policy(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let step = Step::Set(body(&bytes)?);
     let said = step.to_string();
     let state = take(&desk, &desk.store.state(), step).await?;

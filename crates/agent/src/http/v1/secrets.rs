@@ -19,19 +19,18 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::verbs::{Answer, body, done};
-use super::{Desk, problem};
-use crate::calls::Call;
-use crate::secrets::Ask;
-use crate::secrets::known::{Set, Standing};
-use crate::secrets::order::{self, Standings, Step};
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, problem};
+use crate::rpc::{Call, SecretsCall};
+use crate::secret_rotation::state::{Set, Standing};
+use crate::secret_rotation::steps::{self, Standings, Step};
 
 /// Longest that it is tried again, a little less than clients wait for an answer.
 const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-pub(super) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: SecretsBody = body(&bytes)?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&desk, &asked).await }).await;
@@ -40,7 +39,7 @@ pub(super) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
 
 async fn replace(desk: &Desk, asked: &SecretsBody) -> Answer {
     let (all, away) = standings(desk).await;
-    if order::next(&all) == Step::Make {
+    if steps::next(&all) == Step::Make {
         // Who is away now would know no password afterwards that is good.
         if let Some(why) = away {
             let what = format!("not every member can be given new passwords ({why})");
@@ -80,7 +79,7 @@ fn half_way(why: &str) -> Response {
 /// What those know who answer, and who does not.
 async fn standings(desk: &Desk) -> (Standings, Option<String>) {
     let (mut all, mut away) = (Standings::new(), Vec::new());
-    for (node, said) in ask_each::<Standing>(desk, everybody(desk, &Ask::Standing)).await {
+    for (node, said) in ask_each::<Standing>(desk, everybody(desk, &SecretsCall::Standing)).await {
         match said {
             Ok(standing) => drop(all.insert(node, standing)),
             Err(why) => away.push(format!("{node}: {why}")),
@@ -96,26 +95,26 @@ async fn round(desk: &Desk) -> Result<bool, String> {
     if let Some(why) = away {
         return Err(why);
     }
-    match order::next(&all) {
+    match steps::next(&all) {
         Step::Make => return Ok(true),
         Step::Offer { print, holder, to } => {
-            let hand = |(to, seen)| (holder.clone(), Ask::Hand { print: print.clone(), to, seen });
+            let hand = |(to, seen)| (holder.clone(), SecretsCall::Hand { print: print.clone(), to, seen });
             tell_each(desk, to.into_iter().map(hand).collect()).await?;
         }
         Step::Use { print, by } => {
             // The leader first, as its roles say what is good.
             let (first, rest) = by.into_iter().partition(|node| Some(node) == leader(&state));
             for some in [first, rest] {
-                tell_each(desk, to_all(some, &Ask::Use(print.clone()))).await?;
+                tell_each(desk, to_all(some, &SecretsCall::Use(print.clone()))).await?;
             }
         }
         Step::Forget { print, by } => {
             let leader = leader(&state).ok_or("nobody leads")?;
-            tell_each(desk, to_all(vec![leader.clone()], &Ask::Settle(print.clone()))).await?;
+            tell_each(desk, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
             // This one last: who asked with the old token can ask here again.
             let (last, rest) = by.into_iter().partition(|node| *node == desk.config.name);
             for some in [rest, last] {
-                tell_each(desk, to_all(some, &Ask::Forget(print.clone()))).await?;
+                tell_each(desk, to_all(some, &SecretsCall::Forget(print.clone()))).await?;
             }
         }
     }
@@ -123,7 +122,7 @@ async fn round(desk: &Desk) -> Result<bool, String> {
 }
 
 /// Has each do its part; the first that does not says why.
-async fn tell_each(desk: &Desk, asked: Vec<(NodeId, Ask)>) -> Result<(), String> {
+async fn tell_each(desk: &Desk, asked: Vec<(NodeId, SecretsCall)>) -> Result<(), String> {
     let told = ask_each::<bool>(desk, asked).await;
     told.into_iter().try_for_each(|(node, said)| said.map(drop).map_err(|why| format!("{node}: {why}")))
 }
@@ -131,7 +130,7 @@ async fn tell_each(desk: &Desk, asked: Vec<(NodeId, Ask)>) -> Result<(), String>
 /// At once, as some may be far away.
 async fn ask_each<T: DeserializeOwned + Send + 'static>(
     desk: &Desk,
-    asked: Vec<(NodeId, Ask)>,
+    asked: Vec<(NodeId, SecretsCall)>,
 ) -> Vec<(NodeId, Result<T, String>)> {
     let (mut all, state) = (JoinSet::new(), desk.shared.picture().state.clone());
     for (node, asked) in asked {
@@ -144,11 +143,11 @@ async fn ask_each<T: DeserializeOwned + Send + 'static>(
     all.join_all().await
 }
 
-fn to_all(nodes: Vec<NodeId>, asked: &Ask) -> Vec<(NodeId, Ask)> {
+fn to_all(nodes: Vec<NodeId>, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
     nodes.into_iter().map(|node| (node, asked.clone())).collect()
 }
 
-fn everybody(desk: &Desk, asked: &Ask) -> Vec<(NodeId, Ask)> {
+fn everybody(desk: &Desk, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
     let state = desk.shared.picture().state.clone();
     let all = state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node.clone());
     to_all(all.collect(), asked)
@@ -181,13 +180,13 @@ async fn begin(desk: &Desk, asked: &SecretsBody) -> Result<(), Response> {
     let failed = |why: String| not_now(&why, "Look at the agent's log");
     let known = desk.callee.secrets.vault.known();
     let set = Set::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
-    let offer = Ask::Offer { set, seen: known.standing() };
+    let offer = SecretsCall::Offer { set, seen: known.standing() };
     tell_each(desk, vec![(desk.config.name.clone(), offer)]).await.map_err(failed)
 }
 
 /// Whether the superuser's password is one that Tanist made and no client uses.
 async fn is_superuser_ours(desk: &Desk, leader: &NodeId) -> Result<bool, Response> {
-    let all = ask_each::<Option<Superuser>>(desk, everybody(desk, &Ask::Superuser)).await;
+    let all = ask_each::<Option<Superuser>>(desk, everybody(desk, &SecretsCall::Superuser)).await;
     let (mut ours, mut clients) = (false, Vec::new());
     for (node, said) in all {
         let unknown = |why: String| {

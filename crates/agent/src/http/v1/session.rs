@@ -10,11 +10,11 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 
-use super::access::is_token;
-use super::listener::Connection;
-use super::verbs::Answer;
-use super::{Desk, cookie, origin, problem};
-use crate::clock;
+use crate::base::clock;
+use crate::http::access::is_token;
+use crate::http::listener::Connection;
+use crate::http::reply::{Answer, problem};
+use crate::http::{Desk, cookie, origin};
 
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
@@ -31,11 +31,11 @@ struct Session {
     until_ms: Option<u64>,
 }
 
-pub(super) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+pub(crate) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
     Json(Session { until_ms: cookie::until(&desk.callee.secrets.vault.tokens(), &headers) }).into_response()
 }
 
-pub(super) async fn begin(
+pub(crate) async fn begin(
     State(desk): State<Desk>,
     Extension(connection): Extension<Connection>,
     headers: HeaderMap,
@@ -61,7 +61,7 @@ pub(super) async fn begin(
     ))
 }
 
-pub(super) async fn end(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+pub(crate) async fn end(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
     origin::must_be_ours(&headers)?;
     // While there are two tokens, a cookie of either may be there.
     let cookies = desk

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use api::proxies::ProxyStatus;
+use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,21 +17,17 @@ use cluster::policy::is_proxy_sql;
 use cluster::{ClusterState, Settings, redact};
 use peers::Bearer;
 
-use api::proxies::ProxyStatus;
-use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
-
-use super::access::Role;
-use super::refusal::unreadable;
-use super::verbs::{Answer, submit};
-use super::{Desk, problem};
-use crate::clock;
-use crate::settings::{Judged, judge};
+use crate::base::clock;
+use crate::dispatch::fan_out::{Judged, judge};
+use crate::http::Desk;
+use crate::http::access::Role;
+use crate::http::reply::{Answer, problem, submit, unreadable};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(super) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
+pub(crate) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
     let picture = desk.shared.picture();
     let state = &picture.state;
     let waiting = picture.reports.iter().filter_map(|(node, (report, _))| {
@@ -62,7 +60,7 @@ fn proxies_pending(desk: &Desk, settings: &Settings) -> BTreeMap<String, String>
 }
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
-pub(super) fn for_all(settings: &Settings) -> Settings {
+pub(crate) fn for_all(settings: &Settings) -> Settings {
     let mut plain = settings.clone();
     for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| redact::is_secret_parameter(name)) {
         *value = HIDDEN.to_string();
@@ -76,7 +74,7 @@ pub(super) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(super) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
@@ -93,7 +91,7 @@ pub(super) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
-pub(super) async fn change(
+pub(crate) async fn change(
     desk: &Desk,
     mut settings: Settings,
     from: Option<u64>,

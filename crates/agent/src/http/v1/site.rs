@@ -27,11 +27,12 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::verbs::{Answer, body, done, submit};
-use super::{Desk, problem};
-use crate::calls::Call;
-use crate::standby::{self, Ask};
-use crate::token::sha256;
+use crate::base::digest::sha256;
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, problem, submit};
+use crate::rpc::{Call, StandbyCall};
+use crate::security::server_tls;
+use crate::standby_cluster;
 
 /// Longest that a member may take to answer: before whoever asked us gives up.
 const ANSWER_LIMIT: Duration = Duration::from_secs(4);
@@ -53,7 +54,7 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     )
 }
 
-pub(super) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: LinkBody = body(&bytes)?;
     let state = desk.shared.picture().state.clone();
     if desk.config.kind != Kind::Data {
@@ -67,9 +68,10 @@ pub(super) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
                 "a standby cluster makes and renews no role, and gives a link only to its source; ask on '{source}'"
             )));
         }
-        Some(f) => {
-            (f.source.role.clone(), standby::password(&desk.callee.hands, &f.source).map_err(no_link)?)
-        }
+        Some(f) => (
+            f.source.role.clone(),
+            standby_cluster::password(&desk.callee.hands, &f.source).map_err(no_link)?,
+        ),
         None => (
             format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
             Password::generate().map_err(no_link)?,
@@ -82,7 +84,8 @@ pub(super) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     if state.standby().is_none() {
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
         let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
-        let make = Call::Standby(Ask::Role { role, verifier: password.verifier(), renew: asked.renew });
+        let make =
+            Call::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
         if !desk.callee.ask_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
             return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
         }
@@ -104,7 +107,7 @@ fn describe(
         proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
     }
     let hands = &desk.callee.hands;
-    let trusted = hands.site().dir.secrets().join(crate::server_tls::TRUSTED);
+    let trusted = hands.site().dir.secrets().join(server_tls::TRUSTED);
     let authority = hands.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
     let source = Source {
         cluster: state.cluster.clone(),
@@ -121,17 +124,17 @@ fn describe(
     let settings = Settings { parameters, hba, ident, proxy, ..Settings::default() };
     let major = hands.site().programs.version.major();
     let link = Link { source, password: password.reveal().to_string(), major, settings };
-    standby::check(&link).map(|()| link)
+    standby_cluster::check(&link).map(|()| link)
 }
 
-pub(super) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
     let picture = desk.shared.aged();
     let (state, source) = (&picture.state, &link.source);
     let unfit = |why: String| {
         refuse("TAN0092", &format!("this link can't be used: {why}"), "Make one on the other cluster")
     };
-    standby::check(&link).map_err(unfit)?;
+    standby_cluster::check(&link).map_err(unfit)?;
     let change = |rewinds_below| {
         Change::Standby(Step::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
     };
@@ -161,19 +164,19 @@ pub(super) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     if dry_run {
         return Ok(done(state, format!("It would be done: {said}"), true));
     }
-    if ask_all::<bool>(&desk, state, Ask::Keep(link.password.clone())).await.is_empty() {
+    if ask_all::<bool>(&desk, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
         return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
     }
     Ok(done(&*submit(&desk, change).await?, said, false))
 }
 
-pub(super) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let asked: PromoteBody = body(&bytes)?;
     let state = desk.shared.picture().state.clone();
     let look = match state.standby() {
         Some(follows) => {
-            let password = standby::password(&desk.callee.hands, &follows.source);
-            let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
+            let password = standby_cluster::password(&desk.callee.hands, &follows.source);
+            let password = password.map_err(|why| refuse("TAN0695", &why, "StandbyCall another member"))?;
             look(&desk, &state, &follows.source, password.reveal()).await?
         }
         None => Err(String::new()),
@@ -206,7 +209,7 @@ async fn look(
     source: &Source,
     password: &str,
 ) -> Result<Look, Response> {
-    let looks = ask_all(desk, state, Ask::Look(Box::new(source.clone()), password.to_string())).await;
+    let looks = ask_all(desk, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
         return Err(refuse(
             "TAN0695",
@@ -221,7 +224,7 @@ async fn look(
 async fn ask_all<T: DeserializeOwned + Send + 'static>(
     desk: &Desk,
     state: &Arc<ClusterState>,
-    asked: Ask,
+    asked: StandbyCall,
 ) -> Vec<T> {
     let (mut all, picture) = (JoinSet::new(), desk.shared.aged());
     let heard = picture.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);

@@ -9,14 +9,14 @@ use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 
-use super::Desk;
-use crate::metrics::{Scene, page};
+use crate::http::Desk;
+use crate::telemetry::metrics::{Scene, page};
 
-pub(super) async fn vitals(State(desk): State<Desk>) -> Response {
+pub(crate) async fn vitals(State(desk): State<Desk>) -> Response {
     Json(&*desk.meter.vitals().await).into_response()
 }
 
-pub(super) async fn metrics(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+pub(crate) async fn metrics(State(desk): State<Desk>, headers: HeaderMap) -> Response {
     let vitals = desk.meter.vitals().await;
     let form = Form::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
     let picture = desk.shared.aged();

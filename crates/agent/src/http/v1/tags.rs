@@ -8,10 +8,11 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use cluster::command::Change;
 
-use super::verbs::{Answer, body, done, must_leave_a_majority, parse_node, submit};
-use super::{Desk, problem};
+use super::members::must_leave_a_majority;
+use crate::http::Desk;
+use crate::http::reply::{Answer, body, done, parse_node, problem, submit};
 
-pub(super) async fn set(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn set(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
     let old = desk.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(|e| {

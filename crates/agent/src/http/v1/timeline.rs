@@ -4,12 +4,11 @@
 use std::collections::VecDeque;
 
 use api::history::Entry;
-use cluster::NodeId;
-use cluster::Reason;
 use cluster::command::Trigger;
 use cluster::incident::{Incident, Subject};
 use cluster::rds::step::Step;
 use cluster::state::Event;
+use cluster::{NodeId, Reason};
 use serde::Serialize;
 
 /// Most entries that a new watcher is told.
@@ -17,7 +16,7 @@ pub const ENTRIES_MAX: usize = 400;
 
 /// One entry.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Marked {
+pub(crate) struct Marked {
     #[serde(flatten)]
     pub entry: Entry,
     /// In one word.
@@ -35,7 +34,7 @@ fn is_zero(ms: &u64) -> bool {
 }
 
 /// The newest entries after `revision`, oldest first.
-pub(super) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = Marked> {
+pub(crate) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = Marked> {
     let new = history.iter().filter(move |e| e.revision > revision);
     let left_out = new.clone().count().saturating_sub(ENTRIES_MAX);
     new.skip(left_out).map(|e| {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use cluster::NodeId;
 use tokio::time::Instant;
 
-use super::known::{Standing, Wanted};
-use super::{Ask, Custody};
-use crate::calls::{Call, ask};
-use crate::chores::ROUND;
+use super::Custody;
+use crate::base::periodic::ROUND;
+use crate::rpc::{Call, SecretsCall, ask};
+use crate::secret_rotation::state::{Standing, Wanted};
 
 /// After a look at the start that told nothing.
 const AGAIN: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ impl Custody {
         let Some(member) = state.members.get(&leader) else { return Ok(false) };
         let address = &member.addresses.peers;
         let ours = self.vault.known().standing();
-        let theirs: Standing = ask(&self.peers, address, &Call::Secrets(Ask::Standing)).await?;
+        let theirs: Standing = ask(&self.peers, address, &Call::Secrets(SecretsCall::Standing)).await?;
         if ours != self.vault.known().standing() {
             return Ok(false); // The answer may be older than what we have.
         }
@@ -65,7 +65,7 @@ impl Custody {
     /// The others went on without us: the leader's agent sends us what is good now.
     async fn fetch(&self, leader: NodeId, address: &str, seen: Standing) -> Result<(), String> {
         *self.turn.lock().await = Some(Wanted { of: leader.clone(), seen });
-        ask::<bool>(&self.peers, address, &Call::Secrets(Ask::Lack)).await?;
+        ask::<bool>(&self.peers, address, &Call::Secrets(SecretsCall::Lack)).await?;
         tracing::warn!(%leader, "the cluster's passwords were replaced while this host was away; it has the new ones");
         Ok(())
     }

@@ -22,7 +22,7 @@ use wal::control_file::ControlFile;
 
 use super::join::join_beside;
 use super::{HostError, Place, found};
-use crate::token::Token;
+use crate::security::token::Token;
 
 pub use running::{Running, find};
 

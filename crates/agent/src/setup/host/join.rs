@@ -10,8 +10,10 @@ use postgres::Secrets;
 use wal::control_file::ControlFile;
 
 use super::{CONFIG, Common, HostError, Place, doors, free_doors, settle};
-use crate::token::Token;
-use crate::welcome::{Answer, Application, Welcome};
+use crate::base::paths;
+use crate::membership::admit::{Answer, Application, Welcome};
+use crate::membership::bootstrap;
+use crate::security::token::Token;
 
 /// Joins the cluster that gave `token`; the configuration, and where it was written.
 ///
@@ -67,8 +69,8 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
     }
     let (key, request) = certs::request(&token.name)?;
     // Two clusters may have one name, and members of the same names.
-    let brings = ControlFile::read(&crate::start::pgdata(&config)).map_or(0, |found| found.sysid);
-    if crate::seat::makes_cluster(&config) {
+    let brings = ControlFile::read(&paths::pgdata(&config)).map_or(0, |found| found.sysid);
+    if bootstrap::makes_cluster(&config) {
         return Err(HostError::OtherHost("this host is the first of a cluster of its own".to_string()));
     }
     let known: Vec<String> = config.address_book().into_values().map(|a| a.peers).collect();

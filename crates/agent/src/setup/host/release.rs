@@ -21,6 +21,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::HostError;
 use super::unit::{self, UNIT, systemctl};
+
 pub use plain::Plain;
 
 /// Longest that a guard may take to end: it drains the proxy and waits for the shutdown checkpoint.

@@ -13,13 +13,13 @@ use super::HostError;
 /// Its name, for `systemctl`.
 pub const UNIT: &str = "tanist";
 /// The unit of a member.
-pub const MEMBER: &str = include_str!("../../../../packaging/systemd/tanist.service");
+pub const MEMBER: &str = include_str!("../../../../../packaging/systemd/tanist.service");
 /// The unit of a proxy on a host of its own.
-pub const PROXY: &str = include_str!("../../../../packaging/systemd/tanist-proxy.service");
+pub const PROXY: &str = include_str!("../../../../../packaging/systemd/tanist-proxy.service");
 /// The unit of `tanist steer`.
-pub const STEER: &str = include_str!("../../../../packaging/systemd/tanist-steer.service");
+pub const STEER: &str = include_str!("../../../../../packaging/systemd/tanist-steer.service");
 /// The drop-in for a unit in which PostgreSQL stays.
-pub const POSTGRES: &str = include_str!("../../../../packaging/systemd/postgres.conf");
+pub const POSTGRES: &str = include_str!("../../../../../packaging/systemd/postgres.conf");
 /// Folders in which an operator's or a package's unit may be, the first is ours to write to.
 const FOLDERS: [&str; 3] =
     ["/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system"];

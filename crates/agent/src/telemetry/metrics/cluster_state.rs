@@ -6,7 +6,7 @@ use api::proxies::ProxyStatus;
 use api::status::{MemberStatus, Status};
 
 use super::{Scene, seconds, states};
-use crate::shared::Picture;
+use crate::base::snapshot::Picture;
 
 pub(super) fn write(page: &mut Page, scene: &Scene<'_>) {
     let picture = scene.picture;

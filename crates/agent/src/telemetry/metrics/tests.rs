@@ -113,7 +113,7 @@ fn families(page: &str) -> BTreeSet<(String, String)> {
 
 #[test]
 fn every_figure_is_explained_and_every_explained_one_is_there() {
-    let text = include_str!("../../../../docs/metrics.md");
+    let text = include_str!("../../../../../docs/metrics.md");
     let row = |l: &str| {
         let (name, rest) = l.strip_prefix("| `")?.split_once("` | ")?;
         Some((name.to_string(), rest.split_once(" |")?.0.to_string()))
@@ -164,10 +164,12 @@ fn named(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn alerts_and_dashboard_ask_for_figures_that_exist() {
-    let (agents, proxies) =
-        (include_str!("../../../../docs/metrics.md"), include_str!("../../../../docs/proxy-metrics.md"));
-    let alerts = include_str!("../../../../packaging/prometheus/alerts.yml");
-    let dashboard = include_str!("../../../../packaging/grafana/tanist.json");
+    let (agents, proxies) = (
+        include_str!("../../../../../docs/metrics.md"),
+        include_str!("../../../../../docs/proxy-metrics.md"),
+    );
+    let alerts = include_str!("../../../../../packaging/prometheus/alerts.yml");
+    let dashboard = include_str!("../../../../../packaging/grafana/tanist.json");
     for name in named(alerts).union(&named(dashboard)) {
         let (page, own) = name.strip_prefix("proxy_").map_or((agents, *name), |own| (proxies, own));
         assert!(page.contains(&format!("\n| `{own}` |")), "tanist_{name} is nowhere explained");

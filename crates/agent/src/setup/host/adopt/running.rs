@@ -13,7 +13,7 @@ use postgres::unlogged::{self, Unlogged};
 use serde::Deserialize;
 
 use super::{no, run};
-use crate::host::HostError;
+use crate::setup::host::HostError;
 
 /// Data directories are one or two levels below these: Debian, RPM distributions, Arch, a build from source.
 const HOMES: [&str; 4] = ["/var/lib/postgresql", "/var/lib/pgsql", "/var/lib/postgres", "/usr/local/pgsql"];

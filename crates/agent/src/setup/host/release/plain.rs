@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use api::HostConfig;
 use api::host_config::Postgres;
-use guard::{tree, unit::drop_in};
+use guard::tree;
+use guard::unit::drop_in;
 use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};
@@ -20,8 +21,10 @@ use postgres::{NodeDir, Programs, RunAs};
 use serde::Deserialize;
 
 use super::rename;
-use crate::host::adopt::{can_move, run};
-use crate::host::{HostError, unit::systemctl};
+use crate::base::paths;
+use crate::setup::host::HostError;
+use crate::setup::host::adopt::{can_move, run};
+use crate::setup::host::unit::systemctl;
 
 /// Longest that a checkpoint may take, and a start.
 const DISK_LIMIT: Duration = Duration::from_secs(300);
@@ -84,7 +87,7 @@ impl Plain {
         under_systemd: bool,
     ) -> Result<Plain, HostError> {
         let no = HostError::NotToRelease;
-        let home = crate::start::server_dir(host)?;
+        let home = paths::server_dir(host)?;
         let role = role(&home);
         let asked = async { Sql::connect(&home, server.port).await?.value("its settings", QUESTION).await };
         let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;

@@ -1,0 +1,12 @@
+//! Carries out the controller's decisions on this host.
+
+pub(crate) mod archive;
+pub(crate) mod context;
+pub(crate) mod executor;
+pub(crate) mod hooks;
+pub(crate) mod routing;
+pub(crate) mod shutdown;
+pub(crate) mod slot_copies;
+mod standby_cluster;
+pub(crate) mod vip;
+mod witness;

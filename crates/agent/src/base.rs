@@ -1,0 +1,16 @@
+//! What every other layer uses: paths, clocks, the durable election state, and the shared snapshot.
+
+pub(crate) mod build;
+pub(crate) mod clock;
+pub(crate) mod cluster_view;
+pub(crate) mod digest;
+pub(crate) mod durable_state;
+pub(crate) mod error;
+pub(crate) mod level;
+pub(crate) mod member_lock;
+pub(crate) mod paths;
+pub(crate) mod periodic;
+pub(crate) mod random;
+pub(crate) mod snapshot;
+pub(crate) mod timer;
+pub(crate) mod troubled_proxies;

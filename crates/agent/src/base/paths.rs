@@ -1,0 +1,46 @@
+//! Where this host keeps its files and sockets.
+
+use std::path::PathBuf;
+
+use api::HostConfig;
+use cluster::command::Kind;
+use postgres::{NodeDir, RunAs};
+
+/// Where the guard of this host listens.
+#[must_use]
+pub fn guard_socket(config: &HostConfig) -> PathBuf {
+    let short = config.postgres.as_ref().and_then(|p| p.socket_dir.clone());
+    short.unwrap_or_else(|| config.data_dir.join("run")).join("guard.sock")
+}
+
+/// The data directory of this host's server.
+#[must_use]
+pub fn pgdata(config: &HostConfig) -> PathBuf {
+    config.data_dir.join("pgdata")
+}
+
+/// Where a witness keeps WAL.
+#[must_use]
+pub fn wal_dir(config: &HostConfig) -> PathBuf {
+    config.data_dir.join("wal")
+}
+
+/// Where the store and the promises are.
+#[must_use]
+pub fn store_dir(config: &HostConfig) -> std::path::PathBuf {
+    config.data_dir.join("store")
+}
+
+/// The folder of our server, and where its socket is.
+pub(crate) fn server_dir(config: &HostConfig) -> Result<NodeDir, postgres::Error> {
+    match config.postgres.as_ref().and_then(|p| p.socket_dir.as_ref()) {
+        Some(sockets) => NodeDir::with_sockets(&config.data_dir, sockets),
+        None => NodeDir::new(&config.data_dir),
+    }
+}
+
+/// Whose the folder of our server is. A host without PostgreSQL need not have its user.
+pub(crate) fn owner(config: &HostConfig) -> Result<RunAs, postgres::Error> {
+    RunAs::for_server()
+        .or_else(|why| if config.kind == Kind::Data { Err(why.into()) } else { Ok(RunAs::current()) })
+}

@@ -1,0 +1,103 @@
+//! Questions that are put to all members at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::command::Kind;
+use cluster::policy::is_logical;
+use cluster::{ClusterState, NodeId, Settings};
+use failover::forecast::ALIVE_MS;
+use postgres::perform::Judgement;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::calls::Callee;
+use crate::actions::slot_copies::ASK;
+use crate::base::snapshot::{Picture, Shared};
+use crate::rpc::Call;
+
+/// Longest that a member may take to judge: before whoever asked us gives up.
+const JUDGE_LIMIT: Duration = Duration::from_millis(4200);
+
+/// What every member says of settings that are not agreed yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Judged {
+    /// Each objection, and who has it.
+    pub refused: BTreeMap<String, Vec<NodeId>>,
+    /// What would wait for a restart: name, value, value to come.
+    pub restart: BTreeMap<String, (String, String)>,
+    /// Who could not be asked, and why.
+    pub unasked: BTreeMap<NodeId, String>,
+    /// How many answered.
+    pub answered: usize,
+}
+
+/// Asks every member with a database at once.
+pub(crate) async fn judge(callee: &Callee, state: &Arc<ClusterState>, settings: &Settings) -> Judged {
+    let mut asked = JoinSet::new();
+    let call = Call::Settings(Box::new(settings.clone()));
+    for (node, _) in state.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat()) {
+        let (callee, state, node, call) = (callee.clone(), state.clone(), node.clone(), call.clone());
+        asked.spawn(async move {
+            let answer = timeout(JUDGE_LIMIT, callee.ask_member(&state, &node, &call)).await;
+            let late = |_| Err(format!("it took longer than {JUDGE_LIMIT:?}"));
+            (node, answer.unwrap_or_else(late))
+        });
+    }
+    let mut all = Judged::default();
+    while let Some(answer) = asked.join_next().await {
+        match answer {
+            Ok((node, Ok(said))) => all.add(&node, said),
+            Ok((node, Err(why))) => drop(all.unasked.insert(node, why)),
+            Err(why) => tracing::error!(%why, "a question about settings ended badly"),
+        }
+    }
+    all
+}
+
+impl Judged {
+    fn add(&mut self, node: &NodeId, said: Judgement) {
+        self.answered += 1;
+        for why in said.refused {
+            self.refused.entry(why).or_default().push(node.clone());
+        }
+        for waits in said.restart {
+            self.restart.entry(waits.name).or_insert((waits.from, waits.to));
+        }
+    }
+}
+
+/// The first `server_version_num` that copies slots by itself.
+const FAILOVER_SLOTS_SINCE: u32 = 170_000;
+
+/// The picture by which a change of leaders is judged: with the slots that each standby lacks now.
+/// Its report may not tell yet of one that was made a moment ago, or while its agent was away.
+pub(crate) async fn with_lacking(callee: &Callee, shared: &Shared) -> Picture {
+    let state = shared.picture().state.clone();
+    let mut has: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
+    if is_logical(&state.settings.parameters) {
+        let (picture, mut asked) = (shared.aged(), JoinSet::new());
+        // One that is not heard takes nothing over, and would be waited for.
+        let heard = picture.reports.iter().filter(|(_, (r, age))| r.server.is_some() && *age < ALIVE_MS);
+        for (node, _) in heard {
+            let (callee, state, node) = (callee.clone(), state.clone(), node.clone());
+            asked.spawn(async move {
+                let names = timeout(ASK, callee.ask_member(&state, &node, &Call::SlotNames)).await;
+                Some((node, names.ok()?.ok()?))
+            });
+        }
+        has.extend(asked.join_all().await.into_iter().flatten());
+    }
+    let mut picture = Picture::clone(&shared.aged());
+    // Without the leader's answer, what was reported holds.
+    let Some(originals) = state.ctl.leader.as_ref().and_then(|l| has.get(&l.node)) else { return picture };
+    for (node, (report, _)) in &mut picture.reports {
+        if let Some(server) = &mut report.server {
+            let copies = has.get(node).map_or(&[][..], Vec::as_slice);
+            let lacking = originals.iter().filter(|name| !copies.contains(name)).cloned();
+            server.set_lacking_slots(lacking, server.version >= FAILOVER_SLOTS_SINCE);
+        }
+    }
+    picture
+}

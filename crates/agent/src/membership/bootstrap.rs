@@ -1,0 +1,111 @@
+//! Decides how the store starts, and creates the cluster on its first member.
+
+use std::time::Duration;
+
+use api::HostConfig;
+use api::standby::Link;
+use cluster::command::{Change, Command, Kind};
+use cluster::standby::Step;
+use store::embedded::Start;
+use store::{Store, SubmitError};
+use wal::control_file::ControlFile;
+
+use super::join::ASK_AGAIN;
+use super::open_store;
+use super::retired_store::was_out;
+use crate::base::paths::{self, store_dir};
+use crate::base::random::random_number;
+use crate::base::{clock, level};
+use crate::standby_cluster;
+
+/// Between two looks whether an adopted database is in its place.
+const MOVED_AGAIN: Duration = Duration::from_secs(5);
+
+/// How this node's store starts: a disk that remembers goes on, a bootstrap
+/// file makes the group once, anybody else asks.
+///
+/// # Errors
+/// Its store is elsewhere than is configured, in words.
+pub fn known_start(config: &HostConfig) -> Result<Option<Start>, String> {
+    if open_store::was_member(config)? {
+        return Ok(Some(Start::Again));
+    }
+    Ok(makes_cluster(config).then_some(Start::Bootstrap))
+}
+
+/// Whether the bootstrap file is there, for a node that was in no cluster before.
+#[must_use]
+pub fn makes_cluster(config: &HostConfig) -> bool {
+    config.bootstrap.as_ref().is_some_and(|f| f.exists()) && !was_out(&store_dir(config))
+}
+
+/// Claims the cluster that this node makes; a claim that stands is as good.
+pub async fn claim(config: &HostConfig, store: &Store) {
+    // What an adopted server ran with is in the file, or the link of a standby cluster; for a new one it is empty.
+    // An observer finds its fleet there.
+    let mut first = config.bootstrap.as_ref().and_then(|f| std::fs::read(f).ok()).unwrap_or_default();
+    let rds = (config.kind == Kind::Witness)
+        .then(|| serde_json::from_slice(&std::mem::take(&mut first)).ok())
+        .flatten();
+    let pgdata = paths::pgdata(config);
+    let link = serde_json::from_slice::<Link>(&first).ok();
+    let keep = |link: &Link| standby_cluster::keep_password(&paths::server_dir(config)?, &link.password);
+    while let Some(Err(why)) = link.as_ref().map(keep) {
+        tracing::error!(%why, "the link's password can't be kept");
+        tokio::time::sleep(MOVED_AGAIN).await;
+    }
+    // Where there is to be a database already, none is made in its place.
+    while link.is_none() && !first.is_empty() && ControlFile::read(&pgdata).is_err() {
+        tracing::error!(
+            "TAN0052: the database that was taken over is not in '{}' yet: move it there",
+            pgdata.display()
+        );
+        tokio::time::sleep(MOVED_AGAIN).await;
+    }
+    let linked = link.as_ref().map(|link| link.settings.clone());
+    let first = linked.unwrap_or_else(|| serde_json::from_slice(&first).unwrap_or_default());
+    let mut settings = cluster::Settings { durability: config.durability, ..first };
+    if rds.is_none() && link.is_none() {
+        settings.proxy = api::settings::proxy::recommended();
+    }
+    let (cluster, members) = (config.cluster.clone(), config.registrations());
+    let there = ControlFile::read(&pgdata);
+    let change = Change::Claim {
+        cluster,
+        settings: Box::new(settings),
+        members,
+        store: random_number(),
+        adopts: there.ok().map(|found| newest_timeline(&pgdata).unwrap_or(found.timeline)),
+        rds,
+    };
+    let change = match link {
+        Some(Link { source, .. }) => Change::Standby(Step::Begin { claim: Box::new(change), source }),
+        None => change,
+    };
+    let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
+    let mut told = None;
+    loop {
+        match store.submit(command.clone()).await {
+            Ok(_) => break level::raise_new_cluster(config, store).await,
+            Err(SubmitError::Refused(cluster::Refused::ClusterExists(_))) => break,
+            // The same again is no news.
+            Err(why) if told.as_ref() == Some(&why) => {}
+            Err(why) => {
+                tracing::warn!(%why, "the cluster can't be claimed yet");
+                told = Some(why);
+            }
+        }
+        tokio::time::sleep(ASK_AGAIN.0).await;
+    }
+    if let Some(file) = &config.bootstrap
+        && let Err(why) = std::fs::remove_file(file)
+    {
+        tracing::warn!(%why, "the bootstrap file could not be removed; remove it by hand");
+    }
+}
+
+/// The timeline on which the log ends: a standby's control file may be some changes of leaders behind.
+fn newest_timeline(pgdata: &std::path::Path) -> Option<cluster::Timeline> {
+    let scanned = tokio::task::block_in_place(|| wal::scan_end(pgdata, wal::ScanStart::Redo));
+    scanned.ok().map(|end| end.lineage.timeline)
+}

@@ -1,0 +1,75 @@
+//! Keeps peer connections, the server's configuration and the address book in step with the cluster state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::HostConfig;
+use api::address_book::{self, AddressBook};
+use cluster::command::{Member, MemberState};
+use cluster::{ClusterState, NodeId};
+use os::durable;
+use peers::Peers;
+use postgres::RunAs;
+use postgres::perform::Hands;
+use store::Store;
+
+use crate::base::level;
+use crate::standby_cluster;
+
+/// Connections and configuration follow what is agreed.
+pub(crate) async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: HostConfig) {
+    let (mut state, mut health) = (store.watch(), store.watch_health());
+    let (mut book, mut level) = (config.address_book(), level::noted(&config));
+    loop {
+        let now = state.borrow_and_update().clone();
+        let voters = health.borrow_and_update().voters.clone();
+        if now.exists() {
+            peers.set_peers(&others(&now, &config.name, &voters));
+            hands.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
+            let mut server = hands.config();
+            server.members = now.members.len().max(3);
+            server.parameters = now.settings.parameters.clone();
+            server.notice = standby_cluster::notice(&now);
+            (server.hba, server.ident) = (now.settings.hba.clone(), now.settings.ident.clone());
+            server.promotion = now.settings.promotion;
+            // Whoever is elected replays at once all that it has, whatever it is tagged with.
+            let leads = now.is_led_by(&config.name);
+            let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);
+            server.delay_s = if leads { 0 } else { tagged };
+            hands.set_config(server);
+            hands.set_copy_rate(now.settings.clone_rate_mb);
+            remember(&config, &mut book, address_book::of(&now, &config.name)).await;
+            level::note(&config, &mut level, now.level).await;
+        }
+        let changed = tokio::select! {
+            changed = state.changed() => changed,
+            changed = health.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+/// Everybody with a seat; whoever was taken out and still votes in the store, for it may be
+/// needed to agree that it goes; and whoever was declared dead, to hear of it if it lives.
+pub(crate) fn others(state: &ClusterState, me: &NodeId, voters: &[u64]) -> BTreeMap<NodeId, String> {
+    let told = |m: &Member| m.has_seat() || voters.contains(&m.raft_id) || m.state == MemberState::WrittenOff;
+    let present = state.members.iter().filter(|(n, m)| *n != me && told(m));
+    present.map(|(n, m)| (n.clone(), m.addresses.peers.clone())).collect()
+}
+
+/// For a start on which our store is gone, or knows nobody any more who is there.
+async fn remember(config: &HostConfig, book: &mut AddressBook, now: AddressBook) {
+    if *book == now {
+        return;
+    }
+    let (file, text) = (config.address_book_file(), serde_json::to_vec_pretty(&now).unwrap_or_default());
+    // Tried again with the next change, or at the next start.
+    *book = now;
+    if let Err(why) =
+        postgres::blocking::off_loop(move || Ok(durable::replace(&file, &text, RunAs::current())?)).await
+    {
+        tracing::warn!(%why, "where the other members are can't be remembered");
+    }
+}

@@ -1,0 +1,88 @@
+//! Opens the store when the agent starts, joining the cluster first if necessary.
+
+use std::sync::Arc;
+
+use api::HostConfig;
+use guard::client::Client as Guard;
+use peers::Peers;
+use store::Store;
+use store::embedded::{DiskError, Start, Wire};
+use store::record::Unfit;
+use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+
+use super::follow::others;
+use super::retired_store::Kept;
+use super::{bootstrap, force_new_store, join, open_store};
+use crate::base::durable_state::{self, Keeper};
+use crate::base::error::StartError;
+use crate::base::paths;
+use crate::base::random::random_number;
+
+type Seat = (Store, Option<Wire>, Arc<Keeper>, mpsc::Receiver<peers::Incoming>);
+
+/// Opens the store, or makes it, or asks for a seat first.
+pub(crate) async fn take_seat(
+    config: &HostConfig,
+    peers: &Peers,
+    guard: &Guard,
+    incoming: mpsc::Receiver<peers::Incoming>,
+) -> Result<Seat, StartError> {
+    let dir = paths::store_dir(config);
+    // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
+    block_in_place(|| force_new_store::settle(&dir)).map_err(StartError::Store)?;
+    let (vows, kept) = (dir.join("vows"), Kept::of(&dir));
+    let mut told = None;
+    let start = match block_in_place(|| bootstrap::known_start(config)).map_err(StartError::Store)? {
+        Some(start) => start,
+        None if config.agents_to_ask().is_empty() && kept.others.is_empty() => {
+            return Err(StartError::NobodyToAsk);
+        }
+        None => {
+            // Promises of a life that is over must not be mistaken for ours, and
+            // what has no seat has no server.
+            let _ = std::fs::remove_file(&vows);
+            guard.kill_tree().await?;
+            let (seat, state) = join::ask_for_seat(config, peers, random_number(), &kept).await;
+            if kept.life > 0 && seat.incarnation == kept.life {
+                kept.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
+            }
+            peers.set_peers(&others(&state, &config.name, &[]));
+            told = Some(state);
+            Start::Join(seat.raft_id)
+        }
+    };
+    if start == Start::Again && !vows.exists() {
+        return Err(durable_state::VowsError::Damaged(vows).into());
+    }
+    let keeper = Arc::new(block_in_place(|| Keeper::open(&vows))?);
+    let (store, wire) = match block_in_place(|| open_store::open(config, &dir, &start, told, peers)) {
+        Ok(opened) => opened,
+        Err(why) => return Err(out_of_service(guard, why).await),
+    };
+    block_in_place(|| Kept::forget(&dir));
+    if bootstrap::makes_cluster(config) {
+        let (config, store) = (config.clone(), store.clone());
+        tokio::spawn(async move { bootstrap::claim(&config, &store).await });
+    }
+    Ok((store, wire, keeper, incoming))
+}
+
+/// The store has ended, and with it our part in the cluster, for now or for this life.
+pub(crate) async fn no_part(config: &HostConfig, guard: &Guard, store: &Store, why: Unfit) -> StartError {
+    let restored = why == Unfit::Restored;
+    let why = out_of_service(guard, why.into()).await;
+    let anew = if restored { Kept::begin_anew(config, &store.state()) } else { Ok(()) };
+    anew.map_or_else(StartError::Store, |()| why)
+}
+
+/// A node whose build may not take part has no server either: it would acknowledge
+/// commits that nobody can ask it for.
+async fn out_of_service(guard: &Guard, why: DiskError) -> StartError {
+    if matches!(why, DiskError::Unfit(_))
+        && let Err(why) = guard.kill_tree().await
+    {
+        tracing::error!(%why, "the server of this node, which must not serve, can't be stopped");
+    }
+    StartError::Store(why.to_string())
+}

@@ -1,0 +1,169 @@
+//! Calls to other agents: the requests, and the client that sends them. `dispatch` answers them.
+//!
+//! Requests and responses are JSON, so that agents of different builds understand each other. An
+//! agent rejects a request that it does not know.
+
+use api::proxies::ProxyStatus;
+use bytes::Bytes;
+use cluster::standby::Source;
+use cluster::{NodeId, Settings};
+use peers::Peers;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::secret_rotation::state::{Known, Print, Set, Standing};
+
+/// A question.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Call {
+    /// What its server says of these settings: a `postgres::perform::Judgement`.
+    Settings(Box<Settings>),
+    /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
+    Follow {
+        /// Who does.
+        founder: NodeId,
+    },
+    /// Whether it is there: `true`.
+    Here,
+    /// Whether its service is being stopped: `true` or `false`.
+    Stopping,
+    /// These proxies have told the caller that their clients are not served: `true`.
+    TroubledProxies(Vec<ProxyStatus>),
+    /// What it shows and believes: an `api::certificates::HostCertificate`.
+    Certificate,
+    /// A certificate for whoever asks, PEM, if it has the key.
+    Sign {
+        /// The print of the authority.
+        by: Fingerprint,
+        /// The hosts that it is good for.
+        hosts: Vec<String>,
+        /// The request, PEM.
+        request: String,
+    },
+    /// Let whoever asks, and nobody else, give everybody new certificates: `true`.
+    BeginRotation,
+    /// It is through with that: `true`.
+    EndRotation,
+    /// Have a new certificate: `true`.
+    Renew {
+        /// Of this authority; without it that of the old one.
+        by: Option<Fingerprint>,
+    },
+    /// Believe this authority as well: `true`.
+    Believe {
+        /// Its certificate, PEM.
+        certificates: String,
+        /// Its key, PEM.
+        keys: String,
+    },
+    /// Believe one authority alone: `true`.
+    ForgetOthers {
+        /// Its print.
+        but: Fingerprint,
+    },
+    /// About its passwords and its token.
+    Secrets(SecretsCall),
+    /// About a cluster that ours follows, or that is to follow ours.
+    Standby(StandbyCall),
+    /// Of the leader: a list of `postgres::perform::LogicalSlot`.
+    LogicalSlots,
+    /// Of the leader: the names of its logical slots with `failover`.
+    FailoverSlots,
+    /// The names of its logical slots that are to outlive a change of leaders, or of its copies of them.
+    SlotNames,
+    /// About the data that it stores.
+    Storage(StorageCall),
+}
+
+/// What is asked of a member about its secrets.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SecretsCall {
+    /// What it knows: a `Standing`.
+    Standing,
+    /// Whose the superuser's password is: a `Superuser`.
+    Superuser,
+    /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
+    Hand {
+        /// Which set.
+        print: Print,
+        /// To whom.
+        to: NodeId,
+        /// What that one knew.
+        seen: Standing,
+    },
+    /// Know this set as well: `true`.
+    Offer {
+        /// It.
+        set: Set,
+        /// What was known there.
+        seen: Standing,
+    },
+    /// Use this one: `true`.
+    Use(Print),
+    /// Whether its server leads, and our roles have this one there: `true`.
+    Settle(Print),
+    /// Know nothing older than this one: `true`.
+    Forget(Print),
+    /// The asker knows none that is good: it is sent all that is known here: `true`.
+    Lack,
+    /// All that the sender knows, for one that said so: `true`.
+    Take(Box<Known>),
+}
+
+/// What members ask each other about a source.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StandbyCall {
+    /// The asker lacks the link's password, and is sent it: `true`.
+    Lack,
+    /// Keep this password of a link: `true`.
+    Keep(String),
+    /// Look at this source now, with this password: a `Look`.
+    Look(Box<Source>, String),
+    /// Of the leader: whether it made the role of a link.
+    Role {
+        /// Its name.
+        role: String,
+        /// What PostgreSQL keeps of its password.
+        verifier: String,
+        /// Also where it is there.
+        renew: bool,
+    },
+}
+
+/// A question about stored data.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum StorageCall {
+    /// How far the WAL is known to be archived: a `postgres::perform::Archived`, or `null`.
+    Archived,
+    /// Why a new copy of the database could not be stored, with the error code; or `null`.
+    CheckCopy {
+        /// The primary's `host:port`; empty if there is none to ask.
+        primary: String,
+        /// The old copy may be deleted first.
+        may_discard: bool,
+    },
+    /// Of the primary: a `postgres::unlogged::Unlogged`.
+    UnloggedTables,
+}
+
+/// Identifies a CA.
+pub type Fingerprint = String;
+
+/// The response to a call: a value, or an error message.
+pub type Answer = Result<Value, String>;
+
+/// Asks the agent at `address`.
+///
+/// # Errors
+/// Why there is no answer, in words.
+pub async fn ask<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
+    let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
+    let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
+    let answer: Answer = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;
+    serde_json::from_value(answer?).map_err(|e| e.to_string())
+}

@@ -1,0 +1,6 @@
+//! This host's certificates, passwords and tokens.
+
+pub(crate) mod certificates;
+pub(crate) mod secrets;
+pub(crate) mod server_tls;
+pub mod token;
