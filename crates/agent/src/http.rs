@@ -33,8 +33,8 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::base::error::StartError;
 use crate::base::snapshot::Shared;
-use crate::dispatch::calls::Callee;
-use crate::telemetry::stats::Meter;
+use crate::dispatch::calls::Dispatcher;
+use crate::telemetry::stats::StatsCollector;
 use credentials::Credentials;
 use reply::problem;
 use v1::{
@@ -44,16 +44,16 @@ use v1::{
 
 /// What handlers use.
 #[derive(Clone)]
-pub(crate) struct Desk {
+pub(crate) struct ApiState {
     pub shared: Arc<Shared>,
     pub store: Store,
     pub config: Arc<HostConfig>,
     pub guard: Guard,
     pub peers: Peers,
-    pub board: Arc<drill::Board>,
-    pub crowd: Arc<events::Crowd>,
-    pub meter: Arc<Meter>,
-    pub callee: Callee,
+    pub drill: Arc<drill::DrillStatus>,
+    pub subscribers: Arc<events::EventSubscribers>,
+    pub stats: Arc<StatsCollector>,
+    pub dispatcher: Dispatcher,
     pub began: Instant,
     pub credentials: Arc<Credentials>,
 }
@@ -66,25 +66,25 @@ pub(crate) async fn serve(
     config: &HostConfig,
     shared: Arc<Shared>,
     store: Store,
-    callee: Callee,
+    dispatcher: Dispatcher,
     peers: Peers,
 ) -> Result<(), StartError> {
-    let hands = callee.hands.clone();
-    let guard = hands.site().guard.clone();
-    let meter = Arc::new(Meter::new(config, hands, shared.clone(), store.clone()));
-    let (board, crowd) = (Arc::default(), Arc::default());
-    let config_of_desk = Arc::new(config.clone());
+    let local = dispatcher.local.clone();
+    let guard = local.site().guard.clone();
+    let stats = Arc::new(StatsCollector::new(config, local, shared.clone(), store.clone()));
+    let (drill, subscribers) = (Arc::default(), Arc::default());
+    let shared_config = Arc::new(config.clone());
     let began = Instant::now();
     let credentials = Credentials::load(peers.identity().clone(), config.api.clone());
-    let desk = Desk {
+    let api = ApiState {
         shared,
         store,
-        config: config_of_desk,
+        config: shared_config,
         guard,
-        board,
-        crowd,
-        meter,
-        callee,
+        drill,
+        subscribers,
+        stats,
+        dispatcher,
         peers,
         began,
         credentials,
@@ -93,10 +93,10 @@ pub(crate) async fn serve(
     let address = config.listen.api.clone();
     let unheard = |why: String| StartError::Listen { address: address.clone(), why };
     let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| unheard(e.to_string()))?;
-    runtime.spawn(desk.meter.clone().keep_ready());
-    runtime.spawn(desk.credentials.clone().follow());
-    let tls = desk.credentials.acceptor().map_err(|e| unheard(e.to_string()))?;
-    let answering = answer(address.clone(), router(desk), tls, bound);
+    runtime.spawn(api.stats.clone().keep_ready());
+    runtime.spawn(api.credentials.clone().follow());
+    let tls = api.credentials.acceptor().map_err(|e| unheard(e.to_string()))?;
+    let answering = answer(address.clone(), router(api), tls, bound);
     let thread = std::thread::Builder::new().name("api".into()).spawn(move || runtime.block_on(answering));
     thread.map_err(|e| unheard(e.to_string()))?;
     let listens = listens.await.map_err(|e| unheard(e.to_string()))?;
@@ -110,21 +110,21 @@ async fn answer(
     tls: TlsAcceptor,
     bound: oneshot::Sender<std::io::Result<()>>,
 ) {
-    let (mut doors, admission) = (JoinSet::new(), Admission::new(listener::CONNECTIONS_MAX));
+    let (mut listeners, admission) = (JoinSet::new(), Admission::new(listener::CONNECTIONS_MAX));
     for one in host_config::each(&address) {
         let listener = match TcpListener::bind(one).await {
             Ok(listener) => listener,
             Err(why) => return drop(bound.send(Err(why))),
         };
-        doors.spawn(listener::accept(listener, router.clone(), tls.clone(), admission.clone()));
+        listeners.spawn(listener::accept(listener, router.clone(), tls.clone(), admission.clone()));
     }
     let _ = bound.send(Ok(()));
-    while let Some(ended) = doors.join_next().await {
+    while let Some(ended) = listeners.join_next().await {
         tracing::error!(?ended, "the API ended");
     }
 }
 
-fn router(desk: Desk) -> Router {
+fn router(api: ApiState) -> Router {
     let router = Router::new()
         .route("/v1/status", get(status::status))
         .route("/v1/history", get(status::history))
@@ -154,7 +154,7 @@ fn router(desk: Desk) -> Router {
         .route("/v1/members/{node}/token", post(join_tokens::invite));
     // The layer holds for what stands before it.
     let router = patroni::verbs(router)
-        .route_layer(from_fn_with_state(desk.clone(), readiness::wait))
+        .route_layer(from_fn_with_state(api.clone(), readiness::wait))
         .route("/v1/store/new", post(new_store::found))
         .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
         .route("/ui/{file}", get(dashboard::file))
@@ -164,8 +164,8 @@ fn router(desk: Desk) -> Router {
         .route("/v1/drill/fault", post(drill::fault))
         .route("/v1/drill/faults", get(drill::abilities));
     patroni::health_checks(router)
-        .layer(from_fn_with_state(desk.clone(), rds::refuse_others))
-        .route_layer(from_fn_with_state(policy(&desk), access::guard))
+        .layer(from_fn_with_state(api.clone(), rds::refuse_others))
+        .route_layer(from_fn_with_state(policy(&api), access::guard))
         .method_not_allowed_fallback(|| async {
             let what = "this path does not support this method";
             problem(StatusCode::METHOD_NOT_ALLOWED, "TAN0614", what, "See the Allow header")
@@ -173,15 +173,15 @@ fn router(desk: Desk) -> Router {
         .fallback(|| async {
             problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")
         })
-        .with_state(desk)
+        .with_state(api)
 }
 
-fn policy(desk: &Desk) -> access::Policy {
+fn policy(api: &ApiState) -> access::Policy {
     access::Policy {
-        vault: desk.callee.secrets.vault.clone(),
-        credentials: desk.credentials.clone(),
-        require_tls: desk.config.api.require_tls,
-        reads_need_token: desk.config.api.read_token_file.is_some(),
+        secret_store: api.dispatcher.secrets.secret_store.clone(),
+        credentials: api.credentials.clone(),
+        require_tls: api.config.api.require_tls,
+        reads_need_token: api.config.api.read_token_file.is_some(),
         health_checks: patroni::health_check_paths().collect(),
     }
 }

@@ -21,8 +21,10 @@
 //! | `run`, `http` | the main loop; `/v1`, Patroni's API and the dashboard |
 //! | `dispatch`, `setup` | answers to other agents; init, join, adopt and release of a host |
 //! | `actions`, `membership` | the controller's actions; joining and leaving the cluster |
-//! | `security`, `standby_cluster`, `telemetry`, `wal_witness` | certificates and secrets; the source cluster; metrics; kept WAL |
-//! | `rpc`, `monitor`, `settings`, `wal_transfer`, `rds_observer` | calls to other agents; probes; settings; WAL from peers; RDS |
+//! | `security`, `standby_cluster` | certificates and secrets; the link to a source cluster |
+//! | `telemetry`, `wal_witness` | metrics and traces; the WAL that a witness keeps |
+//! | `rpc`, `wal_transfer` | calls to other agents; WAL from other agents |
+//! | `monitor`, `settings`, `rds_observer` | probes; applying settings; observing RDS |
 //! | `secret_rotation` | the pure steps of a password rotation |
 //! | `base` | paths, clocks, durable state, the snapshot |
 #![forbid(unsafe_code)]

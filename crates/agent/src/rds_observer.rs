@@ -65,8 +65,8 @@ impl Observer {
         let mut turned = Instant::now();
         loop {
             sleep(TURN).await;
-            let picture = self.shared.aged();
-            let Some(panel) = Panel::of(&picture.state, &picture.reports) else { continue };
+            let snapshot = self.shared.aged();
+            let Some(panel) = Panel::of(&snapshot.state, &snapshot.reports) else { continue };
             self.keep_tasks(&panel, &mut tasks);
             let ages = clocks.read(&panel);
             let decided = decide(&panel, &self.me, ages);
@@ -83,7 +83,7 @@ impl Observer {
             );
             let step = decided.ok().flatten().or_else(|| self.survey(&panel));
             if let Some(step) = step.filter(|_| stepping.as_ref().is_none_or(JoinHandle::is_finished)) {
-                stepping = Some(tokio::spawn(self.clone().take(picture.state.revision, step)));
+                stepping = Some(tokio::spawn(self.clone().take(snapshot.state.revision, step)));
             }
         }
     }

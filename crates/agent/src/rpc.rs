@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::secret_rotation::state::{Known, Print, Set, Standing};
+use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDigest};
 
 /// A question.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,10 +21,7 @@ pub enum Call {
     /// What its server says of these settings: a `postgres::perform::Judgement`.
     Settings(Box<Settings>),
     /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
-    Follow {
-        /// Who does.
-        founder: NodeId,
-    },
+    Follow { founder: NodeId },
     /// Whether it is there: `true`.
     Here,
     /// Whether its service is being stopped: `true` or `false`.
@@ -81,36 +78,35 @@ pub enum Call {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretsCall {
-    /// What it knows: a `Standing`.
+    /// What it knows: a `SecretsState`.
     Standing,
     /// Whose the superuser's password is: a `Superuser`.
     Superuser,
     /// Offer a set that it has to another member, if that one is as it was `seen`: `true`.
     Hand {
         /// Which set.
-        print: Print,
+        print: SetDigest,
         /// To whom.
         to: NodeId,
         /// What that one knew.
-        seen: Standing,
+        seen: SecretsState,
     },
     /// Know this set as well: `true`.
     Offer {
-        /// It.
-        set: Set,
+        set: SecretSet,
         /// What was known there.
-        seen: Standing,
+        seen: SecretsState,
     },
     /// Use this one: `true`.
-    Use(Print),
+    Use(SetDigest),
     /// Whether its server leads, and our roles have this one there: `true`.
-    Settle(Print),
+    Settle(SetDigest),
     /// Know nothing older than this one: `true`.
-    Forget(Print),
+    Forget(SetDigest),
     /// The asker knows none that is good: it is sent all that is known here: `true`.
     Lack,
     /// All that the sender knows, for one that said so: `true`.
-    Take(Box<Known>),
+    Take(Box<KnownSecrets>),
 }
 
 /// What members ask each other about a source.
@@ -125,7 +121,6 @@ pub enum StandbyCall {
     Look(Box<Source>, String),
     /// Of the leader: whether it made the role of a link.
     Role {
-        /// Its name.
         role: String,
         /// What PostgreSQL keeps of its password.
         verifier: String,
@@ -158,10 +153,7 @@ pub type Fingerprint = String;
 pub type Answer = Result<Value, String>;
 
 /// Asks the agent at `address`.
-///
-/// # Errors
-/// Why there is no answer, in words.
-pub async fn ask<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
+pub async fn call_agent<T: DeserializeOwned>(peers: &Peers, address: &str, call: &Call) -> Result<T, String> {
     let body = serde_json::to_vec(call).map_err(|e| e.to_string())?;
     let (_, answer) = peers.call(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
     let answer: Answer = serde_json::from_slice(&answer).map_err(|e| e.to_string())?;

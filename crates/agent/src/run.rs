@@ -1,7 +1,7 @@
 //! The loop of an agent: report, think, act, repeat.
 //!
 //! ```text
-//!   tick, peers, store, probes, ends of deeds ──▶ Controller ──▶ promise, deed, command, word to the others
+//!   tick, peers, store, probes, results ──▶ Controller ──▶ promise, action, command, heartbeat
 //! ```
 //! One task, one queue in; everything slow runs beside it and sends its result
 //! back as an event. The loop itself touches no disk but for a bare promise.
@@ -25,12 +25,12 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::block_in_place;
 use tokio::time::Instant;
 
-use crate::actions::context::Tools;
+use crate::actions::context::ActionContext;
 use crate::actions::executor::Executor;
 use crate::actions::routing;
 use crate::base::build;
 use crate::base::clock::{self, SUBMIT_LIMIT};
-use crate::base::durable_state::Keeper;
+use crate::base::durable_state::DurableState;
 use crate::base::snapshot::Shared;
 use crate::base::timer::Timer;
 
@@ -48,11 +48,11 @@ pub const CLOSELY: Duration = Duration::from_secs(10);
 /// A turn that begins this much late is counted as lateness (decision 8).
 pub const LATE: Duration = Duration::from_millis(100);
 /// What people and probes see is made anew on every change, and else this often while anything turns.
-pub const PICTURE: Duration = Duration::from_millis(50);
+pub const SNAPSHOT_EVERY: Duration = Duration::from_millis(50);
 
 /// What the loop is wired to.
-pub struct Wires {
-    /// From probes, deeds and submissions.
+pub struct Channels {
+    /// From probes, actions and submissions.
     pub events: mpsc::UnboundedReceiver<Event>,
     /// To the same, for submissions made here.
     pub events_tx: mpsc::UnboundedSender<Event>,
@@ -74,17 +74,17 @@ pub struct Wires {
 pub struct Agent {
     controller: Controller,
     executor: Executor,
-    keeper: Arc<Keeper>,
+    durable_state: Arc<DurableState>,
     store: Store,
     me: NodeId,
     shared: Arc<Shared>,
-    tools: Tools,
+    context: ActionContext,
     spoke: Time,
     led: Time,
     /// As `led`, but for a leader whose agent has only just begun.
     assured: Time,
     said: Option<Report>,
-    pictured: Time,
+    published: Time,
     looked: Time,
     probed: Time,
 }
@@ -92,107 +92,107 @@ pub struct Agent {
 impl Agent {
     /// An agent with everything it needs.
     #[must_use]
-    pub fn new(controller: Controller, tools: Tools, shared: Arc<Shared>) -> Agent {
+    pub fn new(controller: Controller, context: ActionContext, shared: Arc<Shared>) -> Agent {
         Agent {
             controller,
-            executor: Executor::new(tools.clone()),
-            keeper: tools.keeper.clone(),
-            store: tools.store.clone(),
-            me: tools.source.me(),
+            executor: Executor::new(context.clone()),
+            durable_state: context.durable_state.clone(),
+            store: context.store.clone(),
+            me: context.view.me(),
             shared,
-            tools,
+            context,
             spoke: Time::default(),
             led: Time::default(),
             assured: Time::default(),
             said: None,
-            pictured: Time::default(),
+            published: Time::default(),
             looked: Time::default(),
             probed: Time::default(),
         }
     }
 
     /// Runs until every sender of events is gone.
-    pub async fn run(mut self, mut wires: Wires) {
+    pub async fn run(mut self, mut channels: Channels) {
         let (mut turned, mut tick, mut timer) = (Instant::now(), TICK, Timer::new());
         loop {
             let event = tokio::select! {
                 () = timer.sleep_until(turned + tick) => Event::Tick,
-                changed = wires.state.changed() => {
+                changed = channels.state.changed() => {
                     if changed.is_err() { return }
-                    self.learn(&wires)
+                    self.learn(&channels)
                 }
-                event = wires.events.recv() => {
+                event = channels.events.recv() => {
                     let Some(event) = event else { return };
                     event
                 }
-                Some(said) = wires.asks.recv() => routing::asked(&said).unwrap_or(Event::Tick),
+                Some(said) = channels.asks.recv() => routing::asked(&said).unwrap_or(Event::Tick),
             };
             let gap = turned.elapsed();
             turned = Instant::now();
             if gap > tick + LATE {
                 self.shared.late_turns.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(late_ms = gap.as_millis() as u64, "the agent's loop ran late");
-                self.step(Event::Late(gap - tick), &wires);
+                self.step(Event::Late(gap - tick), &channels);
             }
             let tick_only = matches!(event, Event::Tick);
             if !tick_only {
-                self.step(event, &wires);
+                self.step(event, &channels);
             }
             // Whatever else is waiting is taken in before anything is said, and
             // before time is judged by: it may have waited as long as we did.
-            while let Ok(event) = wires.events.try_recv() {
-                self.step(event, &wires);
+            while let Ok(event) = channels.events.try_recv() {
+                self.step(event, &channels);
             }
             if tick_only {
-                self.step(Event::Tick, &wires);
+                self.step(Event::Tick, &channels);
             }
-            self.breathe(&wires);
+            self.after_events(&channels);
             tick = self.pace(clock::now()).next_turn();
         }
     }
 
     fn pace(&self, now: Time) -> Pace {
         let (silent, led) = (now.since(self.spoke), now.since(self.led));
-        let phase = self.tools.source.state().ctl.phase;
+        let phase = self.context.view.state().ctl.phase;
         Pace { beat: self.beat(), silent, led, leads: self.leads(), phase }
     }
 
     fn leads(&self) -> bool {
-        self.tools.source.leads()
+        self.context.view.leads()
     }
 
     fn suspicion_ms(&self) -> u64 {
-        self.tools.source.state().settings.timing.suspicion_ms
+        self.context.view.state().settings.timing.suspicion_ms
     }
 
     fn beat(&self) -> Duration {
-        Duration::from_millis(self.tools.source.state().settings.timing.heartbeat_ms)
+        Duration::from_millis(self.context.view.state().settings.timing.heartbeat_ms)
     }
 
     /// A new agreed state: our seat may have changed with it.
-    fn learn(&mut self, wires: &Wires) -> Event {
-        let state = wires.state.clone().borrow_and_update().clone();
-        self.tools.source.set(state.clone());
+    fn learn(&mut self, channels: &Channels) -> Event {
+        let state = channels.state.clone().borrow_and_update().clone();
+        self.context.view.set(state.clone());
         // Before anything is thought about it: clients are waiting.
-        self.tools.routing.publish();
-        self.pictured = Time::default();
-        let seat = state.member_id(&self.me).filter(|id| id.incarnation > 0);
+        self.context.routing.publish();
+        self.published = Time::default();
+        let member = state.member_id(&self.me).filter(|id| id.incarnation > 0);
         // What a member of the store begins with may be from before our present life.
         let newer = |id: &MemberId| {
-            self.keeper.vows().member.as_ref().is_none_or(|old| old.incarnation < id.incarnation)
+            self.durable_state.vows().member.as_ref().is_none_or(|old| old.incarnation < id.incarnation)
         };
-        if let Some(id) = seat.filter(newer) {
-            if let Err(why) = block_in_place(|| self.keeper.vow(|v| v.member = Some(id))) {
+        if let Some(id) = member.filter(newer) {
+            if let Err(why) = block_in_place(|| self.durable_state.persist(|v| v.member = Some(id))) {
                 tracing::error!(%why, "our seat can't be written down");
             }
-            self.step(Event::Vows(Box::new(self.keeper.vows())), wires);
+            self.step(Event::Vows(Box::new(self.durable_state.vows())), channels);
         }
         Event::State(state)
     }
 
-    fn step(&mut self, event: Event, wires: &Wires) {
+    fn step(&mut self, event: Event, channels: &Channels) {
         if let Event::Heard(report) = &event {
-            let leader = &self.tools.source.state().ctl.leader;
+            let leader = &self.context.view.state().ctl.leader;
             if leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();
                 // One that hears nobody yet is not counted as heard (`Watch::on_leader_report`): should it fall silent
@@ -203,13 +203,13 @@ impl Agent {
             }
         }
         let effects = self.controller.step(clock::now(), clock::unix_ms(), event);
-        self.carry_out(effects, wires);
+        self.carry_out(effects, channels);
     }
 
-    fn carry_out(&mut self, effects: Effects, wires: &Wires) {
+    fn carry_out(&mut self, effects: Effects, channels: &Channels) {
         if let Some(term) = effects.promise {
-            match block_in_place(|| self.keeper.vow(|v| v.promise = v.promise.max(term))) {
-                Ok(()) => self.step(Event::Vows(Box::new(self.keeper.vows())), wires),
+            match block_in_place(|| self.durable_state.persist(|v| v.promise = v.promise.max(term))) {
+                Ok(()) => self.step(Event::Vows(Box::new(self.durable_state.vows())), channels),
                 Err(why) => tracing::error!(%why, "a promise can't be written down"),
             }
         }
@@ -218,19 +218,19 @@ impl Agent {
             self.executor.begin(action);
         }
         if let Some(change) = effects.submit {
-            self.submit(change, wires);
+            self.submit(change, channels);
         }
         for lease in effects.leases {
-            self.tools.routing.give(lease);
+            self.context.routing.give(lease);
         }
         if effects.speak {
-            self.pictured = Time::default();
+            self.published = Time::default();
             self.speak();
         }
     }
 
-    fn submit(&self, change: Change, wires: &Wires) {
-        let (store, events) = (self.store.clone(), wires.events_tx.clone());
+    fn submit(&self, change: Change, channels: &Channels) {
+        let (store, events) = (self.store.clone(), channels.events_tx.clone());
         let command = Command { at_ms: clock::unix_ms(), by: self.me.clone(), change };
         tokio::spawn(async move {
             let answer = tokio::time::timeout(SUBMIT_LIMIT, store.submit(command.clone())).await;
@@ -247,41 +247,41 @@ impl Agent {
     }
 
     /// Heartbeat, guard, and what people see.
-    fn breathe(&mut self, wires: &Wires) {
+    fn after_events(&mut self, channels: &Channels) {
         let now = clock::now();
-        if let Some(stalled) = self.tools.disk.news(now) {
-            self.step(Event::Stalled(stalled), wires);
+        if let Some(stalled) = self.context.disk.news(now) {
+            self.step(Event::Stalled(stalled), channels);
         }
         if self.pace(now).must_speak() {
             self.speak();
         }
         if !self.leads() && now.since(self.assured) > LOOK_AFTER {
-            wires.look.notify_one();
+            channels.look.notify_one();
             // Each probe turns the loop: without a pause this would be all that it does.
             if now.since(self.assured) < CLOSELY && now.since(self.probed) >= PROBE_CLOSELY {
                 self.probed = now;
-                wires.again.notify_one();
+                channels.again.notify_one();
             }
         } else if self.controller.leader_server_silent(now).is_some_and(|d| d > LOOK_AFTER_WAL)
             && now.since(self.looked) >= LOOK_AGAIN
         {
             self.looked = now;
-            wires.look.notify_one();
+            channels.look.notify_one();
         }
         // The virtual addresses are ours by what the store shows alone.
-        let floats = self.tools.addresses.exist();
+        let floats = self.context.vips.exist();
         if self.needs_read() || (floats && self.leads()) {
-            wires.read.notify_one();
+            channels.read.notify_one();
         }
         if floats {
-            self.tools.addresses.hold(self.hold(now));
+            self.context.vips.hold(self.hold(now));
         }
-        let _ = wires.guard.send(self.controller.guard_deadline(now));
-        if now.since(self.pictured) >= PICTURE {
-            self.pictured = now;
-            let (state, etcd) = (self.tools.source.state(), self.etcd());
+        let _ = channels.guard.send(self.controller.guard_deadline(now));
+        if now.since(self.published) >= SNAPSHOT_EVERY {
+            self.published = now;
+            let (state, etcd) = (self.context.view.state(), self.etcd());
             self.shared.update(&self.controller, state, self.said.clone(), etcd);
-            self.tools.routing.publish();
+            self.context.routing.publish();
         }
     }
 
@@ -300,18 +300,18 @@ impl Agent {
 
     /// Whether nothing but the store can say that we still lead.
     fn needs_read(&self) -> bool {
-        let state = self.tools.source.state();
+        let state = self.context.view.state();
         let asynchronous = state.rules.iter().any(|r| r.mode == Durability::Async);
-        self.leads() && (asynchronous || !self.shared.picture().grants)
+        self.leads() && (asynchronous || !self.shared.snapshot().grants)
     }
 
     fn speak(&mut self) {
         let now = clock::now();
         self.spoke = now;
-        self.shared.chores.on_heartbeat(now, self.beat());
+        self.shared.periodic.on_heartbeat(now, self.beat());
         if let Some(mut report) = self.controller.next_report(now) {
             report.rds = self.shared.observed().map(|(observation, _)| Box::new(observation));
-            self.tools.peers.broadcast(peers::Kind::Report, &build::write(&report).into());
+            self.context.peers.broadcast(peers::Kind::Report, &build::write(&report).into());
             self.said = Some(report);
         }
     }

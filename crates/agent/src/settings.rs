@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(300);
 const LOOK_AT_REST: Duration = Duration::from_secs(3);
 
 /// Keeps the files of a running server, and what it has read of them, as agreed.
-pub(crate) async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, me: NodeId) {
+pub(crate) async fn keep(local: Arc<Hands>, shared: Arc<Shared>, store: Store, me: NodeId) {
     let (mut done, mut said) = (None, String::new());
     let mut agreed = store.watch();
     let mut rested = false;
@@ -29,23 +29,23 @@ pub(crate) async fn keep(hands: Arc<Hands>, shared: Arc<Shared>, store: Store, m
         if !std::mem::take(&mut rested) {
             tokio::time::sleep(LOOK).await;
         }
-        let picture = shared.picture();
-        let server = picture.reports.get(&me).and_then(|(r, _)| r.server.as_ref());
+        let snapshot = shared.snapshot();
+        let server = snapshot.reports.get(&me).and_then(|(r, _)| r.server.as_ref());
         let Some(pid) = server.map(|s| s.postmaster_pid).filter(|pid| *pid > 0) else { continue };
         // Some settings are forced on a standby only, so a promotion changes the files too.
         let primary = server.is_some_and(|s| s.state == ServerState::Primary);
-        let now = (hands.config(), picture.state.reloads, pid, primary);
-        if !picture.state.exists() || done.as_ref() == Some(&now) && !hands.owes_access() {
-            if agreed.borrow().revision == picture.state.revision {
+        let now = (local.config(), snapshot.state.reloads, pid, primary);
+        if !snapshot.state.exists() || done.as_ref() == Some(&now) && !local.owes_access() {
+            if agreed.borrow().revision == snapshot.state.revision {
                 tokio::select! {
-                    () = shared.chores.rest(LOOK_AT_REST) => rested = true,
+                    () = shared.periodic.rest(LOOK_AT_REST) => rested = true,
                     _ = agreed.changed() => {}
                 }
             }
             continue;
         }
         let reloads = done.as_ref().is_some_and(|(_, reloads, ..)| *reloads != now.1);
-        match hands.keep_configured(reloads).await {
+        match local.keep_configured(reloads).await {
             Ok(()) => (done, said) = (Some(now), String::new()),
             Err(Error::NotReady(_)) => {}
             Err(why) if why.to_string() == said => {}

@@ -42,9 +42,6 @@ const WITHDRAWN: Duration = Duration::from_millis(200);
 const ROLE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Whether a link is whole.
-///
-/// # Errors
-/// Why not, in words.
 pub fn check(link: &Link) -> Result<(), String> {
     link.check()?;
     let fits = Password::new(&link.password).is_ok()
@@ -63,8 +60,8 @@ pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<(
     Ok(durable::replace_if_other(&path, password.as_bytes(), RunAs::current()).map(drop)?)
 }
 
-pub(crate) fn password(hands: &Hands, source: &Source) -> Result<Password, String> {
-    let text = std::fs::read_to_string(file(&hands.site().dir, &source.password_sha256)).ok();
+pub(crate) fn password(local: &Hands, source: &Source) -> Result<Password, String> {
+    let text = std::fs::read_to_string(file(&local.site().dir, &source.password_sha256)).ok();
     let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
     right
         .and_then(|text| Password::new(&text).ok())
@@ -84,7 +81,7 @@ pub(crate) fn notice(state: &ClusterState) -> Option<String> {
 pub(crate) struct StandbyCluster {
     pub me: NodeId,
     pub kind: Kind,
-    pub hands: Arc<Hands>,
+    pub local: Arc<Hands>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
 }
@@ -92,31 +89,31 @@ pub(crate) struct StandbyCluster {
 impl StandbyCluster {
     /// The answer to a member's question.
     pub async fn answer(self, from: NodeId, asked: StandbyCall) -> Result<Value, String> {
-        let (state, hands) = (self.shared.picture().state.clone(), &self.hands);
+        let (state, local) = (self.shared.snapshot().state.clone(), &self.local);
         let member = state.members.get(&from).filter(|m| m.has_seat()).ok_or("the asker is no member")?;
         let text = |e: postgres::Error| e.to_string();
         match asked {
             StandbyCall::Lack => {
                 let source = &state.follows.as_ref().ok_or("it knows of no link")?.source;
-                let keep = Call::Standby(StandbyCall::Keep(password(hands, source)?.reveal().to_string()));
-                rpc::ask(&self.peers, &member.addresses.peers, &keep).await
+                let keep = Call::Standby(StandbyCall::Keep(password(local, source)?.reveal().to_string()));
+                rpc::call_agent(&self.peers, &member.addresses.peers, &keep).await
             }
             StandbyCall::Keep(password) => {
-                keep_password(&hands.site().dir, &password).map(|()| json!(true)).map_err(text)
+                keep_password(&local.site().dir, &password).map(|()| json!(true)).map_err(text)
             }
             StandbyCall::Look(source, password) => {
                 let (name, password) =
                     (format!("trial-{:x}", random_number()), Password::new(&password).map_err(text)?);
-                let access = hands.access(&name, &source, &password).map_err(text)?;
-                let look = look_everywhere(hands, &access, &source).await;
+                let access = local.access(&name, &source, &password).map_err(text)?;
+                let look = look_everywhere(local, &access, &source).await;
                 access.discard();
                 Ok(json!(look))
             }
             StandbyCall::Role { role, verifier, renew } => {
-                let made = hands.make_link_role(&role, &verifier, renew).await.map_err(text)?;
+                let made = local.make_link_role(&role, &verifier, renew).await.map_err(text)?;
                 // Or a failover could take the role back after the link was given out.
                 for active in state.rules.iter().filter(|_| made) {
-                    hands.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
+                    local.barrier(&active.rule, ROLE_LIMIT).await.map_err(text)?;
                 }
                 Ok(json!(made))
             }
@@ -134,7 +131,7 @@ impl StandbyCluster {
             self.fetch_password(&state, &follows.source).await;
             if self.kind == Kind::Data {
                 tokio::select! {
-                    look = look_in_stage(&self.hands, follows, proxy.take()) => {
+                    look = look_in_stage(&self.local, follows, proxy.take()) => {
                         proxy = look.as_ref().ok().map(|sight| sight.address.clone());
                         let _ = events.send(Event::Looked(state.ctl.term, Box::new(look)));
                     }
@@ -144,20 +141,20 @@ impl StandbyCluster {
             let _ = timeout(LOOK, agreed.wait_for(|s| s.ctl.term != state.ctl.term)).await;
             if agreed.borrow().standby().is_none() {
                 // Its hosts may join this cluster one day.
-                self.hands.set_access(None);
+                self.local.set_access(None);
             }
         }
     }
 
     async fn fetch_password(&self, state: &ClusterState, source: &Source) {
         for (node, member) in state.members.iter().filter(|(_, m)| m.has_seat()) {
-            if password(&self.hands, source).is_ok() {
+            if password(&self.local, source).is_ok() {
                 return;
             }
             let answer = if *node == self.me {
                 self.clone().answer(node.clone(), StandbyCall::Lack).await
             } else {
-                rpc::ask(&self.peers, &member.addresses.peers, &Call::Standby(StandbyCall::Lack)).await
+                rpc::call_agent(&self.peers, &member.addresses.peers, &Call::Standby(StandbyCall::Lack)).await
             };
             if let Err(why) = answer {
                 tracing::debug!(%node, %why, "gave no password of the link");
@@ -168,35 +165,35 @@ impl StandbyCluster {
 
 /// In a promotion a look counts only once the source could see ours (`failover::standby`). The end of the
 /// promotion bounds that wait.
-async fn look_in_stage(hands: &Arc<Hands>, follows: &Follows, proxy: Option<String>) -> Look {
+async fn look_in_stage(local: &Arc<Hands>, follows: &Follows, proxy: Option<String>) -> Look {
     if follows.stage == Stage::Following {
-        return look_again(hands, &follows.source, proxy).await;
+        return look_again(local, &follows.source, proxy).await;
     }
-    while !hands.has_withdrawn().await.unwrap_or(false) {
+    while !local.has_withdrawn().await.unwrap_or(false) {
         tokio::time::sleep(WITHDRAWN).await;
     }
     // Only servers confirm a demotion, and proxies without a leader would keep us waiting.
-    look_again(hands, &Source { proxies: Vec::new(), ..follows.source.clone() }, None).await
+    look_again(local, &Source { proxies: Vec::new(), ..follows.source.clone() }, None).await
 }
 
 /// A proxy that answered `before` is kept: the stream moves with it.
-async fn look_again(hands: &Arc<Hands>, source: &Source, before: Option<String>) -> Look {
-    let access = hands.access("source-look", source, &password(hands, source)?).map_err(|e| e.to_string())?;
+async fn look_again(local: &Arc<Hands>, source: &Source, before: Option<String>) -> Look {
+    let access = local.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
     if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
-        && let Ok(sight) = look_at(hands, &access, source.sysid, &proxy).await
+        && let Ok(sight) = look_at(local, &access, source.sysid, &proxy).await
     {
         return Ok(sight);
     }
-    look_everywhere(hands, &access, source).await
+    look_everywhere(local, &access, source).await
 }
 
 /// The leader by the first proxy that leads to one; else the best of what the servers say themselves.
-async fn look_everywhere(hands: &Arc<Hands>, access: &Access, source: &Source) -> Look {
+async fn look_everywhere(local: &Arc<Hands>, access: &Access, source: &Source) -> Look {
     let (mut asked, mut looks) = (JoinSet::new(), BTreeMap::new());
     for address in source.proxies.iter().chain(&source.servers) {
         let address = address.clone();
-        let (hands, access, sysid) = (hands.clone(), access.clone(), source.sysid);
-        asked.spawn(async move { (look_at(&hands, &access, sysid, &address).await, address) });
+        let (local, access, sysid) = (local.clone(), access.clone(), source.sysid);
+        asked.spawn(async move { (look_at(&local, &access, sysid, &address).await, address) });
     }
     while let Some(look) = asked.join_next().await {
         match look.map_err(|e| e.to_string())? {
@@ -207,8 +204,8 @@ async fn look_everywhere(hands: &Arc<Hands>, access: &Access, source: &Source) -
     gather(source, &looks)
 }
 
-pub(crate) async fn look_at(hands: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
-    match hands.sight(access, address).await {
+pub(crate) async fn look_at(local: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
+    match local.sight(access, address).await {
         Ok(sight) if sight.sysid == sysid => Ok(sight),
         Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),
         Err(postgres::Error::ProgramFailed { why, .. }) => {

@@ -26,7 +26,7 @@ const END: u8 = b'\n';
 
 /// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Question {
+enum Request {
     /// Every history file.
     Histories,
     /// WAL, as the past that ends on that timeline sees it.
@@ -34,7 +34,7 @@ enum Question {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Answer {
+enum Response {
     Histories(Vec<(Timeline, Vec<u8>)>),
     /// The bytes themselves follow it: a serializer would look at each of them.
     Bytes {
@@ -46,7 +46,7 @@ enum Answer {
 
 /// A stretch of a member's WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stretch {
+pub struct WalRange {
     /// Who has it.
     pub holder: MemberId,
     /// The timeline that it is on at its end.
@@ -60,13 +60,13 @@ pub struct Stretch {
 /// Answers a member's request for WAL.
 pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
     let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
-    let question = serde_json::from_slice::<Question>(body);
-    let no = |why: String| (Answer::No(why), Vec::new());
-    let (answer, bytes) = match question {
+    let request = serde_json::from_slice::<Request>(body);
+    let no = |why: String| (Response::No(why), Vec::new());
+    let (answer, bytes) = match request {
         _ if !may => no(format!("{from} has no seat with a database here")),
         Err(why) => no(why.to_string()),
-        Ok(question) => {
-            let read = postgres::blocking::off_loop(move || look_up(&shelf(&config)?, question));
+        Ok(request) => {
+            let read = postgres::blocking::off_loop(move || look_up(&shelf(&config)?, request));
             read.await.unwrap_or_else(|why| no(why.to_string()))
         }
     };
@@ -76,17 +76,17 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
     body.into()
 }
 
-fn look_up(shelf: &Shelf, question: Question) -> postgres::Result<(Answer, Vec<u8>)> {
-    match question {
-        Question::Histories => Ok((Answer::Histories(shelf.histories()?), Vec::new())),
-        Question::Bytes { timeline, at, bytes_max } => {
+fn look_up(shelf: &Shelf, request: Request) -> postgres::Result<(Response, Vec<u8>)> {
+    match request {
+        Request::Histories => Ok((Response::Histories(shelf.histories()?), Vec::new())),
+        Request::Bytes { timeline, at, bytes_max } => {
             let Piece { timeline, at, bytes } = shelf.read(timeline, at, bytes_max)?;
-            Ok((Answer::Bytes { timeline, at }, bytes))
+            Ok((Response::Bytes { timeline, at }, bytes))
         }
     }
 }
 
-/// Fetches `stretch` from the agent at `address` into the log of our standby, whose
+/// Fetches `range` from the agent at `address` into the log of our standby, whose
 /// last record is on `ours`. No receiver may run there.
 ///
 /// # Errors
@@ -94,19 +94,19 @@ fn look_up(shelf: &Shelf, question: Question) -> postgres::Result<(Answer, Vec<u
 pub async fn fetch(
     peers: &Peers,
     address: &str,
-    stretch: &Stretch,
+    range: &WalRange,
     ours: Timeline,
-    hands: &Hands,
+    local: &Hands,
     progress: impl Fn(Lsn),
 ) -> postgres::Result<()> {
-    let site = hands.site();
-    let mut stage = Stage::begin(&site.dir.pgdata(), ours, stretch.from, site.run_as)?;
-    let mut lineage = Lineage { ancestors: Vec::new(), timeline: stretch.timeline };
-    let (Answer::Histories(histories), _) = ask(peers, address, stretch, Question::Histories).await? else {
+    let site = local.site();
+    let mut stage = Stage::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
+    let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
+    let (Response::Histories(histories), _) = ask(peers, address, range, Request::Histories).await? else {
         return Err(unasked());
     };
-    for (timeline, text) in histories.into_iter().filter(|(t, _)| *t <= stretch.timeline) {
-        if timeline == stretch.timeline {
+    for (timeline, text) in histories.into_iter().filter(|(t, _)| *t <= range.timeline) {
+        if timeline == range.timeline {
             lineage = history::parse(timeline, &text)?;
         }
         if timeline > ours {
@@ -115,27 +115,27 @@ pub async fn fetch(
     }
     let mut at = stage.first();
     // Each turn brings at least a byte, or is the last.
-    while at < stretch.to {
-        let bytes_max = u32::try_from(stretch.to.bytes_past(at)).unwrap_or(u32::MAX).min(PIECE_BYTES_MAX);
-        let question = Question::Bytes { timeline: stretch.timeline, at, bytes_max };
-        match ask(peers, address, stretch, question).await? {
-            (Answer::Bytes { timeline, at: start }, bytes) if start == at => {
+    while at < range.to {
+        let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(PIECE_BYTES_MAX);
+        let request = Request::Bytes { timeline: range.timeline, at, bytes_max };
+        match ask(peers, address, range, request).await? {
+            (Response::Bytes { timeline, at: start }, bytes) if start == at => {
                 at = stage.put(&Piece { timeline, at, bytes: bytes.to_vec() })?;
                 progress(at);
             }
             _ => return Err(unasked()),
         }
     }
-    hands.put_in_place(stage, lineage, stretch.to).await
+    local.put_in_place(stage, lineage, range.to).await
 }
 
 async fn ask(
     peers: &Peers,
     address: &str,
-    of: &Stretch,
-    question: Question,
-) -> postgres::Result<(Answer, Bytes)> {
-    let body = serde_json::to_vec(&question).unwrap_or_default();
+    of: &WalRange,
+    request: Request,
+) -> postgres::Result<(Response, Bytes)> {
+    let body = serde_json::to_vec(&request).unwrap_or_default();
     let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
     let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
     if who != of.holder.node {
@@ -143,7 +143,7 @@ async fn ask(
     }
     let end = answer.iter().position(|b| *b == END).unwrap_or(answer.len());
     match serde_json::from_slice(&answer[..end]) {
-        Ok(Answer::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
+        Ok(Response::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
         Ok(said) => Ok((said, answer.slice((end + 1).min(answer.len())..))),
         Err(why) => Err(Error::BadAnswer(why.to_string())),
     }

@@ -1,6 +1,6 @@
-//! Where deeds meet backups and the WAL archive.
+//! Where actions meet backups and the WAL archive.
 //!
-//! Never lets a deed fail over the archive: a cluster must not depend on one.
+//! Never lets an action fail over the archive: a cluster must not depend on one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::context::Tools;
-use crate::base::snapshot::{Picture, Shared};
-use crate::rpc::{Call, StorageCall, ask};
+use super::context::ActionContext;
+use crate::base::snapshot::{Shared, Snapshot};
+use crate::rpc::{Call, StorageCall, call_agent};
 
 /// Longest that a new primary waits for another member's archived position.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
-/// A host's `[replica]`, as its hands take it.
+/// A host's `[replica]`, in the form that `postgres` takes.
 pub(crate) fn means(config: &Replica) -> Means {
     let method = |method: &replica::Method| match method {
         replica::Method::Basebackup => Method::Basebackup,
@@ -39,39 +39,39 @@ pub(crate) fn means(config: &Replica) -> Means {
 }
 
 /// Keeps this member's archived position current for as long as the agent runs.
-pub(crate) async fn keep_position(hands: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep_position(local: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
     loop {
-        shared.chores.rest(Duration::ZERO).await;
-        hands.refresh_archive_gaps();
-        if let Err(why) = update_position(&hands, &shared.picture(), &me).await {
+        shared.periodic.rest(Duration::ZERO).await;
+        local.refresh_archive_gaps();
+        if let Err(why) = update_position(&local, &shared.snapshot(), &me).await {
             tracing::debug!(%why, "the archived position was not updated");
         }
     }
 }
 
-async fn update_position(hands: &Hands, picture: &Picture, me: &NodeId) -> postgres::Result<()> {
-    let leader = picture.state.ctl.leader.as_ref().map(|leader| &leader.node);
-    let Some((report, _)) = leader.and_then(|node| picture.reports.get(node)) else { return Ok(()) };
+async fn update_position(local: &Hands, snapshot: &Snapshot, me: &NodeId) -> postgres::Result<()> {
+    let leader = snapshot.state.ctl.leader.as_ref().map(|leader| &leader.node);
+    let Some((report, _)) = leader.and_then(|node| snapshot.reports.get(node)) else { return Ok(()) };
     let Some((server, leading)) = report.server.as_ref().zip(report.leading.as_ref()) else { return Ok(()) };
     let timeline = server.lineage.timeline;
     // A primary takes over the archiving before its first checkpoint; until then it reports no position.
     if server.state != ServerState::Primary || !(leading.checkpointed || leading.archived.is_some()) {
         Ok(())
     } else if leader == Some(me) {
-        hands.track_archiving(timeline, server.end).await
+        local.track_archiving(timeline, server.end).await
     } else {
-        hands.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
+        local.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
     }
 }
 
-impl Tools {
+impl ActionContext {
     /// For a server that is to follow the one at `address`.
     pub(crate) fn copy_order<'a>(&'a self, address: &'a str) -> CopyOrder<'a> {
-        let state = self.source.state();
+        let state = self.view.state();
         let timeline = state.election().map_or(Timeline(0), |e| e.tli);
         let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
-        let is_needed = state.member_id(&self.source.me()).is_some_and(|me| state.is_needed(&me));
-        let may_discard = may_discard(self.shared.aged().scene(), &self.source.me());
+        let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
+        let may_discard = may_discard(self.shared.aged().scene(), &self.view.me());
         CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
     }
 
@@ -79,11 +79,11 @@ impl Tools {
     pub(crate) async fn catch_up(&self, term: Term, address: &str) {
         let order = self.copy_order(address);
         // Read after the timeline, which is then known to be that of the term that we have promised.
-        if self.source.state().ctl.term != term {
+        if self.view.state().ctl.term != term {
             return;
         }
         let tell = |progress| self.tell(Event::Progress(Some(progress)));
-        if let Err(why) = self.hands.catch_up(term, order, tell).await {
+        if let Err(why) = self.local.catch_up(term, order, tell).await {
             tracing::warn!(%why, "the standby could not catch up from the WAL archive");
         }
     }
@@ -91,22 +91,22 @@ impl Tools {
     /// Queues what former primaries left unarchived. It must precede the first checkpoint, which could
     /// remove those segments; whatever reads the archive runs in the background.
     pub(crate) async fn close_archive_gaps(&self) -> postgres::Result<()> {
-        let state = self.source.state();
+        let state = self.view.state();
         let Some(timeline) = state.election().map(|e| e.tli) else { return Ok(()) };
         let mut unarchived = None;
-        if self.hands.archives_as_primary().await? {
+        if self.local.archives_as_primary().await? {
             match self.inherit_archiving(timeline).await {
                 Ok(known) => unarchived = known,
-                Err(why) => self.hands.note_unknown_gap(timeline, &why),
+                Err(why) => self.local.note_unknown_gap(timeline, &why),
             }
         } else {
-            self.hands.follow_archiving(None).await?;
+            self.local.follow_archiving(None).await?;
         }
-        let (hands, replica, mut agreed) = (self.hands.clone(), self.replica.clone(), self.store.watch());
+        let (local, replica, mut agreed) = (self.local.clone(), self.replica.clone(), self.store.watch());
         self.runtime.spawn(async move {
             tokio::select! {
                 _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}
-                closed = hands.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
+                closed = local.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
                     tracing::warn!(%why, "whether the WAL archive has all from before the promotion is not known");
                 },
             }
@@ -116,18 +116,21 @@ impl Tools {
 
     /// Asks every reachable member, because the former primary knows more than its last report said.
     async fn inherit_archiving(&self, timeline: Timeline) -> postgres::Result<Option<Lsn>> {
-        let (picture, me, mut asked) = (self.shared.aged(), self.source.me(), JoinSet::new());
-        for (node, member) in &picture.state.members {
-            if *node != me && picture.scene().alive(node).is_some_and(|report| report.server.is_some()) {
+        let (snapshot, me, mut asked) = (self.shared.aged(), self.view.me(), JoinSet::new());
+        for (node, member) in &snapshot.state.members {
+            if *node != me && snapshot.scene().alive(node).is_some_and(|report| report.server.is_some()) {
                 let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
                 asked.spawn(async move {
                     let call = Call::Storage(StorageCall::Archived);
-                    timeout(ASK_LIMIT, ask::<Option<Archived>>(&peers, &address, &call)).await.ok()?.ok()?
+                    timeout(ASK_LIMIT, call_agent::<Option<Archived>>(&peers, &address, &call))
+                        .await
+                        .ok()?
+                        .ok()?
                 });
             }
         }
         let mut reported: Vec<Archived> = asked.join_all().await.into_iter().flatten().collect();
-        reported.extend(self.hands.archived().await);
-        self.hands.inherit_archiving(timeline, &reported).await
+        reported.extend(self.local.archived().await);
+        self.local.inherit_archiving(timeline, &reported).await
     }
 }

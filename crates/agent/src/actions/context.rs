@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::Term;
 use failover::Event;
 use peers::Peers;
-use postgres::Error as HandsError;
+use postgres::Error as PostgresError;
 use postgres::perform::{Hands, Means};
 use store::Store;
 use tokio::runtime::Handle;
@@ -13,20 +13,20 @@ use tokio::sync::mpsc;
 
 use super::hooks::Hooks;
 use super::routing::Routing;
-use super::vip::Addresses;
-use crate::base::cluster_view::Source;
-use crate::base::durable_state::Keeper;
+use super::vip::VipManager;
+use crate::base::cluster_view::ClusterView;
+use crate::base::durable_state::DurableState;
 use crate::base::snapshot::Shared;
 use crate::monitor::disk_watch::DiskWatch;
-use crate::wal_witness::receiver::WalHands;
+use crate::wal_witness::receiver::WalWitness;
 
-/// What a deed may use.
+/// What an action may use.
 #[derive(Clone)]
-pub struct Tools {
+pub struct ActionContext {
     /// The own server.
-    pub hands: Arc<Hands>,
+    pub local: Arc<Hands>,
     /// What a witness that keeps WAL has in its place.
-    pub wal: Option<Arc<WalHands>>,
+    pub wal: Option<Arc<WalWitness>>,
     /// Other agents, who may have WAL for us.
     pub peers: Peers,
     /// What everybody last said.
@@ -34,7 +34,7 @@ pub struct Tools {
     /// Who routes clients, and is told before they lose their server.
     pub routing: Arc<Routing>,
     /// The promises.
-    pub keeper: Arc<Keeper>,
+    pub durable_state: Arc<DurableState>,
     /// Whether the disk hangs.
     pub disk: Arc<DiskWatch>,
     /// Commands of the operator's.
@@ -42,20 +42,20 @@ pub struct Tools {
     /// How copies are made here, and how the WAL archive is read.
     pub replica: Arc<Means>,
     /// Addresses that this host has while it leads.
-    pub addresses: Addresses,
+    pub vips: VipManager,
     /// The store, to validate a promotion.
     pub store: Store,
     /// Where other members are.
-    pub source: Source,
+    pub view: ClusterView,
     /// To the agent's loop.
     pub events: mpsc::UnboundedSender<Event>,
-    /// Where deeds run, which may block.
+    /// Where actions run, which may block.
     pub runtime: Handle,
 }
 
-impl Tools {
-    pub(crate) fn vow(&self, change: impl FnOnce(&mut cluster::Vows)) -> Result<(), HandsError> {
-        self.keeper.vow(change).map_err(|e| called_off(&e.to_string()))
+impl ActionContext {
+    pub(crate) fn persist(&self, change: impl FnOnce(&mut cluster::Vows)) -> Result<(), PostgresError> {
+        self.durable_state.persist(change).map_err(|e| called_off(&e.to_string()))
     }
 
     /// The loop's end of the channel only closes when the agent ends.
@@ -64,13 +64,13 @@ impl Tools {
     }
 
     /// Attaching is itself a promise: to that term, and to having attached (O-8).
-    pub(crate) fn vow_to_follow(&self, term: Term) -> Result<(), HandsError> {
-        let vows = self.keeper.vows();
+    pub(crate) fn promise_to_follow(&self, term: Term) -> Result<(), PostgresError> {
+        let vows = self.durable_state.vows();
         if vows.promise > term {
             return Err(called_off("a later term is promised"));
         }
         if vows.promise < term || vows.attached < term {
-            self.vow(|v| {
+            self.persist(|v| {
                 v.promise = v.promise.max(term);
                 v.attached = v.attached.max(term);
             })?;
@@ -79,6 +79,6 @@ impl Tools {
     }
 }
 
-pub(crate) fn called_off(why: &str) -> HandsError {
-    HandsError::CalledOff(why.to_string())
+pub(crate) fn called_off(why: &str) -> PostgresError {
+    PostgresError::CalledOff(why.to_string())
 }

@@ -21,7 +21,7 @@ use peers::Subscribers;
 use peers::subscribers::{LeaseAsk, Present};
 use tokio::time::timeout;
 
-use crate::base::cluster_view::Source;
+use crate::base::cluster_view::ClusterView;
 use crate::base::snapshot::Shared;
 
 /// Longest that a hand-over waits until its subscribers have drained; what runs then
@@ -31,14 +31,14 @@ pub const DRAIN_LIMIT: Duration = Duration::from_millis(1000);
 /// The word of this agent to its subscribers.
 #[derive(Debug)]
 pub struct Routing {
-    source: Source,
+    view: ClusterView,
     shared: Arc<Shared>,
     subscribers: Subscribers,
-    word: Mutex<Word>,
+    published: Mutex<Published>,
 }
 
 #[derive(Debug, Default)]
-struct Word {
+struct Published {
     told: Option<Routes>,
     /// `told`, as it is sent.
     body: Bytes,
@@ -69,24 +69,25 @@ pub fn is_handed_over(state: &ClusterState, term: Term) -> bool {
 impl Routing {
     /// Has told nothing yet.
     #[must_use]
-    pub fn new(source: Source, shared: Arc<Shared>, subscribers: Subscribers) -> Routing {
-        Routing { source, shared, subscribers, word: Mutex::default() }
+    pub fn new(view: ClusterView, shared: Arc<Shared>, subscribers: Subscribers) -> Routing {
+        Routing { view, shared, subscribers, published: Mutex::default() }
     }
 
     /// Tells what is agreed now, and what everybody last said.
     pub fn publish(&self) {
-        let mut word = self.lock();
-        let (state, picture) = (self.source.state(), self.shared.picture());
-        let own = Own { resigned: word.resigned, handing_over: word.holding == Some(state.ctl.term) };
-        let now = routes(&state, &picture.reports, &self.source.me(), own);
+        let mut published = self.lock();
+        let (state, snapshot) = (self.view.state(), self.shared.snapshot());
+        let own =
+            Own { resigned: published.resigned, handing_over: published.holding == Some(state.ctl.term) };
+        let now = routes(&state, &snapshot.reports, &self.view.me(), own);
         let new_settings =
-            std::mem::replace(&mut word.settings_since, state.settings_since) != state.settings_since;
-        let urgent = new_settings || word.told.as_ref().is_none_or(|told| !told.routes_as(&now));
-        if new_settings || word.told.as_ref() != Some(&now) {
-            word.body = Bytes::from(api::hba::announce(&now, &state));
+            std::mem::replace(&mut published.settings_since, state.settings_since) != state.settings_since;
+        let urgent = new_settings || published.told.as_ref().is_none_or(|told| !told.routes_as(&now));
+        if new_settings || published.told.as_ref() != Some(&now) {
+            published.body = Bytes::from(api::hba::announce(&now, &state));
         }
-        self.subscribers.publish(word.body.clone(), urgent);
-        word.told = Some(now);
+        self.subscribers.publish(published.body.clone(), urgent);
+        published.told = Some(now);
     }
 
     /// Has clients held in `term` for as long as the answer is kept.
@@ -120,13 +121,13 @@ impl Routing {
     /// Our server has taken its last write in `term`: known here before our report says so,
     /// so that nobody who was held is sent to it.
     pub fn resigned(&self, term: Term) {
-        let mut word = self.lock();
-        word.resigned = word.resigned.max(term);
+        let mut published = self.lock();
+        published.resigned = published.resigned.max(term);
     }
 
     /// A thread that panicked left a word that is told anew.
-    fn lock(&self) -> MutexGuard<'_, Word> {
-        self.word.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Published> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -169,15 +170,15 @@ mod tests {
             ..Control::default()
         };
         let members = [(me.clone(), member)].into();
-        let source = Source::new(me);
-        source.set(Arc::new(ClusterState { members, ctl, ..ClusterState::default() }));
-        Arc::new(Routing::new(source, Arc::default(), Subscribers::default()))
+        let view = ClusterView::new(me);
+        view.set(Arc::new(ClusterState { members, ctl, ..ClusterState::default() }));
+        Arc::new(Routing::new(view, Arc::default(), Subscribers::default()))
     }
 
     fn told(routing: &Routing) -> (bool, bool) {
         routing.publish();
-        let word = routing.lock();
-        let told = word.told.as_ref().expect("it was told");
+        let published = routing.lock();
+        let told = published.told.as_ref().expect("it was told");
         (told.leader.is_some(), told.handing_over)
     }
 
@@ -199,11 +200,11 @@ mod tests {
     fn what_is_called_off_holds_nobody() {
         let routing = leader();
         let _hold = routing.hold(Term(4));
-        let mut state = ClusterState::clone(&routing.source.state());
+        let mut state = ClusterState::clone(&routing.view.state());
         assert!(is_handed_over(&state, Term(4)) && !is_handed_over(&state, Term(3)));
         state.ctl.target = None;
         assert!(!is_handed_over(&state, Term(4)));
-        routing.source.set(Arc::new(state));
+        routing.view.set(Arc::new(state));
         assert_eq!(told(&routing), (true, false));
     }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::base::clock::{self, SUBMIT_LIMIT};
 use crate::base::snapshot::Shared;
 use crate::monitor::probes;
-use crate::rpc::{Call, ask};
+use crate::rpc::{Call, call_agent};
 
 /// Between two steps.
 const STEP: Duration = Duration::from_millis(50);
@@ -34,7 +34,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 const OUTAGE_LIMIT: Duration = Duration::from_secs(5);
 
 /// What the task uses.
-pub(crate) struct Stopper {
+pub(crate) struct ShutdownHandler {
     me: NodeId,
     guard: Guard,
     store: Store,
@@ -42,21 +42,22 @@ pub(crate) struct Stopper {
     shared: Arc<Shared>,
 }
 
-impl Stopper {
-    pub fn new(me: NodeId, guard: Guard, store: Store, peers: Peers, shared: Arc<Shared>) -> Stopper {
-        Stopper { me, guard, store, peers, shared }
+impl ShutdownHandler {
+    pub fn new(me: &NodeId, guard: &Guard, store: &Store, peers: &Peers, shared: &Arc<Shared>) -> Self {
+        let (me, guard, store) = (me.clone(), guard.clone(), store.clone());
+        ShutdownHandler { me, guard, store, peers: peers.clone(), shared: shared.clone() }
     }
 
     /// Takes `Stopping` out of the guard's events. Any other event triggers a probe through `probe`.
     pub async fn listen(self, mut events: mpsc::UnboundedReceiver<Event>, probe: Arc<Notify>) {
         let (others, others_rx) = mpsc::unbounded_channel();
         tokio::spawn(probes::hear_guard(others_rx, probe));
-        let mut stopper = Some(self);
+        let mut handler = Some(self);
         while let Some(event) = events.recv().await {
             if event != Event::Stopping {
                 let _ = others.send(event);
-            } else if let Some(stopper) = stopper.take() {
-                tokio::spawn(stopper.run());
+            } else if let Some(handler) = handler.take() {
+                tokio::spawn(handler.run());
             }
         }
     }
@@ -83,10 +84,10 @@ impl Stopper {
     async fn take_steps(&self, answer: &watch::Sender<WaitFor>) {
         let (mut shutdown, mut served) = (Shutdown::default(), Instant::now());
         loop {
-            let picture = self.shared.aged();
-            let scene = picture.scene();
+            let snapshot = self.shared.aged();
+            let scene = snapshot.scene();
             let step = shutdown.step(scene, &self.me, clock::now(), clock::unix_ms());
-            let status = picture.status();
+            let status = snapshot.status();
             if status.writable || status.source.is_some() || !matches!(step, Step::Stop(_)) {
                 served = Instant::now();
             }
@@ -104,7 +105,7 @@ impl Stopper {
             }
             answer.send_if_modified(|old| std::mem::replace(old, what) != what);
             match step {
-                Step::SwitchTo(to) => self.switch_to(&picture.state, to).await,
+                Step::SwitchTo(to) => self.switch_to(&snapshot.state, to).await,
                 Step::Cancel(why) => self.submit(Change::CancelSwitchover { why }).await,
                 Step::Stop(_) | Step::Wait => {}
             }
@@ -124,10 +125,10 @@ impl Stopper {
 
     /// Whether the agent at `address` answers and is not being stopped.
     async fn stays(&self, address: &str) -> bool {
-        match ask::<bool>(&self.peers, address, &Call::Stopping).await {
+        match call_agent::<bool>(&self.peers, address, &Call::Stopping).await {
             Ok(stopping) => !stopping,
             // An older version does not know that question.
-            Err(_) => ask::<bool>(&self.peers, address, &Call::Here).await.is_ok(),
+            Err(_) => call_agent::<bool>(&self.peers, address, &Call::Here).await.is_ok(),
         }
     }
 

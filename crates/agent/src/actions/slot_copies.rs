@@ -12,18 +12,18 @@ use peers::Peers;
 use postgres::perform::Hands;
 use tokio::time::timeout;
 
-use crate::base::snapshot::{Picture, Shared};
-use crate::rpc::{Call, ask};
+use crate::base::snapshot::{Shared, Snapshot};
+use crate::rpc::{Call, call_agent};
 
 /// Between two questions: about so much of what a subscriber has confirmed comes again after a failover.
 pub(crate) const ASK: Duration = Duration::from_secs(2);
 
 /// Runs as long as the agent does.
-pub(crate) async fn keep(hands: Arc<Hands>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep(local: Arc<Hands>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
     let mut said = None;
     loop {
-        shared.chores.rest(ASK).await;
-        let trouble = follow(&hands, &peers, &shared.picture(), &me).await.err();
+        shared.periodic.rest(ASK).await;
+        let trouble = follow(&local, &peers, &shared.snapshot(), &me).await.err();
         if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
             tracing::warn!(%why, "the copies of logical slots stay as they are for now");
         }
@@ -32,33 +32,33 @@ pub(crate) async fn keep(hands: Arc<Hands>, peers: Peers, shared: Arc<Shared>, m
 }
 
 /// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
-pub(crate) async fn before_restart(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) {
+pub(crate) async fn before_restart(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) {
     // Without an answer, what was told before holds.
-    let _ = timeout(ASK, follow(hands, peers, picture, me)).await;
+    let _ = timeout(ASK, follow(local, peers, snapshot, me)).await;
 }
 
-async fn follow(hands: &Hands, peers: &Peers, picture: &Picture, me: &NodeId) -> Result<(), String> {
-    let state = &picture.state;
-    let streams = picture.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
+async fn follow(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) -> Result<(), String> {
+    let state = &snapshot.state;
+    let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
-    let has_slots = || hands.config().is_logical() || hands.site().dir.shared_slots().next().is_some();
+    let has_slots = || local.config().is_logical() || local.site().dir.shared_slots().next().is_some();
     let Some(leader) =
         state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
     else {
-        hands.forget_uncopied_slots();
+        local.forget_uncopied_slots();
         if state.is_led_by(me) || !has_slots() {
-            hands.forget_unsynced_slots();
+            local.forget_unsynced_slots();
         }
         return Ok(());
     };
-    if hands.site().programs.differences.failover_slots {
-        let originals: Vec<String> = ask(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
-        return hands.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
+    if local.site().programs.differences.failover_slots {
+        let originals: Vec<String> = call_agent(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
+        return local.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
     }
     // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
-    let originals = match hands.config().delay_s {
-        0 => ask(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
+    let originals = match local.config().delay_s {
+        0 => call_agent(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
         _ => Vec::new(),
     };
-    hands.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
+    local.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
 }

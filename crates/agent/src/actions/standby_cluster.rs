@@ -1,4 +1,4 @@
-//! The deeds of a standby, with another cluster in the leader's place.
+//! The actions of a standby, with another cluster in the leader's place.
 //!
 //! Never changes a directory on the word of an older look: the source is asked again first.
 
@@ -9,29 +9,29 @@ use failover::Event;
 use postgres::perform::{Access, CopyOrder};
 use postgres::{Error, Result};
 
-use super::context::Tools;
+use super::context::ActionContext;
 use crate::standby_cluster::{look_at, password};
 
-impl Tools {
+impl ActionContext {
     /// Carries out `Action::Track`.
     pub(crate) async fn track(&self, term: Term, address: &str, deed: Deed) -> Result<()> {
-        let state = self.source.state();
+        let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);
         let source = &follows.ok_or_else(|| Error::CalledOff("the term has ended".into()))?.source;
         let access =
-            self.hands.access("source", source, &password(&self.hands, source).map_err(Error::CalledOff)?)?;
-        self.hands.set_access(Some(access.clone()));
-        self.vow_to_follow(term)?;
+            self.local.access("source", source, &password(&self.local, source).map_err(Error::CalledOff)?)?;
+        self.local.set_access(Some(access.clone()));
+        self.promise_to_follow(term)?;
         match deed {
             Deed::Stream => self.stream(term, &access, address).await,
             Deed::Restart => {
-                self.hands.stop_and_cut_off().await?;
-                self.hands.follow(term, address).await
+                self.local.stop_and_cut_off().await?;
+                self.local.follow(term, address).await
             }
             Deed::Rewind => self.rewind_to(&access, address).await,
             Deed::Clone => {
                 let order = self.order(address, self.sight(&access, address).await.ok());
-                let copy = self.hands.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
+                let copy = self.local.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
                 // Such a failure comes before the old directory is touched.
                 let harmless = |e: &Error| {
                     e.is_of_the_storage()
@@ -46,7 +46,7 @@ impl Tools {
     }
 
     async fn sight(&self, access: &Access, address: &str) -> Result<Sight> {
-        look_at(&self.hands, access, self.source.sysid(), address).await.map_err(Error::CalledOff)
+        look_at(&self.local, access, self.view.sysid(), address).await.map_err(Error::CalledOff)
     }
 
     fn order<'a>(&'a self, address: &'a str, sight: Option<Sight>) -> CopyOrder<'a> {
@@ -54,11 +54,11 @@ impl Tools {
     }
 
     async fn stream(&self, term: Term, access: &Access, address: &str) -> Result<()> {
-        let again = self.replica.has_archive() && self.hands.follows_in(term);
-        self.hands.follow(term, address).await?;
+        let again = self.replica.has_archive() && self.local.follows_in(term);
+        self.local.follow(term, address).await?;
         if again {
             let order = self.order(address, self.sight(access, address).await.ok());
-            if let Err(why) = self.hands.catch_up(term, order, |p| self.tell(Event::Progress(Some(p)))).await
+            if let Err(why) = self.local.catch_up(term, order, |p| self.tell(Event::Progress(Some(p)))).await
             {
                 tracing::warn!(%why, "the standby could not catch up from the WAL archive");
             }
@@ -67,13 +67,13 @@ impl Tools {
     }
 
     async fn rewind_to(&self, access: &Access, address: &str) -> Result<()> {
-        let (own, before) = (self.hands.wal_end().await?, self.sight(access, address).await?);
+        let (own, before) = (self.local.wal_end().await?, self.sight(access, address).await?);
         if !(before.primary && before.checkpointed && before.has_left(&own.lineage, own.end)) {
             return Err(Error::CalledOff("the source has changed meanwhile".into()));
         }
         let rewind = async {
             let from = before.shared(&own.lineage, own.end);
-            let sysid = self.hands.rewind(address, from, |p| self.tell(Event::Progress(Some(p)))).await?;
+            let sysid = self.local.rewind(address, from, |p| self.tell(Event::Progress(Some(p)))).await?;
             // A proxy carries a session over a failover: the files would then be of two servers.
             if self.sight(access, address).await?.lineage != before.lineage {
                 return Err(Error::BadCopy("the source changed its leader during the rewind".into()));
@@ -92,12 +92,12 @@ impl Tools {
         work: impl Future<Output = Result<u64>>,
         harmless: fn(&Error) -> bool,
     ) -> Result<()> {
-        let before = self.keeper.vows().rebuilding;
-        self.vow(|v| v.rebuilding = Some(how))?;
-        self.tell(Event::Vows(Box::new(self.keeper.vows())));
+        let before = self.durable_state.vows().rebuilding;
+        self.persist(|v| v.rebuilding = Some(how))?;
+        self.tell(Event::Vows(Box::new(self.durable_state.vows())));
         match work.await {
-            Ok(sysid) => self.vow(|v| (v.rebuilding, v.sysid) = (None, sysid)),
-            Err(why) if harmless(&why) => self.vow(|v| v.rebuilding = before).and(Err(why)),
+            Ok(sysid) => self.persist(|v| (v.rebuilding, v.sysid) = (None, sysid)),
+            Err(why) if harmless(&why) => self.persist(|v| v.rebuilding = before).and(Err(why)),
             Err(why) => Err(why),
         }
     }

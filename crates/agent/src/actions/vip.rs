@@ -24,22 +24,22 @@ const GONE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Those that this host has while it leads.
 #[derive(Clone, Debug)]
-pub struct Addresses {
+pub struct VipManager {
     all: Arc<[IpAddr]>,
     hold: watch::Sender<Option<Hold>>,
 }
 
-impl Addresses {
+impl VipManager {
     /// As the host's configuration has them; most have none.
     #[must_use]
-    pub fn begin(config: &HostConfig, guard: &Guard) -> Addresses {
+    pub fn begin(config: &HostConfig, guard: &Guard) -> VipManager {
         let all: Arc<[IpAddr]> =
             config.virtual_ip.iter().flat_map(|v| v.addresses.iter().map(|net| net.ip)).collect();
         let hold = watch::Sender::new(None);
         if !all.is_empty() {
             tokio::spawn(tell(guard.clone(), hold.subscribe()));
         }
-        Addresses { all, hold }
+        VipManager { all, hold }
     }
 
     /// Whether there are any.

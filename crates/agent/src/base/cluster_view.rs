@@ -1,5 +1,4 @@
-//! What deeds and the HTTP API need to know of the cluster: the newest agreed
-//! state and reports, shared and always replaced whole.
+//! The newest cluster state, shared by the main loop with actions and probes.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -7,20 +6,20 @@ use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
 use postgres::perform::{Probe, SlotNeed, split_address};
-use postgres::{Error as HandsError, WalEnd};
+use postgres::{Error as PostgresError, WalEnd};
 
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ClusterView {
     me: NodeId,
     state: Arc<RwLock<Arc<ClusterState>>>,
 }
 
-impl Source {
+impl ClusterView {
     /// Knows nothing yet.
     #[must_use]
-    pub fn new(me: NodeId) -> Source {
-        Source { me, state: Arc::default() }
+    pub fn new(me: NodeId) -> ClusterView {
+        ClusterView { me, state: Arc::default() }
     }
 
     /// Our name.
@@ -95,11 +94,11 @@ impl Source {
     ///
     /// # Errors
     /// When it is not a member, or has told no address.
-    pub fn postgres_address(&self, member: &MemberId) -> Result<String, HandsError> {
+    pub fn postgres_address(&self, member: &MemberId) -> Result<String, PostgresError> {
         let state = self.state();
         let address = state.member(member).map(|m| m.addresses.postgres.clone());
         address
             .filter(|a| !a.is_empty())
-            .ok_or_else(|| HandsError::CalledOff(format!("{member} has told no address")))
+            .ok_or_else(|| PostgresError::CalledOff(format!("{member} has told no address")))
     }
 }

@@ -17,18 +17,18 @@ use cluster::Vows;
 
 /// The election state and its file, shared by the main loop and the actions.
 #[derive(Debug)]
-pub struct Keeper {
+pub struct DurableState {
     path: PathBuf,
-    file: Mutex<VowsFile>,
+    file: Mutex<StateFile>,
 }
 
-impl Keeper {
+impl DurableState {
     /// Opens or makes the file.
     ///
     /// # Errors
-    /// As `VowsFile::open`.
-    pub fn open(path: &Path) -> Result<Keeper, VowsError> {
-        Ok(Keeper { path: path.to_owned(), file: Mutex::new(VowsFile::open(path)?) })
+    /// As `StateFile::open`.
+    pub fn open(path: &Path) -> Result<DurableState, DurableStateError> {
+        Ok(DurableState { path: path.to_owned(), file: Mutex::new(StateFile::open(path)?) })
     }
 
     /// What is promised, on disk.
@@ -40,8 +40,8 @@ impl Keeper {
     /// Changes the promises; returns once that is on disk.
     ///
     /// # Errors
-    /// As `VowsFile::write`; nothing is then promised anew.
-    pub fn vow(&self, change: impl FnOnce(&mut Vows)) -> Result<(), VowsError> {
+    /// As `StateFile::write`; nothing is then promised anew.
+    pub fn persist(&self, change: impl FnOnce(&mut Vows)) -> Result<(), DurableStateError> {
         let mut file = self.lock();
         let mut vows = file.vows().clone();
         change(&mut vows);
@@ -52,7 +52,7 @@ impl Keeper {
     }
 
     /// A thread that panicked while writing left the file as it was or as it meant.
-    fn lock(&self) -> MutexGuard<'_, VowsFile> {
+    fn lock(&self) -> MutexGuard<'_, StateFile> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -64,7 +64,7 @@ const HEADER_BYTES: usize = 20;
 
 /// The file, and what it says.
 #[derive(Debug)]
-struct VowsFile {
+struct StateFile {
     file: File,
     seq: u64,
     vows: Vows,
@@ -72,13 +72,12 @@ struct VowsFile {
 
 /// What may go wrong with the file.
 #[derive(Debug, thiserror::Error)]
-pub enum VowsError {
+pub enum DurableStateError {
     /// The disk failed.
     #[error(
         "TAN0601: the promises in '{path}' can't be read or written: {source}. Check the disk and its permissions; until then this node promises nothing"
     )]
     Io {
-        /// Which file.
         path: PathBuf,
         /// What the system said.
         source: io::Error,
@@ -92,12 +91,7 @@ pub enum VowsError {
     #[error(
         "TAN0645: the promises in '{path}' can't be read by this build: {why}. Nothing was promised; start the version of Tanist that ran here last"
     )]
-    Foreign {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        why: String,
-    },
+    Foreign { path: PathBuf, why: String },
     /// More than a slot holds.
     #[error(
         "TAN0603: the promises grew to {0} bytes and a slot holds 16 kB. This is a mistake in Tanist: please report it"
@@ -105,30 +99,31 @@ pub enum VowsError {
     TooLarge(usize),
 }
 
-impl VowsFile {
+impl StateFile {
     /// Opens the file, or makes it with nothing promised.
     ///
     /// # Errors
     /// `Io`, `Damaged` when neither slot can be trusted, or `Foreign`.
-    pub fn open(path: &Path) -> Result<VowsFile, VowsError> {
-        let io = |source| VowsError::Io { path: path.to_owned(), source };
+    pub fn open(path: &Path) -> Result<StateFile, DurableStateError> {
+        let io = |source| DurableStateError::Io { path: path.to_owned(), source };
         let fresh = !path.exists();
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(path).map_err(io)?;
         if fresh || file.metadata().map_err(io)?.len() == 0 {
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0).map_err(io)?;
-            let mut made = VowsFile { file, seq: 0, vows: Vows::default() };
+            let mut made = StateFile { file, seq: 0, vows: Vows::default() };
             made.write(path, Vows::default())?;
             sync_folder(path).map_err(io)?;
             return Ok(made);
         }
         let newest = [0, 1].into_iter().filter_map(|slot| read_slot(&file, slot)).max_by_key(|(seq, _)| *seq);
-        let (seq, body) = newest.ok_or_else(|| VowsError::Damaged(path.to_owned()))?;
+        let (seq, body) = newest.ok_or_else(|| DurableStateError::Damaged(path.to_owned()))?;
         // Never the older ones instead: these were spoken.
-        let foreign = |e: serde_json::Error| VowsError::Foreign { path: path.to_owned(), why: e.to_string() };
+        let foreign =
+            |e: serde_json::Error| DurableStateError::Foreign { path: path.to_owned(), why: e.to_string() };
         let vows = serde_json::from_slice(&body).map_err(foreign)?;
-        Ok(VowsFile { file, seq, vows })
+        Ok(StateFile { file, seq, vows })
     }
 
     /// What is promised.
@@ -141,17 +136,19 @@ impl VowsFile {
     ///
     /// # Errors
     /// `Io`; the older promises then stand, here and on disk.
-    pub fn write(&mut self, path: &Path, vows: Vows) -> Result<(), VowsError> {
-        let io = |source| VowsError::Io { path: path.to_owned(), source };
+    pub fn write(&mut self, path: &Path, vows: Vows) -> Result<(), DurableStateError> {
+        let io = |source| DurableStateError::Io { path: path.to_owned(), source };
         let body = serde_json::to_vec(&vows).map_err(|e| io(e.into()))?;
         if body.len() > SLOT_BYTES - HEADER_BYTES {
-            return Err(VowsError::TooLarge(body.len()));
+            return Err(DurableStateError::TooLarge(body.len()));
         }
         let seq = self.seq + 1;
         let mut slot = Vec::with_capacity(HEADER_BYTES + body.len());
         slot.extend(MAGIC.to_le_bytes());
         slot.extend(seq.to_le_bytes());
-        slot.extend(u32::try_from(body.len()).map_err(|_| VowsError::TooLarge(body.len()))?.to_le_bytes());
+        slot.extend(
+            u32::try_from(body.len()).map_err(|_| DurableStateError::TooLarge(body.len()))?.to_le_bytes(),
+        );
         slot.extend(checksum(seq, &body).to_le_bytes());
         slot.extend(&body);
         self.file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64).map_err(io)?;
@@ -193,22 +190,22 @@ mod tests {
     fn a_torn_write_leaves_the_promise_before_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("vows");
-        let mut file = VowsFile::open(&path).unwrap();
+        let mut file = StateFile::open(&path).unwrap();
         file.write(&path, promised(4)).unwrap();
         file.write(&path, promised(5)).unwrap();
         let newest = file.seq % 2 * SLOT_BYTES as u64;
-        assert_eq!(VowsFile::open(&path).unwrap().vows(), &promised(5));
+        assert_eq!(StateFile::open(&path).unwrap().vows(), &promised(5));
         file.file.write_all_at(&[0xFF; 40], newest + 10).unwrap();
-        assert_eq!(VowsFile::open(&path).unwrap().vows(), &promised(4));
+        assert_eq!(StateFile::open(&path).unwrap().vows(), &promised(4));
         file.file.write_all_at(&[0; 2 * SLOT_BYTES], 0).unwrap();
-        assert!(matches!(VowsFile::open(&path), Err(VowsError::Damaged(_))));
+        assert!(matches!(StateFile::open(&path), Err(DurableStateError::Damaged(_))));
     }
 
     #[test]
     fn a_promise_that_a_newer_build_wrote_is_not_taken_for_the_one_before() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("vows");
-        let mut file = VowsFile::open(&path).unwrap();
+        let mut file = StateFile::open(&path).unwrap();
         file.write(&path, promised(4)).unwrap();
         let seq = file.seq + 1;
         let body = br#"{"promise":"five"}"#;
@@ -219,6 +216,6 @@ mod tests {
         slot.extend(checksum(seq, body).to_le_bytes());
         slot.extend(body);
         file.file.write_all_at(&slot, seq % 2 * SLOT_BYTES as u64).unwrap();
-        assert!(matches!(VowsFile::open(&path), Err(VowsError::Foreign { .. })));
+        assert!(matches!(StateFile::open(&path), Err(DurableStateError::Foreign { .. })));
     }
 }

@@ -18,7 +18,7 @@ pub enum StartError {
     Postgres(#[from] postgres::Error),
     /// The promises.
     #[error(transparent)]
-    Vows(#[from] durable_state::VowsError),
+    Vows(#[from] durable_state::DurableStateError),
     /// The API cannot listen.
     #[error("TAN0608: the API can't listen on {address}: {why}. Is another agent running there?")]
     Listen {

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use cluster::NodeId;
 
 /// Whose turn it is, and since when.
-pub(crate) struct Turn {
+pub(crate) struct MemberLock {
     held: Mutex<Option<(NodeId, Instant)>>,
     /// It ends by itself after so long: its holder may have died.
     limit: Duration,
 }
 
-impl Turn {
-    pub const fn new(limit: Duration) -> Turn {
-        Turn { held: Mutex::new(None), limit }
+impl MemberLock {
+    pub const fn new(limit: Duration) -> MemberLock {
+        MemberLock { held: Mutex::new(None), limit }
     }
 
     /// It is the turn of `who` from now on.
@@ -44,13 +44,13 @@ mod tests {
     #[test]
     fn one_at_a_time_until_it_ends_or_lapses() {
         let [one, other] = ["n1", "n2"].map(|n| NodeId::new(n).unwrap());
-        let turn = Turn::new(Duration::MAX);
+        let turn = MemberLock::new(Duration::MAX);
         assert!(turn.take(&one).is_ok() && turn.take(&other).is_err());
         turn.end(&other);
         assert!(turn.take(&other).is_err() && turn.take(&one).is_ok(), "who was broken off goes on");
         turn.end(&one);
         assert!(turn.take(&other).is_ok());
-        let lapsed = Turn::new(Duration::ZERO);
+        let lapsed = MemberLock::new(Duration::ZERO);
         assert!(lapsed.take(&one).is_ok() && lapsed.take(&other).is_ok());
     }
 }

@@ -16,12 +16,12 @@ const DRIFT: Duration = Duration::from_millis(40);
 
 /// Only the agent's loop begins rounds: nothing may wait here that must go on while it stands still.
 #[derive(Debug, Default)]
-pub(crate) struct Chores {
+pub(crate) struct Periodic {
     round: Notify,
     began: Mutex<Option<Time>>,
 }
 
-impl Chores {
+impl Periodic {
     /// Waits for the round that begins `about` so long after the last one; for the next at least.
     pub async fn rest(&self, about: Duration) {
         let from = self.began().unwrap_or_default();
@@ -58,10 +58,10 @@ mod tests {
 
     /// How many heartbeats a rest takes, each a millisecond late.
     fn beats(about_ms: u64, beat_ms: u64) -> Option<u64> {
-        let (chores, ms) = (Chores::default(), Duration::from_millis);
-        let mut rest = pin!(chores.rest(ms(about_ms)));
+        let (periodic, ms) = (Periodic::default(), Duration::from_millis);
+        let mut rest = pin!(periodic.rest(ms(about_ms)));
         (0..100).find(|n| {
-            chores.on_heartbeat(Time::default() + ms(60_000 + n * (beat_ms + 1)), ms(beat_ms));
+            periodic.on_heartbeat(Time::default() + ms(60_000 + n * (beat_ms + 1)), ms(beat_ms));
             rest.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
         })
     }

@@ -1,4 +1,4 @@
-//! What the agent's loop lets others read: the HTTP API above all.
+//! The snapshot that the main loop publishes for all other tasks, above all the HTTP API.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -20,7 +20,7 @@ use peers::{Bearer, Subscribers};
 use tokio::sync::watch;
 
 use super::clock;
-use super::periodic::Chores;
+use super::periodic::Periodic;
 use super::troubled_proxies::ProxyTroubles;
 
 /// An agent whose loop has not turned for longer stands still.
@@ -30,9 +30,9 @@ pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An observation that is older is not told any more: its ages would be wrong by as much.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A picture of the agent's knowledge, replaced whole on every turn.
+/// A snapshot of the agent's knowledge, replaced whole on every turn.
 #[derive(Clone, Debug, Default)]
-pub struct Picture {
+pub struct Snapshot {
     /// What is agreed.
     pub state: Arc<ClusterState>,
     /// What everybody last said, ourselves included, and how many milliseconds ago.
@@ -54,7 +54,7 @@ pub struct Picture {
     pub troubled_proxies: Vec<ProxyStatus>,
 }
 
-impl Picture {
+impl Snapshot {
     /// Whether the main loop has run recently.
     #[must_use]
     pub fn is_live(&self) -> bool {
@@ -75,56 +75,56 @@ impl Picture {
     }
 }
 
-/// The newest picture.
+/// The newest snapshot.
 #[derive(Debug, Default)]
 pub struct Shared {
-    picture: watch::Sender<Arc<Picture>>,
+    snapshot: watch::Sender<Arc<Snapshot>>,
     /// How often the loop ran late.
     pub late_turns: AtomicU64,
     /// The service is being stopped, so this member should not become the primary.
     pub(crate) stopping: AtomicBool,
-    pub(crate) chores: Chores,
+    pub(crate) periodic: Periodic,
     pub(crate) proxy_troubles: ProxyTroubles,
     subscribers: OnceLock<Subscribers>,
     observed: RwLock<Option<(Observation, Ages, Instant)>>,
 }
 
 impl Shared {
-    /// The newest picture.
+    /// The newest snapshot.
     #[must_use]
-    pub fn picture(&self) -> Arc<Picture> {
-        self.picture.borrow().clone()
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.borrow().clone()
     }
 
-    /// Tells of each new picture: on every change, and with every heartbeat.
+    /// Tells of each new snapshot: on every change, and with every heartbeat.
     #[must_use]
-    pub fn pictures(&self) -> watch::Receiver<Arc<Picture>> {
-        self.picture.subscribe()
+    pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshot.subscribe()
     }
 
-    /// The newest picture as it is worth now: where the loop stands still, everything that was
+    /// The newest snapshot as it is worth now: where the loop stands still, everything that was
     /// heard grows old, our own report too, and nobody is told what was once so.
     #[must_use]
-    pub fn aged(&self) -> Arc<Picture> {
-        let picture = self.picture();
-        let still_ms = clock::boot_ms(clock::now()).saturating_sub(picture.turned_ms);
+    pub fn aged(&self) -> Arc<Snapshot> {
+        let snapshot = self.snapshot();
+        let still_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
         if still_ms < STILL_MS {
-            return picture;
+            return snapshot;
         }
-        let mut old = Picture::clone(&picture);
+        let mut old = Snapshot::clone(&snapshot);
         old.reports.values_mut().for_each(|(_, age)| *age = age.saturating_add(still_ms));
         Arc::new(old)
     }
 
-    /// The first picture of which `holds`, or the one that there is after `limit`.
-    pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Picture) -> bool) -> Arc<Picture> {
-        let (until, mut pictures) = (tokio::time::Instant::now() + limit, self.pictures());
+    /// The first snapshot of which `holds`, or the one that there is after `limit`.
+    pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
+        let (until, mut snapshots) = (tokio::time::Instant::now() + limit, self.snapshots());
         loop {
-            let picture = self.aged();
-            if holds(&picture) {
-                return picture;
+            let snapshot = self.aged();
+            if holds(&snapshot) {
+                return snapshot;
             }
-            if tokio::time::timeout_at(until, pictures.changed()).await.is_err() {
+            if tokio::time::timeout_at(until, snapshots.changed()).await.is_err() {
                 return self.aged();
             }
         }
@@ -173,10 +173,10 @@ impl Shared {
         all
     }
 
-    /// `/v1/status` as of `picture`, with the proxies that follow this agent now.
+    /// `/v1/status` as of `snapshot`, with the proxies that follow this agent now.
     #[must_use]
-    pub fn status(&self, picture: &Picture) -> Status {
-        Status { proxies: self.presences(), ..picture.status() }
+    pub fn status(&self, snapshot: &Snapshot) -> Status {
+        Status { proxies: self.presences(), ..snapshot.status() }
     }
 
     /// How the clients of those proxies fare that follow this agent and told of late, by name.
@@ -202,7 +202,7 @@ impl Shared {
         all
     }
 
-    /// Replaces the picture by what the controller knows.
+    /// Replaces the snapshot by what the controller knows.
     pub fn update(
         &self,
         controller: &Controller,
@@ -217,19 +217,19 @@ impl Shared {
         let own = own.map(|own| (own.member.node.clone(), (own, 0)));
         let leader_only = state.rules.iter().all(|r| r.rule.is_leader_only());
         // In place, unless somebody still looks at the last: this is done with each heartbeat.
-        self.picture.send_modify(|picture| {
-            let picture = Arc::make_mut(picture);
-            let mut reports = std::mem::take(&mut picture.reports);
+        self.snapshot.send_modify(|snapshot| {
+            let snapshot = Arc::make_mut(snapshot);
+            let mut reports = std::mem::take(&mut snapshot.reports);
             reports.retain(|n, _| view.peers.contains_key(n) || own.as_ref().is_some_and(|(me, _)| me == n));
             reports.extend(heard.chain(own));
-            let mut stalls = std::mem::take(&mut picture.stalls);
+            let mut stalls = std::mem::take(&mut snapshot.stalls);
             stalls.observe(&state, &reports, now);
-            *picture = Picture {
+            *snapshot = Snapshot {
                 stalls,
                 troubled_proxies: self.proxy_troubles.all(),
                 grants: leader_only || failover::fencing::has_grants(&view),
                 waiting: controller.waiting().map(ToString::to_string),
-                deadline_ms: controller.guard_deadline(now).map_or(picture.deadline_ms, clock::boot_ms),
+                deadline_ms: controller.guard_deadline(now).map_or(snapshot.deadline_ms, clock::boot_ms),
                 turned_ms: clock::boot_ms(now),
                 state,
                 reports,
@@ -250,8 +250,8 @@ mod tests {
         let report = Report::first(MemberId::new(node.clone(), 1));
         let age = |turned_ms| {
             let reports = BTreeMap::from([(node.clone(), (report.clone(), 0))]);
-            let picture = Picture { turned_ms, reports, ..Picture::default() };
-            let shared = Shared { picture: watch::Sender::new(Arc::new(picture)), ..Shared::default() };
+            let snapshot = Snapshot { turned_ms, reports, ..Snapshot::default() };
+            let shared = Shared { snapshot: watch::Sender::new(Arc::new(snapshot)), ..Shared::default() };
             shared.aged().reports[&node].1
         };
         let now_ms = clock::boot_ms(clock::now());

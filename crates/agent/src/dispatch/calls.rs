@@ -12,24 +12,24 @@ use serde_json::Value;
 
 use super::storage;
 use crate::membership::force_new_store;
-use crate::rpc::{Answer, Call, ask};
+use crate::rpc::{Answer, Call, call_agent};
 use crate::security::certificates::Certificates;
-use crate::security::secrets::Custody;
+use crate::security::secrets::SecretManager;
 use crate::settings::proxy;
 use crate::standby_cluster::StandbyCluster;
 
 /// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
-pub(crate) struct Callee {
-    pub hands: Arc<Hands>,
+pub(crate) struct Dispatcher {
+    pub local: Arc<Hands>,
     pub certificates: Arc<Certificates>,
-    pub secrets: Arc<Custody>,
+    pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
-    pub deeds: tokio::runtime::Handle,
+    pub runtime: tokio::runtime::Handle,
     pub check_proxy: proxy::Check,
 }
 
-impl Callee {
+impl Dispatcher {
     /// The answer to a call of another agent.
     pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
         let answer = match serde_json::from_slice(body) {
@@ -40,10 +40,7 @@ impl Callee {
     }
 
     /// The answer of a member, which may be this one.
-    ///
-    /// # Errors
-    /// Why there is none, in words.
-    pub async fn ask_member<T: DeserializeOwned>(
+    pub async fn call_member<T: DeserializeOwned>(
         &self,
         state: &ClusterState,
         node: &NodeId,
@@ -53,7 +50,7 @@ impl Callee {
             return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
         }
         let member = state.members.get(node).ok_or("it is no member any more")?;
-        ask(&self.certificates.peers, &member.addresses.peers, call).await
+        call_agent(&self.certificates.peers, &member.addresses.peers, call).await
     }
 
     /// The same for ourselves.
@@ -68,7 +65,7 @@ impl Callee {
                 Ok(yes(()))
             }
             Call::Certificate => {
-                let replaces_secrets = self.secrets.vault.known().other.is_some();
+                let replaces_secrets = self.secrets.secret_store.known().other.is_some();
                 let told = HostCertificate { replaces_secrets, ..certificates.tell()? };
                 serde_json::to_value(told).map_err(|e| e.to_string())
             }
@@ -84,7 +81,7 @@ impl Callee {
             Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
             Call::Believe { certificates: these, keys } => {
                 certificates.must_sign(from)?;
-                certificates.believe(these, keys).await.map(yes)
+                certificates.trust(these, keys).await.map(yes)
             }
             Call::ForgetOthers { but } => {
                 certificates.must_sign(from)?;
@@ -93,21 +90,22 @@ impl Callee {
             Call::Secrets(asked) => self.secrets.answer(from, asked).await,
             Call::Standby(asked) => {
                 let answering = self.standby.clone().answer(from.clone(), asked.clone());
-                self.deeds.spawn(answering).await.map_err(|e| e.to_string())?
+                self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
             }
             Call::LogicalSlots => {
                 // Not on the thread of the heartbeats: it reads and writes files.
-                let hands = self.hands.clone();
-                let slots = self.deeds.spawn(async move { hands.logical_slots().await }).await;
+                let local = self.local.clone();
+                let slots = self.runtime.spawn(async move { local.logical_slots().await }).await;
                 let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
                 serde_json::to_value(slots).map_err(|e| e.to_string())
             }
             Call::FailoverSlots => {
-                self.hands.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
+                self.local.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
             }
-            Call::SlotNames => self.hands.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
+            Call::SlotNames => self.local.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
             Call::Storage(question) => {
-                storage::answer(question.clone(), self.hands.clone(), &certificates.config, &self.deeds).await
+                storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
+                    .await
             }
             Call::Settings(settings) => self.judge(settings).await,
             Call::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
@@ -118,11 +116,11 @@ impl Callee {
     async fn proxy_objection(&self, settings: &Settings) -> Result<Option<String>, String> {
         let (host, check) = (self.certificates.config.clone(), self.check_proxy);
         let (old, new) =
-            (self.certificates.shared.picture().state.settings.proxy.clone(), settings.proxy.clone());
+            (self.certificates.shared.snapshot().state.settings.proxy.clone(), settings.proxy.clone());
         if old == new || !host.proxy.as_ref().is_some_and(|proxy| proxy.enabled) {
             return Ok(None);
         }
-        let checked = self.deeds.spawn_blocking(move || check(Some(&host), &old, &new)).await;
+        let checked = self.runtime.spawn_blocking(move || check(Some(&host), &old, &new)).await;
         Ok(checked.map_err(|e| e.to_string())?.err())
     }
 
@@ -132,12 +130,12 @@ impl Callee {
             return serde_json::to_value(Judgement { refused, restart: Vec::new() })
                 .map_err(|e| e.to_string());
         }
-        let (hands, mut asked) = (self.hands.clone(), self.hands.config());
+        let (local, mut asked) = (self.local.clone(), self.local.config());
         asked.parameters = settings.parameters.clone();
         (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
         asked.promotion = settings.promotion;
         // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
-        let judged = tokio::spawn(async move { hands.judge(asked).await }).await;
+        let judged = tokio::spawn(async move { local.judge(asked).await }).await;
         let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         serde_json::to_value(judged).map_err(|e| e.to_string())
     }

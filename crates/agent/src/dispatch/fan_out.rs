@@ -12,9 +12,9 @@ use postgres::perform::Judgement;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::calls::Callee;
+use super::calls::Dispatcher;
 use crate::actions::slot_copies::ASK;
-use crate::base::snapshot::{Picture, Shared};
+use crate::base::snapshot::{Shared, Snapshot};
 use crate::rpc::Call;
 
 /// Longest that a member may take to judge: before whoever asked us gives up.
@@ -22,7 +22,7 @@ const JUDGE_LIMIT: Duration = Duration::from_millis(4200);
 
 /// What every member says of settings that are not agreed yet.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Judged {
+pub(crate) struct SettingsVerdict {
     /// Each objection, and who has it.
     pub refused: BTreeMap<String, Vec<NodeId>>,
     /// What would wait for a restart: name, value, value to come.
@@ -34,18 +34,22 @@ pub(crate) struct Judged {
 }
 
 /// Asks every member with a database at once.
-pub(crate) async fn judge(callee: &Callee, state: &Arc<ClusterState>, settings: &Settings) -> Judged {
+pub(crate) async fn judge(
+    dispatcher: &Dispatcher,
+    state: &Arc<ClusterState>,
+    settings: &Settings,
+) -> SettingsVerdict {
     let mut asked = JoinSet::new();
     let call = Call::Settings(Box::new(settings.clone()));
     for (node, _) in state.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat()) {
-        let (callee, state, node, call) = (callee.clone(), state.clone(), node.clone(), call.clone());
+        let (dispatcher, state, node, call) = (dispatcher.clone(), state.clone(), node.clone(), call.clone());
         asked.spawn(async move {
-            let answer = timeout(JUDGE_LIMIT, callee.ask_member(&state, &node, &call)).await;
+            let answer = timeout(JUDGE_LIMIT, dispatcher.call_member(&state, &node, &call)).await;
             let late = |_| Err(format!("it took longer than {JUDGE_LIMIT:?}"));
             (node, answer.unwrap_or_else(late))
         });
     }
-    let mut all = Judged::default();
+    let mut all = SettingsVerdict::default();
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok((node, Ok(said))) => all.add(&node, said),
@@ -56,7 +60,7 @@ pub(crate) async fn judge(callee: &Callee, state: &Arc<ClusterState>, settings: 
     all
 }
 
-impl Judged {
+impl SettingsVerdict {
     fn add(&mut self, node: &NodeId, said: Judgement) {
         self.answered += 1;
         for why in said.refused {
@@ -71,33 +75,33 @@ impl Judged {
 /// The first `server_version_num` that copies slots by itself.
 const FAILOVER_SLOTS_SINCE: u32 = 170_000;
 
-/// The picture by which a change of leaders is judged: with the slots that each standby lacks now.
+/// The snapshot by which a change of leaders is judged: with the slots that each standby lacks now.
 /// Its report may not tell yet of one that was made a moment ago, or while its agent was away.
-pub(crate) async fn with_lacking(callee: &Callee, shared: &Shared) -> Picture {
-    let state = shared.picture().state.clone();
+pub(crate) async fn snapshot_with_missing_slots(dispatcher: &Dispatcher, shared: &Shared) -> Snapshot {
+    let state = shared.snapshot().state.clone();
     let mut has: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
     if is_logical(&state.settings.parameters) {
-        let (picture, mut asked) = (shared.aged(), JoinSet::new());
+        let (snapshot, mut asked) = (shared.aged(), JoinSet::new());
         // One that is not heard takes nothing over, and would be waited for.
-        let heard = picture.reports.iter().filter(|(_, (r, age))| r.server.is_some() && *age < ALIVE_MS);
+        let heard = snapshot.reports.iter().filter(|(_, (r, age))| r.server.is_some() && *age < ALIVE_MS);
         for (node, _) in heard {
-            let (callee, state, node) = (callee.clone(), state.clone(), node.clone());
+            let (dispatcher, state, node) = (dispatcher.clone(), state.clone(), node.clone());
             asked.spawn(async move {
-                let names = timeout(ASK, callee.ask_member(&state, &node, &Call::SlotNames)).await;
+                let names = timeout(ASK, dispatcher.call_member(&state, &node, &Call::SlotNames)).await;
                 Some((node, names.ok()?.ok()?))
             });
         }
         has.extend(asked.join_all().await.into_iter().flatten());
     }
-    let mut picture = Picture::clone(&shared.aged());
+    let mut snapshot = Snapshot::clone(&shared.aged());
     // Without the leader's answer, what was reported holds.
-    let Some(originals) = state.ctl.leader.as_ref().and_then(|l| has.get(&l.node)) else { return picture };
-    for (node, (report, _)) in &mut picture.reports {
+    let Some(originals) = state.ctl.leader.as_ref().and_then(|l| has.get(&l.node)) else { return snapshot };
+    for (node, (report, _)) in &mut snapshot.reports {
         if let Some(server) = &mut report.server {
             let copies = has.get(node).map_or(&[][..], Vec::as_slice);
             let lacking = originals.iter().filter(|name| !copies.contains(name)).cloned();
             server.set_lacking_slots(lacking, server.version >= FAILOVER_SLOTS_SINCE);
         }
     }
-    picture
+    snapshot
 }

@@ -1,4 +1,4 @@
-//! What other agents say and ask: each word to whoever it is for.
+//! Receives the messages of other agents and passes each to its handler.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,16 +8,16 @@ use bytes::Bytes;
 use cluster::NodeId;
 use cluster::report::Report;
 use failover::Event;
-use peers::Kind as Word;
+use peers::Kind as MessageKind;
 use store::Store;
 use store::embedded::Wire;
 use tokio::sync::{mpsc, oneshot};
 
-use super::calls::Callee;
+use super::calls::Dispatcher;
 use super::{hba, verifier};
 use crate::base::snapshot::Shared;
 use crate::membership::join;
-use crate::membership::other_store::Doorkeeper;
+use crate::membership::other_store::ReportFilter;
 use crate::wal_transfer;
 
 /// Serves them until the agent ends. What takes a while is answered beside the others.
@@ -26,50 +26,50 @@ pub(crate) async fn to_peers(
     wire: Option<Wire>,
     (store, shared): (Store, Arc<Shared>),
     config: HostConfig,
-    callee: Callee,
+    dispatcher: Dispatcher,
     events: mpsc::UnboundedSender<Event>,
 ) {
-    let door = Doorkeeper::new(&config, store.clone(), callee.hands.site().guard.clone());
-    let mut reports = Reports { door, events, unread: BTreeMap::new() };
+    let filter = ReportFilter::new(&config, store.clone(), dispatcher.local.site().guard.clone());
+    let mut reports = Reports { filter, events, unread: BTreeMap::new() };
     let config = Arc::new(config);
     while let Some(message) = incoming.recv().await {
         let (from, body) = (message.from, message.body);
         let (shared, config) = (shared.clone(), config.clone());
         match message.kind {
-            Word::Raft => {
+            MessageKind::Raft => {
                 if let Some(wire) = &wire {
                     wire.deliver(from, body);
                 }
             }
-            Word::Report => reports.take(&from, &body),
-            Word::Request => {
+            MessageKind::Report => reports.take(&from, &body),
+            MessageKind::Request => {
                 let store = store.clone();
                 reply(message.answer, async move {
-                    join::give_seat(&store, &config.cluster, &shared.picture(), from, &body).await
+                    join::answer_join(&store, &config.cluster, &shared.snapshot(), from, &body).await
                 });
             }
-            Word::Wal => reply(message.answer, async move {
-                let state = shared.picture().state.clone();
+            MessageKind::Wal => reply(message.answer, async move {
+                let state = shared.snapshot().state.clone();
                 wal_transfer::answer(config, &state, &from, &body).await
             }),
-            Word::Call => {
-                let callee = callee.clone();
-                reply(message.answer, async move { callee.answer(&from, &body).await });
+            MessageKind::Call => {
+                let dispatcher = dispatcher.clone();
+                reply(message.answer, async move { dispatcher.answer(&from, &body).await });
             }
-            Word::Verifier => reply(message.answer, async move {
+            MessageKind::Verifier => reply(message.answer, async move {
                 match api::hba::Request::from_bytes(&body) {
-                    Some(request) => hba::answer(&config, &shared.picture().state, &request).await,
+                    Some(request) => hba::answer(&config, &shared.snapshot().state, &request).await,
                     None => verifier::answer(&config, &body).await,
                 }
             }),
             // Answers come where the question was asked; subscribers are served below us.
-            Word::Answer
-            | Word::Watch
-            | Word::Routes
-            | Word::Drained
-            | Word::LeaseAsk
-            | Word::Lease
-            | Word::Presence => {}
+            MessageKind::Answer
+            | MessageKind::Watch
+            | MessageKind::Routes
+            | MessageKind::Drained
+            | MessageKind::LeaseAsk
+            | MessageKind::Lease
+            | MessageKind::Presence => {}
         }
     }
 }
@@ -85,7 +85,7 @@ fn reply(to: Option<oneshot::Sender<Bytes>>, answer: impl Future<Output = Bytes>
 
 /// Heartbeats.
 struct Reports {
-    door: Doorkeeper,
+    filter: ReportFilter,
     events: mpsc::UnboundedSender<Event>,
     /// Why somebody's could not be read when it was last tried.
     unread: BTreeMap<NodeId, String>,
@@ -95,7 +95,7 @@ impl Reports {
     fn take(&mut self, from: &NodeId, body: &[u8]) {
         match serde_json::from_slice::<Report>(body) {
             Ok(report) if report.member.node == *from => {
-                if self.door.admits(&report) {
+                if self.filter.admits(&report) {
                     let _ = self.events.send(Event::Heard(Box::new(report)));
                 }
             }

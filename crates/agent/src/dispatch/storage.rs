@@ -18,19 +18,19 @@ const UNLOGGED_LIMIT: Duration = Duration::from_secs(2);
 /// Answers on the runtime of the actions, where waiting for a disk delays no heartbeat.
 pub(super) async fn answer(
     call: StorageCall,
-    hands: Arc<Hands>,
+    local: Arc<Hands>,
     config: &HostConfig,
-    deeds: &Handle,
+    runtime: &Handle,
 ) -> Answer {
     let replica = archive::means(&config.replica);
-    let answer = deeds.spawn(async move {
+    let answer = runtime.spawn(async move {
         postgres::Result::Ok(match call {
-            StorageCall::Archived => json!(hands.archived().await),
+            StorageCall::Archived => json!(local.archived().await),
             StorageCall::CheckCopy { primary, may_discard } => {
-                json!(hands.copy_obstacle(&primary, &replica, may_discard).await?.map(|why| why.to_string()))
+                json!(local.copy_obstacle(&primary, &replica, may_discard).await?.map(|why| why.to_string()))
             }
             StorageCall::UnloggedTables => {
-                json!(unlogged::find(&hands.site().dir, hands.config().port, UNLOGGED_LIMIT).await?)
+                json!(unlogged::find(&local.site().dir, local.config().port, UNLOGGED_LIMIT).await?)
             }
         })
     });

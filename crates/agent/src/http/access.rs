@@ -20,7 +20,7 @@ use super::credentials::Credentials;
 use super::listener::{Connection, READ_LIMIT};
 use super::reply::problem;
 use super::{cookie, origin};
-use crate::security::secrets::Vault;
+use crate::security::secrets::SecretStore;
 
 /// The largest body of a request.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -54,7 +54,7 @@ pub enum Role {
 /// What the layer judges by.
 #[derive(Clone)]
 pub struct Policy {
-    pub vault: Arc<Vault>,
+    pub secret_store: Arc<SecretStore>,
     pub credentials: Arc<Credentials>,
     pub require_tls: bool,
     pub reads_need_token: bool,
@@ -107,13 +107,14 @@ impl Policy {
         if reads && (is_health_check || route.starts_with("/ui/")) {
             return Ok(Role::Anybody);
         }
-        let given = Given::of(headers);
-        let has_session = cookie::until(&self.vault.tokens(), headers).is_some();
+        let given = PresentedToken::of(headers);
+        let has_session = cookie::until(&self.secret_store.tokens(), headers).is_some();
         let logs_in = route == "/v1/session" && !reads;
         if given.is_some() || has_session || logs_in {
             self.check_transport(request)?;
         }
-        let has_token = given.as_ref().is_some_and(|given| is_token(&self.vault.tokens(), &given.token));
+        let has_token =
+            given.as_ref().is_some_and(|given| is_token(&self.secret_store.tokens(), &given.token));
         let role = match &given {
             _ if has_token || has_session => Role::Admin,
             Some(given) if self.is_read_token(&given.token) => Role::Reader,
@@ -158,21 +159,21 @@ impl Policy {
 }
 
 /// A token in the `Authorization` header: as such, or as the password of any user, which tools for Patroni send.
-struct Given {
+struct PresentedToken {
     token: String,
     is_basic: bool,
 }
 
-impl Given {
-    fn of(headers: &HeaderMap) -> Option<Given> {
+impl PresentedToken {
+    fn of(headers: &HeaderMap) -> Option<PresentedToken> {
         let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         if scheme.eq_ignore_ascii_case("bearer") {
-            return Some(Given { token: value.to_string(), is_basic: false });
+            return Some(PresentedToken { token: value.to_string(), is_basic: false });
         }
         let pair =
             BASE64_STANDARD.decode(value.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let token = String::from_utf8(pair).ok()?.split_once(':')?.1.to_string();
-        Some(Given { token, is_basic: true })
+        Some(PresentedToken { token, is_basic: true })
     }
 }
 
@@ -207,7 +208,7 @@ mod tests {
 
     fn token(value: &str) -> Option<String> {
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
-        Given::of(&headers).map(|given| given.token)
+        PresentedToken::of(&headers).map(|given| given.token)
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use super::Desk;
+use super::ApiState;
 use super::reply::problem;
 
 /// One file of the dashboard.
@@ -60,8 +60,8 @@ pub(super) fn version() -> u32 {
 }
 
 /// The page, with leave to ask the other members should this agent die.
-pub(super) fn page(desk: &Desk) -> Response {
-    let state = &desk.shared.picture().state;
+pub(super) fn page(api: &ApiState) -> Response {
+    let state = &api.shared.snapshot().state;
     let members: Vec<&str> = state.members.values().map(|m| m.addresses.api.as_str()).collect();
     let headers = [
         (header::CONTENT_TYPE, PAGE.kind.to_string()),
@@ -85,7 +85,11 @@ fn policy(members: &[&str]) -> String {
     )
 }
 
-pub(super) async fn file(State(_): State<Desk>, Path(name): Path<String>, headers: HeaderMap) -> Response {
+pub(super) async fn file(
+    State(_): State<ApiState>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Response {
     let Some(file) = FILES.iter().find(|f| f.name == name) else {
         return problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /");
     };
@@ -107,21 +111,18 @@ pub(super) async fn file(State(_): State<Desk>, Path(name): Path<String>, header
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::origin;
 
     #[test]
     fn browsers_get_the_page_and_tools_do_not() {
         let wanted = |accept: &str| {
-            super::super::origin::wants_page(&HeaderMap::from_iter([(
+            origin::wants_page(&HeaderMap::from_iter([(
                 header::ACCEPT,
                 header::HeaderValue::from_str(accept).unwrap(),
             )]))
         };
         assert!(wanted("text/html,application/xhtml+xml,*/*;q=0.8"));
-        assert!(
-            !wanted("*/*")
-                && !wanted("application/json")
-                && !super::super::origin::wants_page(&HeaderMap::new())
-        );
+        assert!(!wanted("*/*") && !wanted("application/json") && !origin::wants_page(&HeaderMap::new()));
     }
 
     #[test]

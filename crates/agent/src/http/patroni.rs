@@ -15,14 +15,14 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::{get, post};
 
-use super::{Desk, dashboard, origin};
+use super::{ApiState, dashboard, origin};
 use checks::Check;
 
 /// What balancers ask.
-pub(super) fn health_checks(mut router: Router<Desk>) -> Router<Desk> {
+pub(super) fn health_checks(mut router: Router<ApiState>) -> Router<ApiState> {
     for (path, check) in checks::PATHS {
         let answer =
-            move |State(desk): State<Desk>, RawQuery(query): RawQuery| checks::answer(desk, *check, query);
+            move |State(api): State<ApiState>, RawQuery(query): RawQuery| checks::answer(api, *check, query);
         // HAProxy asks by OPTIONS unless it is told otherwise; GET answers HEAD as well.
         router = router.route(path, get(answer).options(answer));
     }
@@ -35,7 +35,7 @@ pub(super) fn health_check_paths() -> impl Iterator<Item = &'static str> {
 }
 
 /// What people and their scripts ask.
-pub(super) fn verbs(router: Router<Desk>) -> Router<Desk> {
+pub(super) fn verbs(router: Router<ApiState>) -> Router<ApiState> {
     router
         .route("/cluster", get(documents::cluster))
         .route("/history", get(documents::history))
@@ -48,13 +48,13 @@ pub(super) fn verbs(router: Router<Desk>) -> Router<Desk> {
 }
 
 /// The dashboard for people, Patroni's answer for everything else.
-async fn root(State(desk): State<Desk>, headers: HeaderMap) -> Response {
+async fn root(State(api): State<ApiState>, headers: HeaderMap) -> Response {
     if origin::wants_page(&headers) {
-        return dashboard::page(&desk);
+        return dashboard::page(&api);
     }
-    checks::answer(desk, Check::Primary, None).await
+    checks::answer(api, Check::Primary, None).await
 }
 
-async fn bare_root(State(desk): State<Desk>) -> Response {
-    checks::answer(desk, Check::Primary, None).await
+async fn bare_root(State(api): State<ApiState>) -> Response {
+    checks::answer(api, Check::Primary, None).await
 }

@@ -14,9 +14,9 @@ use cluster::NodeId;
 use cluster::command::Kind;
 use tokio::time::timeout;
 
-use super::Desk;
+use super::ApiState;
 use super::access::Role;
-use crate::base::snapshot::Picture;
+use crate::base::snapshot::Snapshot;
 
 /// After so long an agent has heard whoever is there.
 const YOUNG: Duration = Duration::from_millis(1500);
@@ -24,35 +24,35 @@ const YOUNG: Duration = Duration::from_millis(1500);
 const CATCH_UP_LIMIT: Duration = Duration::from_millis(500);
 
 /// The layer before what people and scripts ask. Health checks and metrics don't pass it: they must not wait.
-pub(super) async fn wait(State(desk): State<Desk>, request: Request, next: Next) -> Response {
-    let young = YOUNG.saturating_sub(desk.began.elapsed());
+pub(super) async fn wait(State(api): State<ApiState>, request: Request, next: Next) -> Response {
+    let young = YOUNG.saturating_sub(api.began.elapsed());
     if !young.is_zero() {
-        desk.shared.wait_for(young, |p| has_heard_everybody(p, &desk.config.name)).await;
+        api.shared.wait_for(young, |p| has_heard_everybody(p, &api.config.name)).await;
     }
     // Strangers cause no reads of the store.
     if !request.method().is_safe() && request.extensions().get() == Some(&Role::Admin) {
-        let _ = timeout(CATCH_UP_LIMIT, catch_up(&desk)).await;
+        let _ = timeout(CATCH_UP_LIMIT, catch_up(&api)).await;
     }
     next.run(request).await
 }
 
-/// Returns when the picture shows all that was agreed before now.
-async fn catch_up(desk: &Desk) {
-    if let Ok(agreed) = desk.store.read().await {
-        desk.shared.wait_for(CATCH_UP_LIMIT, |p| p.state.revision >= agreed.revision).await;
+/// Returns when the snapshot shows all that was agreed before now.
+async fn catch_up(api: &ApiState) {
+    if let Ok(agreed) = api.store.read().await {
+        api.shared.wait_for(CATCH_UP_LIMIT, |p| p.state.revision >= agreed.revision).await;
     }
 }
 
 /// Whether every member has told of its server, `me` too, and none knows a newer state.
-fn has_heard_everybody(picture: &Picture, me: &NodeId) -> bool {
-    let mut seated = picture.state.members.iter().filter(|(_, m)| m.has_seat());
-    picture.reports.contains_key(me)
+fn has_heard_everybody(snapshot: &Snapshot, me: &NodeId) -> bool {
+    let mut seated = snapshot.state.members.iter().filter(|(_, m)| m.has_seat());
+    snapshot.reports.contains_key(me)
         && seated.all(|(node, member)| {
-            picture.reports.get(node).is_some_and(|(report, _)| {
+            snapshot.reports.get(node).is_some_and(|(report, _)| {
                 let told = member.kind == Kind::Witness || report.server.is_some();
                 // A leader's new agent proves the commit rule again, and calls it unwritable until then.
                 let proven = report.leading.as_ref().is_none_or(|leading| leading.writable);
-                told && proven && report.revision_seen <= picture.state.revision
+                told && proven && report.revision_seen <= snapshot.state.revision
             })
         })
 }

@@ -13,7 +13,7 @@ use failover::forecast::Unwise;
 use serde::de::DeserializeOwned;
 use store::SubmitError;
 
-use super::Desk;
+use super::ApiState;
 use crate::base::clock;
 
 /// A refusal as people and scripts read it.
@@ -40,20 +40,20 @@ pub(super) fn body<T: DeserializeOwned + Default>(bytes: &Bytes) -> Result<T, Re
 }
 
 /// A node that was taken out has no store to ask: the client goes to the next.
-pub(crate) fn has_seat(desk: &Desk) -> Result<(), Response> {
-    let state = &desk.shared.picture().state;
-    let gone = state.members.get(&desk.config.name).is_some_and(|m| m.state == MemberState::Removed);
+pub(crate) fn has_seat(api: &ApiState) -> Result<(), Response> {
+    let state = &api.shared.snapshot().state;
+    let gone = state.members.get(&api.config.name).is_some_and(|m| m.state == MemberState::Removed);
     if !gone {
         return Ok(());
     }
-    let what = format!("{} is no member of the cluster any more", desk.config.name);
+    let what = format!("{} is no member of the cluster any more", api.config.name);
     Err(problem(StatusCode::MISDIRECTED_REQUEST, "TAN0619", &what, "Ask an agent that is, with --api URL"))
 }
 
-pub(super) async fn submit(desk: &Desk, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
-    has_seat(desk)?;
-    let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change };
-    desk.store.submit(command).await.map_err(|e| match e {
+pub(super) async fn submit(api: &ApiState, change: Change) -> Result<std::sync::Arc<ClusterState>, Response> {
+    has_seat(api)?;
+    let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change };
+    api.store.submit(command).await.map_err(|e| match e {
         SubmitError::Refused(why) => problem(
             StatusCode::CONFLICT,
             why.code(),

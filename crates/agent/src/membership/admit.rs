@@ -28,7 +28,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::etcd_access::Access;
+use super::etcd_access::EtcdAccess;
 use super::join::is_heard;
 use crate::base::paths::server_dir;
 use crate::base::snapshot::Shared;
@@ -40,7 +40,7 @@ const REACH_LIMIT: Duration = Duration::from_secs(2);
 
 /// What a host without a certificate asks.
 #[derive(Serialize, Deserialize)]
-pub struct Application {
+pub struct AdmitRequest {
     /// Which cluster it was invited to.
     pub cluster: String,
     /// In whose name.
@@ -80,7 +80,7 @@ pub struct Welcome {
     pub agents: Vec<String>,
     /// The etcd that keeps the cluster state, if one does.
     #[serde(default)]
-    pub(crate) etcd: Option<Access>,
+    pub(crate) etcd: Option<EtcdAccess>,
 }
 
 /// Welcome, or why not.
@@ -96,7 +96,7 @@ pub(crate) async fn serve(
     while let Some(Guest { question, answer }) = guests.recv().await {
         let (config, store, shared) = (config.clone(), store.clone(), shared.clone());
         tokio::spawn(async move {
-            let said = match serde_json::from_slice::<Application>(&question) {
+            let said = match serde_json::from_slice::<AdmitRequest>(&question) {
                 Ok(asked) => let_in(&config, &store, &shared, &asked).await,
                 Err(_) => {
                     Err("TAN0604: this agent does not understand the question: is it of another version?"
@@ -111,8 +111,8 @@ pub(crate) async fn serve(
     }
 }
 
-async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &Application) -> Answer {
-    let picture = shared.picture();
+async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &AdmitRequest) -> Answer {
+    let snapshot = shared.snapshot();
     let name = &asked.name;
     if asked.cluster != config.cluster {
         return Err(format!("TAN0604: this is cluster '{}', not '{}'", config.cluster, asked.cluster));
@@ -121,31 +121,31 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
     let change = Change::Redeem { node: name.clone(), sha256, addresses: asked.addresses.clone() };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
     let refused = |why: cluster::Refused| format!("{}: {why}", why.code());
-    picture.state.apply(&command).map_err(refused)?;
-    if !asked.renews && is_heard(&picture, name) {
+    snapshot.state.apply(&command).map_err(refused)?;
+    if !asked.renews && is_heard(&snapshot, name) {
         return Err(format!(
             "TAN0618: a node named '{name}' is running and heard: stop that one, or join by another name"
         ));
     }
-    let kind = picture.state.members.get(name).map(|m| m.kind).unwrap_or_default();
-    if asked.brings != 0 && asked.brings != picture.state.sysid {
+    let kind = snapshot.state.members.get(name).map(|m| m.kind).unwrap_or_default();
+    if asked.brings != 0 && asked.brings != snapshot.state.sysid {
         return Err(format!(
             "TAN0045: its database (system identifier {}) is not this cluster's ({}). The token is still good",
-            asked.brings, picture.state.sysid
+            asked.brings, snapshot.state.sysid
         ));
     }
-    if !asked.renews || moves(&picture.state, asked) {
-        must_be_reached(config, &picture.state, asked, kind).await?;
+    if !asked.renews || moves(&snapshot.state, asked) {
+        must_be_reached(config, &snapshot.state, asked, kind).await?;
     }
-    let mut welcome = prepare(config, &picture.state, asked, kind)?;
+    let mut welcome = prepare(config, &snapshot.state, asked, kind)?;
     // From here on the token is used up, whether or not the answer arrives.
     match store.submit(command).await {
         Ok(_) => {}
         Err(store::SubmitError::Refused(why)) => return Err(refused(why)),
         Err(why) => return Err(why.to_string()),
     }
-    welcome.agents = agents(&picture.state, name);
-    let tags = picture.state.members.get(name).map(|m| m.tags.clone()).unwrap_or_default();
+    welcome.agents = agents(&snapshot.state, name);
+    let tags = snapshot.state.members.get(name).map(|m| m.tags.clone()).unwrap_or_default();
     if !asked.zone.is_empty() && asked.zone != tags.zone {
         let change = Change::SetTags { node: name.clone(), tags: Tags { zone: asked.zone.clone(), ..tags } };
         let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };
@@ -158,7 +158,7 @@ async fn let_in(config: &HostConfig, store: &Store, shared: &Shared, asked: &App
 }
 
 /// Whether the token would send the others elsewhere for this member.
-fn moves(state: &ClusterState, asked: &Application) -> bool {
+fn moves(state: &ClusterState, asked: &AdmitRequest) -> bool {
     let (new, old) = (&asked.addresses, state.members.get(&asked.name).map(|m| &m.addresses));
     old.is_none_or(|old| (&old.peers, &old.postgres) != (&new.peers, &new.postgres))
 }
@@ -167,7 +167,7 @@ fn moves(state: &ClusterState, asked: &Application) -> bool {
 async fn must_be_reached(
     config: &HostConfig,
     state: &ClusterState,
-    asked: &Application,
+    asked: &AdmitRequest,
     kind: Kind,
 ) -> Result<(), String> {
     let (name, peers) = (&asked.name, &asked.addresses.peers);
@@ -220,7 +220,7 @@ async fn reach(me: &NodeId, address: &str) -> Result<(), String> {
     tried.map_err(|_| unreachable("no answer".into()))?.map(drop).map_err(|e| unreachable(e.to_string()))
 }
 
-fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind: Kind) -> Answer {
+fn prepare(config: &HostConfig, state: &ClusterState, asked: &AdmitRequest, kind: Kind) -> Answer {
     let authorities = Authorities::load(&config.tls.ca).map_err(|e| e.to_string())?;
     let signer = signer(config, &authorities)
         .map_err(|e| e.to_string())?
@@ -239,7 +239,7 @@ fn prepare(config: &HostConfig, state: &ClusterState, asked: &Application, kind:
         passwords: secrets.reveal(),
         api_token: api_token.trim().to_string(),
         agents: agents(state, &asked.name),
-        etcd: Access::read(config.store.as_ref())
+        etcd: EtcdAccess::read(config.store.as_ref())
             .map_err(|why| format!("{why}. Nothing was changed here"))?,
     })
 }

@@ -12,7 +12,7 @@ use wal::control_file::ControlFile;
 
 use super::join::ASK_AGAIN;
 use super::open_store;
-use super::retired_store::was_out;
+use super::retired_store::was_retired;
 use crate::base::paths::{self, store_dir};
 use crate::base::random::random_number;
 use crate::base::{clock, level};
@@ -36,7 +36,7 @@ pub fn known_start(config: &HostConfig) -> Result<Option<Start>, String> {
 /// Whether the bootstrap file is there, for a node that was in no cluster before.
 #[must_use]
 pub fn makes_cluster(config: &HostConfig) -> bool {
-    config.bootstrap.as_ref().is_some_and(|f| f.exists()) && !was_out(&store_dir(config))
+    config.bootstrap.as_ref().is_some_and(|f| f.exists()) && !was_retired(&store_dir(config))
 }
 
 /// Claims the cluster that this node makes; a claim that stands is as good.

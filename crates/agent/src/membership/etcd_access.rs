@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// All of it, files read.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Access {
+pub(crate) struct EtcdAccess {
     endpoints: Vec<String>,
     prefix: String,
     user: Option<String>,
@@ -22,12 +22,12 @@ pub(crate) struct Access {
     key: Option<String>,
 }
 
-impl Access {
+impl EtcdAccess {
     /// What `store` names; `None` where the agents keep the state.
     ///
     /// # Errors
     /// A file can't be read.
-    pub fn read(store: Option<&Store>) -> Result<Option<Access>, String> {
+    pub fn read(store: Option<&Store>) -> Result<Option<EtcdAccess>, String> {
         let Some(store) = store.filter(|s| s.kind == Kind::Etcd) else { return Ok(None) };
         let read = |file: &Option<PathBuf>| {
             let text = |path: &PathBuf| {
@@ -36,7 +36,7 @@ impl Access {
             };
             file.as_ref().map(text).transpose()
         };
-        Ok(Some(Access {
+        Ok(Some(EtcdAccess {
             endpoints: store.endpoints.clone(),
             prefix: store.prefix.clone(),
             user: store.user.clone(),

@@ -17,7 +17,7 @@ use crate::base::level;
 use crate::standby_cluster;
 
 /// Connections and configuration follow what is agreed.
-pub(crate) async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>, config: HostConfig) {
+pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<Hands>, config: HostConfig) {
     let (mut state, mut health) = (store.watch(), store.watch_health());
     let (mut book, mut level) = (config.address_book(), level::noted(&config));
     loop {
@@ -25,8 +25,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>
         let voters = health.borrow_and_update().voters.clone();
         if now.exists() {
             peers.set_peers(&others(&now, &config.name, &voters));
-            hands.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
-            let mut server = hands.config();
+            local.set_member(now.member_id(&config.name).filter(|id| id.incarnation > 0));
+            let mut server = local.config();
             server.members = now.members.len().max(3);
             server.parameters = now.settings.parameters.clone();
             server.notice = standby_cluster::notice(&now);
@@ -36,8 +36,8 @@ pub(crate) async fn follow_members(store: Store, peers: Peers, hands: Arc<Hands>
             let leads = now.is_led_by(&config.name);
             let tagged = now.members.get(&config.name).map_or(0, |m| m.tags.delay_s);
             server.delay_s = if leads { 0 } else { tagged };
-            hands.set_config(server);
-            hands.set_copy_rate(now.settings.clone_rate_mb);
+            local.set_config(server);
+            local.set_copy_rate(now.settings.clone_rate_mb);
             remember(&config, &mut book, address_book::of(&now, &config.name)).await;
             level::note(&config, &mut level, now.level).await;
         }

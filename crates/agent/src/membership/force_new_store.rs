@@ -16,49 +16,44 @@ use os::durable;
 use peers::Peers;
 use store::{Store, embedded};
 
-use super::retired_store::{copy, set_aside};
-use crate::base::member_lock::Turn;
+use super::retired_store::{copy, retire};
+use crate::base::member_lock::MemberLock;
 use crate::base::{build, paths};
 use crate::rpc::{self, Call};
 
 /// A survivor follows one founder for so long, and no other.
 const TURN: Duration = Duration::from_secs(10);
 /// The answer to whoever asked goes out before the agent ends.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const EXIT_DELAY: Duration = Duration::from_millis(200);
 
 /// Why no store was founded; nothing was changed.
 #[derive(Debug, thiserror::Error)]
-pub enum NotFounded {
+pub enum ForceNewStoreError {
     /// The store is well.
     #[error("the store has just answered: it has its majority")]
     Majority,
     /// A survivor does not know of it, or follows another founder.
     #[error("{node} does not agree: {why}")]
-    Disagrees {
-        /// Who.
-        node: NodeId,
-        /// Why.
-        why: String,
-    },
+    Disagrees { node: NodeId, why: String },
     /// The disk.
     #[error("the new store can't be written: {0}")]
     Disk(String),
 }
 
-impl NotFounded {
+impl ForceNewStoreError {
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            NotFounded::Majority => "TAN0654",
-            NotFounded::Disagrees { .. } => "TAN0657",
-            NotFounded::Disk(_) => "TAN0658",
+            ForceNewStoreError::Majority => "TAN0654",
+            ForceNewStoreError::Disagrees { .. } => "TAN0657",
+            ForceNewStoreError::Disk(_) => "TAN0658",
         }
     }
 }
 
 /// Whom this agent follows: two founders at once would each have their store.
-static FOLLOWED: Turn = Turn::new(TURN);
+static FOLLOWED: MemberLock = MemberLock::new(TURN);
 
 /// Agrees that `founder` founds the store anew.
 ///
@@ -78,32 +73,32 @@ pub async fn found(
     peers: &Peers,
     store: &Store,
     founding: &Founding,
-) -> Result<(), NotFounded> {
+) -> Result<(), ForceNewStoreError> {
     let me = &config.name;
     let disagrees = |node: &NodeId| {
         let node = node.clone();
-        move |why| NotFounded::Disagrees { node, why }
+        move |why| ForceNewStoreError::Disagrees { node, why }
     };
     agree(me).map_err(disagrees(me))?;
     for node in founding.survivors.iter().filter(|n| *n != me) {
         let address = founding.state.members.get(node).map(|m| m.addresses.peers.clone()).unwrap_or_default();
         let call = Call::Follow { founder: me.clone() };
-        rpc::ask::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
+        rpc::call_agent::<bool>(peers, &address, &call).await.map_err(disagrees(node))?;
     }
     let contested = store.state().contested.is_some();
     if !contested && store.read().await.is_ok() {
-        return Err(NotFounded::Majority);
+        return Err(ForceNewStoreError::Majority);
     }
     if config.etcd().is_some() {
         // All hear of it there, and go on with their lives.
-        return store.found(founding.state.clone()).await.map_err(NotFounded::Disk);
+        return store.found(founding.state.clone()).await.map_err(ForceNewStoreError::Disk);
     }
     let dir = paths::store_dir(config);
-    prepare(&dir, config, &founding.state, store.health().applied).map_err(NotFounded::Disk)?;
+    prepare(&dir, config, &founding.state, store.health().applied).map_err(ForceNewStoreError::Disk)?;
     let generation = founding.state.store.generation;
     tracing::warn!(generation, "the store is founded anew, as an operator asked; this agent begins anew");
     tokio::spawn(async {
-        tokio::time::sleep(LAST_WORDS).await;
+        tokio::time::sleep(EXIT_DELAY).await;
         std::process::exit(0);
     });
     Ok(())
@@ -149,7 +144,7 @@ pub fn settle(dir: &Path) -> Result<(), String> {
             return std::fs::remove_dir_all(&founded).map_err(text);
         }
         copy(&dir.join("vows"), &founded.join("vows")).map_err(text)?;
-        set_aside(dir).map_err(|e| e.to_string())?;
+        retire(dir).map_err(|e| e.to_string())?;
     }
     std::fs::rename(&founded, dir).map_err(text)?;
     durable::sync_dir(dir.parent().unwrap_or(dir)).map_err(|e| e.to_string())

@@ -5,15 +5,15 @@ use std::time::Duration;
 use api::HostConfig;
 use bytes::Bytes;
 use cluster::command::{Addresses, Change, Command, Member, MemberState};
-use cluster::refounded::Store as Standing;
+use cluster::refounded::Store as StoreRelation;
 use cluster::{ClusterState, NodeId, StoreId};
 use peers::Peers;
 use serde::{Deserialize, Serialize};
 use store::record::Unfit;
 use store::{Store, SubmitError};
 
-use super::retired_store::Kept;
-use crate::base::snapshot::Picture;
+use super::retired_store::RetiredStore;
+use crate::base::snapshot::Snapshot;
 use crate::base::{build, clock};
 
 /// Between two rounds of asking for a seat, at first and at most.
@@ -55,11 +55,11 @@ pub enum JoinAnswer {
 }
 
 /// Asks until there is a seat, for the life that was kept, if any.
-pub async fn ask_for_seat(
+pub async fn request_join(
     config: &HostConfig,
     peers: &Peers,
     nonce: u64,
-    kept: &Kept,
+    kept: &RetiredStore,
 ) -> (Member, ClusterState) {
     let (mut told, mut pause) = (String::new(), ASK_AGAIN.0);
     let request = JoinRequest {
@@ -75,7 +75,7 @@ pub async fn ask_for_seat(
     loop {
         for address in agents.iter().chain(&kept.others) {
             match ask_one(config, peers, address, &request).await {
-                Ok(seat) => return seat,
+                Ok(member) => return member,
                 // The same answer again is no news.
                 Err(why) if why == told => {}
                 Err(why) => {
@@ -108,8 +108,8 @@ async fn ask_one(
 ) -> Result<(Member, ClusterState), String> {
     match ask(peers, address, request).await? {
         JoinAnswer::Welcome(state) => {
-            let seat = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
-            seat.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
+            let member = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
+            member.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
         }
         JoinAnswer::No(why) => Err(why),
         JoinAnswer::Gone | JoinAnswer::Kept => Err("it answered what was not asked".to_string()),
@@ -117,33 +117,39 @@ async fn ask_one(
 }
 
 /// Answers a node that asks; its name is what its certificate says.
-pub async fn give_seat(store: &Store, cluster: &str, picture: &Picture, from: NodeId, body: &[u8]) -> Bytes {
+pub async fn answer_join(
+    store: &Store,
+    cluster: &str,
+    snapshot: &Snapshot,
+    from: NodeId,
+    body: &[u8],
+) -> Bytes {
     let answer = match serde_json::from_slice::<JoinRequest>(body) {
         Ok(request) if request.cluster == cluster && request.had != 0 => {
             let votes = store.health().voters.contains(&request.had);
             // Who is in another store hears of ours by reports, and gives way by itself.
-            let same = picture.state.store.judge(request.store) == Standing::Same;
-            let gone = same && !votes && is_gone(&picture.state, &from, request.had);
+            let same = snapshot.state.store.judge(request.store) == StoreRelation::Same;
+            let gone = same && !votes && is_gone(&snapshot.state, &from, request.had);
             if gone { JoinAnswer::Gone } else { JoinAnswer::Kept }
         }
-        Ok(request) if request.cluster == cluster && is_heard(picture, &from) => JoinAnswer::No(format!(
+        Ok(request) if request.cluster == cluster && is_heard(snapshot, &from) => JoinAnswer::No(format!(
             "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
         )),
-        Ok(request) if request.cluster == cluster && request.level < level_to_join(&picture.state) => {
-            let (agreed, own) = (level_to_join(&picture.state), request.level);
+        Ok(request) if request.cluster == cluster && request.level < level_to_join(&snapshot.state) => {
+            let (agreed, own) = (level_to_join(&snapshot.state), request.level);
             JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
         }
-        Ok(request) if request.cluster == cluster && is_invited(&picture.state, &from) => {
+        Ok(request) if request.cluster == cluster && is_invited(&snapshot.state, &from) => {
             JoinAnswer::No(format!(
                 "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
             ))
         }
-        Ok(request) if request.cluster == cluster && is_replaced(&picture.state, &from, &request) => {
+        Ok(request) if request.cluster == cluster && is_replaced(&snapshot.state, &from, &request) => {
             JoinAnswer::No(format!(
                 "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
             ))
         }
-        Ok(request) if request.cluster == cluster => seat(store, &picture.state, from, request).await,
+        Ok(request) if request.cluster == cluster => admit(store, &snapshot.state, from, request).await,
         Ok(request) => {
             JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
         }
@@ -170,9 +176,9 @@ fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bo
 
 /// Whether anybody has heard `node` lately. A node that lives needs no seat: who
 /// asks for one in its name is somebody else, and would push it out.
-pub(crate) fn is_heard(picture: &Picture, node: &NodeId) -> bool {
+pub(crate) fn is_heard(snapshot: &Snapshot, node: &NodeId) -> bool {
     let young = |age: u64| age < HEARD_LATELY_MS;
-    picture.reports.iter().any(|(speaker, (report, age))| {
+    snapshot.reports.iter().any(|(speaker, (report, age))| {
         let by_others = report.hears.get(node).map(|heard| heard.saturating_add(*age));
         young(*age) && (speaker == node || by_others.is_some_and(young))
     })
@@ -181,13 +187,13 @@ pub(crate) fn is_heard(picture: &Picture, node: &NodeId) -> bool {
 /// Whether `request` is of a survivor of the store before ours, whose life goes on: it has its
 /// seat already, and has never voted on it.
 fn goes_on(state: &ClusterState, voters: &[u64], node: &NodeId, request: &JoinRequest) -> bool {
-    let seat = state.members.get(node).filter(|m| m.has_seat() && m.state != MemberState::WrittenOff);
+    let member = state.members.get(node).filter(|m| m.has_seat() && m.state != MemberState::WrittenOff);
     request.life > 0
-        && state.store.judge(request.store) == Standing::Older
-        && seat.is_some_and(|m| m.incarnation == request.life && !voters.contains(&m.raft_id))
+        && state.store.judge(request.store) == StoreRelation::Older
+        && member.is_some_and(|m| m.incarnation == request.life && !voters.contains(&m.raft_id))
 }
 
-async fn seat(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinAnswer {
+async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinAnswer {
     if goes_on(known, &store.health().voters, &node, &request) {
         return match store.read().await {
             Ok(state) if goes_on(&state, &store.health().voters, &node, &request) => {
@@ -224,8 +230,8 @@ fn level_to_join(state: &cluster::ClusterState) -> u32 {
 /// knows that it was given: numbers only grow, and none is given twice.
 #[must_use]
 pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
-    let seated = |m: &cluster::command::Member| m.raft_id == had && m.state != MemberState::Removed;
-    state.exists() && state.raft_id_next > had && !state.members.get(node).is_some_and(seated)
+    let holds = |m: &cluster::command::Member| m.raft_id == had && m.state != MemberState::Removed;
+    state.exists() && state.raft_id_next > had && !state.members.get(node).is_some_and(holds)
 }
 
 #[cfg(test)]
@@ -263,14 +269,14 @@ mod tests {
     #[test]
     fn a_name_that_anybody_hears_gets_no_second_seat() {
         let node = NodeId::new("n2").unwrap();
-        let picture = |all: &[(Report, u64)]| Picture {
+        let snapshot = |all: &[(Report, u64)]| Snapshot {
             reports: all
                 .iter()
                 .map(|(r, age)| (r.member.node.clone(), (r.clone(), *age)))
                 .collect::<BTreeMap<_, _>>(),
-            ..Picture::default()
+            ..Snapshot::default()
         };
-        let heard = |all: &[(Report, u64)]| is_heard(&picture(all), &node);
+        let heard = |all: &[(Report, u64)]| is_heard(&snapshot(all), &node);
         assert!(!heard(&[]));
         assert!(heard(&[(report("n2", &[]), 100)]));
         assert!(!heard(&[(report("n2", &[]), HEARD_LATELY_MS)]));
@@ -278,12 +284,12 @@ mod tests {
         assert!(!heard(&[(report("n1", &[("n2", 900)]), 1_200)]), "that is too long ago");
     }
 
-    fn state(next: u64, seat: Option<(u64, MemberState)>) -> ClusterState {
+    fn state(next: u64, member: Option<(u64, MemberState)>) -> ClusterState {
         let mut s = ClusterState { raft_id_next: next, ..ClusterState::default() };
         s.ctl.term = cluster::Term(1);
-        if let Some((raft_id, state)) = seat {
-            let seat = Member { incarnation: 1, raft_id, state, ..Member::default() };
-            s.members.insert(me(), seat);
+        if let Some((raft_id, state)) = member {
+            let member = Member { incarnation: 1, raft_id, state, ..Member::default() };
+            s.members.insert(me(), member);
         }
         s
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use api::{HostConfig, store_config};
 use cluster::ClusterState;
-use peers::{Kind as Word, Peers};
+use peers::{Kind as MessageKind, Peers};
 use store::embedded::{self, DiskError, Outgoing, Start, Wire};
 use store::{Store, etcd};
 
@@ -58,8 +58,8 @@ pub(crate) fn open(
         let to = peers.clone();
         // From the store's own thread: nobody need wake up to pass on what may wait.
         let say = move |m: Outgoing| match m.idle {
-            true => to.send_along(&m.to, Word::Raft, m.body),
-            false => to.send(&m.to, Word::Raft, m.body),
+            true => to.send_along(&m.to, MessageKind::Raft, m.body),
+            false => to.send(&m.to, MessageKind::Raft, m.body),
         };
         let start = stamp::check_store(config, start);
         let (store, wire) = embedded::open(dir, &config.cluster, &start, say, build::level())?;

@@ -13,12 +13,12 @@ use std::time::Duration;
 use api::HostConfig;
 use cluster::ClusterState;
 use cluster::command::{Change, Command};
-use cluster::refounded::Store as Standing;
+use cluster::refounded::Store as StoreRelation;
 use cluster::report::Report;
 use guard::client::Client as Guard;
 use store::Store;
 
-use super::retired_store::{Kept, set_aside};
+use super::retired_store::{RetiredStore, retire};
 use crate::base::{clock, paths};
 
 /// Between two times that a server is killed for a rival, until the store has agreed that there is one.
@@ -26,7 +26,7 @@ const KILL_AGAIN: Duration = Duration::from_secs(1);
 
 /// Looks at where reports come from.
 #[derive(Clone)]
-pub struct Doorkeeper {
+pub struct ReportFilter {
     config: Arc<HostConfig>,
     store: Store,
     guard: Guard,
@@ -34,12 +34,12 @@ pub struct Doorkeeper {
     killed_ms: Arc<AtomicU64>,
 }
 
-impl Doorkeeper {
+impl ReportFilter {
     /// For the agent of this host.
     #[must_use]
-    pub fn new(config: &HostConfig, store: Store, guard: Guard) -> Doorkeeper {
+    pub fn new(config: &HostConfig, store: Store, guard: Guard) -> ReportFilter {
         let config = Arc::new(config.clone());
-        Doorkeeper { config, store, guard, leaves: Arc::default(), killed_ms: Arc::default() }
+        ReportFilter { config, store, guard, leaves: Arc::default(), killed_ms: Arc::default() }
     }
 
     /// Whether `report` is of our store, and so of any meaning here.
@@ -47,14 +47,14 @@ impl Doorkeeper {
     pub fn admits(&self, report: &Report) -> bool {
         let state = self.store.state();
         match state.store.judge(report.store) {
-            Standing::Same => {
+            StoreRelation::Same => {
                 self.store.hear(report.revision_seen);
                 return true;
             }
-            Standing::Older => {}
-            Standing::Newer if self.config.etcd().is_some() => self.look_again(report),
-            Standing::Newer => self.give_way(report, &state),
-            Standing::Rival => self.stop_for(report, &state),
+            StoreRelation::Older => {}
+            StoreRelation::Newer if self.config.etcd().is_some() => self.look_again(report),
+            StoreRelation::Newer => self.give_way(report, &state),
+            StoreRelation::Rival => self.stop_for(report, &state),
         }
         false
     }
@@ -65,20 +65,20 @@ impl Doorkeeper {
         if self.leaves.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (from, theirs, door) = (report.member.node.clone(), report.store, self.clone());
+        let (from, theirs, filter) = (report.member.node.clone(), report.store, self.clone());
         tokio::spawn(async move {
-            let read = door.store.read().await;
-            if !read.is_ok_and(|state| state.store.judge(theirs) != Standing::Newer) {
+            let read = filter.store.read().await;
+            if !read.is_ok_and(|state| state.store.judge(theirs) != StoreRelation::Newer) {
                 tracing::error!(
                     %from, %theirs,
                     "TAN0219: the store was founded anew, and this host's etcd does not say so: its server is killed. Set the endpoints in [store] as on the other hosts"
                 );
-                if let Err(why) = door.guard.kill_tree().await {
+                if let Err(why) = filter.guard.kill_tree().await {
                     tracing::error!(%why, "the server can't be killed");
                 }
                 tokio::time::sleep(KILL_AGAIN).await;
             }
-            door.leaves.store(false, Ordering::Relaxed);
+            filter.leaves.store(false, Ordering::Relaxed);
         });
     }
 
@@ -91,14 +91,14 @@ impl Doorkeeper {
             from = %report.member.node, %theirs, %ours,
             "TAN0212: the store was founded anew without this node; its server is killed, and it asks for a seat there"
         );
-        let kept = Kept::from(&self.config, state);
+        let kept = RetiredStore::from(&self.config, state);
         let (dir, guard) = (paths::store_dir(&self.config), self.guard.clone());
         tokio::spawn(async move {
             if let Err(why) = guard.kill_tree().await {
                 tracing::error!(%why, "the server of a store that was given up can't be killed");
             }
             let written = kept.write(&dir).map_err(|e| e.to_string());
-            match written.and_then(|()| set_aside(&dir).map_err(|e| e.to_string())) {
+            match written.and_then(|()| retire(&dir).map_err(|e| e.to_string())) {
                 Ok(()) => {}
                 Err(why) => tracing::error!(%why, "a store that was given up can't be set aside"),
             }

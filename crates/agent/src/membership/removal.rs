@@ -1,4 +1,4 @@
-//! A seat that was taken away: noticed, given up, and asked for anew.
+//! Notices that this node was removed from the cluster, and makes it join again.
 //!
 //! Who was taken out, or was away while its disk was thought lost and another
 //! took its seat, has a store that no majority talks to any more. It would wait
@@ -19,7 +19,7 @@ use peers::Peers;
 use store::Store;
 
 use super::join::{self, JoinAnswer, JoinRequest, is_gone};
-use super::retired_store::{Kept, set_aside};
+use super::retired_store::{RetiredStore, retire};
 use crate::base::snapshot::Shared;
 use crate::base::{build, paths};
 
@@ -28,16 +28,16 @@ pub const LOOK: Duration = Duration::from_secs(3);
 
 /// Looks after the own seat; once it is gone, sets the store aside and ends the
 /// agent, which the guard starts anew.
-pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: Arc<Shared>) {
+pub async fn watch_membership(config: HostConfig, peers: Peers, store: Store, shared: Arc<Shared>) {
     let in_etcd = config.etcd().is_some();
     let mut before = false;
     loop {
-        shared.chores.rest(LOOK).await;
+        shared.periodic.rest(LOOK).await;
         if !in_etcd && has_diverged(&store, &shared).await {
             tracing::error!(
                 "TAN0214: the cluster went on without entries of this node's store; it rejoins as a new member"
             );
-            match Kept::begin_anew(&config, &store.state()) {
+            match RetiredStore::retire_for_rejoin(&config, &store.state()) {
                 Ok(()) => std::process::exit(0),
                 Err(why) => tracing::error!(%why, "a store that has diverged can't be set aside"),
             }
@@ -59,9 +59,9 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
         tracing::warn!("this node was taken out of the cluster; it asks for a seat anew");
         // Where an etcd tells of it, whoever made the cluster hears of it too, and knows the others from there.
         let aside = if in_etcd {
-            Kept::begin_anew(&config, &store.state())
+            RetiredStore::retire_for_rejoin(&config, &store.state())
         } else {
-            set_aside(&paths::store_dir(&config)).map_err(|e| e.to_string())
+            retire(&paths::store_dir(&config)).map_err(|e| e.to_string())
         };
         match aside {
             Ok(()) => std::process::exit(0),
@@ -74,8 +74,8 @@ pub async fn mind_seat(config: HostConfig, peers: Peers, store: Store, shared: A
 /// not show. That happens when an operator accepted the loss of log entries which only we had,
 /// and the store did not notice it from the entries themselves.
 async fn has_diverged(store: &Store, shared: &Shared) -> bool {
-    let picture = shared.picture();
-    let fresh = picture.reports.values().filter(|(_, age_ms)| *age_ms < HEARD_MS);
+    let snapshot = shared.snapshot();
+    let fresh = snapshot.reports.values().filter(|(_, age_ms)| *age_ms < HEARD_MS);
     let primaries = fresh.filter_map(|(r, _)| Some((r.leading.as_ref()?, &r.member)));
     // A primary takes its first checkpoint only after its term has opened.
     let newest =

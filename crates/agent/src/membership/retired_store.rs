@@ -13,7 +13,7 @@ const FILE: &str = "kept";
 
 /// What is left of the store that was given up: what its member may go on with, and whom to ask.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RetiredStore {
     /// The store that was given up.
     pub store: StoreId,
     /// The member's life in it; 0: none.
@@ -22,29 +22,30 @@ pub struct Kept {
     pub others: Vec<String>,
 }
 
-impl Kept {
+impl RetiredStore {
     /// What the store at `dir`, which is not there any more, left behind.
     #[must_use]
-    pub fn of(dir: &Path) -> Kept {
+    pub fn of(dir: &Path) -> RetiredStore {
         let text = std::fs::read(aside(dir).join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    pub fn from(config: &HostConfig, state: &ClusterState) -> Kept {
+    pub fn from(config: &HostConfig, state: &ClusterState) -> RetiredStore {
         let others = state.members.iter().filter(|(n, _)| **n != config.name);
         let others = others.map(|(_, m)| m.addresses.peers.clone()).filter(|a| !a.is_empty()).collect();
         let life = state.members.get(&config.name).map_or(0, |m| m.incarnation);
-        Kept { store: state.store, life, others }
+        RetiredStore { store: state.store, life, others }
     }
 
     /// Sets a store aside whose promises can't be believed, for a new life among the same members.
     ///
     /// # Errors
     /// What the disk said.
-    pub(crate) fn begin_anew(config: &HostConfig, state: &ClusterState) -> Result<(), String> {
-        let (dir, kept) = (paths::store_dir(config), Kept { life: 0, ..Kept::from(config, state) });
+    pub(crate) fn retire_for_rejoin(config: &HostConfig, state: &ClusterState) -> Result<(), String> {
+        let (dir, kept) =
+            (paths::store_dir(config), RetiredStore { life: 0, ..RetiredStore::from(config, state) });
         kept.write(&dir).map_err(|e| e.to_string())?;
-        set_aside(&dir).map_err(|e| e.to_string())
+        retire(&dir).map_err(|e| e.to_string())
     }
 
     pub fn write(&self, dir: &Path) -> std::io::Result<()> {
@@ -82,7 +83,7 @@ pub(crate) fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// Keeps the last one only: it is of no use but to whoever looks for what happened.
-pub(crate) fn set_aside(dir: &Path) -> Result<(), postgres::Error> {
+pub(crate) fn retire(dir: &Path) -> Result<(), postgres::Error> {
     let aside = aside(dir);
     if aside.exists() {
         std::fs::remove_dir_all(&aside).map_err(postgres::Error::file("remove", &aside))?;
@@ -97,7 +98,7 @@ pub(crate) fn set_aside(dir: &Path) -> Result<(), postgres::Error> {
 
 /// Whether a store was set aside here: such a node was in a cluster, and founds none.
 #[must_use]
-pub fn was_out(dir: &Path) -> bool {
+pub fn was_retired(dir: &Path) -> bool {
     aside(dir).exists()
 }
 
@@ -111,14 +112,15 @@ mod tests {
         let dir = root.path().join("store");
         std::fs::create_dir(&dir).unwrap();
         std::fs::write(dir.join("vows"), "promised").unwrap();
-        assert_eq!(Kept::of(&dir), Kept::default());
-        let kept = Kept { store: StoreId { generation: 1, id: 5 }, life: 3, others: vec!["a:1".into()] };
+        assert_eq!(RetiredStore::of(&dir), RetiredStore::default());
+        let kept =
+            RetiredStore { store: StoreId { generation: 1, id: 5 }, life: 3, others: vec!["a:1".into()] };
         kept.write(&dir).unwrap();
-        set_aside(&dir).unwrap();
-        assert_eq!(Kept::of(&dir), kept);
+        retire(&dir).unwrap();
+        assert_eq!(RetiredStore::of(&dir), kept);
         kept.restore_promises(&dir).unwrap();
         assert_eq!(std::fs::read(dir.join("vows")).unwrap(), b"promised");
-        Kept::forget(&dir);
-        assert_eq!(Kept::of(&dir), Kept::default());
+        RetiredStore::forget(&dir);
+        assert_eq!(RetiredStore::of(&dir), RetiredStore::default());
     }
 }

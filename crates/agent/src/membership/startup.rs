@@ -12,26 +12,26 @@ use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
 use super::follow::others;
-use super::retired_store::Kept;
+use super::retired_store::RetiredStore;
 use super::{bootstrap, force_new_store, join, open_store};
-use crate::base::durable_state::{self, Keeper};
+use crate::base::durable_state::{self, DurableState};
 use crate::base::error::StartError;
 use crate::base::paths;
 use crate::base::random::random_number;
 
-type Seat = (Store, Option<Wire>, Arc<Keeper>, mpsc::Receiver<peers::Incoming>);
+type OpenedStore = (Store, Option<Wire>, Arc<DurableState>, mpsc::Receiver<peers::Incoming>);
 
 /// Opens the store, or makes it, or asks for a seat first.
-pub(crate) async fn take_seat(
+pub(crate) async fn open_or_join(
     config: &HostConfig,
     peers: &Peers,
     guard: &Guard,
     incoming: mpsc::Receiver<peers::Incoming>,
-) -> Result<Seat, StartError> {
+) -> Result<OpenedStore, StartError> {
     let dir = paths::store_dir(config);
     // Each wait for the disk lets other tasks go on: the guard kills an agent that is silent for a second.
     block_in_place(|| force_new_store::settle(&dir)).map_err(StartError::Store)?;
-    let (vows, kept) = (dir.join("vows"), Kept::of(&dir));
+    let (vows, kept) = (dir.join("vows"), RetiredStore::of(&dir));
     let mut told = None;
     let start = match block_in_place(|| bootstrap::known_start(config)).map_err(StartError::Store)? {
         Some(start) => start,
@@ -43,36 +43,41 @@ pub(crate) async fn take_seat(
             // what has no seat has no server.
             let _ = std::fs::remove_file(&vows);
             guard.kill_tree().await?;
-            let (seat, state) = join::ask_for_seat(config, peers, random_number(), &kept).await;
-            if kept.life > 0 && seat.incarnation == kept.life {
+            let (member, state) = join::request_join(config, peers, random_number(), &kept).await;
+            if kept.life > 0 && member.incarnation == kept.life {
                 kept.restore_promises(&dir).map_err(|e| StartError::Store(e.to_string()))?;
             }
             peers.set_peers(&others(&state, &config.name, &[]));
             told = Some(state);
-            Start::Join(seat.raft_id)
+            Start::Join(member.raft_id)
         }
     };
     if start == Start::Again && !vows.exists() {
-        return Err(durable_state::VowsError::Damaged(vows).into());
+        return Err(durable_state::DurableStateError::Damaged(vows).into());
     }
-    let keeper = Arc::new(block_in_place(|| Keeper::open(&vows))?);
+    let durable_state = Arc::new(block_in_place(|| DurableState::open(&vows))?);
     let (store, wire) = match block_in_place(|| open_store::open(config, &dir, &start, told, peers)) {
         Ok(opened) => opened,
         Err(why) => return Err(out_of_service(guard, why).await),
     };
-    block_in_place(|| Kept::forget(&dir));
+    block_in_place(|| RetiredStore::forget(&dir));
     if bootstrap::makes_cluster(config) {
         let (config, store) = (config.clone(), store.clone());
         tokio::spawn(async move { bootstrap::claim(&config, &store).await });
     }
-    Ok((store, wire, keeper, incoming))
+    Ok((store, wire, durable_state, incoming))
 }
 
 /// The store has ended, and with it our part in the cluster, for now or for this life.
-pub(crate) async fn no_part(config: &HostConfig, guard: &Guard, store: &Store, why: Unfit) -> StartError {
+pub(crate) async fn leave_cluster(
+    config: &HostConfig,
+    guard: &Guard,
+    store: &Store,
+    why: Unfit,
+) -> StartError {
     let restored = why == Unfit::Restored;
     let why = out_of_service(guard, why.into()).await;
-    let anew = if restored { Kept::begin_anew(config, &store.state()) } else { Ok(()) };
+    let anew = if restored { RetiredStore::retire_for_rejoin(config, &store.state()) } else { Ok(()) };
     anew.map_or_else(StartError::Store, |()| why)
 }
 

@@ -15,7 +15,7 @@ use cluster::Time;
 use failover::speech::STALL_LIMIT;
 
 use crate::base::clock;
-use crate::base::cluster_view::Source;
+use crate::base::cluster_view::ClusterView;
 
 /// Between two looks at the disk.
 const LOOK: Duration = Duration::from_secs(1);
@@ -33,12 +33,12 @@ pub struct DiskWatch {
 impl DiskWatch {
     /// Starts the thread. `dir` is the node's own directory, which has the promises, too.
     #[must_use]
-    pub fn begin(dir: PathBuf, source: Source) -> Arc<DiskWatch> {
+    pub fn begin(dir: PathBuf, view: ClusterView) -> Arc<DiskWatch> {
         let this = Arc::new(DiskWatch::default());
         let watch = this.clone();
         let thread = std::thread::Builder::new().name("disk".into()).spawn(move || {
             loop {
-                if source.leads() {
+                if view.leads() {
                     watch.began.store(clock::boot_ms(clock::now()).max(1), Ordering::Relaxed);
                     // What can't be written at all is no disk that hangs.
                     let _ = write(&dir.join(FILE));

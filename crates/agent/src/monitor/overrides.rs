@@ -21,18 +21,18 @@ const LOOK: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 const LOOK_BLIND: Duration = Duration::from_millis(200);
 
 /// Starts the thread; it ends with the agent.
-pub fn watch(hands: Arc<Hands>, runtime: Handle) {
+pub fn watch(local: Arc<Hands>, runtime: Handle) {
     let watching = move || {
-        let files = ["postgresql.auto.conf", "postgresql.conf"].map(|name| hands.site().dir.conf(name));
+        let files = ["postgresql.auto.conf", "postgresql.conf"].map(|name| local.site().dir.conf(name));
         let look = || files.each_ref().map(|file| written_at(file));
         let mut seen = [None; 2];
         loop {
             // The watch comes before the look, so nothing falls between the two.
-            let pgdata = hands.site().dir.pgdata();
-            let watched = Watched::begin(&pgdata, &files);
+            let pgdata = local.site().dir.pgdata();
+            let watched = FileWatch::begin(&pgdata, &files);
             let written = look();
             if written != seen {
-                match runtime.block_on(hands.take_back_overrides()) {
+                match runtime.block_on(local.take_back_overrides()) {
                     // Our own writing is looked at once more, and found to be ours.
                     Ok(_) => seen = written,
                     Err(Error::NotReady(why)) => tracing::debug!(%why, "what overrides our settings waits"),
@@ -61,10 +61,10 @@ fn written_at(path: &Path) -> Option<(u64, u64, SystemTime)> {
 }
 
 /// A watch on the renames and new files in one directory, and on files that an editor may write in place.
-struct Watched(rustix::fd::OwnedFd);
+struct FileWatch(rustix::fd::OwnedFd);
 
-impl Watched {
-    fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<Watched> {
+impl FileWatch {
+    fn begin(dir: &Path, files: &[impl AsRef<Path>]) -> Option<FileWatch> {
         let fd = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let renames = WatchFlags::MOVED_TO | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
         inotify::add_watch(&fd, dir, renames | WatchFlags::CREATE).ok()?;
@@ -72,7 +72,7 @@ impl Watched {
         for file in files {
             let _ = inotify::add_watch(&fd, file.as_ref(), WatchFlags::CLOSE_WRITE);
         }
-        Some(Watched(fd))
+        Some(FileWatch(fd))
     }
 
     /// Waits until it tells of something, or for `LOOK`; whether it did not.
@@ -90,7 +90,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("postgresql.auto.conf");
         for text in ["", "fsync = off"] {
-            let (watched, before) = (Watched::begin(dir.path(), &[&file]).unwrap(), written_at(&file));
+            let (watched, before) = (FileWatch::begin(dir.path(), &[&file]).unwrap(), written_at(&file));
             std::fs::write(&file, text).unwrap();
             assert!(!watched.stays_quiet() && written_at(&file) != before, "{text:?}");
         }

@@ -1,4 +1,4 @@
-//! The tasks beside the loop: they look, and tell it what they see.
+//! Tasks that probe the local server, the leader, the store and the guard for the main loop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::clock;
-use crate::base::cluster_view::Source;
+use crate::base::cluster_view::ClusterView;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::Shared;
 
@@ -47,31 +47,31 @@ type Events = mpsc::UnboundedSender<Event>;
 
 /// Probes the own server, now and then or when asked.
 pub async fn probe(
-    hands: Arc<Hands>,
-    (source, shared): (Source, Arc<Shared>),
+    local: Arc<Hands>,
+    (view, shared): (ClusterView, Arc<Shared>),
     events: Events,
     again: Arc<Notify>,
 ) {
     loop {
-        let Some(probe) = hands.probe_in_order(|probe| deliver(source.name_upstream(probe), &events)).await
+        let Some(probe) = local.probe_in_order(|probe| deliver(view.name_upstream(probe), &events)).await
         else {
             return;
         };
-        let urgent = is_urgent(&source.state(), &source.me(), &probe.server, clock::unix_ms());
+        let urgent = is_urgent(&view.state(), &view.me(), &probe.server, clock::unix_ms());
         let moving = {
-            let picture = shared.picture();
-            let term = picture.state.ctl.term;
+            let snapshot = shared.snapshot();
+            let term = snapshot.state.ctl.term;
             let settled = probe.leading.is_some() || probe.server.streaming == Some(term);
-            let voters = picture
+            let voters = snapshot
                 .state
                 .members
                 .values()
                 .all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
-            let afoot = !settled || picture.state.ctl.phase != Phase::Open || picture.state.rules.len() > 1;
-            let switchover = picture.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
-            (afoot || !voters || urgent || switchover) && picture.state.standby().is_none()
+            let afoot = !settled || snapshot.state.ctl.phase != Phase::Open || snapshot.state.rules.len() > 1;
+            let switchover = snapshot.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
+            (afoot || !voters || urgent || switchover) && snapshot.state.standby().is_none()
         };
-        if urgent && let Ok(ended @ 1..) = hands.end_recovery_conflicts().await {
+        if urgent && let Ok(ended @ 1..) = local.end_recovery_conflicts().await {
             tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
         }
         until_next_probe(&shared, moving, &again).await;
@@ -92,17 +92,17 @@ fn deliver(probe: Probe, events: &Events) -> Option<Probe> {
 pub(crate) async fn until_next_probe(shared: &Shared, moving: bool, again: &Notify) {
     tokio::select! {
         () = sleep(PROBE.1), if moving => {}
-        () = shared.chores.rest(PROBE.0), if !moving => {}
+        () = shared.periodic.rest(PROBE.0), if !moving => {}
         () = again.notified() => {}
     }
 }
 
 /// Looks at the leader's PostgreSQL while its agent is silent (C-23), or it itself.
-pub async fn look_at_leader(source: Source, asked: Arc<Notify>, events: Events) {
+pub async fn look_at_leader(view: ClusterView, asked: Arc<Notify>, events: Events) {
     loop {
         asked.notified().await;
-        let state = source.state();
-        let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != source.me()) else { continue };
+        let state = view.state();
+        let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != view.me()) else { continue };
         let address = state.member(&leader).map(|m| m.addresses.postgres.clone()).unwrap_or_default();
         if answers(&address).await {
             let _ = events.send(Event::LeaderAlive(Duration::ZERO));
@@ -126,7 +126,7 @@ async fn answers(address: &str) -> bool {
 /// Hands the deadline to the guard each time the loop turned, which is also the
 /// sign of life by which the guard knows the agent. Before the loop turns for
 /// the first time, which may take days while there is no seat, being here is one.
-pub async fn arm(hands: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>) {
+pub async fn arm(local: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>) {
     let (mut turns, mut armed) = (false, None::<Instant>);
     loop {
         tokio::select! {
@@ -141,7 +141,7 @@ pub async fn arm(hands: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>)
         }
         armed = Some(Instant::now());
         let until = *deadline.borrow_and_update();
-        let guard = &hands.site().guard;
+        let guard = &local.site().guard;
         let asking = async {
             match until {
                 Some(t) => guard.arm(Some(clock::boot_ms(t))).await,
@@ -163,7 +163,7 @@ pub async fn arm(hands: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>)
         if let Err(why) = said {
             tracing::error!(%why, "the guard is gone; this agent ends with it, and the server before");
             // One that only stands still would kill nobody at the deadline, nor would we once we are gone.
-            let pgdata = hands.site().dir.pgdata();
+            let pgdata = local.site().dir.pgdata();
             let gone = block_in_place(|| tree::kill_all(&pgdata));
             tracing::info!(gone, "the server was killed");
             wait_until_written();
@@ -193,39 +193,39 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
 }
 
 /// Slots on every member, and our roles on the primary.
-pub async fn keep_house(hands: Arc<Hands>, source: Source, shared: Arc<Shared>) {
+pub async fn maintain_slots_and_roles(local: Arc<Hands>, view: ClusterView, shared: Arc<Shared>) {
     let mut last_failure = None;
     loop {
         // Whoever is being cloned waits for its slot.
         let clones = |m: &cluster::command::Member| m.state == MemberState::Clone;
-        let waits = shared.picture().state.members.values().any(clones);
+        let waits = shared.snapshot().state.members.values().any(clones);
         if waits {
             sleep(PROBE.1).await
         } else {
-            shared.chores.rest(KEEP).await
+            shared.periodic.rest(KEEP).await
         }
-        let picture = shared.picture();
-        let running = picture.reports.get(&source.me()).and_then(|(r, _)| r.server.as_ref());
+        let snapshot = shared.snapshot();
+        let running = snapshot.reports.get(&view.me()).and_then(|(r, _)| r.server.as_ref());
         if !running.is_some_and(|s| {
             matches!(s.state, cluster::report::ServerState::Standby | cluster::report::ServerState::Primary)
         }) {
             continue;
         }
         if running.is_some_and(|s| s.state == cluster::report::ServerState::Primary)
-            && source.leads()
-            && let Err(why) = hands.repair_objects().await
+            && view.leads()
+            && let Err(why) = local.repair_objects().await
         {
             let why = why.to_string();
             if last_failure.replace(why.clone()) != Some(why.clone()) {
                 tracing::warn!(why, "Tanist's roles and database could not be checked or restored");
             }
         }
-        let flushed = |n: &NodeId| Some(picture.reports.get(n)?.0.server.as_ref()?.end);
-        let mut wanted = source.slots();
+        let flushed = |n: &NodeId| Some(snapshot.reports.get(n)?.0.server.as_ref()?.end);
+        let mut wanted = view.slots();
         for (member, lsn) in &mut wanted {
             *lsn = flushed(&member.node).unwrap_or(Lsn::ZERO);
         }
-        if let Err(why) = hands.keep_slots(&wanted).await {
+        if let Err(why) = local.keep_slots(&wanted).await {
             tracing::debug!(%why, "slots stay as they are for now");
         }
     }

@@ -58,15 +58,15 @@ pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
 /// Keeps the stamps of the WAL and of the embedded store up to date until the agent ends.
 pub(crate) fn watch(
     config: &HostConfig,
-    hands: &Arc<Hands>,
+    local: &Arc<Hands>,
     (store, shared): (&Store, &Arc<Shared>),
     events: &Events,
-    deeds: &Handle,
+    runtime: &Handle,
 ) {
     let known = (store.clone(), shared.clone());
-    deeds.spawn(watch_wal(config.clone(), hands.clone(), known, events.clone()));
+    runtime.spawn(watch_wal(config.clone(), local.clone(), known, events.clone()));
     if !store.is_elsewhere() {
-        deeds.spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
+        runtime.spawn(watch_store(Files::of(config, &store_dir(config), RunAs::current()), store.clone()));
     }
 }
 
@@ -87,27 +87,27 @@ async fn watch_store(files: Files, store: Store) {
 /// Checks the WAL's stamp once a round and whenever the cluster state changes.
 async fn watch_wal(
     config: HostConfig,
-    hands: Arc<Hands>,
+    local: Arc<Hands>,
     (store, shared): (Store, Arc<Shared>),
     events: Events,
 ) {
     let wal = match config.kind {
-        Kind::Data => hands.site().dir.pgdata().join("pg_wal"),
+        Kind::Data => local.site().dir.pgdata().join("pg_wal"),
         Kind::WalWitness => paths::wal_dir(&config),
         Kind::Witness => return,
     };
-    let files = Files::of(&config, &wal, hands.site().run_as);
-    let running = hands.site().guard.status().await.is_ok_and(|status| status.postmaster.is_some());
+    let files = Files::of(&config, &wal, local.site().run_as);
+    let running = local.site().guard.status().await.is_ok_and(|status| status.postmaster.is_some());
     let mut stamp = block_in_place(|| Stamp::open(files, running));
     let (mut found, mut found_at, mut touched) = (Some(stamp.record.trust), 0, None);
     let mut state = store.watch();
     while events.send(Event::WalChecked(found)).is_ok() {
-        let own = || shared.picture().reports.get(&config.name).map(|(report, _)| report.clone());
+        let own = || shared.snapshot().reports.get(&config.name).map(|(report, _)| report.clone());
         if found.is_some() {
             found_at = own().map_or(0, |report| report.seq);
         }
         tokio::select! {
-            () = shared.chores.rest(ROUND) => {}
+            () = shared.periodic.rest(ROUND) => {}
             () = sleep(CHECK_SOON), if stamp.record.trust != WalTrust::Verified || touched.is_none() => {}
             Ok(()) = state.changed() => {}
         }
@@ -205,7 +205,7 @@ impl Stamp {
 impl Files {
     fn of(config: &HostConfig, dir: &Path, owner: RunAs) -> Files {
         let key = Sha256::digest(format!("{} {} {}", config.cluster, config.name, dir.display()));
-        let name: String = key.iter().take(12).map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(&key[..12]);
         Files { stamp: dir.join(STAMP), record: format!("{SHARED_MEMORY}/tanist-stamp-{name}").into(), owner }
     }
 

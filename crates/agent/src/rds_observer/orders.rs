@@ -22,7 +22,7 @@ const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_sec
 const RECORDS_MAX: u32 = 5;
 
 /// An order that was given recently, RDS's answer, and when that came.
-type Given = (Order, Result<(), Error>, Instant);
+type RecentOrder = (Order, Result<(), Error>, Instant);
 
 impl Observer {
     /// For the observer whose `Try` made `state`.
@@ -38,9 +38,9 @@ impl Observer {
                 && now.rds.as_ref().is_some_and(|f| f.tries == fleet.tries)
         };
         let is_wanted = || {
-            let picture = self.shared.aged();
-            let is_back =
-                Panel::of(&picture.state, &picture.reports).is_some_and(|panel| panel.writes(&fleet.primary));
+            let snapshot = self.shared.aged();
+            let is_back = Panel::of(&snapshot.state, &snapshot.reports)
+                .is_some_and(|panel| panel.writes(&fleet.primary));
             is_ours(&self.store.state()) && (state.ctl.asked || !is_back)
         };
         let order = Order { id: candidate.id.clone(), deed: Deed::Promote(days) };
@@ -57,15 +57,15 @@ impl Observer {
 
     /// Fences instance `name` or has it made, whenever that is due and ours to do.
     pub(super) async fn look_after(self: Arc<Self>, name: NodeId) {
-        let mut given: Vec<Given> = Vec::new();
+        let mut given: Vec<RecentOrder> = Vec::new();
         loop {
             sleep(LOOK).await;
-            let picture = self.shared.aged();
-            if picture.state.ctl.phase != Phase::Elected {
+            let snapshot = self.shared.aged();
+            if snapshot.state.ctl.phase != Phase::Elected {
                 self.trouble(&name, "promotion", None);
             }
             let panel =
-                Panel::of(&picture.state, &picture.reports).filter(|p| upkeep::is_ours(p, &self.me, &name));
+                Panel::of(&snapshot.state, &snapshot.reports).filter(|p| upkeep::is_ours(p, &self.me, &name));
             let due = panel.map(|panel| upkeep::orders(&panel, &self.described(), &name)).unwrap_or_default();
             given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
             let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
@@ -74,9 +74,9 @@ impl Observer {
                 continue;
             };
             // An observer that is cut off takes itself for the first.
-            if self.store.read().await.is_ok_and(|now| now.revision == picture.state.revision) {
+            if self.store.read().await.is_ok_and(|now| now.revision == snapshot.state.revision) {
                 let answer =
-                    self.aws.order(&order, || self.store.state().ctl.term == picture.state.ctl.term).await;
+                    self.aws.order(&order, || self.store.state().ctl.term == snapshot.state.ctl.term).await;
                 if answer.is_ok() {
                     if let Some(why) = refusal.filter(|_| !due.contains(&order)) {
                         tracing::warn!(instance = %name, "the replica is created with RDS's default storage, because the requested storage was refused: {why}");
@@ -98,12 +98,12 @@ impl Observer {
     }
 }
 
-fn answer_to<'a>(order: &Order, given: &'a [Given]) -> Option<&'a Result<(), Error>> {
+fn answer_to<'a>(order: &Order, given: &'a [RecentOrder]) -> Option<&'a Result<(), Error>> {
     given.iter().find(|(other, ..)| other == order).map(|(_, answer, _)| answer)
 }
 
 /// RDS does one thing at a time: an accepted order is waited for, and one that is refused for good is skipped.
-fn next_order(due: &[Order], given: &[Given]) -> Option<Order> {
+fn next_order(due: &[Order], given: &[RecentOrder]) -> Option<Order> {
     let refusal = |order: &Order| answer_to(order, given)?.as_ref().err();
     // A replica with default storage is better than none.
     let fallbacks = due
@@ -127,7 +127,7 @@ mod tests {
         Order { id: InstanceId::parse("shop-t2", "east"), deed: Deed::Create("near".into(), shape) }
     }
 
-    fn refused(order: Order, code: &str) -> Given {
+    fn refused(order: Order, code: &str) -> RecentOrder {
         let why =
             Error::Refused { call: "", region: String::new(), code: code.into(), message: String::new() };
         (order, Err(why), Instant::now())

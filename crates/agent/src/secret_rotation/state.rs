@@ -14,36 +14,36 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest;
 
 /// By which sets are told apart, and nothing can be learnt: a digest of its random passwords.
-pub type Print = String;
+pub type SetDigest = String;
 
 /// What all members have in common and nobody else may know. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Set {
+pub struct SecretSet {
     /// Passwords of superuser, replication, rewind and monitor.
     passwords: [String; 4],
     /// The API's token.
     pub token: String,
 }
 
-impl std::fmt::Debug for Set {
+impl std::fmt::Debug for SecretSet {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "(secrets {:.8})", self.print())
     }
 }
 
-impl Set {
+impl SecretSet {
     /// Of these.
     #[must_use]
-    pub fn new(secrets: &Secrets, token: &str) -> Set {
-        Set { passwords: secrets.reveal(), token: token.to_string() }
+    pub fn new(secrets: &Secrets, token: &str) -> SecretSet {
+        SecretSet { passwords: secrets.reveal(), token: token.to_string() }
     }
 
     /// A fresh one; the superuser's password is that of `keep`, if any.
     ///
     /// # Errors
     /// Without randomness.
-    pub fn generate(keep: Option<&Set>) -> Done<Set> {
-        let mut new = Set::new(&Secrets::generate()?, Password::generate()?.reveal());
+    pub fn generate(keep: Option<&SecretSet>) -> Done<SecretSet> {
+        let mut new = SecretSet::new(&Secrets::generate()?, Password::generate()?.reveal());
         if let Some(keep) = keep {
             new.passwords[0].clone_from(&keep.passwords[0]);
         }
@@ -60,29 +60,29 @@ impl Set {
 
     /// Whether the superuser's password is not that of `than`.
     #[must_use]
-    pub fn has_other_superuser(&self, than: &Set) -> bool {
+    pub fn has_other_superuser(&self, than: &SecretSet) -> bool {
         self.passwords[0] != than.passwords[0]
     }
 
     /// Without what people may have changed on one host: the superuser's, and the token.
     #[must_use]
-    pub fn print(&self) -> Print {
+    pub fn print(&self) -> SetDigest {
         digest::sha256(self.passwords[1..].join("\n").as_bytes())
     }
 }
 
 /// The sets that a member knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KnownSecrets {
     /// The one that it uses.
-    pub used: Set,
+    pub used: SecretSet,
     /// One more, that it takes as well.
     pub other: Option<Other>,
 }
 
-impl Known {
+impl KnownSecrets {
     /// First the one in use.
-    pub fn sets(&self) -> impl Iterator<Item = &Set> {
+    pub fn sets(&self) -> impl Iterator<Item = &SecretSet> {
         std::iter::once(&self.used).chain(self.other.as_ref().map(|o| &o.set))
     }
 
@@ -96,25 +96,24 @@ impl Known {
 /// The set before or after the one in use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Other {
-    /// It.
-    pub set: Set,
+    pub set: SecretSet,
     /// It comes after.
     pub newer: bool,
 }
 
 /// What others may know of that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct SecretsState {
     /// What is in use.
-    pub uses: Print,
+    pub uses: SetDigest,
     /// What is known besides, and whether it is newer.
-    pub other: Option<(Print, bool)>,
+    pub other: Option<(SetDigest, bool)>,
 }
 
-impl Standing {
+impl SecretsState {
     /// The newer set, if there is one.
     #[must_use]
-    pub fn next(&self) -> Option<&Print> {
+    pub fn next(&self) -> Option<&SetDigest> {
         self.other.as_ref().filter(|(_, newer)| *newer).map(|(print, _)| print)
     }
 
@@ -124,13 +123,13 @@ impl Standing {
         self.older().is_some()
     }
 
-    fn older(&self) -> Option<&Print> {
+    fn older(&self) -> Option<&SetDigest> {
         self.other.as_ref().filter(|(_, newer)| !newer).map(|(print, _)| print)
     }
 
     /// Whether it has `print`, and has it for no old one.
     #[must_use]
-    pub fn is_ready_for(&self, print: &Print) -> bool {
+    pub fn is_ready_for(&self, print: &SetDigest) -> bool {
         self.uses == *print || self.next() == Some(print)
     }
 
@@ -140,37 +139,37 @@ impl Standing {
     /// Say db3 is offered new ones, and dies. It is taken out, the others go on and forget the old
     /// ones, and it is let in again: it knows what the leader uses, but uses what nobody else takes.
     #[must_use]
-    pub fn has_missed(&self, leader: &Standing) -> bool {
+    pub fn has_missed(&self, leader: &SecretsState) -> bool {
         !self.knows(&leader.uses) || !leader.knows(&self.uses)
     }
 
     /// Whether old ones are good here that the `leader` has forgotten. Passes by itself for who takes part.
     #[must_use]
-    pub fn takes_forgotten(&self, leader: &Standing) -> bool {
+    pub fn takes_forgotten(&self, leader: &SecretsState) -> bool {
         self.older().is_some_and(|old| !leader.knows(old))
     }
 
-    fn knows(&self, print: &Print) -> bool {
+    fn knows(&self, print: &SetDigest) -> bool {
         self.uses == *print || self.other.as_ref().is_some_and(|(other, _)| other == print)
     }
 }
 
-/// Whoever asked had an older picture, or there is another request beside it.
+/// Whoever asked had an older snapshot, or there is another request beside it.
 const CHANGED: &str = "its passwords have changed meanwhile";
 
-impl Known {
+impl KnownSecrets {
     /// What others may know.
     #[must_use]
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> SecretsState {
         let other = self.other.as_ref().map(|o| (o.set.print(), o.newer));
-        Standing { uses: self.used.print(), other }
+        SecretsState { uses: self.used.print(), other }
     }
 
     /// With `set` to come, if all still is as whoever offers it has seen it.
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn offered(&self, set: Set, seen: &Standing) -> Result<Known, String> {
+    pub fn offered(&self, set: SecretSet, seen: &SecretsState) -> Result<KnownSecrets, String> {
         let standing = self.standing();
         if standing.is_ready_for(&set.print()) {
             return Ok(self.clone());
@@ -179,19 +178,19 @@ impl Known {
         if standing != *seen || standing.takes_older() {
             return Err(CHANGED.to_string());
         }
-        Ok(Known { used: self.used.clone(), other: Some(Other { set, newer: true }) })
+        Ok(KnownSecrets { used: self.used.clone(), other: Some(Other { set, newer: true }) })
     }
 
     /// Using `print`, and knowing what was in use.
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn using(&self, print: &Print) -> Result<Known, String> {
+    pub fn using(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
         match &self.other {
             _ if self.used.print() == *print => Ok(self.clone()),
             Some(Other { set, newer: true }) if set.print() == *print => {
                 let old = Other { set: self.used.clone(), newer: false };
-                Ok(Known { used: set.clone(), other: Some(old) })
+                Ok(KnownSecrets { used: set.clone(), other: Some(old) })
             }
             Some(_) | None => Err(CHANGED.to_string()),
         }
@@ -201,29 +200,34 @@ impl Known {
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn forgetting(&self, print: &Print) -> Result<Known, String> {
+    pub fn forgetting(&self, print: &SetDigest) -> Result<KnownSecrets, String> {
         if self.used.print() != *print {
             return Err(CHANGED.to_string());
         }
-        Ok(Known { used: self.used.clone(), other: self.other.clone().filter(|o| o.newer) })
+        Ok(KnownSecrets { used: self.used.clone(), other: self.other.clone().filter(|o| o.newer) })
     }
 }
 
 /// What a member asked for that knows no good secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct PendingFetch {
     /// Who was asked: nobody else may give them.
     pub of: NodeId,
     /// What it knew then: if that has changed, it was given something better.
-    pub seen: Standing,
+    pub seen: SecretsState,
 }
 
-impl Wanted {
+impl PendingFetch {
     /// All that `from` knows, in place of what was `known`: so whatever is under way goes on with us.
     ///
     /// # Errors
     /// In words; nothing changes then.
-    pub fn given(&self, from: &NodeId, known: &Known, theirs: Known) -> Result<Known, String> {
+    pub fn given(
+        &self,
+        from: &NodeId,
+        known: &KnownSecrets,
+        theirs: KnownSecrets,
+    ) -> Result<KnownSecrets, String> {
         if self.of == *from && self.seen == known.standing() { Ok(theirs) } else { Err(CHANGED.to_string()) }
     }
 }
@@ -234,11 +238,11 @@ mod tests {
 
     #[test]
     fn what_was_asked_for_comes_too_late_where_something_better_has_come() {
-        let [old, new] = std::array::from_fn(|_| Set::generate(None).unwrap());
-        let stale = Known { used: Set::generate(None).unwrap(), other: None };
-        let leaders = Known { used: new.clone(), other: Some(Other { set: old, newer: false }) };
+        let [old, new] = std::array::from_fn(|_| SecretSet::generate(None).unwrap());
+        let stale = KnownSecrets { used: SecretSet::generate(None).unwrap(), other: None };
+        let leaders = KnownSecrets { used: new.clone(), other: Some(Other { set: old, newer: false }) };
         let [db1, db2] = ["db1", "db2"].map(|n| NodeId::new(n).unwrap());
-        let wanted = Wanted { of: db1.clone(), seen: stale.standing() };
+        let wanted = PendingFetch { of: db1.clone(), seen: stale.standing() };
         assert_eq!(wanted.given(&db1, &stale, leaders.clone()), Ok(leaders.clone()));
         assert!(wanted.given(&db2, &stale, leaders.clone()).is_err(), "another was asked");
         let since = stale.offered(new, &stale.standing()).unwrap();
@@ -247,8 +251,8 @@ mod tests {
 
     #[test]
     fn who_was_out_while_they_were_replaced_has_missed_it_and_who_takes_part_has_not() {
-        let [old, new] = std::array::from_fn(|_| Set::generate(None).unwrap());
-        let before = Known { used: old, other: None };
+        let [old, new] = std::array::from_fn(|_| SecretSet::generate(None).unwrap());
+        let before = KnownSecrets { used: old, other: None };
         let offered = before.offered(new.clone(), &before.standing()).unwrap();
         let using = offered.using(&new.print()).unwrap();
         let after = using.forgetting(&new.print()).unwrap();
@@ -263,8 +267,8 @@ mod tests {
 
     #[test]
     fn nothing_of_them_is_shown() {
-        let set = Set::generate(None).unwrap();
-        let shown = format!("{:?}", Known { used: set.clone(), other: None });
+        let set = SecretSet::generate(None).unwrap();
+        let shown = format!("{:?}", KnownSecrets { used: set.clone(), other: None });
         assert!(!shown.contains(&set.token) && set.passwords.iter().all(|p| !shown.contains(p)), "{shown}");
     }
 }

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 
 use cluster::NodeId;
 
-use super::state::{Print, Standing};
+use super::state::{SecretsState, SetDigest};
 
 /// What every member knows.
-pub type Standings = BTreeMap<NodeId, Standing>;
+pub type MemberStates = BTreeMap<NodeId, SecretsState>;
 
 /// The next step, for those who have not gone it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,23 +24,23 @@ pub enum Step {
     /// `holder` hands the set to these, who must still stand as they were seen.
     Offer {
         /// Which.
-        print: Print,
+        print: SetDigest,
         /// Who has it.
         holder: NodeId,
         /// Who lacks it.
-        to: Standings,
+        to: MemberStates,
     },
     /// These use it, and the leader's roles have it.
     Use {
         /// Which.
-        print: Print,
+        print: SetDigest,
         /// Who does not yet.
         by: Vec<NodeId>,
     },
     /// Once the leader's roles have it, these take nothing older any more.
     Forget {
         /// Which stays.
-        print: Print,
+        print: SetDigest,
         /// Who takes an older one.
         by: Vec<NodeId>,
     },
@@ -48,13 +48,13 @@ pub enum Step {
 
 /// What is to be done next.
 #[must_use]
-pub fn next(all: &Standings) -> Step {
+pub fn next(all: &MemberStates) -> Step {
     let Some(print) = target(all) else { return Step::Make };
-    let those = |which: &dyn Fn(&Standing) -> bool| -> Vec<NodeId> {
+    let those = |which: &dyn Fn(&SecretsState) -> bool| -> Vec<NodeId> {
         all.iter().filter(|(_, s)| which(s)).map(|(node, _)| node.clone()).collect()
     };
     let holder = those(&|s| s.is_ready_for(&print)).into_iter().next();
-    let to: Standings =
+    let to: MemberStates =
         all.iter().filter(|(_, s)| !s.is_ready_for(&print)).map(|(n, s)| (n.clone(), s.clone())).collect();
     if let Some(holder) = holder.filter(|_| !to.is_empty()) {
         return Step::Offer { print, holder, to };
@@ -63,29 +63,29 @@ pub fn next(all: &Standings) -> Step {
     if !by.is_empty() {
         return Step::Use { print, by };
     }
-    let by = those(&Standing::takes_older);
+    let by = those(&SecretsState::takes_older);
     Step::Forget { print, by }
 }
 
 /// The set that everybody is to come to; `None` where nothing is under way.
-fn target(all: &Standings) -> Option<Print> {
+fn target(all: &MemberStates) -> Option<SetDigest> {
     let used = all.values().find(|s| s.takes_older()).map(|s| s.uses.clone());
-    used.or_else(|| all.values().filter_map(Standing::next).min().cloned())
+    used.or_else(|| all.values().filter_map(SecretsState::next).min().cloned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secret_rotation::state::{Known, Set};
+    use crate::secret_rotation::state::{KnownSecrets, SecretSet};
 
     /// What someone who asks for new secrets still has to say to whom, by what he saw last.
     type Operator = Vec<(NodeId, Call)>;
 
     #[derive(Clone)]
     enum Call {
-        Offer(Set, Standing),
-        Use(Print),
-        Forget(Print),
+        Offer(SecretSet, SecretsState),
+        Use(SetDigest),
+        Forget(SetDigest),
     }
 
     struct Dice(u64);
@@ -97,17 +97,17 @@ mod tests {
         }
     }
 
-    type Members = BTreeMap<NodeId, Known>;
+    type Members = BTreeMap<NodeId, KnownSecrets>;
 
     fn look(members: &Members, me: &NodeId) -> Vec<(NodeId, Call)> {
-        let all: Standings = members.iter().map(|(n, k)| (n.clone(), k.standing())).collect();
+        let all: MemberStates = members.iter().map(|(n, k)| (n.clone(), k.standing())).collect();
         let each = |by: Vec<NodeId>, call: Call| by.into_iter().map(|n| (n, call.clone())).collect();
         match next(&all) {
             Step::Make => {
-                vec![(me.clone(), Call::Offer(Set::generate(None).unwrap(), all[me].clone()))]
+                vec![(me.clone(), Call::Offer(SecretSet::generate(None).unwrap(), all[me].clone()))]
             }
             Step::Offer { print, holder, to } => {
-                let Known { used, other } = &members[&holder];
+                let KnownSecrets { used, other } = &members[&holder];
                 let set = if used.print() == print { used } else { &other.as_ref().unwrap().set };
                 to.into_iter().map(|(n, seen)| (n, Call::Offer(set.clone(), seen))).collect()
             }
@@ -116,7 +116,7 @@ mod tests {
         }
     }
 
-    fn hear(known: &mut Known, call: Call) -> bool {
+    fn hear(known: &mut KnownSecrets, call: Call) -> bool {
         let heard = match call {
             Call::Offer(set, seen) => known.offered(set, &seen),
             Call::Use(print) => known.using(&print),
@@ -125,15 +125,15 @@ mod tests {
         heard.map(|new| *known = new).is_ok()
     }
 
-    /// Operators at two members ask at once, forget what they were about, and speak from old pictures:
+    /// Operators at two members ask at once, forget what they were about, and speak from old snapshots:
     /// nobody ever uses what another does not know, and one who goes on alone comes to an end.
     #[test]
     fn nobody_is_locked_out_whoever_asks_and_dies() {
         let name = |i: usize| NodeId::new(&format!("n{i}")).unwrap();
-        let first = Set::generate(None).unwrap();
+        let first = SecretSet::generate(None).unwrap();
         for seed in 0..60 {
             let mut dice = Dice(seed);
-            let known = Known { used: first.clone(), other: None };
+            let known = KnownSecrets { used: first.clone(), other: None };
             let mut members: Members = (0..3).map(|i| (name(i), known.clone())).collect();
             let mut operators = [Operator::default(), Operator::default()];
             for _ in 0..120 {
@@ -148,7 +148,7 @@ mod tests {
                     operator.clear();
                 }
                 for used in members.values().map(|k| k.used.print()) {
-                    let knows = |k: &Known| {
+                    let knows = |k: &KnownSecrets| {
                         k.used.print() == used || k.other.as_ref().is_some_and(|o| o.set.print() == used)
                     };
                     assert!(members.values().all(knows), "seed {seed}: {members:?}");

@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 use super::server_tls;
 use crate::base::clock;
-use crate::base::member_lock::Turn;
+use crate::base::member_lock::MemberLock;
 use crate::base::paths::server_dir;
 use crate::base::snapshot::Shared;
-use crate::rpc::{Call, Fingerprint, ask};
+use crate::rpc::{Call, Fingerprint, call_agent};
 
 /// Between two looks at the files.
 const LOOK: Duration = Duration::from_secs(5);
@@ -41,13 +41,13 @@ pub(crate) struct Certificates {
     pub config: HostConfig,
     pub identity: Identity,
     pub peers: Peers,
-    pub hands: Arc<Hands>,
+    pub local: Arc<Hands>,
     pub shared: Arc<Shared>,
     /// One change of the files at a time.
     pub turn: Mutex<()>,
     /// Who gives everybody new certificates: two who replace the authority at once would each have
     /// the other's forgotten.
-    pub rotation: Turn,
+    pub rotation: MemberLock,
 }
 
 impl Certificates {
@@ -72,7 +72,7 @@ impl Certificates {
             if files != taken && self.take().await {
                 taken = files;
             }
-            self.shared.chores.rest(LOOK).await;
+            self.shared.periodic.rest(LOOK).await;
         }
     }
 
@@ -102,13 +102,13 @@ impl Certificates {
                 return false;
             }
         }
-        if self.hands.config().tls.is_none() {
+        if self.local.config().tls.is_none() {
             return true;
         }
         let given = async {
             let dir = server_dir(&self.config)?;
-            server_tls::install(&self.config, &dir, self.hands.site().run_as)?;
-            self.hands.keep_configured(true).await
+            server_tls::install(&self.config, &dir, self.local.site().run_as)?;
+            self.local.keep_configured(true).await
         };
         if let Err(why) = given.await {
             tracing::warn!(%why, "PostgreSQL takes the new certificate with its next reload");
@@ -140,10 +140,10 @@ impl Certificates {
     }
 
     async fn ask_others(&self, call: Call, mut why: String) -> Result<String, String> {
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         let others = state.members.iter().filter(|(n, m)| **n != self.config.name && m.has_seat());
         for (node, member) in others.filter(|(_, m)| state.signs(m.kind)) {
-            match ask(&self.peers, &member.addresses.peers, &call).await {
+            match call_agent(&self.peers, &member.addresses.peers, &call).await {
                 Ok(certificate) => return Ok(certificate),
                 Err(said) => why = format!("{node}: {said}"),
             }
@@ -152,9 +152,6 @@ impl Certificates {
     }
 
     /// A certificate for `node`, if we have the key of the authority `by`.
-    ///
-    /// # Errors
-    /// Why not, in words.
     pub fn sign(
         &self,
         node: &NodeId,
@@ -169,29 +166,20 @@ impl Certificates {
 
     /// Refuses a member that never has an authority's key: with a word of it about authorities
     /// it could make itself anybody.
-    ///
-    /// # Errors
-    /// In words.
     pub fn must_sign(&self, who: &NodeId) -> Result<(), String> {
-        let state = &self.shared.picture().state;
+        let state = &self.shared.snapshot().state;
         let signs = state.members.get(who).is_some_and(|m| state.signs(m.kind) && m.has_seat());
         if signs { Ok(()) } else { Err(format!("{who} has no say about authorities")) }
     }
 
     /// Believes these authorities as well. Keys are kept only by members with a database.
-    ///
-    /// # Errors
-    /// In words.
-    pub async fn believe(&self, certificates: &str, keys: &str) -> Result<(), String> {
-        let keys = if self.shared.picture().state.signs(self.config.kind) { keys } else { "" };
+    pub async fn trust(&self, certificates: &str, keys: &str) -> Result<(), String> {
+        let keys = if self.shared.snapshot().state.signs(self.config.kind) { keys } else { "" };
         let more = Authorities::parse(certificates, keys).map_err(|e| e.to_string())?;
         self.change(|all| all.with(more)).await
     }
 
     /// Believes the authority `print` alone, if our own certificate is of it.
-    ///
-    /// # Errors
-    /// In words.
     pub async fn forget_others(&self, print: &Fingerprint) -> Result<(), String> {
         if self.authority()? != *print {
             return Err("its certificate is of the old authority still".to_string());
@@ -210,9 +198,6 @@ impl Certificates {
     }
 
     /// What this host shows and believes.
-    ///
-    /// # Errors
-    /// In words.
     pub fn tell(&self) -> Result<HostCertificate, String> {
         let (_, until_ms) = identity::validity_ms(&self.config.tls.cert).map_err(|e| e.to_string())?;
         let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;

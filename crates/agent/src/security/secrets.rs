@@ -1,8 +1,8 @@
 //! The cluster's own secrets on this host: the passwords of Tanist's roles, and the API's token.
 //! They lie in files, are shown and taken by this agent, and can be replaced while everything runs.
 //!
-//! Replacing them goes in steps that everybody takes together (`secret_rotation::steps`), and between the first and
-//! the last both old and new ones are good (`secret_rotation::state`). They travel by mutual TLS only, and only to
+//! All members take the steps of a rotation together (`secret_rotation`). Between the first and
+//! the last, both old and new secrets are valid. They travel by mutual TLS only, and only to
 //! the address that is agreed for a member: whoever merely asks gets none.
 //!
 //! Never logs them, and never ends a connection for them but those of strangers.
@@ -27,31 +27,31 @@ use tokio::sync::Mutex;
 use crate::base::error::StartError;
 use crate::base::paths::{self, server_dir};
 use crate::base::snapshot::Shared;
-use crate::rpc::{Answer, Call, SecretsCall, ask};
-use crate::secret_rotation::state::{Known, Print, Set, Wanted};
+use crate::rpc::{Answer, Call, SecretsCall, call_agent};
+use crate::secret_rotation::state::{KnownSecrets, PendingFetch, SecretSet, SetDigest};
 
 /// Longest that the standbys may take to have the leader's new roles.
 const SETTLED: Duration = Duration::from_secs(2);
 
 /// Where they lie, and in what state they are.
-pub(crate) struct Vault {
+pub(crate) struct SecretStore {
     config: HostConfig,
     /// Both sets, while there are two. The other files follow from it.
     between: PathBuf,
-    known: RwLock<Arc<Known>>,
+    known: RwLock<Arc<KnownSecrets>>,
     pub keyring: Keyring,
 }
 
-impl Vault {
+impl SecretStore {
     /// Reads the files of this host.
     ///
     /// # Errors
     /// `NoSecrets`, `Token` where the token is of no use, `Postgres`.
-    pub fn open(config: &HostConfig) -> Result<Vault, StartError> {
+    pub fn open(config: &HostConfig) -> Result<SecretStore, StartError> {
         let dir = server_dir(config)?.secrets();
         let between = between(config);
         let kept = durable::read_if_there(&between)?;
-        let known = match kept.and_then(|text| serde_json::from_slice::<Known>(&text).ok()) {
+        let known = match kept.and_then(|text| serde_json::from_slice::<KnownSecrets>(&text).ok()) {
             Some(known) => {
                 // Where an agent died before it had written all of them.
                 derive(config, &known)?;
@@ -59,17 +59,17 @@ impl Vault {
             }
             None => {
                 let secrets = Secrets::load(&dir)?.ok_or(StartError::NoSecrets(dir))?;
-                Known { used: Set::new(&secrets, &read_token(&config.token_file)?), other: None }
+                KnownSecrets { used: SecretSet::new(&secrets, &read_token(&config.token_file)?), other: None }
             }
         };
         let keyring = Keyring::new(known.used.secrets()?);
         keyring.replace(known.used.secrets()?, other(&known)?);
         let config = config.clone();
-        Ok(Vault { config, between, known: RwLock::new(Arc::new(known)), keyring })
+        Ok(SecretStore { config, between, known: RwLock::new(Arc::new(known)), keyring })
     }
 
     /// What is known now.
-    pub fn known(&self) -> Arc<Known> {
+    pub fn known(&self) -> Arc<KnownSecrets> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -79,7 +79,7 @@ impl Vault {
     }
 
     /// On disk first, then in force.
-    fn replace(&self, new: Known) -> postgres::Result<()> {
+    fn replace(&self, new: KnownSecrets) -> postgres::Result<()> {
         let (used, other) = (new.used.secrets()?, other(&new)?);
         if new.other.is_some() {
             let text = serde_json::to_vec(&new).unwrap_or_default();
@@ -100,12 +100,12 @@ pub(crate) fn between(config: &HostConfig) -> PathBuf {
     config.tls.key.with_file_name("secrets.between")
 }
 
-fn other(known: &Known) -> postgres::Result<Option<Secrets>> {
+fn other(known: &KnownSecrets) -> postgres::Result<Option<Secrets>> {
     known.other.as_ref().map(|o| o.set.secrets()).transpose()
 }
 
 /// The files that people, programs and the next start read have what is in use.
-fn derive(config: &HostConfig, known: &Known) -> postgres::Result<()> {
+fn derive(config: &HostConfig, known: &KnownSecrets) -> postgres::Result<()> {
     known.used.secrets()?.store(&server_dir(config)?.secrets(), paths::owner(config)?)?;
     let token = format!("{}\n", known.used.token);
     Ok(durable::replace_if_other(&config.token_file, token.as_bytes(), RunAs::current()).map(drop)?)
@@ -125,29 +125,26 @@ pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
 }
 
 /// Answers what is asked about them.
-pub(crate) struct Custody {
-    pub vault: Arc<Vault>,
-    pub hands: Arc<Hands>,
+pub(crate) struct SecretManager {
+    pub secret_store: Arc<SecretStore>,
+    pub local: Arc<Hands>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
     /// One change at a time; and who may give us all of them, where we have none that is good.
-    pub turn: Mutex<Option<Wanted>>,
+    pub turn: Mutex<Option<PendingFetch>>,
 }
 
-impl Custody {
+impl SecretManager {
     /// The answer to a question of `from`.
-    ///
-    /// # Errors
-    /// Why not, in words.
     pub async fn answer(&self, from: &NodeId, asked: &SecretsCall) -> Answer {
         let text = |e: postgres::Error| e.to_string();
         match asked {
             SecretsCall::Standing => {
-                serde_json::to_value(self.vault.known().standing()).map_err(|e| e.to_string())
+                serde_json::to_value(self.secret_store.known().standing()).map_err(|e| e.to_string())
             }
             SecretsCall::Superuser if self.config().kind != Kind::Data => Ok(Value::Null),
             SecretsCall::Superuser => {
-                let found: Superuser = self.hands.superuser().await.map_err(text)?;
+                let found: Superuser = self.local.superuser().await.map_err(text)?;
                 serde_json::to_value(found).map_err(|e| e.to_string())
             }
             changing => self.change(from, changing).await.map(|()| Value::from(true)),
@@ -155,12 +152,12 @@ impl Custody {
     }
 
     fn config(&self) -> &HostConfig {
-        &self.vault.config
+        &self.secret_store.config
     }
 
     /// Whoever has no seat any more may have a certificate still, and has no say.
     async fn change(&self, from: &NodeId, asked: &SecretsCall) -> Result<(), String> {
-        if !self.shared.picture().state.members.get(from).is_some_and(|m| m.has_seat()) {
+        if !self.shared.snapshot().state.members.get(from).is_some_and(|m| m.has_seat()) {
             return Err(format!("{from} is no member of the cluster"));
         }
         match asked {
@@ -176,24 +173,25 @@ impl Custody {
             }
             SecretsCall::Settle(print) => self.settle(print).await,
             SecretsCall::Forget(print) => {
-                let known = self.vault.known();
+                let known = self.secret_store.known();
                 self.put(|known| known.forgetting(print)).await?;
                 self.end_strangers(known.replaces_superuser()).await;
                 Ok(())
             }
             SecretsCall::Lack => {
-                self.send(from, SecretsCall::Take(Box::new(Known::clone(&self.vault.known())))).await
+                self.send(from, SecretsCall::Take(Box::new(KnownSecrets::clone(&self.secret_store.known()))))
+                    .await
             }
             SecretsCall::Take(theirs) => {
                 let wanted = self.turn.lock().await.take().ok_or("it has asked for no passwords")?;
-                self.put(|known| wanted.given(from, known, Known::clone(theirs))).await?;
+                self.put(|known| wanted.given(from, known, KnownSecrets::clone(theirs))).await?;
                 self.take_into_use().await
             }
         }
     }
 
-    fn set(&self, print: &Print) -> Option<Set> {
-        self.vault.known().sets().find(|set| set.print() == *print).cloned()
+    fn set(&self, print: &SetDigest) -> Option<SecretSet> {
+        self.secret_store.known().sets().find(|set| set.print() == *print).cloned()
     }
 
     /// Secrets go where the member is by agreement, whoever asked for them, and to ourselves directly.
@@ -201,20 +199,23 @@ impl Custody {
         if *to == self.config().name {
             return Box::pin(self.change(to, &asked)).await;
         }
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         let member = state.members.get(to).filter(|m| m.has_seat()).ok_or("it is no member any more")?;
-        ask::<bool>(&self.peers, &member.addresses.peers, &Call::Secrets(asked)).await.map(drop)
+        call_agent::<bool>(&self.peers, &member.addresses.peers, &Call::Secrets(asked)).await.map(drop)
     }
 
-    async fn put(&self, how: impl FnOnce(&Known) -> Result<Known, String>) -> Result<(), String> {
+    async fn put(
+        &self,
+        how: impl FnOnce(&KnownSecrets) -> Result<KnownSecrets, String>,
+    ) -> Result<(), String> {
         let _turn = self.turn.lock().await;
-        let known = self.vault.known();
+        let known = self.secret_store.known();
         let new = how(&known)?;
         if new == *known {
             return Ok(());
         }
-        let vault = self.vault.clone();
-        postgres::blocking::off_loop(move || vault.replace(new)).await.map_err(|e| e.to_string())
+        let secret_store = self.secret_store.clone();
+        postgres::blocking::off_loop(move || secret_store.replace(new)).await.map_err(|e| e.to_string())
     }
 
     /// In our server, if it leads; else for its next connection to the leader.
@@ -222,26 +223,26 @@ impl Custody {
         if self.config().kind != Kind::Data {
             return Ok(());
         }
-        self.hands.renew_credential().await.map_err(|e| e.to_string())?;
+        self.local.renew_credential().await.map_err(|e| e.to_string())?;
         // A server that is down is no hindrance: it has them from the leader, or gets them when it leads.
-        if let Err(why) = self.hands.settle_roles().await {
+        if let Err(why) = self.local.settle_roles().await {
             tracing::info!(%why, "the server's roles get their new passwords later");
         }
         Ok(())
     }
 
-    async fn settle(&self, print: &Print) -> Result<(), String> {
-        if self.vault.known().used.print() != *print {
+    async fn settle(&self, print: &SetDigest) -> Result<(), String> {
+        if self.secret_store.known().used.print() != *print {
             return Err("it uses other passwords".to_string());
         }
         let text = |e: postgres::Error| e.to_string();
-        if !self.hands.settle_roles().await.map_err(text)? {
+        if !self.local.settle_roles().await.map_err(text)? {
             return Err("its server does not lead yet".to_string());
         }
         // Whoever leads next has them as well: nobody knows the old ones then that may be in its roles.
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         for standing in &state.rules {
-            self.hands.barrier(&standing.rule, SETTLED).await.map_err(text)?;
+            self.local.barrier(&standing.rule, SETTLED).await.map_err(text)?;
         }
         Ok(())
     }
@@ -251,9 +252,9 @@ impl Custody {
         if self.config().kind != Kind::Data {
             return;
         }
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         let members: Vec<_> = state.members.keys().filter_map(|n| state.member_id(n)).collect();
-        match self.hands.end_strangers(&members, superusers).await {
+        match self.local.end_strangers(&members, superusers).await {
             Ok(0) => {}
             Ok(ended) => tracing::info!(ended, "sessions that began with an old password were ended"),
             Err(why) => tracing::warn!(%why, "sessions that began with an old password may go on"),

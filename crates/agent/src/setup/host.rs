@@ -30,7 +30,7 @@ use postgres::secrets::Password;
 use postgres::{NodeDir, Programs, RunAs, Secrets};
 
 use crate::base::paths;
-use crate::membership::etcd_access::Access;
+use crate::membership::etcd_access::EtcdAccess;
 use crate::security::{secrets, token};
 
 pub use join::{join, renew};
@@ -141,11 +141,11 @@ impl From<os::Error> for HostError {
 }
 
 /// What every member has besides its own certificate.
-pub(crate) struct Common {
+pub(crate) struct SharedFiles {
     authorities: Authorities,
     secrets: Secrets,
     api_token: String,
-    etcd: Option<Access>,
+    etcd: Option<EtcdAccess>,
 }
 
 /// A new cluster of one; where its configuration is.
@@ -202,14 +202,14 @@ fn found(
     place.must_be_free()?;
     let mut config = place.config(cluster, name, kind)?;
     config.bootstrap = Some(place.data_dir.join("bootstrap"));
-    let etcd = Access::read(place.store.as_ref()).map_err(HostError::Refused)?;
+    let etcd = EtcdAccess::read(place.store.as_ref()).map_err(HostError::Refused)?;
     config.store = etcd.as_ref().map(|e| e.configured(&place.dir));
-    drop(doors(&config, taken)?);
+    drop(bind_ports(&config, taken)?);
     etcd::must_have_room(place.store.as_ref(), cluster)?;
     let authority = Authority::create(cluster)?;
     let (key, request) = certs::request(name)?;
     let certificate = authority.answer(name, std::slice::from_ref(&place.address), &request)?;
-    let common = Common {
+    let common = SharedFiles {
         authorities: Authorities::parse(authority.certificate(), authority.key())?,
         secrets: Secrets::generate()?,
         api_token: Password::generate()?.reveal().to_string(),
@@ -222,7 +222,7 @@ fn found(
 fn settle(
     config: &HostConfig,
     dir: &Path,
-    common: &Common,
+    common: &SharedFiles,
     (certificate, key): (&str, &str),
     first: &[u8],
 ) -> Result<PathBuf, HostError> {
@@ -249,14 +249,14 @@ fn settle(
 
 /// Listens wherever the host will: so that it is known beforehand that it can, and that
 /// others can be asked to try whether they reach it.
-fn doors(config: &HostConfig, taken: Option<u16>) -> Result<Vec<TcpListener>, HostError> {
+fn bind_ports(config: &HostConfig, taken: Option<u16>) -> Result<Vec<TcpListener>, HostError> {
     let free = |address: &String| taken.is_none_or(|port| !address.ends_with(&format!(":{port}")));
     layout::listened_on(config).into_iter().filter(free).map(|address| open(&address)).collect()
 }
 
 /// The same for a member, whose agent or server may listen already. Where nobody can, the
 /// member that tries it says so.
-fn free_doors(config: &HostConfig) -> Vec<TcpListener> {
+fn bind_free_ports(config: &HostConfig) -> Vec<TcpListener> {
     layout::listened_on(config).iter().filter_map(|address| open(address).ok()).collect()
 }
 
@@ -268,7 +268,7 @@ fn open(address: &str) -> Result<TcpListener, HostError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::secret_rotation::state::{Known, Set};
+    use crate::secret_rotation::state::{KnownSecrets, SecretSet};
     use std::os::unix::fs::PermissionsExt;
 
     pub(crate) fn place(at: &Path) -> Place {
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_furnished_once_and_its_secrets_are_its_own() {
+    fn a_host_is_set_up_once_and_its_secrets_are_its_own() {
         let at = tempfile::tempdir_in("/var/tmp").unwrap();
         let (place, name) = (place(at.path()), NodeId::new("db1").unwrap());
         let path = init(&place, "shop", &name).unwrap();
@@ -308,12 +308,12 @@ mod tests {
     fn secrets_of_an_earlier_life_do_not_come_before_the_new_ones() {
         let at = tempfile::tempdir_in("/var/tmp").unwrap();
         let place = place(at.path());
-        let earlier = Known { used: Set::generate(None).unwrap(), other: None };
+        let earlier = KnownSecrets { used: SecretSet::generate(None).unwrap(), other: None };
         std::fs::create_dir(&place.dir).unwrap();
         std::fs::write(place.dir.join("secrets.between"), serde_json::to_vec(&earlier).unwrap()).unwrap();
         let path = init(&place, "shop", &NodeId::new("db1").unwrap()).unwrap();
-        let vault = secrets::Vault::open(&HostConfig::load(&path).unwrap()).unwrap();
-        assert_ne!(*vault.known(), earlier);
+        let secret_store = secrets::SecretStore::open(&HostConfig::load(&path).unwrap()).unwrap();
+        assert_ne!(*secret_store.known(), earlier);
     }
 
     #[test]

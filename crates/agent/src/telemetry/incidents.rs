@@ -19,12 +19,12 @@ pub(crate) async fn record(me: NodeId, store: Store, shared: Arc<Shared>) {
     let mut incidents = Incidents::default();
     let mut submitting: Option<JoinHandle<()>> = None;
     loop {
-        shared.chores.rest(ROUND).await;
-        let picture = shared.aged();
-        let proxy = picture.troubled_proxies.iter().find_map(proxy_problem);
+        shared.periodic.rest(ROUND).await;
+        let snapshot = shared.aged();
+        let proxy = snapshot.troubled_proxies.iter().find_map(proxy_problem);
         let seen = Observation {
-            scene: picture.scene(),
-            stalls: &picture.stalls,
+            scene: snapshot.scene(),
+            stalls: &snapshot.stalls,
             proxy_trouble: proxy.as_ref().map(|problem| problem.what.as_str()),
             now: clock::now(),
             wall_ms: clock::unix_ms(),

@@ -14,35 +14,35 @@ use api::exposition::{Form, Page};
 use api::proxies::ProxyStatus;
 use cluster::command::Kind;
 
-use crate::base::snapshot::Picture;
+use crate::base::snapshot::Snapshot;
 
 /// What the page is made of.
-pub struct Scene<'a> {
+pub struct MetricsInput<'a> {
     /// Name of the cluster.
     pub cluster: &'a str,
     /// What is agreed, and what everybody last said.
-    pub picture: &'a Picture,
+    pub snapshot: &'a Snapshot,
     /// What was measured here.
     pub vitals: &'a Vitals,
     /// How clients of the proxies fare that follow this agent.
     pub proxies: &'a [ProxyStatus],
 }
 
-impl Scene<'_> {
+impl MetricsInput<'_> {
     /// A witness has none that could be up.
     fn has_server(&self) -> bool {
-        let mut members = self.picture.state.members.iter();
+        let mut members = self.snapshot.state.members.iter();
         members.find(|(n, _)| n.as_str() == self.vitals.node).is_none_or(|(_, m)| m.kind == Kind::Data)
     }
 }
 
 /// The whole page.
 #[must_use]
-pub fn page(scene: &Scene<'_>, form: Form) -> String {
+pub fn page(scene: &MetricsInput<'_>, form: Form) -> String {
     let labels = [("cluster", scene.cluster), ("node", scene.vitals.node.as_str())];
     let mut page = Page::new("tanist_", form, &labels);
     cluster_state::write(&mut page, scene);
-    leader_changes::write(&mut page, &scene.picture.state);
+    leader_changes::write(&mut page, &scene.snapshot.state);
     host::write(&mut page, scene.vitals, scene.has_server());
     page.end()
 }

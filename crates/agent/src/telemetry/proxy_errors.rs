@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::base::periodic::ROUND;
 use crate::base::snapshot::Shared;
 use crate::base::troubled_proxies::PROXIES_MAX;
-use crate::rpc::{Call, ask};
+use crate::rpc::{Call, call_agent};
 
 /// How long passing it on to one agent may take.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -23,7 +23,7 @@ const CALL_LIMIT: Duration = Duration::from_secs(2);
 pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<Shared>) {
     let mut was_troubled = false;
     loop {
-        shared.chores.rest(ROUND).await;
+        shared.periodic.rest(ROUND).await;
         let mut proxies = shared.presences_of(|_| true);
         proxies.retain(|proxy| proxy_problem(proxy).is_some());
         proxies.truncate(PROXIES_MAX);
@@ -31,12 +31,14 @@ pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<Shared>) {
             continue;
         }
         shared.proxy_troubles.set(&me, &proxies);
-        let state = shared.picture().state.clone();
+        let state = shared.snapshot().state.clone();
         for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_seat()) {
             let (peers, address) = (peers.clone(), member.addresses.peers.clone());
             let call = Call::TroubledProxies(proxies.clone());
             // An agent that misses this gets the next round's.
-            tokio::spawn(async move { timeout(CALL_LIMIT, ask::<bool>(&peers, &address, &call)).await });
+            tokio::spawn(
+                async move { timeout(CALL_LIMIT, call_agent::<bool>(&peers, &address, &call)).await },
+            );
         }
     }
 }

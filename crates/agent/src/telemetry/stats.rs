@@ -3,7 +3,7 @@
 //! At rest only a conversation with the server is kept open. Whoever asks while a measurement
 //! is under way, or just after, gets the same one. Each source has a limit of its own: a server
 //! or a disk that hangs is left out, and holds up neither the answer nor, as the conversation is
-//! its own, a probe or a deed.
+//! its own, a probe or an action.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -36,16 +36,16 @@ pub const DISK_LIMIT: Duration = Duration::from_millis(300);
 /// as asking in it.
 const READY_EVERY: Duration = Duration::from_secs(10);
 /// It is kept only while clients leave so many connections: our own three, and the three that PostgreSQL reserves
-/// for superusers, which a deed and an operator need.
+/// for superusers, which an action and an operator need.
 const ROOM: u32 = 6;
 /// The size of the databases is looked up at most this often, as it means a look at every file;
 /// and where that takes long, after so many times as long.
 pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
 
 /// Measures.
-pub struct Meter {
+pub struct StatsCollector {
     config: HostConfig,
-    hands: Arc<Hands>,
+    local: Arc<Hands>,
     shared: Arc<Shared>,
     store: Store,
     started_ms: u64,
@@ -70,13 +70,13 @@ struct Size {
     next_ms: AtomicU64,
 }
 
-impl Meter {
+impl StatsCollector {
     /// One that has measured nothing yet.
     #[must_use]
-    pub fn new(config: &HostConfig, hands: Arc<Hands>, shared: Arc<Shared>, store: Store) -> Meter {
-        Meter {
+    pub fn new(config: &HostConfig, local: Arc<Hands>, shared: Arc<Shared>, store: Store) -> StatsCollector {
+        StatsCollector {
             config: config.clone(),
-            hands,
+            local,
             shared,
             store,
             started_ms: started_ms(),
@@ -123,7 +123,7 @@ impl Meter {
             server,
             disk,
             agent: self.agent(),
-            store: store_vitals(&self.store.health(), &self.shared.picture().state),
+            store: store_vitals(&self.store.health(), &self.shared.snapshot().state),
         }
     }
 
@@ -132,7 +132,7 @@ impl Meter {
             return None;
         }
         let mut server = timeout(SERVER_LIMIT, self.ask()).await.ok().flatten()?;
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         server.streams.iter_mut().for_each(|s| s.name = member_name(&s.name, &state));
         server.database_bytes = self.database_bytes();
         Some(server)
@@ -149,7 +149,7 @@ impl Meter {
         let (gauge, said) = match said {
             Some(said) => said,
             None => {
-                let gauge = self.hands.gauge().await.ok()?;
+                let gauge = self.local.gauge().await.ok()?;
                 let said = gauge.read().await.ok()?;
                 (gauge, said)
             }
@@ -167,10 +167,10 @@ impl Meter {
         if size.next_ms.load(Ordering::Relaxed) <= now_ms() {
             // Nobody else looks until this look has ended.
             size.next_ms.store(u64::MAX, Ordering::Relaxed);
-            let hands = self.hands.clone();
+            let local = self.local.clone();
             tokio::spawn(async move {
                 let began = Instant::now();
-                if let Ok(bytes) = hands.database_bytes().await {
+                if let Ok(bytes) = local.database_bytes().await {
                     size.bytes.store(bytes, Ordering::Relaxed);
                 }
                 let pause = SIZE_EVERY.0.max(began.elapsed() * SIZE_EVERY.1);

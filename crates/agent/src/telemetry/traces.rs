@@ -107,13 +107,12 @@ fn before(state: &ClusterState, began: &Event, trigger: &Trigger) -> (&'static s
 
 /// A span as OTLP has it: the first is the root, and all others hang on it.
 fn described(span: &Span, id: &[u8], number: usize, state: &ClusterState, term: Term) -> Value {
-    let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-    let span_id = |number: usize| format!("{}{:02x}", hex(&id[16..23]), number + 1);
+    let span_id = |number: usize| format!("{}{:02x}", hex::encode(&id[16..23]), number + 1);
     let leader = state.ctl.leader.as_ref().map_or(String::new(), |l| l.node.to_string());
     // Moments of several hosts: none may end before it begins.
     let to_ms = span.to_ms.max(span.from_ms);
     let mut described = json!({
-        "traceId": hex(&id[..16]),
+        "traceId": hex::encode(&id[..16]),
         "spanId": span_id(number),
         "name": span.name,
         "kind": INTERNAL,

@@ -1,7 +1,7 @@
-//! The hands of a witness that keeps WAL: what an agent does instead of running a server.
+//! Receives and stores WAL on a witness, in place of a server.
 //!
 //! To the thinking part it is a standby that can't be promoted: `Down` with its
-//! receiver off, `Standby` with it on, `Empty` with nothing on its disk. Deeds that
+//! receiver off, `Standby` with it on, `Empty` with nothing on its disk. Actions that
 //! need a database are called off; they are never asked of it.
 
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use os::is_loopback;
 use peers::Identity;
 use postgres::perform::split_address;
 use postgres::witness::{Receiver, Store, Upstream, begin_anew};
-use postgres::{Error as HandsError, Keyring, RunAs, WalEnd};
+use postgres::{Error as PostgresError, Keyring, RunAs, WalEnd};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -23,57 +23,57 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const SSL_YES: u8 = b'S';
 
 /// WAL that is kept, and what keeps it.
-pub struct WalHands {
+pub struct WalWitness {
     dir: PathBuf,
     identity: Identity,
     pub secrets: Keyring,
     /// More than so many bytes is trouble: then it wants out of the rule, and drops what it may.
     bytes_max: u64,
-    keeps: Mutex<Keeps>,
+    wal: Mutex<WalState>,
 }
 
-enum Keeps {
+enum WalState {
     /// Nobody has looked yet.
     Unread,
     /// Nothing, or nothing that was finished.
     Nothing,
     /// The receiver is off.
-    Still(Box<Store>, Option<WalEnd>),
+    Stopped(Box<Store>, Option<WalEnd>),
     /// And on.
     Receiving(Receiver),
 }
 
 /// What a look at it found.
-pub struct Look {
+pub struct WitnessProbe {
     /// For everybody.
     pub server: ServerReport,
     /// Since the leader's server was last heard.
     pub wal_silent: Option<Duration>,
 }
 
-impl WalHands {
-    /// Hands on the WAL in `dir`.
+impl WalWitness {
+    /// A witness that keeps its WAL in `dir`.
     #[must_use]
-    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> WalHands {
-        WalHands { dir, identity, secrets, bytes_max, keeps: Mutex::new(Keeps::Unread) }
+    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> WalWitness {
+        WalWitness { dir, identity, secrets, bytes_max, wal: Mutex::new(WalState::Unread) }
     }
 
     /// Looks at it; never fails, for not to be readable is a finding too.
-    pub async fn look(&self) -> Look {
-        let mut keeps = self.keeps.lock().await;
-        if let Err(why) = self.read(&mut keeps) {
+    pub async fn look(&self) -> WitnessProbe {
+        let mut wal = self.wal.lock().await;
+        if let Err(why) = self.read(&mut wal) {
             let (state, trouble) = (ServerState::Down, Some(why.to_string()));
-            return Look {
+            return WitnessProbe {
                 server: ServerReport { state, trouble, ..ServerReport::default() },
                 wal_silent: None,
             };
         }
-        match &*keeps {
-            Keeps::Unread | Keeps::Nothing => {
+        match &*wal {
+            WalState::Unread | WalState::Nothing => {
                 let server = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
-                Look { server, wal_silent: None }
+                WitnessProbe { server, wal_silent: None }
             }
-            Keeps::Still(store, end) => {
+            WalState::Stopped(store, end) => {
                 let end = end.as_ref();
                 let server = ServerReport {
                     state: ServerState::Down,
@@ -84,9 +84,9 @@ impl WalHands {
                     replay: end.map_or(Lsn::ZERO, |e| e.end),
                     ..ServerReport::default()
                 };
-                Look { server, wal_silent: None }
+                WitnessProbe { server, wal_silent: None }
             }
-            Keeps::Receiving(receiver) => {
+            WalState::Receiving(receiver) => {
                 let state = receiver.state();
                 let full = state.bytes > self.bytes_max;
                 let full = full.then(|| format!("TAN0623: it keeps {} MB of WAL", state.bytes >> 20));
@@ -103,54 +103,54 @@ impl WalHands {
                     ..ServerReport::default()
                 };
                 let wal_silent = state.heard.filter(|_| state.streams).map(|at| at.elapsed());
-                Look { server, wal_silent }
+                WitnessProbe { server, wal_silent }
             }
         }
     }
 
     /// WAL before `keep` is needed by nobody.
     pub async fn may_drop(&self, keep: Lsn) {
-        if let Keeps::Receiving(receiver) = &*self.keeps.lock().await {
+        if let WalState::Receiving(receiver) = &*self.wal.lock().await {
             receiver.may_drop(keep);
         }
     }
 
     /// Where what is kept begins; `None` while nothing is received.
     pub async fn begin(&self) -> Option<Lsn> {
-        match &*self.keeps.lock().await {
-            Keeps::Receiving(receiver) => Some(receiver.state().begin),
-            Keeps::Unread | Keeps::Nothing | Keeps::Still(..) => None,
+        match &*self.wal.lock().await {
+            WalState::Receiving(receiver) => Some(receiver.state().begin),
+            WalState::Unread | WalState::Nothing | WalState::Stopped(..) => None,
         }
     }
 
-    fn read(&self, keeps: &mut Keeps) -> Result<(), HandsError> {
-        if !matches!(keeps, Keeps::Unread) {
+    fn read(&self, wal: &mut WalState) -> Result<(), PostgresError> {
+        if !matches!(wal, WalState::Unread) {
             return Ok(());
         }
-        *keeps = match Store::open(&self.dir, RunAs::current())? {
-            None => Keeps::Nothing,
+        *wal = match Store::open(&self.dir, RunAs::current())? {
+            None => WalState::Nothing,
             Some(store) => {
                 let end = store.end()?;
-                Keeps::Still(Box::new(store), end)
+                WalState::Stopped(Box::new(store), end)
             }
         };
         Ok(())
     }
 
     /// C-5: nothing is acknowledged any more when this returns.
-    pub async fn cut(&self) -> Result<(), HandsError> {
-        let mut keeps = self.keeps.lock().await;
-        if let Keeps::Receiving(receiver) = &mut *keeps {
-            *keeps = match receiver.stop().await? {
-                Some(store) => Keeps::Still(Box::new(store), None),
-                None => Keeps::Unread,
+    pub async fn cut(&self) -> Result<(), PostgresError> {
+        let mut wal = self.wal.lock().await;
+        if let WalState::Receiving(receiver) = &mut *wal {
+            *wal = match receiver.stop().await? {
+                Some(store) => WalState::Stopped(Box::new(store), None),
+                None => WalState::Unread,
             };
         }
         // That it can't be read now does not undo the cut.
-        if let Err(why) = self.read(&mut keeps) {
+        if let Err(why) = self.read(&mut wal) {
             tracing::warn!(%why, "the WAL that is kept can't be read");
         }
-        if let Keeps::Still(store, end) = &mut *keeps {
+        if let WalState::Stopped(store, end) = &mut *wal {
             *end = store.end().unwrap_or_else(|why| {
                 tracing::warn!(%why, "where the WAL ends can't be told");
                 None
@@ -161,47 +161,47 @@ impl WalHands {
 
     /// Where the log ends, by the look after the cut; on disk.
     pub async fn wal_end(&self) -> Option<WalEnd> {
-        match &*self.keeps.lock().await {
-            Keeps::Still(_, end) => end.clone(),
-            Keeps::Unread | Keeps::Nothing | Keeps::Receiving(_) => None,
+        match &*self.wal.lock().await {
+            WalState::Stopped(_, end) => end.clone(),
+            WalState::Unread | WalState::Nothing | WalState::Receiving(_) => None,
         }
     }
 
-    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), HandsError> {
-        let again = |k: &Keeps| matches!(k, Keeps::Receiving(r) if r.term() == up.term && !r.is_dead());
-        if again(&*self.keeps.lock().await) {
+    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), PostgresError> {
+        let again = |k: &WalState| matches!(k, WalState::Receiving(r) if r.term() == up.term && !r.is_dead());
+        if again(&*self.wal.lock().await) {
             return Ok(());
         }
         self.cut().await?;
-        let mut keeps = self.keeps.lock().await;
-        *keeps = match std::mem::replace(&mut *keeps, Keeps::Unread) {
-            Keeps::Still(store, end) => {
-                Keeps::Receiving(Receiver::start(*store, end, up, self.connector(leader, address))?)
+        let mut wal = self.wal.lock().await;
+        *wal = match std::mem::replace(&mut *wal, WalState::Unread) {
+            WalState::Stopped(store, end) => {
+                WalState::Receiving(Receiver::start(*store, end, up, self.connector(leader, address))?)
             }
             other => {
-                *keeps = other;
-                return Err(HandsError::StartFailed("no WAL is kept here yet".to_string()));
+                *wal = other;
+                return Err(PostgresError::StartFailed("no WAL is kept here yet".to_string()));
             }
         };
         Ok(())
     }
 
-    pub async fn begin_anew(
+    pub async fn reinitialize(
         &self,
         up: &Upstream,
         leader: &MemberId,
         address: &str,
         oldest: Option<Lsn>,
-    ) -> Result<u64, HandsError> {
-        self.cut()
-            .await
-            .or_else(|why| if matches!(why, HandsError::AckPathStays { .. }) { Err(why) } else { Ok(()) })?;
-        let mut keeps = self.keeps.lock().await;
-        *keeps = Keeps::Unread;
+    ) -> Result<u64, PostgresError> {
+        self.cut().await.or_else(|why| {
+            if matches!(why, PostgresError::AckPathStays { .. }) { Err(why) } else { Ok(()) }
+        })?;
+        let mut wal = self.wal.lock().await;
+        *wal = WalState::Unread;
         let connect = self.connector(leader, address);
         let store = begin_anew(&self.dir, RunAs::current(), up, oldest, connect).await?;
         let sysid = store.origin().sysid;
-        *keeps = Keeps::Still(Box::new(store), None);
+        *wal = WalState::Stopped(Box::new(store), None);
         Ok(sysid)
     }
 
@@ -209,8 +209,9 @@ impl WalHands {
         &self,
         leader: &MemberId,
         address: &str,
-    ) -> impl Fn() -> std::pin::Pin<Box<dyn Future<Output = Result<Line, HandsError>> + Send>> + Send + use<>
-    {
+    ) -> impl Fn() -> std::pin::Pin<Box<dyn Future<Output = Result<Connection, PostgresError>> + Send>>
+    + Send
+    + use<> {
         let (identity, leader, address) = (self.identity.clone(), leader.clone(), address.to_string());
         move || Box::pin(connect(identity.clone(), leader.clone(), address.clone()))
     }
@@ -219,15 +220,15 @@ impl WalHands {
 /// A connection, encrypted or not.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-pub(crate) type Line = Box<dyn Duplex>;
+pub(crate) type Connection = Box<dyn Duplex>;
 
 /// As a standby's `primary_conninfo` says it: in the clear only on one host.
 pub(crate) async fn connect(
     identity: Identity,
     leader: MemberId,
     address: String,
-) -> Result<Line, HandsError> {
-    let gone = |e: std::io::Error| HandsError::Unreachable(format!("{address}: {e}"));
+) -> Result<Connection, PostgresError> {
+    let gone = |e: std::io::Error| PostgresError::Unreachable(format!("{address}: {e}"));
     let (host, _) = split_address(&address)?;
     let mut socket = TcpStream::connect(&address).await.map_err(gone)?;
     let _ = socket.set_nodelay(true);
@@ -236,12 +237,12 @@ pub(crate) async fn connect(
     }
     socket.write_all(&SSL_REQUEST).await.map_err(gone)?;
     if socket.read_u8().await.map_err(gone)? != SSL_YES {
-        return Err(HandsError::Unreachable(format!("{address} does not encrypt")));
+        return Err(PostgresError::Unreachable(format!("{address} does not encrypt")));
     }
     let secured = identity.secure(socket, &address).await;
-    let (stream, who) = secured.map_err(|e| HandsError::Unreachable(e.to_string()))?;
+    let (stream, who) = secured.map_err(|e| PostgresError::Unreachable(e.to_string()))?;
     if let Some(who) = who.filter(|who| *who != leader.node) {
-        return Err(HandsError::Unreachable(format!("{who} answers at {address} for {leader}")));
+        return Err(PostgresError::Unreachable(format!("{who} answers at {address} for {leader}")));
     }
     Ok(Box::new(stream))
 }

@@ -15,25 +15,25 @@ use failover::Event;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-use super::receiver::WalHands;
-use crate::base::cluster_view::Source;
-use crate::base::snapshot::{Picture, Shared};
+use super::receiver::WalWitness;
+use crate::base::cluster_view::ClusterView;
+use crate::base::snapshot::{Shared, Snapshot};
 use crate::monitor::probes::{KEEP, until_next_probe};
 
 /// Looks now and then, or when asked.
 pub async fn probe(
-    hands: Arc<WalHands>,
-    source: Source,
+    witness: Arc<WalWitness>,
+    view: ClusterView,
     shared: Arc<Shared>,
     events: mpsc::UnboundedSender<Event>,
     again: Arc<Notify>,
 ) {
     let mut kept = Instant::now();
     loop {
-        let look = hands.look().await;
-        let picture = shared.picture();
-        let settled = look.server.streaming == Some(picture.state.ctl.term);
-        let calm = settled && picture.state.ctl.phase == Phase::Open && picture.state.rules.len() == 1;
+        let look = witness.look().await;
+        let snapshot = shared.snapshot();
+        let settled = look.server.streaming == Some(snapshot.state.ctl.term);
+        let calm = settled && snapshot.state.ctl.phase == Phase::Open && snapshot.state.rules.len() == 1;
         if let Some(ago) = look.wal_silent {
             let _ = events.send(Event::LeaderAlive(ago));
         }
@@ -44,12 +44,11 @@ pub async fn probe(
         }
         if kept.elapsed() >= KEEP {
             kept = Instant::now();
-            let out =
-                source.state().member_id(&source.me()).is_some_and(|id| !source.state().is_in_rules(&id));
-            let begin = hands.begin().await.unwrap_or(Lsn::ZERO);
-            let keep = if full && out { Some(flushed) } else { needed_from(&picture, begin) };
+            let out = view.state().member_id(&view.me()).is_some_and(|id| !view.state().is_in_rules(&id));
+            let begin = witness.begin().await.unwrap_or(Lsn::ZERO);
+            let keep = if full && out { Some(flushed) } else { needed_from(&snapshot, begin) };
             if let Some(keep) = keep {
-                hands.may_drop(keep).await;
+                witness.may_drop(keep).await;
             }
         }
         until_next_probe(&shared, !calm, &again).await;
@@ -59,16 +58,16 @@ pub async fn probe(
 /// How far each data node that follows or leads is known to have come; `None`: it
 /// was never heard.
 #[must_use]
-pub fn positions(picture: &Picture) -> Vec<Option<Lsn>> {
+pub fn positions(snapshot: &Snapshot) -> Vec<Option<Lsn>> {
     let follows = |s: &MemberState| matches!(s, MemberState::Voter | MemberState::Catchup);
-    let data = picture.state.members.iter().filter(|(_, m)| m.kind == Kind::Data && follows(&m.state));
-    let end = |n| Some(picture.reports.get(n)?.0.server.as_ref()?.end);
+    let data = snapshot.state.members.iter().filter(|(_, m)| m.kind == Kind::Data && follows(&m.state));
+    let end = |n| Some(snapshot.reports.get(n)?.0.server.as_ref()?.end);
     data.map(|(n, _)| end(n)).collect()
 }
 
 /// From where WAL is needed that begins at `begin`; `None` while that can't be told.
-fn needed_from(picture: &Picture, begin: Lsn) -> Option<Lsn> {
-    let all: Option<Vec<Lsn>> = positions(picture).into_iter().collect();
+fn needed_from(snapshot: &Snapshot, begin: Lsn) -> Option<Lsn> {
+    let all: Option<Vec<Lsn>> = positions(snapshot).into_iter().collect();
     all?.into_iter().filter(|lsn| *lsn >= begin).min()
 }
 
@@ -79,8 +78,8 @@ mod tests {
     use cluster::report::{Report, ServerReport};
     use cluster::{ClusterState, MemberId, NodeId};
 
-    fn picture(all: &[(&str, Kind, MemberState, Option<u64>)]) -> Picture {
-        let mut picture = Picture::default();
+    fn snapshot(all: &[(&str, Kind, MemberState, Option<u64>)]) -> Snapshot {
+        let mut snapshot = Snapshot::default();
         let mut state = ClusterState::default();
         for (name, kind, standing, end) in all {
             let node = NodeId::new(name).unwrap();
@@ -98,17 +97,17 @@ mod tests {
                 ..Report::first(MemberId::new(node.clone(), 1))
             };
             // Also of one that has been away for long.
-            picture.reports.insert(node, (report, 1_000_000));
+            snapshot.reports.insert(node, (report, 1_000_000));
         }
-        picture.state = Arc::new(state);
-        picture
+        snapshot.state = Arc::new(state);
+        snapshot
     }
 
     #[test]
     fn wal_is_kept_for_the_data_node_that_is_farthest_behind_and_that_it_can_help() {
         use MemberState::{Clone, Registered, Voter};
         let data = |name, end| (name, Kind::Data, Voter, end);
-        let at = |all: &[_], begin| needed_from(&picture(all), Lsn(begin)).map(|l| l.0);
+        let at = |all: &[_], begin| needed_from(&snapshot(all), Lsn(begin)).map(|l| l.0);
         let two = [data("n1", Some(900)), data("n2", Some(300))];
         assert_eq!(at(&two, 100), Some(300));
         assert_eq!(at(&two, 400), Some(900), "what n2 needs is not here");

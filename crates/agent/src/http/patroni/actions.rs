@@ -1,4 +1,4 @@
-//! What scripts ask Patroni to do. The deeds are those of `/v1`, the answers are Patroni's: one line
+//! What scripts ask Patroni to do. The actions are those of `/v1`, the answers are Patroni's: one line
 //! of text, and its status codes.
 
 use std::collections::BTreeSet;
@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::Desk;
-use super::node::Here;
+use super::ApiState;
+use super::node::LocalNode;
 use crate::base::clock;
 use crate::http::access::BODY_BYTES_MAX;
 use crate::http::reply::{Answer, submit};
@@ -35,9 +35,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A status code and a line of text.
-type Said = (StatusCode, String);
+type Reply = (StatusCode, String);
 
-fn say(status: StatusCode, words: &str) -> Said {
+fn say(status: StatusCode, words: &str) -> Reply {
     (status, words.to_string())
 }
 
@@ -57,10 +57,10 @@ async fn refused(answer: Response, as_patroni: StatusCode) -> Response {
 }
 
 /// Goes on as soon as `seen` finds what it looks for in what is agreed.
-async fn until<T>(desk: &Desk, limit: Duration, seen: impl Fn(&ClusterState) -> Option<T>) -> Option<T> {
+async fn until<T>(api: &ApiState, limit: Duration, seen: impl Fn(&ClusterState) -> Option<T>) -> Option<T> {
     let end = Instant::now() + limit;
     while Instant::now() < end {
-        if let Some(found) = seen(&desk.store.state()) {
+        if let Some(found) = seen(&api.store.state()) {
             return Some(found);
         }
         sleep(LOOK_EVERY).await;
@@ -68,14 +68,14 @@ async fn until<T>(desk: &Desk, limit: Duration, seen: impl Fn(&ClusterState) -> 
     None
 }
 
-fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Said> {
+fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Reply> {
     let bytes = if bytes.is_empty() { b"{}".as_slice() } else { bytes };
     serde_json::from_slice(bytes)
         .map_err(|e| say(StatusCode::BAD_REQUEST, &format!("TAN0616: the request can't be read: {e}")))
 }
 
 /// A moment to come, Unix milliseconds.
-fn scheduled(text: &str, what: &str) -> Result<u64, Said> {
+fn scheduled(text: &str, what: &str) -> Result<u64, Reply> {
     let at: Timestamp = text.parse().map_err(|_| {
         let words =
             format!("TAN0616: '{text}' is no moment with a time zone, such as 2027-01-31T04:00:00+00:00");
@@ -88,23 +88,23 @@ fn scheduled(text: &str, what: &str) -> Result<u64, Said> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Asked {
+struct SwitchoverRequest {
     leader: Option<NodeId>,
     #[serde(alias = "member")]
     candidate: Option<NodeId>,
     scheduled_at: Option<String>,
 }
 
-pub(in crate::http) async fn switchover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
-    let said = match read::<Asked>(&bytes) {
-        Ok(asked) => switch(desk, asked).await?,
+pub(in crate::http) async fn switchover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let said = match read::<SwitchoverRequest>(&bytes) {
+        Ok(asked) => switch(api, asked).await?,
         Err(said) => said,
     };
     Ok(said.into_response())
 }
 
-async fn switch(desk: Desk, asked: Asked) -> Result<Said, Response> {
-    let state = desk.store.state();
+async fn switch(api: ApiState, asked: SwitchoverRequest) -> Result<Reply, Response> {
+    let state = api.store.state();
     let leads = state.ctl.leader.as_ref().map(|l| l.node.clone());
     let Some(leader) = asked.leader else {
         return Ok(say(StatusCode::BAD_REQUEST, "Switchover could be performed only from a specific leader"));
@@ -120,23 +120,23 @@ async fn switch(desk: Desk, asked: Asked) -> Result<Said, Response> {
         Err(said) => return Ok(said),
     };
     let body = SwitchoverBody { to: asked.candidate.clone(), at_ms, ..SwitchoverBody::default() };
-    if let Err(no) = switchover::switchover(State(desk.clone()), json(&body)).await {
+    if let Err(no) = switchover::switchover(State(api.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
     if at_ms.is_some() {
         return Ok(say(StatusCode::ACCEPTED, "Switchover scheduled"));
     }
-    Ok(moved(&desk, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
+    Ok(moved(&api, "Switch", state.ctl.term.0, asked.candidate.as_ref()).await)
 }
 
-pub(in crate::http) async fn failover(State(desk): State<Desk>, bytes: Bytes) -> Answer {
-    let asked = match read::<Asked>(&bytes) {
+pub(in crate::http) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let asked = match read::<SwitchoverRequest>(&bytes) {
         Ok(asked) => asked,
         Err(said) => return Ok(said.into_response()),
     };
     // As Patroni does: who names the leader means a switchover.
     if asked.leader.is_some() {
-        return Ok(switch(desk, asked).await?.into_response());
+        return Ok(switch(api, asked).await?.into_response());
     }
     let Some(candidate) = asked.candidate else {
         let words = "Failover could be performed only to a specific candidate";
@@ -145,12 +145,12 @@ pub(in crate::http) async fn failover(State(desk): State<Desk>, bytes: Bytes) ->
     if asked.scheduled_at.is_some() {
         return Ok(say(StatusCode::BAD_REQUEST, "Failover can't be scheduled").into_response());
     }
-    let term = desk.store.state().ctl.term.0;
+    let term = api.store.state().ctl.term.0;
     let body = FailoverBody { to: Some(candidate.clone()), term: Some(term), ..FailoverBody::default() };
-    if let Err(no) = switchover::failover(State(desk.clone()), json(&body)).await {
+    if let Err(no) = switchover::failover(State(api.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::PRECONDITION_FAILED).await);
     }
-    Ok(moved(&desk, "Fail", term, Some(&candidate)).await.into_response())
+    Ok(moved(&api, "Fail", term, Some(&candidate)).await.into_response())
 }
 
 fn json(body: &impl serde::Serialize) -> Bytes {
@@ -158,14 +158,14 @@ fn json(body: &impl serde::Serialize) -> Bytes {
 }
 
 /// What became of a change of leaders that was accepted in `term`.
-async fn moved(desk: &Desk, verb: &str, term: u64, candidate: Option<&NodeId>) -> Said {
+async fn moved(api: &ApiState, verb: &str, term: u64, candidate: Option<&NodeId>) -> Reply {
     let over = |s: &ClusterState| {
         let open = s.ctl.phase == Phase::Open;
         let moved = open && s.ctl.term.0 > term;
         let called_off = open && s.ctl.term.0 == term && s.ctl.target.is_none();
         (moved || called_off).then(|| s.ctl.leader.as_ref().filter(|_| moved).map(|l| l.node.clone()))
     };
-    match until(desk, DONE_LIMIT, over).await {
+    match until(api, DONE_LIMIT, over).await {
         Some(Some(now)) if candidate.is_none_or(|c| *c == now) => {
             let verb = verb.to_lowercase();
             say(StatusCode::OK, &format!("Successfully {verb}ed over to \"{now}\""))
@@ -179,11 +179,11 @@ async fn moved(desk: &Desk, verb: &str, term: u64, candidate: Option<&NodeId>) -
     }
 }
 
-pub(in crate::http) async fn cancel_switchover(State(desk): State<Desk>) -> Answer {
-    if desk.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
+pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
+    if api.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
     }
-    switchover::cancel(State(desk)).await?;
+    switchover::cancel(State(api)).await?;
     Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
 }
 
@@ -200,8 +200,8 @@ struct Restart {
 
 impl Restart {
     /// Whether this node is meant.
-    fn fits(&self, here: &Here) -> Result<bool, Said> {
-        let server = here.server().cloned().unwrap_or_default();
+    fn fits(&self, local_node: &LocalNode) -> Result<bool, Reply> {
+        let server = local_node.server().cloned().unwrap_or_default();
         let leads = server.state == ServerState::Primary;
         let role = match self.role.as_deref() {
             None => true,
@@ -226,7 +226,7 @@ impl Restart {
         self.role.is_some() || self.postgres_version.is_some() || self.restart_pending.is_some()
     }
 
-    fn limit(&self) -> Result<Duration, Said> {
+    fn limit(&self) -> Result<Duration, Reply> {
         let seconds =
             |v: &Value| v.as_u64().or_else(|| v.as_str()?.trim_end_matches('s').trim().parse().ok());
         match self.timeout.as_ref().map(seconds) {
@@ -243,7 +243,7 @@ fn version(text: &str) -> Option<u32> {
     major.parse::<u32>().ok()?.checked_mul(10_000)?.checked_add(minor.parse().ok()?)
 }
 
-pub(in crate::http) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(in crate::http) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let read = |bytes| {
         let asked: Restart = read(bytes)?;
         let at_ms = asked.schedule.as_deref().map(|at| scheduled(at, "restart")).transpose()?;
@@ -251,31 +251,31 @@ pub(in crate::http) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> 
             let words = "A restart for later takes no conditions here: ask for it when they are true";
             return Err(say(StatusCode::BAD_REQUEST, words));
         }
-        Ok((asked.fits(&Here::of(&desk))?, asked.limit()?, at_ms))
+        Ok((asked.fits(&LocalNode::of(&api))?, asked.limit()?, at_ms))
     };
     let (fits, limit, at_ms) = match read(&bytes) {
         Ok(read) => read,
-        Err::<_, Said>(said) => return Ok(said.into_response()),
+        Err::<_, Reply>(said) => return Ok(said.into_response()),
     };
     if !fits {
         let words = "restart conditions are not satisfied";
         return Ok(say(StatusCode::SERVICE_UNAVAILABLE, words).into_response());
     }
-    if at_ms.is_some() && planned(&desk).is_some() {
+    if at_ms.is_some() && planned(&api).is_some() {
         return Ok(say(StatusCode::CONFLICT, "Another restart is already scheduled").into_response());
     }
-    let (me, before) = (desk.config.name.clone(), postmaster(&desk));
+    let (me, before) = (api.config.name.clone(), postmaster(&api));
     let body = RestartBody { nodes: BTreeSet::from([me.clone()]), at_ms, ..RestartBody::default() };
-    if let Err(no) = operations::restart(State(desk.clone()), json(&body)).await {
+    if let Err(no) = operations::restart(State(api.clone()), json(&body)).await {
         return Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await);
     }
     if at_ms.is_some() {
         return Ok(say(StatusCode::ACCEPTED, "Restart scheduled").into_response());
     }
     let over = |s: &ClusterState| (!s.restarts().contains(&&me)).then_some(());
-    let over = until(&desk, limit, over).await;
+    let over = until(&api, limit, over).await;
     Ok(match over {
-        Some(()) if postmaster(&desk) != before => say(StatusCode::OK, "restarted successfully"),
+        Some(()) if postmaster(&api) != before => say(StatusCode::OK, "restarted successfully"),
         Some(()) => say(StatusCode::SERVICE_UNAVAILABLE, "restart failed: see 'tanist history'"),
         None => say(StatusCode::SERVICE_UNAVAILABLE, "restart status unknown: see 'tanist status'"),
     }
@@ -283,35 +283,35 @@ pub(in crate::http) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> 
 }
 
 /// The pid of this node's server, as last seen.
-fn postmaster(desk: &Desk) -> u32 {
-    Here::of(desk).server().map_or(0, |s| s.postmaster_pid)
+fn postmaster(api: &ApiState) -> u32 {
+    LocalNode::of(api).server().map_or(0, |s| s.postmaster_pid)
 }
 
 /// The plan to restart this node's server alone.
-fn planned(desk: &Desk) -> Option<u64> {
-    let me = BTreeSet::from([desk.config.name.clone()]);
+fn planned(api: &ApiState) -> Option<u64> {
+    let me = BTreeSet::from([api.config.name.clone()]);
     let ours = |task: &Task| matches!(task, Task::Restart { nodes, .. } if *nodes == me);
-    desk.store.state().plans.iter().find(|p| ours(&p.task)).map(|p| p.id)
+    api.store.state().plans.iter().find(|p| ours(&p.task)).map(|p| p.id)
 }
 
-pub(in crate::http) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
-    let Some(id) = planned(&desk) else {
+pub(in crate::http) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
+    let Some(id) = planned(&api) else {
         return Ok(say(StatusCode::NOT_FOUND, "no restarts are scheduled").into_response());
     };
-    submit(&desk, Change::Unplan { id, outcome: None }).await?;
+    submit(&api, Change::Unplan { id, outcome: None }).await?;
     Ok(say(StatusCode::OK, "scheduled restart deleted").into_response())
 }
 
 /// Every member's, where Patroni reloads one: settings are the cluster's here.
-pub(in crate::http) async fn reload(State(desk): State<Desk>) -> Answer {
-    operations::reload(State(desk), Bytes::new()).await?;
+pub(in crate::http) async fn reload(State(api): State<ApiState>) -> Answer {
+    operations::reload(State(api), Bytes::new()).await?;
     Ok(say(StatusCode::ACCEPTED, "reload scheduled").into_response())
 }
 
 /// `force` and `from_leader` are as usual here: a new copy comes from the leader, and takes the place of one under way.
-pub(in crate::http) async fn reinitialize(State(desk): State<Desk>) -> Answer {
-    let me = desk.config.name.to_string();
-    match members::reinit(State(desk), Path(me)).await {
+pub(in crate::http) async fn reinitialize(State(api): State<ApiState>) -> Answer {
+    let me = api.config.name.to_string();
+    match members::reinit(State(api), Path(me)).await {
         Ok(_) => Ok(say(StatusCode::OK, "reinitialize started").into_response()),
         Err(no) => Err(refused(no, StatusCode::SERVICE_UNAVAILABLE).await),
     }

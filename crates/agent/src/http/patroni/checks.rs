@@ -6,9 +6,9 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 
-use super::Desk;
+use super::ApiState;
 use super::documents::{document, tags};
-use super::node::{Here, Waits};
+use super::node::{LocalNode, SyncRole};
 
 /// `maximum_lag_on_failover`, Patroni's limit for `/readiness` where none is given, in bytes.
 const READY_LAG_MAX: u64 = 1 << 20;
@@ -54,7 +54,7 @@ pub(super) const PATHS: &[(&str, Check)] = &[
 
 /// What is asked for besides; names that nobody knows are passed over, as Patroni does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Asked {
+struct HealthQuery {
     /// `lag`: bytes of WAL that it may lack.
     lag: Option<u64>,
     /// `mode=write`: what counts is what it has received, not what it has replayed.
@@ -65,9 +65,9 @@ struct Asked {
     tags: BTreeMap<String, String>,
 }
 
-impl Asked {
-    fn of(query: Option<&str>) -> Asked {
-        let mut asked = Asked::default();
+impl HealthQuery {
+    fn of(query: Option<&str>) -> HealthQuery {
+        let mut asked = HealthQuery::default();
         for pair in query.unwrap_or_default().split('&') {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             match name {
@@ -99,44 +99,47 @@ fn bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-pub(super) async fn answer(desk: Desk, check: Check, query: Option<String>) -> Response {
-    let here = Here::of(&desk);
-    let well = passes(&here, check, &Asked::of(query.as_deref()));
+pub(super) async fn answer(api: ApiState, check: Check, query: Option<String>) -> Response {
+    let local_node = LocalNode::of(&api);
+    let well = passes(&local_node, check, &HealthQuery::of(query.as_deref()));
     let status = if well { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(document(&desk, &here))).into_response()
+    (status, Json(document(&api, &local_node))).into_response()
 }
 
-fn passes(here: &Here, check: Check, asked: &Asked) -> bool {
-    let near = || asked.lag.is_none_or(|most| here.lag(asked.received).is_some_and(|lag| lag <= most));
-    let replica = || here.is_replica() && near() && (!asked.streaming || here.streams());
-    let acknowledges = |all: &[Waits]| all.contains(&here.waits());
+fn passes(local_node: &LocalNode, check: Check, asked: &HealthQuery) -> bool {
+    let near = || asked.lag.is_none_or(|most| local_node.lag(asked.received).is_some_and(|lag| lag <= most));
+    let replica = || local_node.is_replica() && near() && (!asked.streaming || local_node.streams());
+    let acknowledges = |all: &[SyncRole]| all.contains(&local_node.waits());
     let well = match check {
         // Which of its tags a leader has matters to nobody who writes.
-        Check::Primary => return here.is_primary(),
+        Check::Primary => return local_node.is_primary(),
         Check::StandbyLeader => return false,
-        Check::Liveness => return here.is_live(),
+        Check::Liveness => return local_node.is_live(),
         Check::Readiness => {
             let most = asked.lag.unwrap_or(READY_LAG_MAX);
-            let ready =
-                || here.runs() && here.streams() && here.lag(asked.received).is_some_and(|l| l <= most);
-            return here.is_primary() || ready();
+            let ready = || {
+                local_node.runs()
+                    && local_node.streams()
+                    && local_node.lag(asked.received).is_some_and(|l| l <= most)
+            };
+            return local_node.is_primary() || ready();
         }
         Check::Replica => replica(),
-        Check::ReadOnly => here.is_primary() || replica(),
-        Check::Sync => acknowledges(&[Waits::Always]) && replica(),
-        Check::ReadOnlySync => here.is_primary() || acknowledges(&[Waits::Always]) && replica(),
-        Check::Quorum => acknowledges(&[Waits::Among, Waits::Always]) && replica(),
+        Check::ReadOnly => local_node.is_primary() || replica(),
+        Check::Sync => acknowledges(&[SyncRole::Always]) && replica(),
+        Check::ReadOnlySync => local_node.is_primary() || acknowledges(&[SyncRole::Always]) && replica(),
+        Check::Quorum => acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica(),
         Check::ReadOnlyQuorum => {
-            here.is_primary() || acknowledges(&[Waits::Among, Waits::Always]) && replica()
+            local_node.is_primary() || acknowledges(&[SyncRole::Among, SyncRole::Always]) && replica()
         }
-        Check::Async => acknowledges(&[Waits::Never]) && replica(),
-        Check::Health => here.runs(),
+        Check::Async => acknowledges(&[SyncRole::Never]) && replica(),
+        Check::Health => local_node.runs(),
     };
-    well && has_tags(here, &asked.tags)
+    well && has_tags(local_node, &asked.tags)
 }
 
-fn has_tags(here: &Here, asked: &BTreeMap<String, String>) -> bool {
-    let own = here.member().map(tags).unwrap_or_default();
+fn has_tags(local_node: &LocalNode, asked: &BTreeMap<String, String>) -> bool {
+    let own = local_node.member().map(tags).unwrap_or_default();
     let text =
         |name: &String| own.get(name).map(|v| v.as_str().map_or_else(|| v.to_string(), str::to_string));
     asked.iter().all(|(name, value)| text(name).as_ref() == Some(value))
@@ -148,11 +151,11 @@ mod tests {
 
     #[test]
     fn what_is_asked_for_besides_is_read_as_patroni_reads_it() {
-        let asked = Asked::of(Some("lag=16MB&mode=write&tag_zone=west&other=1"));
+        let asked = HealthQuery::of(Some("lag=16MB&mode=write&tag_zone=west&other=1"));
         let tags = BTreeMap::from([("zone".to_string(), "west".to_string())]);
-        assert_eq!(asked, Asked { lag: Some(16 << 20), received: true, streaming: false, tags });
-        assert_eq!(Asked::of(Some("lag=much")), Asked::default());
-        assert_eq!(Asked::of(None), Asked::default());
+        assert_eq!(asked, HealthQuery { lag: Some(16 << 20), received: true, streaming: false, tags });
+        assert_eq!(HealthQuery::of(Some("lag=much")), HealthQuery::default());
+        assert_eq!(HealthQuery::of(None), HealthQuery::default());
         assert_eq!((bytes("1048576"), bytes("99999999999TB")), (Some(1 << 20), None));
     }
 }

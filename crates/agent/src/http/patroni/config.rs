@@ -13,7 +13,7 @@ use cluster::policy::{CATCH_ALL_OFF, has_catch_all};
 use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
-use super::Desk;
+use super::ApiState;
 use crate::http::access::Role;
 use crate::http::reply::{Answer, problem, submit, unreadable};
 use crate::http::v1::settings;
@@ -21,8 +21,8 @@ use crate::http::v1::settings;
 const KNOWN: &str = "pause, synchronous_mode, synchronous_mode_strict, synchronous_node_count, and in postgresql: parameters, pg_hba, pg_ident";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(in crate::http) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
-    let state = desk.store.state();
+pub(in crate::http) async fn show(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+    let state = api.store.state();
     let plain = role != Role::Admin;
     let settings = if plain { settings::for_all(&state.settings) } else { state.settings.clone() };
     Json(document(&settings, state.ctl.paused)).into_response()
@@ -50,40 +50,40 @@ fn document(settings: &Settings, paused: bool) -> Value {
 }
 
 /// Changes what it names; `null` takes a value away.
-pub(in crate::http) async fn patch(State(desk): State<Desk>, bytes: Bytes) -> Answer {
-    let state = desk.store.state();
-    take(desk, &bytes, &state, state.settings.clone()).await
+pub(in crate::http) async fn patch(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let state = api.store.state();
+    take(api, &bytes, &state, state.settings.clone()).await
 }
 
 /// The same, and all that it does not name is as usual.
-pub(in crate::http) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
-    let state = desk.store.state();
+pub(in crate::http) async fn put(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let state = api.store.state();
     let now = state.settings.clone();
     // Patroni has nothing that stands for these.
     let (timing, across_zones, clone_rate_mb) = (now.timing, now.across_zones, now.clone_rate_mb);
     let (promotion, proxy) = (now.promotion, now.proxy);
     let kept = Settings { timing, across_zones, clone_rate_mb, promotion, proxy, ..Settings::default() };
-    take(desk, &bytes, &state, kept).await
+    take(api, &bytes, &state, kept).await
 }
 
 /// `from`: what is changed, as it was in `state`; refused if others have changed it since.
-async fn take(desk: Desk, bytes: &Bytes, state: &ClusterState, from: Settings) -> Answer {
+async fn take(api: ApiState, bytes: &Bytes, state: &ClusterState, from: Settings) -> Answer {
     let unfit = |why: &str| {
         let advice = format!("Nothing was changed. Known are {KNOWN}; 'tanist settings' has more");
         problem(StatusCode::BAD_REQUEST, "TAN0616", why, &advice)
     };
     let asked: Map<String, Value> = serde_json::from_slice(bytes).map_err(|e| unfit(&unreadable(&e)))?;
-    let Wanted { mut settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
+    let ConfigChange { mut settings, pause } = wanted(from, &asked).map_err(|why| unfit(&why))?;
     keep_catch_all_off(&state.settings, &mut settings);
     if settings != state.settings {
-        settings::change(&desk, settings, Some(state.settings_since), false).await?;
+        settings::change(&api, settings, Some(state.settings_since), false).await?;
     }
     match pause {
-        Some(true) if !state.ctl.paused => drop(submit(&desk, Change::Pause).await?),
-        Some(false) if state.ctl.paused => drop(submit(&desk, Change::Resume).await?),
+        Some(true) if !state.ctl.paused => drop(submit(&api, Change::Pause).await?),
+        Some(false) if state.ctl.paused => drop(submit(&api, Change::Resume).await?),
         _ => {}
     }
-    Ok(show(State(desk), Extension(Role::Admin)).await)
+    Ok(show(State(api), Extension(Role::Admin)).await)
 }
 
 /// Patroni has no catch-all, so a request written for it never means to turn that on.
@@ -94,14 +94,14 @@ fn keep_catch_all_off(before: &Settings, after: &mut Settings) {
 }
 
 #[derive(Debug, PartialEq)]
-struct Wanted {
+struct ConfigChange {
     settings: Settings,
     pause: Option<bool>,
 }
 
 /// What `from` becomes with `asked`; the first thing that can't be, in words.
-fn wanted(from: Settings, asked: &Map<String, Value>) -> Result<Wanted, String> {
-    let mut wanted = Wanted { settings: from, pause: None };
+fn wanted(from: Settings, asked: &Map<String, Value>) -> Result<ConfigChange, String> {
+    let mut wanted = ConfigChange { settings: from, pause: None };
     let s = &mut wanted.settings;
     let (mut mode, mut strict) =
         (s.durability != Durability::Async, s.durability != Durability::QuorumRelaxed);
@@ -185,7 +185,7 @@ fn lines(value: &Value) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn after(asked: &Value) -> Result<Wanted, String> {
+    fn after(asked: &Value) -> Result<ConfigChange, String> {
         let parameters = BTreeMap::from([("work_mem".to_string(), "8MB".to_string())]);
         wanted(Settings { parameters, ..Settings::default() }, asked.as_object().unwrap())
     }
@@ -231,7 +231,7 @@ mod tests {
         let shown = document(&settings, true);
         assert_eq!(
             wanted(Settings::default(), shown.as_object().unwrap()).unwrap(),
-            Wanted { settings, pause: Some(true) }
+            ConfigChange { settings, pause: Some(true) }
         );
     }
 }

@@ -10,8 +10,8 @@ use cluster::{ClusterState, NodeId, Reason};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use super::Desk;
-use super::node::{Here, Waits};
+use super::ApiState;
+use super::node::{LocalNode, SyncRole};
 use crate::base::clock;
 
 /// As Patroni prints moments: `2026-12-22 13:51:29.000000+00:00`.
@@ -46,21 +46,21 @@ fn state(report: Option<&Report>) -> &'static str {
     }
 }
 
-pub(super) async fn patroni(State(desk): State<Desk>) -> Response {
-    Json(document(&desk, &Here::of(&desk))).into_response()
+pub(super) async fn patroni(State(api): State<ApiState>) -> Response {
+    Json(document(&api, &LocalNode::of(&api))).into_response()
 }
 
 /// This node.
-pub(super) fn document(desk: &Desk, here: &Here) -> Value {
-    let picture = &here.picture;
-    let server = here.server().cloned().unwrap_or_default();
+pub(super) fn document(api: &ApiState, local_node: &LocalNode) -> Value {
+    let snapshot = &local_node.snapshot;
+    let server = local_node.server().cloned().unwrap_or_default();
     let primary = server.state == ServerState::Primary;
     let mut all = Map::new();
     let mut say = |name: &str, value: Value| all.insert(name.to_string(), value);
-    say("state", json!(state(here.report.as_ref())));
+    say("state", json!(state(local_node.report.as_ref())));
     say("role", json!(if primary { "primary" } else { "replica" }));
-    if here.server().is_some() && here.runs() {
-        say("postmaster_start_time", started(desk));
+    if local_node.server().is_some() && local_node.runs() {
+        say("postmaster_start_time", started(api));
         say("server_version", json!(server.version));
         say("timeline", json!(server.lineage.timeline.0));
         let shown = clock::unix_ms().saturating_sub(server.replay_lag_ms);
@@ -76,30 +76,30 @@ pub(super) fn document(desk: &Desk, here: &Here) -> Value {
             },
         );
     }
-    if here.streams() {
+    if local_node.streams() {
         say("replication_state", json!("streaming"));
     }
-    if !primary && here.runs() {
-        match here.waits() {
-            Waits::Always => drop(say("sync_standby", json!(true))),
-            Waits::Among => drop(say("quorum_standby", json!(true))),
-            Waits::Never => {}
+    if !primary && local_node.runs() {
+        match local_node.waits() {
+            SyncRole::Always => drop(say("sync_standby", json!(true))),
+            SyncRole::Among => drop(say("quorum_standby", json!(true))),
+            SyncRole::Never => {}
         }
     }
-    let standbys = standbys(here);
+    let standbys = standbys(local_node);
     if !standbys.is_empty() {
         say("replication", json!(standbys));
     }
-    if picture.state.ctl.paused {
+    if snapshot.state.ctl.paused {
         say("pause", json!(true));
     }
-    if picture.state.ctl.leader.is_none() || picture.state.ctl.phase != cluster::state::Phase::Open {
+    if snapshot.state.ctl.leader.is_none() || snapshot.state.ctl.phase != cluster::state::Phase::Open {
         say("cluster_unlocked", json!(true));
     }
-    if desk.store.health().leader != 0 {
+    if api.store.health().leader != 0 {
         say("dcs_last_seen", json!(clock::unix_ms() / 1000));
     }
-    if let Some(tags) = here.member().map(tags).filter(|tags| !tags.is_empty()) {
+    if let Some(tags) = local_node.member().map(tags).filter(|tags| !tags.is_empty()) {
         say("tags", json!(tags));
     }
     if !server.pending_restart.is_empty() {
@@ -109,41 +109,45 @@ pub(super) fn document(desk: &Desk, here: &Here) -> Value {
         say("database_system_identifier", json!(server.sysid.to_string()));
     }
     let version = env!("CARGO_PKG_VERSION");
-    say("patroni", json!({ "version": version, "scope": picture.state.cluster, "name": here.name.as_str() }));
+    say(
+        "patroni",
+        json!({ "version": version, "scope": snapshot.state.cluster, "name": local_node.name.as_str() }),
+    );
     Value::Object(all)
 }
 
 /// Line 3 of `postmaster.pid`, in seconds (PostgreSQL, `miscadmin.h`).
-fn started(desk: &Desk) -> Value {
-    let file = desk.callee.hands.site().dir.pgdata().join("postmaster.pid");
+fn started(api: &ApiState) -> Value {
+    let file = api.dispatcher.local.site().dir.pgdata().join("postmaster.pid");
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().nth(2).and_then(|s| s.trim().parse::<u64>().ok()).map_or(Value::Null, |s| moment(s * 1000))
 }
 
 /// Who streams from this server, as far as a leader knows.
-fn standbys(here: &Here) -> Vec<Value> {
-    let leading = here.report.as_ref().and_then(|r| r.leading.as_ref());
+fn standbys(local_node: &LocalNode) -> Vec<Value> {
+    let leading = local_node.report.as_ref().and_then(|r| r.leading.as_ref());
     let streaming = leading.into_iter().flat_map(|l| &l.standbys).filter(|s| s.streaming);
     let one = |s: &cluster::report::StandbyProgress| {
-        let address = here.picture.state.members.get(&s.member.node).map(|m| m.addresses.postgres.as_str());
-        let sync = here.waits_for(&s.member.node);
+        let address =
+            local_node.snapshot.state.members.get(&s.member.node).map(|m| m.addresses.postgres.as_str());
+        let sync = local_node.waits_for(&s.member.node);
         json!({
             "usename": "tanist_replication", "application_name": s.member.node.as_str(),
             "client_addr": address.and_then(host_and_port).map(|(host, _)| host), "state": "streaming",
-            "sync_state": match sync { Waits::Never => "async", Waits::Among | Waits::Always => "quorum" },
-            "sync_priority": u8::from(sync != Waits::Never),
+            "sync_state": match sync { SyncRole::Never => "async", SyncRole::Among | SyncRole::Always => "quorum" },
+            "sync_priority": u8::from(sync != SyncRole::Never),
         })
     };
     streaming.map(one).collect()
 }
 
 /// Everybody with a database.
-pub(super) async fn cluster(State(desk): State<Desk>) -> Response {
-    let picture = desk.shared.aged();
-    let here = Here { picture: picture.clone(), report: None, name: desk.config.name.clone() };
-    let agreed = &picture.state;
+pub(super) async fn cluster(State(api): State<ApiState>) -> Response {
+    let snapshot = api.shared.aged();
+    let local_node = LocalNode { snapshot: snapshot.clone(), report: None, name: api.config.name.clone() };
+    let agreed = &snapshot.state;
     let with_data = agreed.members.iter().filter(|(_, m)| m.kind == Kind::Data && m.has_seat());
-    let members: Vec<Value> = with_data.map(|(node, m)| member(&here, node, m)).collect();
+    let members: Vec<Value> = with_data.map(|(node, m)| member(&local_node, node, m)).collect();
     let mut all = json!({ "members": members, "scope": agreed.cluster });
     if agreed.ctl.paused {
         all["pause"] = json!(true);
@@ -160,19 +164,19 @@ pub(super) async fn cluster(State(desk): State<Desk>) -> Response {
     Json(all).into_response()
 }
 
-fn member(here: &Here, node: &NodeId, m: &Member) -> Value {
-    let picture = &here.picture;
+fn member(local_node: &LocalNode, node: &NodeId, m: &Member) -> Value {
+    let snapshot = &local_node.snapshot;
     let fresh =
         |(report, age): &(Report, u64)| (*age < api::status::REPORT_AGE_MS_MAX).then(|| report.clone());
-    let report = picture.reports.get(node).and_then(fresh);
+    let report = snapshot.reports.get(node).and_then(fresh);
     let server = report.as_ref().and_then(|r| r.server.as_ref());
-    let leads = picture.state.is_led_by(node) && picture.state.ctl.phase == cluster::state::Phase::Open;
+    let leads = snapshot.state.is_led_by(node) && snapshot.state.ctl.phase == cluster::state::Phase::Open;
     let streams = server.is_some_and(|s| s.streaming.is_some());
-    let role = match here.waits_for(node) {
+    let role = match local_node.waits_for(node) {
         _ if leads => "leader",
-        Waits::Always => "sync_standby",
-        Waits::Among => "quorum_standby",
-        Waits::Never => "replica",
+        SyncRole::Always => "sync_standby",
+        SyncRole::Among => "quorum_standby",
+        SyncRole::Never => "replica",
     };
     let state = if streams && !leads { "streaming" } else { state(report.as_ref()) };
     let mut all = json!({
@@ -193,7 +197,7 @@ fn member(here: &Here, node: &NodeId, m: &Member) -> Value {
         all["tags"] = json!(tags);
     }
     if !leads {
-        let of_one = Here { picture: picture.clone(), report: report.clone(), name: node.clone() };
+        let of_one = LocalNode { snapshot: snapshot.clone(), report: report.clone(), name: node.clone() };
         let (received, replayed) = (server.map(|s| s.end), server.map(|s| s.replay));
         for (what, lsn, lag) in [
             ("receive_", received, of_one.lag(true)),
@@ -208,8 +212,8 @@ fn member(here: &Here, node: &NodeId, m: &Member) -> Value {
     all
 }
 
-pub(super) async fn history(State(desk): State<Desk>) -> Response {
-    Json(terms(&desk.shared.picture().state)).into_response()
+pub(super) async fn history(State(api): State<ApiState>) -> Response {
+    Json(terms(&api.shared.snapshot().state)).into_response()
 }
 
 /// `[timeline that ended, where, why, when, who leads the next]` for each change of timelines.

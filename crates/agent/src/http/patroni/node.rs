@@ -1,4 +1,4 @@
-//! What one node is, at one moment.
+//! The state of the local node at one moment.
 
 use std::sync::Arc;
 
@@ -7,19 +7,19 @@ use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Lsn, MemberId, NodeId};
 
-use super::Desk;
+use super::ApiState;
 use crate::base::clock;
-use crate::base::snapshot::Picture;
+use crate::base::snapshot::Snapshot;
 
-pub(super) struct Here {
-    pub picture: Arc<Picture>,
+pub(super) struct LocalNode {
+    pub snapshot: Arc<Snapshot>,
     pub report: Option<Report>,
     pub name: NodeId,
 }
 
 /// Whether commits wait for this standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Waits {
+pub(super) enum SyncRole {
     /// None does.
     Never,
     /// Each waits for some of several, of which it is one: it may lack the last ones.
@@ -28,12 +28,12 @@ pub(super) enum Waits {
     Always,
 }
 
-impl Here {
-    pub fn of(desk: &Desk) -> Here {
-        let picture = desk.shared.picture();
-        let report = picture.reports.get(&desk.config.name).map(|(r, _)| r.clone());
-        let report = report.map(|r| readable(desk.config.kind, r));
-        Here { picture, report, name: desk.config.name.clone() }
+impl LocalNode {
+    pub fn of(api: &ApiState) -> LocalNode {
+        let snapshot = api.shared.snapshot();
+        let report = snapshot.reports.get(&api.config.name).map(|(r, _)| r.clone());
+        let report = report.map(|r| readable(api.config.kind, r));
+        LocalNode { snapshot, report, name: api.config.name.clone() }
     }
 
     pub fn server(&self) -> Option<&ServerReport> {
@@ -45,7 +45,7 @@ impl Here {
     }
 
     pub fn member(&self) -> Option<&Member> {
-        self.picture.state.members.get(&self.name)
+        self.snapshot.state.members.get(&self.name)
     }
 
     /// Whether it takes connections.
@@ -55,18 +55,18 @@ impl Here {
 
     /// Leads, takes writes, and may believe it now.
     pub fn is_primary(&self) -> bool {
-        let state = &self.picture.state;
+        let state = &self.snapshot.state;
         let named = state.is_led_by(&self.name);
         let writable = self.report.as_ref().and_then(|r| r.leading.as_ref()).is_some_and(|l| l.writable);
         // Past the deadline its server is gone, whether we have seen that yet or not.
-        let may_run = clock::boot_ms(clock::now()) < self.picture.deadline_ms;
-        let granted = self.picture.grants && may_run && self.is_live();
+        let may_run = clock::boot_ms(clock::now()) < self.snapshot.deadline_ms;
+        let granted = self.snapshot.grants && may_run && self.is_live();
         named && writable && state.ctl.phase == Phase::Open && granted
     }
 
     /// Whether the agent's loop has turned of late.
     pub fn is_live(&self) -> bool {
-        self.picture.is_live()
+        self.snapshot.is_live()
     }
 
     /// A standby that readers may be sent to, however old what it shows is: while a leader is
@@ -84,7 +84,7 @@ impl Here {
     /// (with `received`) not even received; `None` while that can't be told, which is never near enough.
     pub fn lag(&self, received: bool) -> Option<u64> {
         // What a dead leader had last may be nobody's any more.
-        let fresh = self.picture.reports.values().filter(|(_, age)| *age < api::status::REPORT_AGE_MS_MAX);
+        let fresh = self.snapshot.reports.values().filter(|(_, age)| *age < api::status::REPORT_AGE_MS_MAX);
         let fresh: Vec<&Report> = fresh.map(|(r, _)| r).collect();
         let leader = fresh.iter().filter_map(|r| r.leading.as_ref()).map(|l| l.end).max();
         let ends = leader.into_iter().chain(
@@ -94,20 +94,20 @@ impl Here {
         ends.max().filter(|end| *end > Lsn::ZERO).map(|end| end.bytes_past(own))
     }
 
-    pub fn waits(&self) -> Waits {
+    pub fn waits(&self) -> SyncRole {
         self.waits_for(&self.name)
     }
 
     /// As the weakest rule in force says.
-    pub fn waits_for(&self, node: &NodeId) -> Waits {
-        let state = &self.picture.state;
+    pub fn waits_for(&self, node: &NodeId) -> SyncRole {
+        let state = &self.snapshot.state;
         let id = state.members.get(node).map(|m| MemberId::new(node.clone(), m.incarnation));
         let rule = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
         let waits = |r: &&cluster::Rule| r.acks() > 0 && id.as_ref().is_some_and(|id| r.names(id));
         match rule.filter(waits) {
-            None => Waits::Never,
-            Some(r) if r.acks() as usize == r.standbys().len() => Waits::Always,
-            Some(_) => Waits::Among,
+            None => SyncRole::Never,
+            Some(r) if r.acks() as usize == r.standbys().len() => SyncRole::Always,
+            Some(_) => SyncRole::Among,
         }
     }
 }
@@ -122,24 +122,24 @@ mod tests {
     use super::*;
     use cluster::{ClusterState, Term};
 
-    fn here(name: &str, change: impl FnOnce(&mut Picture, &mut Report)) -> Here {
+    fn local_node(name: &str, change: impl FnOnce(&mut Snapshot, &mut Report)) -> LocalNode {
         let name = NodeId::new(name).unwrap();
         let now_ms = clock::boot_ms(clock::now());
-        let mut picture =
-            Picture { deadline_ms: now_ms + 60_000, grants: true, turned_ms: now_ms, ..Picture::default() };
+        let mut snapshot =
+            Snapshot { deadline_ms: now_ms + 60_000, grants: true, turned_ms: now_ms, ..Snapshot::default() };
         let mut report = Report::first(MemberId::new(name.clone(), 1));
-        change(&mut picture, &mut report);
-        Here { picture: Arc::new(picture), report: Some(report), name }
+        change(&mut snapshot, &mut report);
+        LocalNode { snapshot: Arc::new(snapshot), report: Some(report), name }
     }
 
     #[test]
     fn no_client_is_sent_to_a_leader_whose_deadline_has_passed() {
         let leader = |deadline: fn(u64) -> u64| {
-            here("n1", |picture, report| {
+            local_node("n1", |snapshot, report| {
                 let mut state = ClusterState::default();
                 (state.ctl.phase, state.ctl.leader) = (Phase::Open, Some(report.member.clone()));
-                picture.state = Arc::new(state);
-                picture.deadline_ms = deadline(picture.turned_ms);
+                snapshot.state = Arc::new(state);
+                snapshot.deadline_ms = deadline(snapshot.turned_ms);
                 report.leading = Some(cluster::report::Leading { writable: true, ..Default::default() });
             })
         };
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn readers_are_sent_to_standbys_that_nobody_works_on_and_to_no_witness() {
         let standby = |kind, change: fn(&mut Member)| {
-            here("n2", |picture, report| {
+            local_node("n2", |snapshot, report| {
                 let server = ServerReport { state: ServerState::Standby, ..ServerReport::default() };
                 *report = readable(kind, Report { server: Some(server), ..report.clone() });
                 let mut member = Member { state: MemberState::Voter, ..Member::default() };
@@ -158,7 +158,7 @@ mod tests {
                 let mut state = ClusterState::default();
                 state.ctl.term = Term(1);
                 state.members.insert(report.member.node.clone(), member);
-                picture.state = Arc::new(state);
+                snapshot.state = Arc::new(state);
             })
         };
         assert!(standby(Kind::Data, |_| ()).is_replica());

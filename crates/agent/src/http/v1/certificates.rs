@@ -23,24 +23,24 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, parse_node, problem};
 use crate::rpc::Call;
 use crate::security::certificates::{self, ROTATION_LIMIT};
 
 /// The answer of every member to the same call.
-async fn ask_all<T: DeserializeOwned>(desk: &Desk, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
-    let state = desk.shared.picture().state.clone();
+async fn ask_all<T: DeserializeOwned>(api: &ApiState, call: &Call) -> BTreeMap<NodeId, Result<T, String>> {
+    let state = api.shared.snapshot().state.clone();
     let mut all = BTreeMap::new();
     for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
-        all.insert(node.clone(), desk.callee.ask_member(&state, node, call).await);
+        all.insert(node.clone(), api.dispatcher.call_member(&state, node, call).await);
     }
     all
 }
 
 /// The same of a step that everybody must do.
-async fn have_all(desk: &Desk, call: &Call) -> Result<(), Response> {
-    let answers = ask_all::<bool>(desk, call).await;
+async fn have_all(api: &ApiState, call: &Call) -> Result<(), Response> {
+    let answers = ask_all::<bool>(api, call).await;
     let failed: Vec<String> =
         answers.into_iter().filter_map(|(node, said)| Some(format!("{node}: {}", said.err()?))).collect();
     if failed.is_empty() {
@@ -51,36 +51,36 @@ async fn have_all(desk: &Desk, call: &Call) -> Result<(), Response> {
     Err(problem(StatusCode::CONFLICT, "TAN0660", &what, advice))
 }
 
-pub(crate) async fn show(State(desk): State<Desk>) -> Response {
-    let all = ask_all::<HostCertificate>(&desk, &Call::Certificate).await;
+pub(crate) async fn show(State(api): State<ApiState>) -> Response {
+    let all = ask_all::<HostCertificate>(&api, &Call::Certificate).await;
     let document: Document = all.into_iter().map(|(node, said)| (node.to_string(), said)).collect();
     Json(document).into_response()
 }
 
-pub(crate) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: RotateBody = body(&bytes)?;
     // Nothing begins while somebody is away who would miss it.
-    have_all(&desk, &Call::Here).await?;
+    have_all(&api, &Call::Here).await?;
     // A task of its own, so that it ends in order also when whoever asked has gone.
-    let ended = tokio::spawn(async move { alone(&desk, &asked).await }).await;
+    let ended = tokio::spawn(async move { alone(&api, &asked).await }).await;
     ended.unwrap_or_else(|why| Err(not_now(&why.to_string())))
 }
 
 /// Rotates while every member lets nobody else. They are asked in one order, so of two the first
 /// member refuses one before that has taken anything.
-async fn alone(desk: &Desk, asked: &RotateBody) -> Answer {
+async fn alone(api: &ApiState, asked: &RotateBody) -> Answer {
     static HERE: Mutex<()> = Mutex::const_new(());
     let _here = HERE.try_lock().map_err(|_| not_now("this agent is rotating them already"))?;
-    let state = desk.shared.picture().state.clone();
+    let state = api.shared.snapshot().state.clone();
     let rotated = timeout(ROTATION_LIMIT / 2, async {
         for node in state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node) {
-            let agreed = desk.callee.ask_member::<bool>(&state, node, &Call::BeginRotation).await;
+            let agreed = api.dispatcher.call_member::<bool>(&state, node, &Call::BeginRotation).await;
             agreed.map_err(|why| not_now(&format!("{node}: {why}")))?;
         }
-        steps(desk, asked).await
+        steps(api, asked).await
     });
     let rotated = rotated.await.unwrap_or_else(|_| Err(not_now("members took too long")));
-    ask_all::<bool>(desk, &Call::EndRotation).await;
+    ask_all::<bool>(api, &Call::EndRotation).await;
     rotated
 }
 
@@ -94,20 +94,20 @@ fn not_now(why: &str) -> Response {
     )
 }
 
-async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
-    let state = &desk.shared.picture().state;
+async fn steps(api: &ApiState, asked: &RotateBody) -> Answer {
+    let state = &api.shared.snapshot().state;
     if !asked.authority && !asked.finish {
-        have_all(desk, &Call::Renew { by: None }).await?;
+        have_all(api, &Call::Renew { by: None }).await?;
         return Ok(done(state, "every member has a new certificate".to_string(), false));
     }
-    if !asked.authority && all_believe_one(desk).await {
+    if !asked.authority && all_trust_one(api).await {
         let said =
             "nothing was left to finish: every member believes one authority alone, the same as before";
         return Ok(done(state, said.to_string(), false));
     }
-    let (print, certificates, keys) = newest(desk, !asked.authority)?;
-    have_all(desk, &Call::Believe { certificates, keys }).await?;
-    let proxies = desk.shared.proxies_alone();
+    let (print, certificates, keys) = newest(api, !asked.authority)?;
+    have_all(api, &Call::Believe { certificates, keys }).await?;
+    let proxies = api.shared.proxies_alone();
     if !asked.finish && !proxies.is_empty() {
         let said = format!(
             "every member believes a new authority as well, and uses the old one until these proxies believe it too: {}. \
@@ -116,8 +116,8 @@ async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
         );
         return Ok(done(state, said, false));
     }
-    have_all(desk, &Call::Renew { by: Some(print.clone()) }).await?;
-    have_all(desk, &Call::ForgetOthers { but: print }).await?;
+    have_all(api, &Call::Renew { by: Some(print.clone()) }).await?;
+    have_all(api, &Call::ForgetOthers { but: print }).await?;
     Ok(done(
         state,
         "every member has a certificate of a new authority, and believes no other".to_string(),
@@ -126,38 +126,38 @@ async fn steps(desk: &Desk, asked: &RotateBody) -> Answer {
 }
 
 /// Whether no member is between two authorities.
-async fn all_believe_one(desk: &Desk) -> bool {
-    let told = ask_all::<HostCertificate>(desk, &Call::Certificate).await;
+async fn all_trust_one(api: &ApiState) -> bool {
+    let told = ask_all::<HostCertificate>(api, &Call::Certificate).await;
     told.values().all(|said| said.as_ref().is_ok_and(|host| host.believed.len() == 1))
 }
 
 /// The youngest authority that can sign here: a new one, unless one was begun with and not finished.
-fn newest(desk: &Desk, finish: bool) -> Result<(String, String, String), Response> {
+fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Response> {
     let failed = |why: String| {
         let advice = "Nothing was changed; ask a member with a database, with --api URL";
         problem(StatusCode::CONFLICT, "TAN0641", &why, advice)
     };
-    let all = Authorities::load(&desk.config.tls.ca).map_err(|e| failed(e.to_string()))?;
+    let all = Authorities::load(&api.config.tls.ca).map_err(|e| failed(e.to_string()))?;
     let signs = all.all().filter(|(print, _)| all.signer(print).is_some());
     let youngest = signs
         .max_by_key(|(_, known)| (known.until_ms, known.name().to_string()))
         .map(|(print, _)| print.clone());
-    let Some(youngest) = youngest else { return Err(failed(certificates::no_key(&desk.config.name))) };
+    let Some(youngest) = youngest else { return Err(failed(certificates::no_key(&api.config.name))) };
     let begun = all.all().count() > 1;
     if begun || finish {
         let one = all.only(&youngest);
         return Ok((youngest, one.certificates(), one.keys()));
     }
-    let new = Authority::create(&desk.config.cluster).map_err(|e| failed(e.to_string()))?;
+    let new = Authority::create(&api.config.cluster).map_err(|e| failed(e.to_string()))?;
     let new = Authorities::parse(new.certificate(), new.key()).map_err(|e| failed(e.to_string()))?;
     let print = new.all().next().map(|(print, _)| print.clone()).unwrap_or_default();
     Ok((print, new.certificates(), new.keys()))
 }
 
 /// What a proxy on a host of its own needs.
-pub(crate) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) -> Answer {
+pub(crate) async fn proxy(State(api): State<ApiState>, Path(name): Path<String>) -> Answer {
     let name = parse_node(&name)?;
-    let (print, _, _) = newest(&desk, true)?;
+    let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {
         problem(
             StatusCode::CONFLICT,
@@ -166,15 +166,15 @@ pub(crate) async fn proxy(State(desk): State<Desk>, Path(name): Path<String>) ->
             "Nothing was changed; look at the agent's log",
         )
     };
-    let all = Authorities::load(&desk.config.tls.ca).map_err(failed)?;
+    let all = Authorities::load(&api.config.tls.ca).map_err(failed)?;
     let signer = all.signer(&print).ok_or_else(|| {
         let advice = "Nothing was changed; ask a member with a database, with --api URL";
-        problem(StatusCode::CONFLICT, "TAN0641", &certificates::no_key(&desk.config.name), advice)
+        problem(StatusCode::CONFLICT, "TAN0641", &certificates::no_key(&api.config.name), advice)
     })?;
     let issued = signer.issue_to_proxy(&name).map_err(failed)?;
-    let state = desk.shared.picture().state.clone();
+    let state = api.shared.snapshot().state.clone();
     let agents = state.members.values().filter(|m| m.has_seat()).map(|m| m.addresses.peers.clone());
-    let server_tls = desk.callee.hands.config().tls.is_some();
+    let server_tls = api.dispatcher.local.config().tls.is_some();
     tracing::info!(proxy = %Bearer::Proxy(name), "a certificate was given out");
     let (certificate, key, authorities) = (issued.certificate, issued.key, all.certificates());
     let rds_ca = state.rds.as_ref().map(|fleet| fleet.policy.ca_file.clone());

@@ -29,7 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::base::clock;
 use crate::base::paths::{pgdata, server_dir};
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::problem;
 use crate::security::server_tls;
 use crate::wal_witness::receiver::connect;
@@ -47,10 +47,10 @@ const INVALID_PASSWORD: &str = "28P01";
 
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
-pub(crate) async fn checkup(State(desk): State<Desk>) -> Response {
-    let name = desk.config.name.clone();
+pub(crate) async fn checkup(State(api): State<ApiState>) -> Response {
+    let name = api.config.name.clone();
     // A task of its own: one whose client has gone keeps its turn until it is done.
-    let examined = tokio::spawn(examine(desk)).await.ok().flatten();
+    let examined = tokio::spawn(examine(api)).await.ok().flatten();
     examined.map_or_else(
         || {
             let what = format!("{name} is being examined for somebody else");
@@ -61,28 +61,28 @@ pub(crate) async fn checkup(State(desk): State<Desk>) -> Response {
 }
 
 /// `None`: it is somebody else's turn for too long.
-async fn examine(desk: Desk) -> Option<Checkup> {
+async fn examine(api: ApiState) -> Option<Checkup> {
     let asked_ms = clock::unix_ms();
     let turn = timeout(TURN_LIMIT, ONE_AT_A_TIME.lock()).await.ok()?;
     let mut found = Checkup {
-        node: desk.config.name.to_string(),
+        node: api.config.name.to_string(),
         asked_ms,
         agent: env!("CARGO_PKG_VERSION").to_string(),
-        proxies: desk.shared.proxies(),
-        replaces_secrets: desk.callee.secrets.vault.known().other.is_some(),
-        plain_tokens: !desk.config.api.require_tls && !listens_on_loopback(&desk.config),
-        file_problem: desk.credentials.problem().or_else(|| server_tls::problem(&desk.config)),
+        proxies: api.shared.proxies(),
+        replaces_secrets: api.dispatcher.secrets.secret_store.known().other.is_some(),
+        plain_tokens: !api.config.api.require_tls && !listens_on_loopback(&api.config),
+        file_problem: api.credentials.problem().or_else(|| server_tls::problem(&api.config)),
         ..Checkup::default()
     };
-    let config = || HostConfig::clone(&desk.config);
+    let config = || HostConfig::clone(&api.config);
     let mut parts = vec![aside("its host", host(config()))];
-    if let Some(postgres) = desk.config.postgres.clone() {
-        let lines = desk.shared.picture().state.settings.hba.clone();
+    if let Some(postgres) = api.config.postgres.clone() {
+        let lines = api.shared.snapshot().state.settings.hba.clone();
         parts.push(aside("its PostgreSQL", own_server(config(), postgres, lines)));
     }
-    let state = desk.shared.picture().state.clone();
+    let state = api.shared.snapshot().state.clone();
     // Until a standby cluster is promoted, its roles have the source's passwords.
-    for (member, address) in others(&state, &desk.config).into_iter().filter(|_| state.standby().is_none()) {
+    for (member, address) in others(&state, &api.config).into_iter().filter(|_| state.standby().is_none()) {
         let what = format!("logins at {}", member.node);
         parts.push(aside(&what, logins(config(), member, address)));
     }

@@ -17,7 +17,7 @@ use guard::protocol::{Fault as GuardFault, Order};
 use tokio::time::Instant;
 
 use crate::base::paths;
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, problem, unreadable};
 
 /// A drill that has said nothing for so long is not shown any more.
@@ -25,7 +25,7 @@ pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Where a running drill says what it does.
 #[derive(Debug, Default)]
-pub(crate) struct Board(Mutex<Option<Pinned>>);
+pub(crate) struct DrillStatus(Mutex<Option<Pinned>>);
 
 #[derive(Debug)]
 struct Pinned {
@@ -35,7 +35,7 @@ struct Pinned {
     claimant: Option<String>,
 }
 
-impl Board {
+impl DrillStatus {
     /// The running drill, if there is one.
     pub(crate) fn read(&self) -> Option<Notice> {
         self.lock().as_ref().map(|pinned| pinned.notice.clone())
@@ -68,42 +68,42 @@ fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(crate) async fn claim(State(desk): State<Desk>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
-    desk.board.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
+pub(crate) async fn claim(State(api): State<ApiState>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
+    api.drill.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
     })?;
     Ok(Json(Done::default()).into_response())
 }
 
-pub(crate) async fn notice(State(desk): State<Desk>) -> Json<Option<Notice>> {
-    Json(desk.board.read())
+pub(crate) async fn notice(State(api): State<ApiState>) -> Json<Option<Notice>> {
+    Json(api.drill.read())
 }
 
-pub(crate) async fn pin(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn pin(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let notice = notice_in(&bytes)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
-    if desk.config.allow_drills {
-        let _ = desk.guard.drill(notice.verdict.is_none()).await;
+    if api.config.allow_drills {
+        let _ = api.guard.drill(notice.verdict.is_none()).await;
     }
-    *desk.board.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
+    *api.drill.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
     Ok(Json(Done::default()).into_response())
 }
 
-pub(crate) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
-    allowed(&desk)?;
+pub(crate) async fn fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    allowed(&api)?;
     let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
         let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, advice)
     })?;
-    if let Some(why) = found_out(&desk, asked.fault).await {
-        let what = format!("{} can't be made on {}: {why}", name(asked.fault), desk.config.name);
+    if let Some(why) = found_out(&api, asked.fault).await {
+        let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
         let advice = "Nothing was touched; GET /v1/drill/faults tells what can be made";
         return Err(problem(StatusCode::CONFLICT, "TAN0510", &what, advice));
     }
-    let (fault, spared) = (by_the_guard(asked.fault), api_port(&desk.config));
-    let done = desk.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
+    let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
+    let done = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
     done.map_err(|why| {
         problem(
             StatusCode::CONFLICT,
@@ -112,33 +112,33 @@ pub(crate) async fn fault(State(desk): State<Desk>, bytes: Bytes) -> Answer {
             "Nothing was touched; see the guard's log",
         )
     })?;
-    let term = desk.shared.picture().state.ctl.term.0;
-    let said = format!("{:?} begins on {}", asked.fault, desk.config.name);
+    let term = api.shared.snapshot().state.ctl.term.0;
+    let said = format!("{:?} begins on {}", asked.fault, api.config.name);
     Ok(Json(Done { said, term, dry_run: false }).into_response())
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(crate) async fn abilities(State(desk): State<Desk>) -> Answer {
-    allowed(&desk)?;
+pub(crate) async fn abilities(State(api): State<ApiState>) -> Answer {
+    allowed(&api)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {
-        all.push(Ability { fault, why_not: found_out(&desk, fault).await });
+        all.push(Ability { fault, why_not: found_out(&api, fault).await });
     }
     Ok(Json(all).into_response())
 }
 
-fn allowed(desk: &Desk) -> Result<(), Response> {
-    if desk.config.allow_drills {
+fn allowed(api: &ApiState) -> Result<(), Response> {
+    if api.config.allow_drills {
         return Ok(());
     }
-    let what = format!("{} does not allow drills: nothing was touched", desk.config.name);
+    let what = format!("{} does not allow drills: nothing was touched", api.config.name);
     let advice = "Set allow_drills = true in its configuration and restart 'tanist run'";
     Err(problem(StatusCode::FORBIDDEN, "TAN0503", &what, advice))
 }
 
 /// Looks into files and asks programs, so it is done aside.
-async fn found_out(desk: &Desk, fault: Fault) -> Option<String> {
-    let config = desk.config.clone();
+async fn found_out(api: &ApiState, fault: Fault) -> Option<String> {
+    let config = api.config.clone();
     let looked = tokio::task::spawn_blocking(move || why_not(&config, fault)).await;
     looked.unwrap_or_else(|e| Some(e.to_string()))
 }
@@ -194,11 +194,11 @@ mod tests {
 
     #[test]
     fn a_drill_keeps_others_out_until_it_is_over() {
-        let (board, notice) = (Board::default(), Notice { plan: "node".into(), ..Notice::default() });
-        let claims = ["a", "b", "a"].map(|by| board.claim(notice.clone(), by.into()));
+        let (drill, notice) = (DrillStatus::default(), Notice { plan: "node".into(), ..Notice::default() });
+        let claims = ["a", "b", "a"].map(|by| drill.claim(notice.clone(), by.into()));
         assert_eq!(claims, [Ok(()), Err("node".into()), Ok(())]);
-        board.lock().as_mut().unwrap().notice.verdict = Some("pass".into());
-        assert_eq!(board.claim(notice, "b".into()), Ok(()));
+        drill.lock().as_mut().unwrap().notice.verdict = Some("pass".into());
+        assert_eq!(drill.claim(notice, "b".into()), Ok(()));
     }
 
     #[test]

@@ -35,16 +35,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::settings::for_all;
-use super::timeline::{Marked, entries};
+use super::timeline::{TimelineEntry, entries};
 use crate::base::clock;
 use crate::http::reply::problem;
-use crate::http::{Desk, dashboard, origin};
+use crate::http::{ApiState, dashboard, origin};
 
 /// Most watchers of one agent.
 pub const WATCHERS_MAX: usize = 32;
 /// Events that may wait for one watcher; one that leaves more unread is dropped.
 pub const QUEUE_MAX: usize = 64;
-/// Longest between two looks for something new; mostly a new picture comes first.
+/// Longest between two looks for something new; mostly a new snapshot comes first.
 pub const LOOK: Duration = Duration::from_millis(220);
 /// So often the members are asked for their vitals, and mere figures are told: with the first look that follows.
 const FIGURES: Duration = Duration::from_secs(1);
@@ -54,10 +54,10 @@ pub const VITALS_LIMIT: Duration = Duration::from_millis(950);
 
 /// Everybody who watches, and what they were told last.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd(Mutex<Told>);
+pub(crate) struct EventSubscribers(Mutex<LastSent>);
 
 #[derive(Debug, Default)]
-struct Told {
+struct LastSent {
     watchers: Vec<mpsc::Sender<Bytes>>,
     /// A task tells them what changes.
     telling: bool,
@@ -69,34 +69,34 @@ struct Told {
     vitals: Option<Bytes>,
 }
 
-pub(crate) async fn events(State(desk): State<Desk>, headers: HeaderMap) -> Response {
-    if !desk.shared.picture().is_live() {
-        let what = format!("the agent of {} stands still and knows nothing new", desk.config.name);
+pub(crate) async fn events(State(api): State<ApiState>, headers: HeaderMap) -> Response {
+    if !api.shared.snapshot().is_live() {
+        let what = format!("the agent of {} stands still and knows nothing new", api.config.name);
         let advice = "Ask another agent, and look at this one's log and at its host's disk";
         return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0651", &what, advice);
     }
     let (watcher, queue) = mpsc::channel(QUEUE_MAX);
-    let Some(first) = desk.crowd.join(&desk, watcher) else {
+    let Some(first) = api.subscribers.join(&api, watcher) else {
         let what = format!("{WATCHERS_MAX} dashboards watch this agent already");
         let advice = "Close one, or open the dashboard of another agent";
         return problem(StatusCode::SERVICE_UNAVAILABLE, "TAN0650", &what, advice);
     };
     if first {
-        tokio::spawn(tell(desk.clone()));
+        tokio::spawn(tell(api.clone()));
     }
     let as_it_comes = [
         (header::CONTENT_TYPE, "text/event-stream"),
         (header::CACHE_CONTROL, "no-store"),
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
-    let answer = (as_it_comes, Body::new(Queue(queue))).into_response();
-    origin::open_to_members(&desk.shared.picture().state, &headers, answer)
+    let answer = (as_it_comes, Body::new(EventBody(queue))).into_response();
+    origin::open_to_members(&api.shared.snapshot().state, &headers, answer)
 }
 
 /// A body that goes on for as long as somebody reads it.
-struct Queue(mpsc::Receiver<Bytes>);
+struct EventBody(mpsc::Receiver<Bytes>);
 
-impl HttpBody for Queue {
+impl HttpBody for EventBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -109,38 +109,38 @@ impl HttpBody for Queue {
 }
 
 /// Runs while somebody watches.
-async fn tell(desk: Desk) {
-    let (mut pictures, mut due) = (desk.shared.pictures(), Instant::now());
+async fn tell(api: ApiState) {
+    let (mut snapshots, mut due) = (api.shared.snapshots(), Instant::now());
     loop {
         let second = Instant::now() >= due;
-        if !desk.crowd.tell_news(&desk, second) {
+        if !api.subscribers.tell_news(&api, second) {
             return;
         }
         if second {
             due = (due + FIGURES).max(Instant::now() + VITALS_LIMIT);
-            let desk = desk.clone();
-            tokio::spawn(async move { desk.crowd.tell_vitals(&desk, &gather(&desk).await) });
+            let api = api.clone();
+            tokio::spawn(async move { api.subscribers.tell_vitals(&api, &gather(&api).await) });
         }
-        let _ = timeout(LOOK, pictures.changed()).await;
+        let _ = timeout(LOOK, snapshots.changed()).await;
     }
 }
 
 /// The vitals of every member that answers in time.
-async fn gather(desk: &Desk) -> BTreeMap<String, Vitals> {
-    let state = desk.shared.picture().state.clone();
+async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
+    let state = api.shared.snapshot().state.clone();
     let mut asked = JoinSet::new();
     for (node, member) in state.members.iter().filter(|(_, m)| m.state != MemberState::Removed) {
         let name = node.to_string();
-        if *node == desk.config.name {
-            let meter = desk.meter.clone();
+        if *node == api.config.name {
+            let stats = api.stats.clone();
             asked.spawn(async move {
-                Some((name, Vitals::clone(&*timeout(VITALS_LIMIT, meter.vitals()).await.ok()?)))
+                Some((name, Vitals::clone(&*timeout(VITALS_LIMIT, stats.vitals()).await.ok()?)))
             });
             continue;
         }
         let client = Client {
-            token: desk.credentials.read_token(),
-            trust: desk.config.trust(),
+            token: api.credentials.read_token(),
+            trust: api.config.trust(),
             ..Client::of(format!("http://{}", member.addresses.api))
         };
         asked.spawn(async move {
@@ -155,19 +155,19 @@ async fn gather(desk: &Desk) -> BTreeMap<String, Vitals> {
     all
 }
 
-impl Crowd {
-    fn told(&self) -> MutexGuard<'_, Told> {
+impl EventSubscribers {
+    fn told(&self) -> MutexGuard<'_, LastSent> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Lets a watcher in and tells it what the others know; says whether somebody must begin to tell.
-    fn join(&self, desk: &Desk, watcher: mpsc::Sender<Bytes>) -> Option<bool> {
+    fn join(&self, api: &ApiState, watcher: mpsc::Sender<Bytes>) -> Option<bool> {
         let mut told = self.told();
         told.watchers.retain(|w| !w.is_closed());
         if told.watchers.len() >= WATCHERS_MAX {
             return None;
         }
-        for event in told.greeting(desk) {
+        for event in told.greeting(api) {
             // The queue is new, and longer than a greeting.
             let _ = watcher.try_send(event);
         }
@@ -176,24 +176,24 @@ impl Crowd {
     }
 
     /// Tells what changed; false when nobody is there any more.
-    fn tell_news(&self, desk: &Desk, figures: bool) -> bool {
+    fn tell_news(&self, api: &ApiState, figures: bool) -> bool {
         let mut told = self.told();
         told.watchers.retain(|w| !w.is_closed());
         if told.watchers.is_empty() {
-            *told = Told::default();
+            *told = LastSent::default();
             return false;
         }
-        if !desk.shared.picture().is_live() {
+        if !api.shared.snapshot().is_live() {
             return true;
         }
-        for event in told.news(desk, figures) {
+        for event in told.news(api, figures) {
             told.say(&event);
         }
         true
     }
 
-    fn tell_vitals(&self, desk: &Desk, vitals: &BTreeMap<String, Vitals>) {
-        if !desk.shared.picture().is_live() {
+    fn tell_vitals(&self, api: &ApiState, vitals: &BTreeMap<String, Vitals>) {
+        if !api.shared.snapshot().is_live() {
             return;
         }
         let event = event("vitals", vitals);
@@ -203,21 +203,24 @@ impl Crowd {
     }
 }
 
-impl Told {
+impl LastSent {
     fn say(&mut self, event: &Bytes) {
         self.watchers.retain(|w| w.try_send(event.clone()).is_ok());
     }
 
     /// Who we are, and all that was told so far.
-    fn greeting(&self, desk: &Desk) -> Vec<Bytes> {
-        let agent =
-            Agent { node: desk.config.name.to_string(), at_ms: clock::unix_ms(), page: dashboard::version() };
+    fn greeting(&self, api: &ApiState) -> Vec<Bytes> {
+        let agent = AgentInfo {
+            node: api.config.name.to_string(),
+            at_ms: clock::unix_ms(),
+            page: dashboard::version(),
+        };
         let mut all = vec![event("agent", &agent)];
         all.extend(self.status.as_ref().map(|s| event("status", s)));
         all.extend(self.settings.as_ref().map(|s| event("settings", &for_all(s))));
         all.extend(self.drill.as_ref().map(|d| event("drill", d)));
         if self.revision > 0 {
-            let known: Vec<Marked> = entries(&desk.shared.picture().state.history, 0)
+            let known: Vec<TimelineEntry> = entries(&api.shared.snapshot().state.history, 0)
                 .filter(|e| e.entry.revision <= self.revision)
                 .collect();
             all.push(event("history", &known));
@@ -227,26 +230,26 @@ impl Told {
     }
 
     /// What is new since the last time.
-    fn news(&mut self, desk: &Desk, figures: bool) -> Vec<Bytes> {
-        let picture = desk.shared.picture();
+    fn news(&mut self, api: &ApiState, figures: bool) -> Vec<Bytes> {
+        let snapshot = api.shared.snapshot();
         let mut all = Vec::new();
-        let status = desk.shared.status(&picture);
+        let status = api.shared.status(&snapshot);
         let is_news =
             |old: &Status| *old != status && (figures || without_figures(old) != without_figures(&status));
         if self.status.as_ref().is_none_or(is_news) {
             all.push(event("status", &status));
             self.status = Some(status);
         }
-        if self.revision < picture.state.revision {
-            let new: Vec<Marked> = entries(&picture.state.history, self.revision).collect();
+        if self.revision < snapshot.state.revision {
+            let new: Vec<TimelineEntry> = entries(&snapshot.state.history, self.revision).collect();
             all.extend((!new.is_empty()).then(|| event("history", &new)));
-            self.revision = picture.state.revision;
+            self.revision = snapshot.state.revision;
         }
-        if self.settings.as_ref() != Some(&picture.state.settings) {
-            all.push(event("settings", &for_all(&picture.state.settings)));
-            self.settings = Some(picture.state.settings.clone());
+        if self.settings.as_ref() != Some(&snapshot.state.settings) {
+            all.push(event("settings", &for_all(&snapshot.state.settings)));
+            self.settings = Some(snapshot.state.settings.clone());
         }
-        let drill = desk.board.read();
+        let drill = api.drill.read();
         if self.drill.as_ref() != Some(&drill) {
             all.push(event("drill", &drill));
             self.drill = Some(drill);
@@ -257,7 +260,7 @@ impl Told {
 
 /// Who speaks.
 #[derive(Serialize)]
-struct Agent {
+struct AgentInfo {
     node: String,
     at_ms: u64,
     /// Which dashboard it serves.
@@ -329,7 +332,7 @@ mod tests {
     #[test]
     fn who_does_not_read_is_dropped() {
         let (slow, _queue) = mpsc::channel(QUEUE_MAX);
-        let mut told = Told { watchers: vec![slow], ..Told::default() };
+        let mut told = LastSent { watchers: vec![slow], ..LastSent::default() };
         for _ in 0..QUEUE_MAX {
             told.say(&Bytes::from_static(b"x"));
         }

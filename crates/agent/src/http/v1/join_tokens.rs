@@ -13,7 +13,7 @@ use cluster::command::{Change, Kind, Member, MemberState, Registration, Tags, Ti
 use peers::{Authorities, identity};
 
 use crate::base::clock;
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, parse_node, problem, submit};
 use crate::membership::admit::agents;
 use crate::membership::join::{HEARD_LATELY_MS, is_heard};
@@ -27,18 +27,18 @@ pub const TOKEN_LIFE_MS: u64 = 3_600_000;
 const ASK_MAX: usize = 4;
 
 /// Registers a host if it is new, and gives it a token. One that was given before is void then.
-pub(crate) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (name, asked): (NodeId, InviteBody) = (parse_node(&node)?, body(&bytes)?);
     // A node that was just stopped counts as heard a while longer, and not equally long for every agent: that
     // is waited out, so that only one that goes on speaking is refused.
-    let picture = desk.shared.wait_for(ECHO, |picture| !is_heard(picture, &name)).await;
-    if is_heard(&picture, &name) {
+    let snapshot = api.shared.wait_for(ECHO, |snapshot| !is_heard(snapshot, &name)).await;
+    if is_heard(&snapshot, &name) {
         let what =
             format!("a member named '{name}' is running and heard, so nobody else can join by that name");
         let advice = "Nothing was changed; give the new host another name, or stop that one first. Its own certificate is renewed by itself, or at once with 'tanist certs rotate'";
         return Err(problem(StatusCode::CONFLICT, "TAN0618", &what, advice));
     }
-    let authority = authority(&desk).map_err(|why| {
+    let authority = authority(&api).map_err(|why| {
         let advice = "Nothing was changed; ask another member, with --api URL";
         problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &why, advice)
     })?;
@@ -46,7 +46,7 @@ pub(crate) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, b
     getrandom::fill(&mut secret).map_err(|e| {
         problem(StatusCode::INTERNAL_SERVER_ERROR, "TAN0641", &format!("no random bytes: {e}"), "Try again")
     })?;
-    let known = picture.state.members.get(&name).filter(|m| m.state != MemberState::Removed);
+    let known = snapshot.state.members.get(&name).filter(|m| m.state != MemberState::Removed);
     let other_kind = |m: &Member| ![Kind::default(), m.kind].contains(&asked.kind);
     if known.is_some_and(|m| other_kind(m) || ![&Tags::default(), &m.tags].contains(&&asked.tags)) {
         let what = format!("{name} is a member already, of another kind or with other tags");
@@ -60,31 +60,31 @@ pub(crate) async fn invite(State(desk): State<Desk>, Path(node): Path<String>, b
     }
     if known.is_none() {
         let registration = Registration { kind: asked.kind, tags: asked.tags, ..Registration::default() };
-        submit(&desk, Change::AddMember { node: name.clone(), registration }).await?;
+        submit(&api, Change::AddMember { node: name.clone(), registration }).await?;
     }
-    let cluster = desk.config.cluster.clone();
-    let token = Token { cluster, name: name.clone(), ask: ask(&desk), authority, secret };
+    let cluster = api.config.cluster.clone();
+    let token = Token { cluster, name: name.clone(), ask: ask(&api), authority, secret };
     let until_ms = clock::unix_ms() + TOKEN_LIFE_MS;
     let ticket = Ticket { sha256: token.sha256(), until_ms };
-    submit(&desk, Change::Invite { node: name.clone(), ticket }).await?;
+    submit(&api, Change::Invite { node: name.clone(), ticket }).await?;
     Ok(Json(Invited { name, token: token.reveal(), until_ms }).into_response())
 }
 
 /// Members that can answer: ourselves first, if we can.
-fn ask(desk: &Desk) -> Vec<String> {
-    let agreed = desk.shared.picture().state.clone();
+fn ask(api: &ApiState) -> Vec<String> {
+    let agreed = api.shared.snapshot().state.clone();
     let mut state = agreed.as_ref().clone();
     state.members.retain(|_, m| agreed.signs(m.kind));
-    let own = agreed.signs(desk.config.kind).then(|| desk.config.addresses().peers);
-    own.into_iter().chain(agents(&state, &desk.config.name)).take(ASK_MAX).collect()
+    let own = agreed.signs(api.config.kind).then(|| api.config.addresses().peers);
+    own.into_iter().chain(agents(&state, &api.config.name)).take(ASK_MAX).collect()
 }
 
 /// The print of the authority that vouches for us.
-fn authority(desk: &Desk) -> Result<[u8; 32], String> {
-    let tls = &desk.config.tls;
+fn authority(api: &ApiState) -> Result<[u8; 32], String> {
+    let tls = &api.config.tls;
     let own = identity::chain(&tls.cert).map_err(|e| e.to_string())?;
     let all = Authorities::load(&tls.ca).map_err(|e| e.to_string())?;
     let unsigned = || "the certificate of this host is not of an authority that it believes".to_string();
     let print = own.first().and_then(|c| all.signer_of(c)).ok_or_else(unsigned)?;
-    peers::authorities::unhex(&print).ok_or_else(unsigned)
+    hex::FromHex::from_hex(print).map_err(|_| unsigned())
 }

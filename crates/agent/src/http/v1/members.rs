@@ -16,29 +16,29 @@ use failover::forecast;
 use postgres::unlogged::Unlogged;
 use tokio::time::timeout;
 
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, done, has_seat, parse_node, problem, submit, unreadable, unwise};
 use crate::rpc::{Call, StorageCall};
 
 /// Longest wait for another member's check; a client gives up on us after 5 s.
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-pub(crate) async fn reinit(State(desk): State<Desk>, Path(node): Path<String>) -> Answer {
+pub(crate) async fn reinit(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
     let node = parse_node(&node)?;
-    has_seat(&desk)?;
+    has_seat(&api)?;
     let foreseen =
-        forecast::reinit(desk.shared.picture().scene(), &desk.config.name, &node).map_err(unwise)?;
-    check_storage(&desk, &node).await?;
-    let state = submit(&desk, Change::Reinit { node: node.clone() }).await?;
+        forecast::reinit(api.shared.snapshot().scene(), &api.config.name, &node).map_err(unwise)?;
+    check_storage(&api, &node).await?;
+    let state = submit(&api, Change::Reinit { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} {foreseen}"), false))
 }
 
 /// Refuses a re-clone that `node` could not store. A member that gives no answer is not refused: it
 /// repeats the check before it stops its server.
-async fn check_storage(desk: &Desk, node: &NodeId) -> Result<(), Response> {
-    let picture = desk.shared.aged();
-    let state = &picture.state;
-    let is_heard = picture.scene().alive(node).is_some();
+async fn check_storage(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+    let snapshot = api.shared.aged();
+    let state = &snapshot.state;
+    let is_heard = snapshot.scene().alive(node).is_some();
     if !is_heard || state.members.get(node).is_none_or(|member| member.kind != Kind::Data) {
         return Ok(());
     }
@@ -47,9 +47,9 @@ async fn check_storage(desk: &Desk, node: &NodeId) -> Result<(), Response> {
     let primary = leader.map(|member| member.addresses.postgres.clone()).unwrap_or_default();
     let call = Call::Storage(StorageCall::CheckCopy {
         primary,
-        may_discard: forecast::may_discard(picture.scene(), node),
+        may_discard: forecast::may_discard(snapshot.scene(), node),
     });
-    let answer = timeout(CHECK_LIMIT, desk.callee.ask_member::<Option<String>>(state, node, &call)).await;
+    let answer = timeout(CHECK_LIMIT, api.dispatcher.call_member::<Option<String>>(state, node, &call)).await;
     let Ok(Ok(Some(why))) = answer else { return Ok(()) };
     let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
     let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check its storage"));
@@ -58,11 +58,11 @@ async fn check_storage(desk: &Desk, node: &NodeId) -> Result<(), Response> {
 }
 
 /// The rows that the primary would lose by stopping, for a dry run; `None` if there are none.
-pub(crate) async fn unlogged_rows(desk: &Desk) -> Option<String> {
-    let state = desk.shared.picture().state.clone();
+pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
+    let state = api.shared.snapshot().state.clone();
     let leader = state.ctl.leader.as_ref().filter(|_| state.standby().is_none())?;
     let call = Call::Storage(StorageCall::UnloggedTables);
-    let asked = desk.callee.ask_member::<Unlogged>(&state, &leader.node, &call);
+    let asked = api.dispatcher.call_member::<Unlogged>(&state, &leader.node, &call);
     let tables = match timeout(CHECK_LIMIT, asked).await {
         Ok(Ok(found)) => found.describe()?,
         Ok(Err(_)) | Err(_) => format!("any unlogged tables, which {} did not list", leader.node),
@@ -70,14 +70,14 @@ pub(crate) async fn unlogged_rows(desk: &Desk) -> Option<String> {
     Some(format!("the rows of {tables}"))
 }
 
-pub(crate) async fn add_member(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn add_member(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let bad = |e: serde_json::Error| {
         problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
     };
     let asked: MemberBody = serde_json::from_slice(&bytes).map_err(bad)?;
     check_addresses(&asked.registration.addresses)?;
     let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
-    let state = submit(&desk, change).await?;
+    let state = submit(&api, change).await?;
     let said = format!(
         "{} may join: start its agent with a certificate of this cluster's CA in that name",
         asked.name
@@ -101,12 +101,12 @@ fn check_addresses(given: &Addresses) -> Result<(), Response> {
 
 /// Refuses to take the vote of one without whom most of the others are not there: nothing could be
 /// agreed any more, and in async nobody led.
-pub(crate) fn must_leave_a_majority(desk: &Desk, node: &NodeId) -> Result<(), Response> {
-    has_seat(desk)?;
-    let picture = desk.shared.aged();
-    let votes = picture.state.members.iter().filter(|(n, m)| *n != node && m.votes());
+pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+    has_seat(api)?;
+    let snapshot = api.shared.aged();
+    let votes = snapshot.state.members.iter().filter(|(n, m)| *n != node && m.votes());
     let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) =
-        votes.map(|(n, _)| n).partition(|n| picture.scene().alive(n).is_some());
+        votes.map(|(n, _)| n).partition(|n| snapshot.scene().alive(n).is_some());
     if silent.is_empty() || there.len() > silent.len() {
         return Ok(());
     }
@@ -120,9 +120,9 @@ pub(crate) fn must_leave_a_majority(desk: &Desk, node: &NodeId) -> Result<(), Re
     Err(problem(StatusCode::CONFLICT, "TAN0661", &what, &advice))
 }
 
-pub(crate) async fn remove_member(State(desk): State<Desk>, Path(node): Path<String>) -> Answer {
+pub(crate) async fn remove_member(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
     let node = parse_node(&node)?;
-    must_leave_a_majority(&desk, &node)?;
-    let state = submit(&desk, Change::RemoveMember { node: node.clone() }).await?;
+    must_leave_a_majority(&api, &node)?;
+    let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
     Ok(done(&state, format!("{node} is being taken out"), false))
 }

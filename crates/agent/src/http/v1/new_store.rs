@@ -14,23 +14,22 @@ use failover::forecast::{self, Unfounded};
 
 use crate::base::clock;
 use crate::base::random::random_number;
-use crate::base::snapshot::Picture;
-use crate::http::Desk;
+use crate::base::snapshot::Snapshot;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, problem};
 use crate::membership::force_new_store;
 
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn found(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: FoundingBody = body(&bytes)?;
-    let picture = desk.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
+    let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
-    let voters = desk.store.health().voters;
-    let asked_for =
-        forecast::NewStore { by: &desk.config.name, at_ms: clock::unix_ms(), id: random_number() };
-    let foretold = forecast::founding(picture.scene(), &asked_for, &voters, named);
+    let voters = api.store.health().voters;
+    let asked_for = forecast::NewStore { by: &api.config.name, at_ms: clock::unix_ms(), id: random_number() };
+    let foretold = forecast::founding(snapshot.scene(), &asked_for, &voters, named);
     let refused = |e: Unfounded| {
         // The client then asks the next agent by itself.
         let newer = matches!(e, Unfounded::Newer { .. });
@@ -39,16 +38,16 @@ pub(crate) async fn found(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     };
     let foretold = foretold.map_err(refused)?;
     if asked.dry_run {
-        return Ok(done(&picture.state, format!("It would be done: {foretold}"), true));
+        return Ok(done(&snapshot.state, format!("It would be done: {foretold}"), true));
     }
-    let founded = force_new_store::found(&desk.config, &desk.peers, &desk.store, &foretold).await;
+    let founded = force_new_store::found(&api.config, &api.peers, &api.store, &foretold).await;
     let advice = "Nothing was changed; 'tanist status' shows how things are";
     founded.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))?;
     Ok(done(&foretold.state, foretold.to_string(), false))
 }
 
 /// A standby that has lost its stream restarts its server once, and can't tell meanwhile where its WAL ends.
-fn has_positions(picture: &Picture) -> bool {
-    let alive = picture.reports.values().filter(|(_, age)| *age < forecast::ALIVE_MS);
+fn has_positions(snapshot: &Snapshot) -> bool {
+    let alive = snapshot.reports.values().filter(|(_, age)| *age < forecast::ALIVE_MS);
     alive.filter_map(|(report, _)| report.server.as_ref()).all(|server| server.end > Lsn::ZERO)
 }

@@ -1,5 +1,4 @@
-//! What operators do to a cluster that is well: restarts, maintenance, reloads, pauses; now, or
-//! when its time has come.
+//! Routine operations, immediate or scheduled: restart, maintenance, reload, pause and resume.
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
@@ -17,8 +16,8 @@ use failover::forecast::{self, Order, Turns, Unwise};
 
 use super::members::unlogged_rows;
 use crate::base::clock;
-use crate::dispatch::fan_out::{judge, with_lacking};
-use crate::http::Desk;
+use crate::dispatch::fan_out::{judge, snapshot_with_missing_slots};
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, parse_node, problem, submit, unwise};
 
 /// A moment that is still to come.
@@ -26,24 +25,20 @@ fn later(at_ms: Option<u64>) -> Option<u64> {
     at_ms.filter(|at| *at > clock::unix_ms())
 }
 
-async fn plan(desk: &Desk, at_ms: u64, task: Task) -> Answer {
-    plan_with(desk, at_ms, task, "").await
-}
-
-/// `end` is the result of [`ends`].
-async fn plan_with(desk: &Desk, at_ms: u64, task: Task, end: &str) -> Answer {
+/// Schedules a task and replies. `end` is the result of [`ends`], or empty.
+async fn plan(api: &ApiState, at_ms: u64, task: Task, end: &str) -> Answer {
     let said = format!("it is planned: {task}");
-    let (state, when) = schedule(desk, at_ms, task).await?;
+    let (state, when) = schedule(api, at_ms, task).await?;
     Ok(done(&state, format!("{said} {when}{end}"), false))
 }
 
 /// Schedules a task, and describes its number and time.
 async fn schedule(
-    desk: &Desk,
+    api: &ApiState,
     at_ms: u64,
     task: Task,
 ) -> Result<(std::sync::Arc<ClusterState>, String), axum::response::Response> {
-    let state = submit(desk, Change::Plan { at_ms, task }).await?;
+    let state = submit(api, Change::Plan { at_ms, task }).await?;
     let id = state.plans.last().map_or(0, |p| p.id);
     let at = i64::try_from(at_ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
     Ok((state, format!("(number {id}) at {}", at.unwrap_or(jiff::Timestamp::MAX))))
@@ -52,60 +47,60 @@ async fn schedule(
 /// What begins for a while is given its end first: so it never lasts because an answer was lost.
 /// Returns the words that add the end to the answer.
 async fn ends(
-    desk: &Desk,
+    api: &ApiState,
     from_ms: u64,
     for_ms: Option<u64>,
     task: Task,
 ) -> Result<String, axum::response::Response> {
     let Some(for_ms) = for_ms else { return Ok(String::new()) };
-    let (_, when) = schedule(desk, from_ms.saturating_add(for_ms), task).await?;
+    let (_, when) = schedule(api, from_ms.saturating_add(for_ms), task).await?;
     Ok(format!("; its end is planned {when}"))
 }
 
-pub(crate) async fn restart(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let RestartBody { nodes, leader_first, anyway, at_ms, dry_run } = body(&bytes)?;
     if let Some(at) = later(at_ms).filter(|_| !dry_run) {
-        return plan(&desk, at, Task::Restart { nodes, leader_first, anyway }).await;
+        return plan(&api, at, Task::Restart { nodes, leader_first, anyway }, "").await;
     }
     let (falls, keeps_slot, unlogged) = tokio::join!(
-        async { leader_first || a_limit_falls(&desk).await },
-        has_the_only_slot(&desk, &nodes),
-        async { if dry_run { unlogged_rows(&desk).await } else { None } }
+        async { leader_first || a_limit_falls(&api).await },
+        has_the_only_slot(&api, &nodes),
+        async { if dry_run { unlogged_rows(&api).await } else { None } }
     );
     let leader_first = falls || keeps_slot;
-    let (picture, order) = (desk.shared.aged(), Order { nodes, leader_first, anyway });
-    let turns = forecast::restart(picture.scene(), &desk.config.name, &order).map_err(unwise)?;
-    let said = foretold(&picture.state, &turns);
+    let (snapshot, order) = (api.shared.aged(), Order { nodes, leader_first, anyway });
+    let turns = forecast::restart(snapshot.scene(), &api.config.name, &order).map_err(unwise)?;
+    let said = foretold(&snapshot.state, &turns);
     if dry_run {
-        let stops_primary = turns.order.iter().any(|node| picture.state.is_led_by(node));
+        let stops_primary = turns.order.iter().any(|node| snapshot.state.is_led_by(node));
         let lost = would_be_lost(unlogged.filter(|_| stops_primary));
-        return Ok(done(&picture.state, format!("it would restart {said}{lost}"), true));
+        return Ok(done(&snapshot.state, format!("it would restart {said}{lost}"), true));
     }
-    let state = submit(&desk, turns.change).await?;
+    let state = submit(&api, turns.change).await?;
     Ok(done(&state, format!("a restart is under way of {said}"), false))
 }
 
 /// Whether what waits for a restart wants the leader first.
 ///
 /// Servers are asked: their reports may not tell yet of what was agreed a moment ago.
-async fn a_limit_falls(desk: &Desk) -> bool {
-    let picture = desk.shared.aged();
+async fn a_limit_falls(api: &ApiState) -> bool {
+    let snapshot = api.shared.aged();
     // One that is not heard is not restarted, and would be waited for until the client gives up.
-    let mut heard = picture.state.as_ref().clone();
-    heard.members.retain(|node, _| picture.scene().alive(node).is_some());
-    let waits = judge(&desk.callee, &heard.into(), &picture.state.settings).await.restart;
+    let mut heard = snapshot.state.as_ref().clone();
+    heard.members.retain(|node, _| snapshot.scene().alive(node).is_some());
+    let waits = judge(&api.dispatcher, &heard.into(), &snapshot.state.settings).await.restart;
     leader_goes_first(waits.iter().filter_map(|(name, (from, to))| way_of_limit(name, from, to)))
 }
 
 /// Whether the leader alone is to be restarted, and has a logical slot that every other would lose.
 /// Standbys that are restarted before it take their copies then, if they have replayed as far.
-async fn has_the_only_slot(desk: &Desk, nodes: &BTreeSet<NodeId>) -> bool {
-    let state = desk.shared.picture().state.clone();
+async fn has_the_only_slot(api: &ApiState, nodes: &BTreeSet<NodeId>) -> bool {
+    let state = api.shared.snapshot().state.clone();
     if nodes.is_empty() || !nodes.iter().all(|node| state.is_led_by(node)) {
         return false;
     }
-    let picture = with_lacking(&desk.callee, &desk.shared).await;
-    let others = picture.reports.iter().filter(|(node, _)| !nodes.contains(node));
+    let snapshot = snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
+    let others = snapshot.reports.iter().filter(|(node, _)| !nodes.contains(node));
     let lacks = others.filter_map(|(_, (report, _))| Some(report.server.as_ref()?.lacking_slot().is_some()));
     lacks.min() == Some(true)
 }
@@ -132,90 +127,93 @@ fn foretold(state: &ClusterState, turns: &Turns) -> String {
     said
 }
 
-pub(crate) async fn cancel_restart(State(desk): State<Desk>) -> Answer {
-    let state = submit(&desk, Change::CancelRestart { why: None }).await?;
+pub(crate) async fn cancel_restart(State(api): State<ApiState>) -> Answer {
+    let state = submit(&api, Change::CancelRestart { why: None }).await?;
     Ok(done(&state, "nobody else is restarted; one that is at it goes on".to_string(), false))
 }
 
-pub(crate) async fn reload(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn reload(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
-        return plan(&desk, at, Task::Reload).await;
+        return plan(&api, at, Task::Reload, "").await;
     }
-    let state = submit(&desk, Change::Reload).await?;
+    let state = submit(&api, Change::Reload).await?;
     Ok(done(&state, "every server reads its configuration again".to_string(), false))
 }
 
-pub(crate) async fn pause(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn pause(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if later(when.at_ms).is_none() {
         // What is refused must not leave its end behind.
-        let pause = Command { at_ms: 0, by: desk.config.name.clone(), change: Change::Pause };
-        desk.shared.picture().state.apply(&pause).map_err(|why| unwise(why.into()))?;
+        let pause = Command { at_ms: 0, by: api.config.name.clone(), change: Change::Pause };
+        api.shared.snapshot().state.apply(&pause).map_err(|why| unwise(why.into()))?;
     }
-    let end =
-        ends(&desk, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
+    let end = ends(&api, later(when.at_ms).unwrap_or_else(clock::unix_ms), when.for_ms, Task::Resume).await?;
     if let Some(at) = later(when.at_ms) {
-        return plan_with(&desk, at, Task::Pause, &end).await;
+        return plan(&api, at, Task::Pause, &end).await;
     }
-    let state = submit(&desk, Change::Pause).await?;
+    let state = submit(&api, Change::Pause).await?;
     Ok(done(&state, format!("automatic failover is paused{end}"), false))
 }
 
-pub(crate) async fn resume(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn resume(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let when: WhenBody = body(&bytes)?;
     if let Some(at) = later(when.at_ms) {
-        return plan(&desk, at, Task::Resume).await;
+        return plan(&api, at, Task::Resume, "").await;
     }
-    let state = submit(&desk, Change::Resume).await?;
+    let state = submit(&api, Change::Resume).await?;
     Ok(done(&state, "automatic failover is on".to_string(), false))
 }
 
-pub(crate) async fn maintenance(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn maintenance(
+    State(api): State<ApiState>,
+    Path(node): Path<String>,
+    bytes: Bytes,
+) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<MaintenanceBody>(&bytes)?);
     let task = |on| Task::Maintain { node: node.clone(), on };
     if let Some(at) = later(asked.at_ms).filter(|_| !asked.dry_run) {
-        let end = ends(&desk, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
-        return plan_with(&desk, at, task(asked.on), &end).await;
+        let end = ends(&api, at, asked.for_ms.filter(|_| asked.on), task(false)).await?;
+        return plan(&api, at, task(asked.on), &end).await;
     }
-    let leads = foresee(&desk, &node, asked.on).await.map_err(unwise)?;
+    let leads = foresee(&api, &node, asked.on).await.map_err(unwise)?;
     if asked.dry_run {
         let first = if leads { "another would take over, and then " } else { "" };
         let word =
             if asked.on { "begin: no commit waits for it, and it does not come to lead" } else { "end" };
-        let lost = would_be_lost(if leads { unlogged_rows(&desk).await } else { None });
+        let lost = would_be_lost(if leads { unlogged_rows(&api).await } else { None });
         let said = format!("{first}maintenance of {node} would {word}{lost}");
-        return Ok(done(&desk.shared.picture().state, said, true));
+        return Ok(done(&api.shared.snapshot().state, said, true));
     }
-    let end = ends(&desk, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
+    let end = ends(&api, clock::unix_ms(), asked.for_ms.filter(|_| asked.on), task(false)).await?;
     if leads {
-        let state = submit(&desk, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
+        let state = submit(&api, Change::Plan { at_ms: clock::unix_ms(), task: task(true) }).await?;
         return Ok(done(
             &state,
             format!("another takes over from {node}, and then its maintenance begins{end}"),
             false,
         ));
     }
-    let state = submit(&desk, Change::Maintain { node: node.clone(), on: asked.on }).await?;
+    let state = submit(&api, Change::Maintain { node: node.clone(), on: asked.on }).await?;
     let word = if asked.on { "has begun" } else { "is over" };
     Ok(done(&state, format!("maintenance of {node} {word}{end}"), false))
 }
 
 /// Whether another has to take over first.
-async fn foresee(desk: &Desk, node: &NodeId, on: bool) -> Result<bool, Unwise> {
-    let picture = desk.shared.aged();
-    let me = &desk.config.name;
-    if on && forecast::maintenance(picture.scene(), node)? {
-        let picture = with_lacking(&desk.callee, &desk.shared).await;
-        forecast::switchover(picture.scene(), me, None)?;
+async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Unwise> {
+    let snapshot = api.shared.aged();
+    let me = &api.config.name;
+    if on && forecast::maintenance(snapshot.scene(), node)? {
+        let snapshot = snapshot_with_missing_slots(&api.dispatcher, &api.shared).await;
+        forecast::switchover(snapshot.scene(), me, None)?;
         return Ok(true);
     }
     let change = Change::Maintain { node: node.clone(), on };
-    picture.state.apply(&Command { at_ms: 0, by: me.clone(), change })?;
+    snapshot.state.apply(&Command { at_ms: 0, by: me.clone(), change })?;
     Ok(false)
 }
 
-pub(crate) async fn unplan(State(desk): State<Desk>, Path(id): Path<String>) -> Answer {
+pub(crate) async fn unplan(State(api): State<ApiState>, Path(id): Path<String>) -> Answer {
     let known = id.parse().map_err(|_| {
         let why = Refused::NoSuchPlan(0);
         problem(
@@ -225,6 +223,6 @@ pub(crate) async fn unplan(State(desk): State<Desk>, Path(id): Path<String>) -> 
             "'tanist schedule' lists them",
         )
     })?;
-    let state = submit(&desk, Change::Unplan { id: known, outcome: None }).await?;
+    let state = submit(&api, Change::Unplan { id: known, outcome: None }).await?;
     Ok(done(&state, format!("number {known} is called off"), false))
 }

@@ -14,7 +14,7 @@ use cluster::rds::step::Step;
 use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
 
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, problem, submit};
 
 /// Of one verb, while other steps come between.
@@ -32,24 +32,24 @@ const VERBS: [&str; 8] = [
 ];
 
 /// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
-pub(crate) async fn refuse_others(State(desk): State<Desk>, request: Request, next: Next) -> Response {
+pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request, next: Next) -> Response {
     let applies =
         request.method().is_safe() || VERBS.iter().any(|verb| request.uri().path().starts_with(verb));
-    if applies || desk.store.state().rds.is_none() {
+    if applies || api.store.state().rds.is_none() {
         next.run(request).await
     } else {
         refused(&Refused::OverRds)
     }
 }
 
-pub(crate) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
+pub(crate) async fn failover(api: &ApiState, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
     }
     if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
         if !asked.dry_run {
-            take(desk, panel.state, Step::Reinstate).await?;
+            take(api, panel.state, Step::Reinstate).await?;
         }
         return Ok(done(panel.state, Step::Reinstate.to_string(), asked.dry_run));
     }
@@ -70,7 +70,7 @@ pub(crate) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
             panel,
             asked.to.as_ref(),
             any_loss,
-            desk.shared.observed().unwrap_or_default().1,
+            api.shared.observed().unwrap_or_default().1,
         ),
     };
     let forecast = forecast.map_err(|why| {
@@ -90,23 +90,23 @@ pub(crate) async fn failover(desk: &Desk, panel: &Panel<'_>, asked: FailoverBody
         );
         return Ok(done(panel.state, said, true));
     }
-    let state = take(desk, panel.state, Step::Ask { to: asked.to, any_loss }).await?;
+    let state = take(api, panel.state, Step::Ask { to: asked.to, any_loss }).await?;
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(crate) async fn set_policy(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn set_policy(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let step = Step::Set(body(&bytes)?);
     let said = step.to_string();
-    let state = take(&desk, &desk.store.state(), step).await?;
+    let state = take(&api, &api.store.state(), step).await?;
     Ok(done(&state, said, false))
 }
 
 /// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.
-async fn take(desk: &Desk, seen: &ClusterState, step: Step) -> Result<Arc<ClusterState>, Response> {
+async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Result<Arc<ClusterState>, Response> {
     let (mut revision, mut tries) = (seen.revision, 1);
     loop {
-        let taken = submit(desk, Change::Rds { revision, step: Box::new(step.clone()) }).await;
-        let now = desk.store.state();
+        let taken = submit(api, Change::Rds { revision, step: Box::new(step.clone()) }).await;
+        let now = api.store.state();
         if taken.is_ok() || now.revision == revision || now.ctl != seen.ctl || tries == TRIES_MAX {
             return taken;
         }

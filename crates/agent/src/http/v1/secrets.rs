@@ -1,6 +1,6 @@
 //! New passwords for Tanist's own roles and a new token, carried to every member while everything runs.
 //!
-//! Each round looks at what all members know, and has them go the next step ([`order`]). So it does
+//! Each round looks at what all members know, and has them go the next step ([`steps`]). So it does
 //! not matter who began, whether he lived, or who leads meanwhile.
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
@@ -19,26 +19,26 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, problem};
 use crate::rpc::{Call, SecretsCall};
-use crate::secret_rotation::state::{Set, Standing};
-use crate::secret_rotation::steps::{self, Standings, Step};
+use crate::secret_rotation::state::{SecretSet, SecretsState};
+use crate::secret_rotation::steps::{self, MemberStates, Step};
 
 /// Longest that it is tried again, a little less than clients wait for an answer.
 const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-pub(crate) async fn rotate(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: SecretsBody = body(&bytes)?;
     // A task of its own: a client that goes away breaks no step off.
-    let replaced = tokio::spawn(async move { replace(&desk, &asked).await }).await;
+    let replaced = tokio::spawn(async move { replace(&api, &asked).await }).await;
     replaced.unwrap_or_else(|why| Err(half_way(&why.to_string())))
 }
 
-async fn replace(desk: &Desk, asked: &SecretsBody) -> Answer {
-    let (all, away) = standings(desk).await;
+async fn replace(api: &ApiState, asked: &SecretsBody) -> Answer {
+    let (all, away) = standings(api).await;
     if steps::next(&all) == Step::Make {
         // Who is away now would know no password afterwards that is good.
         if let Some(why) = away {
@@ -46,14 +46,14 @@ async fn replace(desk: &Desk, asked: &SecretsBody) -> Answer {
             let advice = "Nothing was changed. Bring it back, or take it out, then ask again";
             return Err(problem(StatusCode::CONFLICT, "TAN0665", &what, advice));
         }
-        begin(desk, asked).await?;
+        begin(api, asked).await?;
     }
     let (began, mut superuser) = (Instant::now(), false);
     loop {
-        let known = desk.callee.secrets.vault.known();
+        let known = api.dispatcher.secrets.secret_store.known();
         superuser |= known.replaces_superuser();
-        match round(desk).await {
-            Ok(true) => return Ok(done(&desk.shared.picture().state, said(desk, superuser), false)),
+        match round(api).await {
+            Ok(true) => return Ok(done(&api.shared.snapshot().state, said(api, superuser), false)),
             Ok(false) => {}
             Err(why) if began.elapsed() > LIMIT => return Err(half_way(&why)),
             // A leader that changes, say.
@@ -62,8 +62,8 @@ async fn replace(desk: &Desk, asked: &SecretsBody) -> Answer {
     }
 }
 
-fn said(desk: &Desk, superuser: bool) -> String {
-    let token = desk.config.token_file.display();
+fn said(api: &ApiState, superuser: bool) -> String {
+    let token = api.config.token_file.display();
     let whose = if superuser { "Tanist's own roles and the superuser" } else { "Tanist's own roles" };
     format!(
         "{whose} have new passwords, and the API has a new token; the old ones are refused. Every member has them in its files: whoever else has a copy of '{token}' needs the new one"
@@ -77,9 +77,9 @@ fn half_way(why: &str) -> Response {
 }
 
 /// What those know who answer, and who does not.
-async fn standings(desk: &Desk) -> (Standings, Option<String>) {
-    let (mut all, mut away) = (Standings::new(), Vec::new());
-    for (node, said) in ask_each::<Standing>(desk, everybody(desk, &SecretsCall::Standing)).await {
+async fn standings(api: &ApiState) -> (MemberStates, Option<String>) {
+    let (mut all, mut away) = (MemberStates::new(), Vec::new());
+    for (node, said) in ask_each::<SecretsState>(api, everybody(api, &SecretsCall::Standing)).await {
         match said {
             Ok(standing) => drop(all.insert(node, standing)),
             Err(why) => away.push(format!("{node}: {why}")),
@@ -89,9 +89,9 @@ async fn standings(desk: &Desk) -> (Standings, Option<String>) {
 }
 
 /// One step by everybody who has not gone it; true when none is left.
-async fn round(desk: &Desk) -> Result<bool, String> {
-    let state = desk.shared.picture().state.clone();
-    let (all, away) = standings(desk).await;
+async fn round(api: &ApiState) -> Result<bool, String> {
+    let state = api.shared.snapshot().state.clone();
+    let (all, away) = standings(api).await;
     if let Some(why) = away {
         return Err(why);
     }
@@ -99,22 +99,22 @@ async fn round(desk: &Desk) -> Result<bool, String> {
         Step::Make => return Ok(true),
         Step::Offer { print, holder, to } => {
             let hand = |(to, seen)| (holder.clone(), SecretsCall::Hand { print: print.clone(), to, seen });
-            tell_each(desk, to.into_iter().map(hand).collect()).await?;
+            tell_each(api, to.into_iter().map(hand).collect()).await?;
         }
         Step::Use { print, by } => {
             // The leader first, as its roles say what is good.
             let (first, rest) = by.into_iter().partition(|node| Some(node) == leader(&state));
             for some in [first, rest] {
-                tell_each(desk, to_all(some, &SecretsCall::Use(print.clone()))).await?;
+                tell_each(api, to_all(some, &SecretsCall::Use(print.clone()))).await?;
             }
         }
         Step::Forget { print, by } => {
             let leader = leader(&state).ok_or("nobody leads")?;
-            tell_each(desk, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
+            tell_each(api, to_all(vec![leader.clone()], &SecretsCall::Settle(print.clone()))).await?;
             // This one last: who asked with the old token can ask here again.
-            let (last, rest) = by.into_iter().partition(|node| *node == desk.config.name);
+            let (last, rest) = by.into_iter().partition(|node| *node == api.config.name);
             for some in [rest, last] {
-                tell_each(desk, to_all(some, &SecretsCall::Forget(print.clone()))).await?;
+                tell_each(api, to_all(some, &SecretsCall::Forget(print.clone()))).await?;
             }
         }
     }
@@ -122,21 +122,21 @@ async fn round(desk: &Desk) -> Result<bool, String> {
 }
 
 /// Has each do its part; the first that does not says why.
-async fn tell_each(desk: &Desk, asked: Vec<(NodeId, SecretsCall)>) -> Result<(), String> {
-    let told = ask_each::<bool>(desk, asked).await;
+async fn tell_each(api: &ApiState, asked: Vec<(NodeId, SecretsCall)>) -> Result<(), String> {
+    let told = ask_each::<bool>(api, asked).await;
     told.into_iter().try_for_each(|(node, said)| said.map(drop).map_err(|why| format!("{node}: {why}")))
 }
 
 /// At once, as some may be far away.
 async fn ask_each<T: DeserializeOwned + Send + 'static>(
-    desk: &Desk,
+    api: &ApiState,
     asked: Vec<(NodeId, SecretsCall)>,
 ) -> Vec<(NodeId, Result<T, String>)> {
-    let (mut all, state) = (JoinSet::new(), desk.shared.picture().state.clone());
+    let (mut all, state) = (JoinSet::new(), api.shared.snapshot().state.clone());
     for (node, asked) in asked {
-        let (callee, state) = (desk.callee.clone(), state.clone());
+        let (dispatcher, state) = (api.dispatcher.clone(), state.clone());
         all.spawn(async move {
-            let said = callee.ask_member(&state, &node, &Call::Secrets(asked)).await;
+            let said = dispatcher.call_member(&state, &node, &Call::Secrets(asked)).await;
             (node, said)
         });
     }
@@ -147,8 +147,8 @@ fn to_all(nodes: Vec<NodeId>, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)>
     nodes.into_iter().map(|node| (node, asked.clone())).collect()
 }
 
-fn everybody(desk: &Desk, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
-    let state = desk.shared.picture().state.clone();
+fn everybody(api: &ApiState, asked: &SecretsCall) -> Vec<(NodeId, SecretsCall)> {
+    let state = api.shared.snapshot().state.clone();
     let all = state.members.iter().filter(|(_, m)| m.has_seat()).map(|(node, _)| node.clone());
     to_all(all.collect(), asked)
 }
@@ -162,31 +162,32 @@ fn not_now(what: &str, advice: &str) -> Response {
 }
 
 /// Makes a new set, known to this member alone, if nothing speaks against it.
-async fn begin(desk: &Desk, asked: &SecretsBody) -> Result<(), Response> {
-    let picture = desk.shared.aged();
-    let believed = desk.callee.certificates.tell().map_err(|why| not_now(&why, "Look at the agent's log"))?;
+async fn begin(api: &ApiState, asked: &SecretsBody) -> Result<(), Response> {
+    let snapshot = api.shared.aged();
+    let believed =
+        api.dispatcher.certificates.tell().map_err(|why| not_now(&why, "Look at the agent's log"))?;
     if believed.believed.len() > 1 {
         let what = "the old authority is believed still, so who has its key could read the new passwords";
         return Err(not_now(what, "Finish that first: 'tanist certs rotate --finish'"));
     }
-    if let Some((node, _)) = picture.reports.iter().find(|(_, (report, _))| report.progress.is_some()) {
+    if let Some((node, _)) = snapshot.reports.iter().find(|(_, (report, _))| report.progress.is_some()) {
         let what = format!("{node} is being made to agree with the leader, by a connection that would end");
         return Err(not_now(&what, "'tanist status' shows when that is done"));
     }
-    let Some(leader) = leader(&picture.state) else {
+    let Some(leader) = leader(&snapshot.state) else {
         return Err(not_now("nobody leads", "'tanist status' shows why"));
     };
-    let keeps = asked.keep_superuser || !is_superuser_ours(desk, leader).await?;
+    let keeps = asked.keep_superuser || !is_superuser_ours(api, leader).await?;
     let failed = |why: String| not_now(&why, "Look at the agent's log");
-    let known = desk.callee.secrets.vault.known();
-    let set = Set::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
+    let known = api.dispatcher.secrets.secret_store.known();
+    let set = SecretSet::generate(keeps.then_some(&known.used)).map_err(|e| failed(e.to_string()))?;
     let offer = SecretsCall::Offer { set, seen: known.standing() };
-    tell_each(desk, vec![(desk.config.name.clone(), offer)]).await.map_err(failed)
+    tell_each(api, vec![(api.config.name.clone(), offer)]).await.map_err(failed)
 }
 
 /// Whether the superuser's password is one that Tanist made and no client uses.
-async fn is_superuser_ours(desk: &Desk, leader: &NodeId) -> Result<bool, Response> {
-    let all = ask_each::<Option<Superuser>>(desk, everybody(desk, &SecretsCall::Superuser)).await;
+async fn is_superuser_ours(api: &ApiState, leader: &NodeId) -> Result<bool, Response> {
+    let all = ask_each::<Option<Superuser>>(api, everybody(api, &SecretsCall::Superuser)).await;
     let (mut ours, mut clients) = (false, Vec::new());
     for (node, said) in all {
         let unknown = |why: String| {

@@ -14,14 +14,14 @@ use crate::base::clock;
 use crate::http::access::is_token;
 use crate::http::listener::Connection;
 use crate::http::reply::{Answer, problem};
-use crate::http::{Desk, cookie, origin};
+use crate::http::{ApiState, cookie, origin};
 
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Opening {
+struct Login {
     token: String,
 }
 
@@ -31,43 +31,44 @@ struct Session {
     until_ms: Option<u64>,
 }
 
-pub(crate) async fn show(State(desk): State<Desk>, headers: HeaderMap) -> Response {
-    Json(Session { until_ms: cookie::until(&desk.callee.secrets.vault.tokens(), &headers) }).into_response()
+pub(crate) async fn show(State(api): State<ApiState>, headers: HeaderMap) -> Response {
+    Json(Session { until_ms: cookie::until(&api.dispatcher.secrets.secret_store.tokens(), &headers) })
+        .into_response()
 }
 
 pub(crate) async fn begin(
-    State(desk): State<Desk>,
+    State(api): State<ApiState>,
     Extension(connection): Extension<Connection>,
     headers: HeaderMap,
     bytes: Bytes,
 ) -> Answer {
     origin::must_be_ours(&headers)?;
-    let asked: Opening = serde_json::from_slice(&bytes).map_err(|_| {
+    let asked: Login = serde_json::from_slice(&bytes).map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
         let advice = "Say {\"token\": \"…\"}";
         problem(StatusCode::BAD_REQUEST, "TAN0616", "the request can't be read", advice)
     })?;
-    if !is_token(&desk.callee.secrets.vault.tokens(), &asked.token) {
+    if !is_token(&api.dispatcher.secrets.secret_store.tokens(), &asked.token) {
         let advice = "It is in the file that token_file names in every host's configuration";
         let what = "that is not this cluster's token";
         return Err(problem(StatusCode::UNAUTHORIZED, "TAN0652", what, advice));
     }
     let until = clock::unix_ms() + u64::try_from(SESSION.as_millis()).unwrap_or(0);
     // The token in use.
-    let key = desk.callee.secrets.vault.tokens().first().copied().unwrap_or_default();
+    let key = api.dispatcher.secrets.secret_store.tokens().first().copied().unwrap_or_default();
     Ok(with_cookies(
         [cookie::issue(&key, until, SESSION, connection.is_tls)],
         Session { until_ms: Some(until) },
     ))
 }
 
-pub(crate) async fn end(State(desk): State<Desk>, headers: HeaderMap) -> Answer {
+pub(crate) async fn end(State(api): State<ApiState>, headers: HeaderMap) -> Answer {
     origin::must_be_ours(&headers)?;
     // While there are two tokens, a cookie of either may be there.
-    let cookies = desk
-        .callee
+    let cookies = api
+        .dispatcher
         .secrets
-        .vault
+        .secret_store
         .tokens()
         .into_iter()
         .map(|key| cookie::issue(&key, 0, Duration::ZERO, false));

@@ -18,8 +18,8 @@ use cluster::{ClusterState, Settings, redact};
 use peers::Bearer;
 
 use crate::base::clock;
-use crate::dispatch::fan_out::{Judged, judge};
-use crate::http::Desk;
+use crate::dispatch::fan_out::{SettingsVerdict, judge};
+use crate::http::ApiState;
 use crate::http::access::Role;
 use crate::http::reply::{Answer, problem, submit, unreadable};
 
@@ -27,10 +27,10 @@ const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(crate) async fn show(State(desk): State<Desk>, Extension(role): Extension<Role>) -> Response {
-    let picture = desk.shared.picture();
-    let state = &picture.state;
-    let waiting = picture.reports.iter().filter_map(|(node, (report, _))| {
+pub(crate) async fn show(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+    let snapshot = api.shared.snapshot();
+    let state = &snapshot.state;
+    let waiting = snapshot.reports.iter().filter_map(|(node, (report, _))| {
         let names = &report.server.as_ref()?.pending_restart;
         (!names.is_empty()).then(|| (node.to_string(), names.clone()))
     });
@@ -39,7 +39,7 @@ pub(crate) async fn show(State(desk): State<Desk>, Extension(role): Extension<Ro
         since: state.settings_since,
         old: state.old_settings.iter().cloned().collect(),
         waiting: waiting.collect(),
-        proxies_pending: proxies_pending(&desk, &state.settings),
+        proxies_pending: proxies_pending(&api, &state.settings),
         level: state.level,
     };
     if role != Role::Admin {
@@ -50,13 +50,13 @@ pub(crate) async fn show(State(desk): State<Desk>, Extension(role): Extension<Ro
 }
 
 /// By member, why its proxy has not applied `settings`. An upgrade by reload leaves the old proxy running.
-fn proxies_pending(desk: &Desk, settings: &Settings) -> BTreeMap<String, String> {
+fn proxies_pending(api: &ApiState, settings: &Settings) -> BTreeMap<String, String> {
     let pending = |proxy: ProxyStatus| {
         let is_outdated = !proxy.follows_settings && !settings.proxy.is_empty();
         let why = if is_outdated { Some(OUTDATED.to_string()) } else { proxy.settings_pending };
         Some((proxy.name, why?))
     };
-    desk.shared.presences_of(|who| matches!(who, Bearer::Node(_))).into_iter().filter_map(pending).collect()
+    api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).into_iter().filter_map(pending).collect()
 }
 
 /// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
@@ -74,7 +74,7 @@ pub(crate) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(crate) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn put(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
@@ -85,14 +85,14 @@ pub(crate) async fn put(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     // A client that does not know the proxy settings must not clear them.
     let sent: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
     if sent["settings"].get("proxy").is_none() {
-        settings.proxy = desk.store.state().settings.proxy.clone();
+        settings.proxy = api.store.state().settings.proxy.clone();
     }
-    Ok(Json(change(&desk, settings, asked.from, asked.dry_run).await?).into_response())
+    Ok(Json(change(&api, settings, asked.from, asked.dry_run).await?).into_response())
 }
 
 /// Has settings agreed that no member's PostgreSQL would refuse.
 pub(crate) async fn change(
-    desk: &Desk,
+    api: &ApiState,
     mut settings: Settings,
     from: Option<u64>,
     dry_run: bool,
@@ -102,25 +102,25 @@ pub(crate) async fn change(
         let what = "these settings were read without the token, so some values are missing";
         return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
     }
-    let before = desk.shared.picture().state.clone();
-    let proxy_restart = check_proxy(desk, &before.settings, &mut settings).map_err(|why| {
+    let before = api.shared.snapshot().state.clone();
+    let proxy_restart = check_proxy(api, &before.settings, &mut settings).map_err(|why| {
         problem(StatusCode::CONFLICT, "TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED)
     })?;
     let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
     // What the store would refuse need not be asked of anybody.
-    let command = Command { at_ms: clock::unix_ms(), by: desk.config.name.clone(), change: change.clone() };
+    let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change: change.clone() };
     before.apply(&command).map_err(|why| {
         problem(StatusCode::CONFLICT, why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED)
     })?;
-    let judged = judge(&desk.callee, &before, &settings).await;
+    let judged = judge(&api.dispatcher, &before, &settings).await;
     let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
     accepted(&judged, &settings, were_in_force)?;
-    let after = if dry_run { before.clone() } else { submit(desk, change).await? };
+    let after = if dry_run { before.clone() } else { submit(api, change).await? };
     let mut taken = Taken { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
     if before.settings.proxy != settings.proxy {
-        let outdated = proxies_pending(desk, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
+        let outdated = proxies_pending(api, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
         taken.remarks.extend(outdated.map(|(node, why)| format!("Proxy of {node}: {why} (TAN0631).")));
-        if desk.shared.presences_of(|who| matches!(who, Bearer::Node(_))).is_empty() {
+        if api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).is_empty() {
             taken
                 .remarks
                 .push("No member runs a proxy now. A standalone proxy reads only its own file.".into());
@@ -131,18 +131,18 @@ pub(crate) async fn change(
 
 /// Brings changed proxy settings into their stored form and checks them, also where no member runs a
 /// proxy yet. Returns the changed keys that require a restart.
-fn check_proxy(desk: &Desk, old: &Settings, new: &mut Settings) -> Result<Vec<String>, String> {
+fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec<String>, String> {
     if old.proxy == new.proxy {
         return Ok(Vec::new());
     }
     new.proxy = proxy::from_text(&proxy::to_text(&new.proxy))?;
-    let restart = (desk.callee.check_proxy)(None, &old.proxy, &new.proxy)?;
+    let restart = (api.dispatcher.check_proxy)(None, &old.proxy, &new.proxy)?;
     Ok(restart.iter().map(|key| format!("proxy.{key}")).collect())
 }
 
 /// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
 /// is open also then: it may be the newer ones that keep every server from answering.
-fn accepted(judged: &Judged, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
+fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
     if judged.answered == 0 && !were_in_force {
         let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
         let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
@@ -184,7 +184,7 @@ fn taken(
     before: &ClusterState,
     after: &ClusterState,
     settings: &Settings,
-    judged: Judged,
+    judged: SettingsVerdict,
     dry_run: bool,
 ) -> Taken {
     let restart = judged

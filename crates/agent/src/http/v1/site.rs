@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::base::digest::sha256;
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, problem, submit};
 use crate::rpc::{Call, StandbyCall};
 use crate::security::server_tls;
@@ -54,10 +54,10 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     )
 }
 
-pub(crate) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn link(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: LinkBody = body(&bytes)?;
-    let state = desk.shared.picture().state.clone();
-    if desk.config.kind != Kind::Data {
+    let state = api.shared.snapshot().state.clone();
+    if api.config.kind != Kind::Data {
         return Err(no_link("this is a witness; ask on a host with a database"));
     }
     let (role, password) = match state.standby() {
@@ -70,7 +70,7 @@ pub(crate) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
         }
         Some(f) => (
             f.source.role.clone(),
-            standby_cluster::password(&desk.callee.hands, &f.source).map_err(no_link)?,
+            standby_cluster::password(&api.dispatcher.local, &f.source).map_err(no_link)?,
         ),
         None => (
             format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
@@ -80,13 +80,13 @@ pub(crate) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     if !roles::is_of_a_link(&role) {
         return Err(no_link("a name has 1 to 51 small letters, digits, '-' and '_'"));
     }
-    let link = describe(&desk, &state, asked.proxies, role.clone(), &password).map_err(no_link)?;
+    let link = describe(&api, &state, asked.proxies, role.clone(), &password).map_err(no_link)?;
     if state.standby().is_none() {
         let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
         let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
         let make =
             Call::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
-        if !desk.callee.ask_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
+        if !api.dispatcher.call_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
             return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
         }
     }
@@ -94,7 +94,7 @@ pub(crate) async fn link(State(desk): State<Desk>, bytes: Bytes) -> Answer {
 }
 
 fn describe(
-    desk: &Desk,
+    api: &ApiState,
     state: &ClusterState,
     mut proxies: Vec<String>,
     role: String,
@@ -102,13 +102,13 @@ fn describe(
 ) -> Result<Link, String> {
     let data = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat());
     let servers: Vec<String> = data.map(|m| m.addresses.postgres.clone()).collect();
-    if let Some(ours) = desk.config.proxy.as_ref().filter(|p| p.enabled && proxies.is_empty()) {
+    if let Some(ours) = api.config.proxy.as_ref().filter(|p| p.enabled && proxies.is_empty()) {
         let hosts = servers.iter().filter_map(|address| split_address(address).ok());
         proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
     }
-    let hands = &desk.callee.hands;
-    let trusted = hands.site().dir.secrets().join(server_tls::TRUSTED);
-    let authority = hands.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
+    let local = &api.dispatcher.local;
+    let trusted = local.site().dir.secrets().join(server_tls::TRUSTED);
+    let authority = local.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
     let source = Source {
         cluster: state.cluster.clone(),
         sysid: state.sysid,
@@ -122,15 +122,15 @@ fn describe(
     // Where another site archives is for its operator to say.
     parameters.retain(|name, _| !name.starts_with("archive_"));
     let settings = Settings { parameters, hba, ident, proxy, ..Settings::default() };
-    let major = hands.site().programs.version.major();
+    let major = local.site().programs.version.major();
     let link = Link { source, password: password.reveal().to_string(), major, settings };
     standby_cluster::check(&link).map(|()| link)
 }
 
-pub(crate) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn follow(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
-    let picture = desk.shared.aged();
-    let (state, source) = (&picture.state, &link.source);
+    let snapshot = api.shared.aged();
+    let (state, source) = (&snapshot.state, &link.source);
     let unfit = |why: String| {
         refuse("TAN0092", &format!("this link can't be used: {why}"), "Make one on the other cluster")
     };
@@ -138,17 +138,16 @@ pub(crate) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     let change = |rewinds_below| {
         Change::Standby(Step::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
     };
-    let judged =
-        state.apply(&Command { at_ms: 0, by: desk.config.name.clone(), change: change(Timeline(0)) });
+    let judged = state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0)) });
     judged.map_err(|e| refuse(e.code(), &e.to_string(), "'tanist status' shows how things are"))?;
     if source.cluster == state.cluster {
         return Err(unfit("it leads to this cluster itself".into()));
     }
     let calls_off = forecast::calls_off(state, force).map_err(objected)?;
-    let look = look(&desk, state, source, &link.password).await?;
+    let look = look(&api, state, source, &link.password).await?;
     let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
     let cost = match look {
-        Ok(sight) => forecast::follow(picture.scene(), source, &sight, rewind, force).map_err(objected)?,
+        Ok(sight) => forecast::follow(snapshot.scene(), source, &sight, rewind, force).map_err(objected)?,
         Err(_) if force => "whether their histories agree is not known".to_string(),
         Err(why) => {
             let what = format!("'{}' can't be asked: {why}", source.cluster);
@@ -164,25 +163,24 @@ pub(crate) async fn follow(State(desk): State<Desk>, bytes: Bytes) -> Answer {
     if dry_run {
         return Ok(done(state, format!("It would be done: {said}"), true));
     }
-    if ask_all::<bool>(&desk, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
+    if ask_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
         return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
     }
-    Ok(done(&*submit(&desk, change).await?, said, false))
+    Ok(done(&*submit(&api, change).await?, said, false))
 }
 
-pub(crate) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
+pub(crate) async fn promote(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: PromoteBody = body(&bytes)?;
-    let state = desk.shared.picture().state.clone();
+    let state = api.shared.snapshot().state.clone();
     let look = match state.standby() {
         Some(follows) => {
-            let password = standby_cluster::password(&desk.callee.hands, &follows.source);
-            let password = password.map_err(|why| refuse("TAN0695", &why, "StandbyCall another member"))?;
-            look(&desk, &state, &follows.source, password.reveal()).await?
+            let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
+            let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
+            look(&api, &state, &follows.source, password.reveal()).await?
         }
         None => Err(String::new()),
     };
-    let (order, loss) =
-        forecast::promote(desk.shared.aged().scene(), &look, asked.force).map_err(objected)?;
+    let (order, loss) = forecast::promote(api.shared.aged().scene(), &look, asked.force).map_err(objected)?;
     if asked.dry_run {
         return Ok(done(&state, format!("It would be promoted: {loss}"), true));
     }
@@ -190,8 +188,8 @@ pub(crate) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
         return Err(refuse(LOSES, &loss, "--yes accepts that"));
     }
     let term = state.ctl.term;
-    let state = submit(&desk, Change::Standby(Step::Promote { term, order })).await.map_err(|answer| {
-        if answer.status() != StatusCode::CONFLICT || desk.store.watch().borrow().ctl.term == term {
+    let state = submit(&api, Change::Standby(Step::Promote { term, order })).await.map_err(|answer| {
+        if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
             return answer;
         }
         refuse(
@@ -204,12 +202,12 @@ pub(crate) async fn promote(State(desk): State<Desk>, bytes: Bytes) -> Answer {
 }
 
 async fn look(
-    desk: &Desk,
+    api: &ApiState,
     state: &Arc<ClusterState>,
     source: &Source,
     password: &str,
 ) -> Result<Look, Response> {
-    let looks = ask_all(desk, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
+    let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
         return Err(refuse(
             "TAN0695",
@@ -222,18 +220,18 @@ async fn look(
 
 /// The answers of those members with a database that give one in time.
 async fn ask_all<T: DeserializeOwned + Send + 'static>(
-    desk: &Desk,
+    api: &ApiState,
     state: &Arc<ClusterState>,
     asked: StandbyCall,
 ) -> Vec<T> {
-    let (mut all, picture) = (JoinSet::new(), desk.shared.aged());
-    let heard = picture.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
+    let (mut all, snapshot) = (JoinSet::new(), api.shared.aged());
+    let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
     for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_seat())) {
-        let (callee, state, node, call) =
-            (desk.callee.clone(), state.clone(), id.node.clone(), Call::Standby(asked.clone()));
-        all.spawn(
-            async move { timeout(ANSWER_LIMIT, callee.ask_member(&state, &node, &call)).await.ok()?.ok() },
-        );
+        let (dispatcher, state, node, call) =
+            (api.dispatcher.clone(), state.clone(), id.node.clone(), Call::Standby(asked.clone()));
+        all.spawn(async move {
+            timeout(ANSWER_LIMIT, dispatcher.call_member(&state, &node, &call)).await.ok()?.ok()
+        });
     }
     all.join_all().await.into_iter().flatten().collect()
 }

@@ -1,6 +1,4 @@
-//! Figures: this member's own as JSON, and all that it knows for Prometheus.
-//!
-//! Reading is free, as with everything that changes nothing.
+//! This member's statistics as JSON, and the Prometheus metrics.
 
 use api::exposition::Form;
 use axum::Json;
@@ -9,19 +7,23 @@ use axum::http::HeaderMap;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 
-use crate::http::Desk;
-use crate::telemetry::metrics::{Scene, page};
+use crate::http::ApiState;
+use crate::telemetry::metrics::{MetricsInput, page};
 
-pub(crate) async fn vitals(State(desk): State<Desk>) -> Response {
-    Json(&*desk.meter.vitals().await).into_response()
+pub(crate) async fn vitals(State(api): State<ApiState>) -> Response {
+    Json(&*api.stats.vitals().await).into_response()
 }
 
-pub(crate) async fn metrics(State(desk): State<Desk>, headers: HeaderMap) -> Response {
-    let vitals = desk.meter.vitals().await;
+pub(crate) async fn metrics(State(api): State<ApiState>, headers: HeaderMap) -> Response {
+    let vitals = api.stats.vitals().await;
     let form = Form::wanted(headers.get(ACCEPT).and_then(|v| v.to_str().ok()));
-    let picture = desk.shared.aged();
-    let proxies = desk.shared.presences();
-    let scene =
-        Scene { cluster: &desk.config.cluster, picture: &picture, vitals: &vitals, proxies: &proxies };
+    let snapshot = api.shared.aged();
+    let proxies = api.shared.presences();
+    let scene = MetricsInput {
+        cluster: &api.config.cluster,
+        snapshot: &snapshot,
+        vitals: &vitals,
+        proxies: &proxies,
+    };
     ([(CONTENT_TYPE, form.content_type())], page(&scene, form)).into_response()
 }

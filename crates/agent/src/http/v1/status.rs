@@ -8,15 +8,15 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::problem;
 
 /// Most history entries in one answer.
 pub const HISTORY_MAX: usize = 1000;
 
-pub(crate) async fn status(State(desk): State<Desk>) -> Response {
-    let picture = desk.shared.aged();
-    Json(desk.shared.status(&picture)).into_response()
+pub(crate) async fn status(State(api): State<ApiState>) -> Response {
+    let snapshot = api.shared.aged();
+    Json(api.shared.status(&snapshot)).into_response()
 }
 
 #[derive(Deserialize)]
@@ -25,14 +25,14 @@ pub(crate) struct Since {
 }
 
 pub(crate) async fn history(
-    State(desk): State<Desk>,
+    State(api): State<ApiState>,
     query: Result<Query<Since>, QueryRejection>,
 ) -> Response {
     let Ok(Query(q)) = query else {
         return problem(StatusCode::BAD_REQUEST, "TAN0616", "'since' is not a number", "Give a revision");
     };
-    let picture = desk.shared.picture();
+    let snapshot = api.shared.snapshot();
     let since = q.since.unwrap_or(0);
-    let entries = picture.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
+    let entries = snapshot.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
     Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
 }

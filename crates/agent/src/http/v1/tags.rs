@@ -9,18 +9,18 @@ use axum::http::StatusCode;
 use cluster::command::Change;
 
 use super::members::must_leave_a_majority;
-use crate::http::Desk;
+use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, parse_node, problem, submit};
 
-pub(crate) async fn set(State(desk): State<Desk>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn set(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
-    let old = desk.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
+    let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(|e| {
         problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
     })?;
     if tags.no_vote && !old.no_vote {
-        must_leave_a_majority(&desk, &node)?;
+        must_leave_a_majority(&api, &node)?;
     }
-    let state = submit(&desk, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
+    let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
     Ok(done(&state, format!("{node} is tagged {tags}"), false))
 }

@@ -16,7 +16,7 @@ pub const ENTRIES_MAX: usize = 400;
 
 /// One entry.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Marked {
+pub(crate) struct TimelineEntry {
     #[serde(flatten)]
     pub entry: Entry,
     /// In one word.
@@ -34,12 +34,12 @@ fn is_zero(ms: &u64) -> bool {
 }
 
 /// The newest entries after `revision`, oldest first.
-pub(crate) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = Marked> {
+pub(crate) fn entries(history: &VecDeque<Event>, revision: u64) -> impl Iterator<Item = TimelineEntry> {
     let new = history.iter().filter(move |e| e.revision > revision);
     let left_out = new.clone().count().saturating_sub(ENTRIES_MAX);
     new.skip(left_out).map(|e| {
         let (mark, node) = mark(&e.reason);
-        Marked { entry: Entry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
+        TimelineEntry { entry: Entry::from(e), mark, node, silent_ms: silent_ms(&e.reason) }
     })
 }
 

@@ -9,22 +9,22 @@ use std::time::Duration;
 use cluster::NodeId;
 use tokio::time::Instant;
 
-use super::Custody;
+use super::SecretManager;
 use crate::base::periodic::ROUND;
-use crate::rpc::{Call, SecretsCall, ask};
-use crate::secret_rotation::state::{Standing, Wanted};
+use crate::rpc::{Call, SecretsCall, call_agent};
+use crate::secret_rotation::state::{PendingFetch, SecretsState};
 
 /// After a look at the start that told nothing.
 const AGAIN: Duration = Duration::from_secs(5);
 
-impl Custody {
+impl SecretManager {
     /// Looks until the agent ends.
     pub async fn keep(self: Arc<Self>) {
         let (mut sure, mut next) = (None, Instant::now());
         loop {
-            self.shared.chores.rest(ROUND).await;
+            self.shared.periodic.rest(ROUND).await;
             // What one leader takes another may refuse.
-            let now = (self.shared.picture().state.ctl.leader.clone(), self.vault.known());
+            let now = (self.shared.snapshot().state.ctl.leader.clone(), self.secret_store.known());
             if now.1.other.is_none() && (sure.as_ref() == Some(&now) || Instant::now() < next) {
                 continue;
             }
@@ -41,31 +41,32 @@ impl Custody {
 
     /// Whether what we have is known to be good. The `first` time we may have been away.
     async fn look(&self, first: bool) -> Result<bool, String> {
-        let state = self.shared.picture().state.clone();
+        let state = self.shared.snapshot().state.clone();
         let Some(leader) = state.ctl.leader.as_ref().map(|l| l.node.clone()) else { return Ok(false) };
         if leader == self.config().name {
-            return self.hands.settle_roles().await.map_err(|e| e.to_string());
+            return self.local.settle_roles().await.map_err(|e| e.to_string());
         }
         let Some(member) = state.members.get(&leader) else { return Ok(false) };
         let address = &member.addresses.peers;
-        let ours = self.vault.known().standing();
-        let theirs: Standing = ask(&self.peers, address, &Call::Secrets(SecretsCall::Standing)).await?;
-        if ours != self.vault.known().standing() {
+        let ours = self.secret_store.known().standing();
+        let theirs: SecretsState =
+            call_agent(&self.peers, address, &Call::Secrets(SecretsCall::Standing)).await?;
+        if ours != self.secret_store.known().standing() {
             return Ok(false); // The answer may be older than what we have.
         }
         if ours.has_missed(&theirs) || (first && ours.takes_forgotten(&theirs)) {
             return self.fetch(leader, address, ours).await.map(|()| true);
         }
-        self.vault.keyring.show_other(ours.uses != theirs.uses);
+        self.secret_store.keyring.show_other(ours.uses != theirs.uses);
         // Also where that is no news: it may have failed the last time.
-        self.hands.renew_credential().await.map_err(|e| e.to_string())?;
+        self.local.renew_credential().await.map_err(|e| e.to_string())?;
         Ok(true)
     }
 
     /// The others went on without us: the leader's agent sends us what is good now.
-    async fn fetch(&self, leader: NodeId, address: &str, seen: Standing) -> Result<(), String> {
-        *self.turn.lock().await = Some(Wanted { of: leader.clone(), seen });
-        ask::<bool>(&self.peers, address, &Call::Secrets(SecretsCall::Lack)).await?;
+    async fn fetch(&self, leader: NodeId, address: &str, seen: SecretsState) -> Result<(), String> {
+        *self.turn.lock().await = Some(PendingFetch { of: leader.clone(), seen });
+        call_agent::<bool>(&self.peers, address, &Call::Secrets(SecretsCall::Lack)).await?;
         tracing::warn!(%leader, "the cluster's passwords were replaced while this host was away; it has the new ones");
         Ok(())
     }

@@ -9,9 +9,9 @@ use peers::{Authorities, PeersError, certs, welcome};
 use postgres::Secrets;
 use wal::control_file::ControlFile;
 
-use super::{CONFIG, Common, HostError, Place, doors, free_doors, settle};
+use super::{CONFIG, HostError, Place, SharedFiles, bind_free_ports, bind_ports, settle};
 use crate::base::paths;
-use crate::membership::admit::{Answer, Application, Welcome};
+use crate::membership::admit::{AdmitRequest, Answer, Welcome};
 use crate::membership::bootstrap;
 use crate::security::token::Token;
 
@@ -34,7 +34,7 @@ pub(super) async fn join_beside(
     // What it is to be is told with the welcome: until then it listens as a server would, if it can be one.
     let kind = if place.pg_bin.is_some() { Kind::Data } else { Kind::Witness };
     let foreseen = place.config(&token.cluster, &token.name, kind)?;
-    let open = doors(&foreseen, brings.map(|(port, _)| port))?;
+    let open = bind_ports(&foreseen, brings.map(|(port, _)| port))?;
     let (key, request) = certs::request(&token.name)?;
     let mut addresses = foreseen.addresses();
     if kind != Kind::Data {
@@ -42,7 +42,7 @@ pub(super) async fn join_beside(
     }
     let brings = brings.map_or(0, |(_, sysid)| sysid);
     let zone = place.zone.clone();
-    let asked = Application { brings, zone, ..application(token, request, addresses, false) };
+    let asked = AdmitRequest { brings, zone, ..application(token, request, addresses, false) };
     let welcome = ask(token, asked).await?;
     drop(open);
     let mut config = place.config(&token.cluster, &token.name, welcome.kind)?;
@@ -50,7 +50,7 @@ pub(super) async fn join_beside(
     config.store = welcome.etcd.as_ref().map(|e| e.configured(&place.dir));
     let secrets = Secrets::revealed(&welcome.passwords)?;
     let authorities = Authorities::parse(&welcome.authorities, &welcome.keys)?;
-    let common = Common { authorities, secrets, api_token: welcome.api_token, etcd: welcome.etcd };
+    let common = SharedFiles { authorities, secrets, api_token: welcome.api_token, etcd: welcome.etcd };
     let path = settle(&config, &place.dir, &common, (&welcome.certificate, &key), b"")?;
     Ok((config, path))
 }
@@ -80,8 +80,8 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
             config.address_book_file().display()
         )));
     }
-    let asked = Application { brings, ..application(token, request, config.addresses(), true) };
-    let open = free_doors(&config);
+    let asked = AdmitRequest { brings, ..application(token, request, config.addresses(), true) };
+    let open = bind_free_ports(&config);
     let welcome = ask(token, asked).await?;
     drop(open);
     Authorities::parse(&welcome.authorities, &welcome.keys)?.save(&config.tls.ca)?;
@@ -89,9 +89,9 @@ pub async fn renew(dir: &Path, token: &Token) -> Result<NodeId, HostError> {
     Ok(config.name)
 }
 
-fn application(token: &Token, request: String, addresses: Addresses, renews: bool) -> Application {
+fn application(token: &Token, request: String, addresses: Addresses, renews: bool) -> AdmitRequest {
     let (cluster, name) = (token.cluster.clone(), token.name.clone());
-    Application {
+    AdmitRequest {
         cluster,
         name,
         secret: token.secret.to_vec(),
@@ -104,9 +104,9 @@ fn application(token: &Token, request: String, addresses: Addresses, renews: boo
 }
 
 /// Asks those whom the token names, one after the other, until one says yes or no.
-async fn ask(token: &Token, asked: Application) -> Result<Welcome, HostError> {
+async fn ask(token: &Token, asked: AdmitRequest) -> Result<Welcome, HostError> {
     let question = serde_json::to_vec(&asked).unwrap_or_default();
-    let authority = peers::authorities::hex(&token.authority);
+    let authority = hex::encode(token.authority);
     let mut silent = Vec::new();
     for address in &token.ask {
         let answer = match welcome::ask(address, &authority, &question).await {

@@ -65,7 +65,7 @@ impl Release {
         if let Some(server) = &self.server {
             server.checkpoint().await;
         }
-        rename(&self.config, &self.set_aside())?;
+        rename(&self.config, &self.retire())?;
         if self.under_systemd {
             systemctl(&["disable", "--now", UNIT])?;
         } else {
@@ -84,7 +84,7 @@ impl Release {
     /// After `stop`: the host stays a member, because of `why`.
     #[must_use]
     pub fn undo(&self, why: &str) -> HostError {
-        let _ = rename(&self.set_aside(), &self.config);
+        let _ = rename(&self.retire(), &self.config);
         let runs = self.under_systemd && systemctl(&["enable", "--now", UNIT]).is_ok();
         let next = if runs { "Tanist runs here again" } else { "Start Tanist here again" };
         HostError::NotToRelease(format!(
@@ -92,7 +92,7 @@ impl Release {
         ))
     }
 
-    fn set_aside(&self) -> PathBuf {
+    fn retire(&self) -> PathBuf {
         self.config.with_extension("toml.released")
     }
 }

@@ -5,17 +5,17 @@ use api::exposition::Page;
 use api::proxies::ProxyStatus;
 use api::status::{MemberStatus, Status};
 
-use super::{Scene, seconds, states};
-use crate::base::snapshot::Picture;
+use super::{MetricsInput, seconds, states};
+use crate::base::snapshot::Snapshot;
 
-pub(super) fn write(page: &mut Page, scene: &Scene<'_>) {
-    let picture = scene.picture;
-    let status = picture.status();
+pub(super) fn write(page: &mut Page, scene: &MetricsInput<'_>) {
+    let snapshot = scene.snapshot;
+    let status = snapshot.status();
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     control(page, &status, &scene.vitals.node);
     outlook(page, &status);
-    members(page, &status, picture, &scene.vitals.node);
+    members(page, &status, snapshot, &scene.vitals.node);
     page.family("problem", "gauge", "1 for each problem that 'tanist status' shows, by its code.");
     let codes: std::collections::BTreeSet<&str> = status.problems.iter().map(|p| p.code.as_str()).collect();
     codes.iter().for_each(|code| page.value("problem", &[("code", code)], 1));
@@ -82,16 +82,17 @@ fn outlook(page: &mut Page, s: &Status) {
     page.one("at_risk_bytes", "gauge", at_risk, s.outlook.at_risk_bytes);
 }
 
-fn members(page: &mut Page, s: &Status, picture: &Picture, me: &str) {
+fn members(page: &mut Page, s: &Status, snapshot: &Snapshot, me: &str) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&MemberStatus) -> f64| {
         page.family(name, "gauge", help);
         // Instances of RDS have no agent.
         let agents = s.members.iter().filter(|m| s.rds.is_none() || m.role == "witness");
         agents.for_each(|m| page.value(name, &[("member", &m.name)], of(m)));
     };
-    let age = |node: &str| picture.reports.iter().find(|(n, _)| n.as_str() == node).map(|(_, (_, age))| *age);
+    let age =
+        |node: &str| snapshot.reports.iter().find(|(n, _)| n.as_str() == node).map(|(_, (_, age))| *age);
     // Whoever was never heard has been silent for as long as this agent listens, at least.
-    let up = picture.reports.iter().find(|(n, _)| n.as_str() == me).map_or(0, |(_, (r, _))| r.up_ms);
+    let up = snapshot.reports.iter().find(|(n, _)| n.as_str() == me).map_or(0, |(_, (r, _))| r.up_ms);
     each("heartbeat_age_seconds", "How long ago this agent last heard each member.", &|m| {
         seconds(age(&m.name).unwrap_or(up))
     });

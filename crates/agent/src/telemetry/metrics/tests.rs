@@ -53,7 +53,7 @@ fn state() -> ClusterState {
     state
 }
 
-fn picture() -> Picture {
+fn snapshot() -> Snapshot {
     let row = |member| StandbyProgress {
         member,
         streaming: true,
@@ -68,7 +68,7 @@ fn picture() -> Picture {
     let leading = Leading { writable: true, end: Lsn(100), standbys, ..Leading::default() };
     let own = Report { leading: Some(leading), up_ms: 60_000, ..Report::first(id("n2")) };
     let reports = [(own, 0), (Report::first(id("n3")), 40)].map(|(r, age)| (r.member.node.clone(), (r, age)));
-    Picture { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Picture::default() }
+    Snapshot { state: Arc::new(state()), reports: BTreeMap::from(reports), ..Snapshot::default() }
 }
 
 fn vitals() -> Vitals {
@@ -87,22 +87,23 @@ fn vitals() -> Vitals {
 fn whole(form: Form) -> String {
     let proxy =
         ProxyStatus { name: "app1".into(), clients: 40, held: 12, wait_ms: 300, ..Default::default() };
-    let scene = Scene { cluster: "shop", picture: &picture(), vitals: &vitals(), proxies: &[proxy] };
+    let scene = MetricsInput { cluster: "shop", snapshot: &snapshot(), vitals: &vitals(), proxies: &[proxy] };
     page(&scene, form)
 }
 
 #[test]
 fn a_witness_misses_no_server() {
-    let mut picture = picture();
-    let up = |picture: &Picture| {
+    let mut snapshot = snapshot();
+    let up = |snapshot: &Snapshot| {
         let vitals = Vitals { node: "n3".to_string(), ..Vitals::default() };
-        let text = page(&Scene { cluster: "shop", picture, vitals: &vitals, proxies: &[] }, Form::Text);
+        let text =
+            page(&MetricsInput { cluster: "shop", snapshot, vitals: &vitals, proxies: &[] }, Form::Text);
         text.lines().find_map(|l| l.strip_prefix("tanist_postgres_up")).map(|l| l.ends_with(" 1"))
     };
-    assert_eq!(up(&picture), Some(false));
-    let state = Arc::make_mut(&mut picture.state);
+    assert_eq!(up(&snapshot), Some(false));
+    let state = Arc::make_mut(&mut snapshot.state);
     state.members.get_mut(&NodeId::new("n3").unwrap()).unwrap().kind = Kind::Witness;
-    assert_eq!(up(&picture), None);
+    assert_eq!(up(&snapshot), None);
 }
 
 /// Name and kind of each family of the page.

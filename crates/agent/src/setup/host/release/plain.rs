@@ -54,7 +54,7 @@ const ROLE: [&str; 3] = ["standby.signal", SYNC_CONF, UPSTREAM_CONF];
 const ACCESS: [(&str, &str); 2] = [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")];
 
 #[derive(Deserialize)]
-struct Said {
+struct ServerFacts {
     standby: bool,
     streams: bool,
     unapplied: bool,
@@ -75,7 +75,7 @@ pub struct Plain {
     home: NodeDir,
     server: Postgres,
     owner: RunAs,
-    said: Said,
+    said: ServerFacts,
     role: [Option<Vec<u8>>; 3],
 }
 
@@ -91,7 +91,7 @@ impl Plain {
         let role = role(&home);
         let asked = async { Sql::connect(&home, server.port).await?.value("its settings", QUESTION).await };
         let answer = asked.await.map_err(|e| no(format!("its server does not answer ({e})")))?;
-        let mut said: Said = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
+        let mut said: ServerFacts = serde_json::from_str(&answer).map_err(|e| no(e.to_string()))?;
         let major = Programs::find(&server.bin_dir)?.differences.major;
         if major < OLDEST_MAJOR {
             return Err(no(format!(
