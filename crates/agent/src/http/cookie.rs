@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, header};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
-use crate::clock;
+use crate::base::clock;
 
 /// A `Set-Cookie` value for a session that ends at `until_ms`. A `life` of zero removes the cookie.
 pub fn issue(key: &[u8; 32], until_ms: u64, life: Duration, is_tls: bool) -> String {
@@ -52,7 +52,7 @@ fn seal(key: &[u8; 32], what: &str) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length will do");
     mac.update(b"dashboard session ");
     mac.update(what.as_bytes());
-    mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(mac.finalize().into_bytes())
 }
 
 #[cfg(test)]

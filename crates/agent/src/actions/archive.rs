@@ -1,0 +1,136 @@
+//! Where actions meet backups and the WAL archive.
+//!
+//! Never lets an action fail over the archive: a cluster must not depend on one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::replica::{self, Replica};
+use cluster::report::ServerState;
+use cluster::{Lsn, NodeId, Term, Timeline};
+use failover::Event;
+use failover::forecast::may_discard;
+use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::context::ActionContext;
+use crate::base::snapshot::{Shared, Snapshot};
+use crate::rpc::{Call, StorageCall, call_agent};
+
+/// Longest that a new primary waits for another member's archived position.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
+
+/// A host's `[replica]`, in the form that `postgres` takes.
+pub(crate) fn means(config: &Replica) -> Means {
+    let method = |method: &replica::Method| match method {
+        replica::Method::Basebackup => Method::Basebackup,
+        replica::Method::Incremental => Method::Incremental(config.incremental_base.clone()),
+        replica::Method::Pgbackrest => Method::Pgbackrest(config.pgbackrest.clone()),
+        replica::Method::Command => Method::Command(config.command.clone()),
+    };
+    Means {
+        methods: config.methods.iter().map(method).collect(),
+        limit: config.limit_s.map(Duration::from_secs),
+        tablespaces: config.tablespaces.clone(),
+        pgbackrest: config.pgbackrest.clone(),
+        restore_command: config.restore_command.clone(),
+    }
+}
+
+/// Keeps this member's archived position current for as long as the agent runs.
+pub(crate) async fn keep_position(local: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
+    loop {
+        shared.periodic.rest(Duration::ZERO).await;
+        local.refresh_archive_gaps();
+        if let Err(why) = update_position(&local, &shared.snapshot(), &me).await {
+            tracing::debug!(%why, "the archived position was not updated");
+        }
+    }
+}
+
+async fn update_position(local: &Hands, snapshot: &Snapshot, me: &NodeId) -> postgres::Result<()> {
+    let leader = snapshot.state.ctl.leader.as_ref().map(|leader| &leader.node);
+    let Some((report, _)) = leader.and_then(|node| snapshot.reports.get(node)) else { return Ok(()) };
+    let Some((server, leading)) = report.server.as_ref().zip(report.leading.as_ref()) else { return Ok(()) };
+    let timeline = server.lineage.timeline;
+    // A primary takes over the archiving before its first checkpoint; until then it reports no position.
+    if server.state != ServerState::Primary || !(leading.checkpointed || leading.archived.is_some()) {
+        Ok(())
+    } else if leader == Some(me) {
+        local.track_archiving(timeline, server.end).await
+    } else {
+        local.follow_archiving(leading.archived.map(|lsn| Archived { timeline, lsn })).await
+    }
+}
+
+impl ActionContext {
+    /// For a server that is to follow the one at `address`.
+    pub(crate) fn copy_order<'a>(&'a self, address: &'a str) -> CopyOrder<'a> {
+        let state = self.view.state();
+        let timeline = state.election().map_or(Timeline(0), |e| e.tli);
+        let (sysid, rate_mb) = (state.sysid, state.settings.clone_rate_mb);
+        let is_needed = state.member_id(&self.view.me()).is_some_and(|me| state.is_needed(&me));
+        let may_discard = may_discard(self.shared.aged().scene(), &self.view.me());
+        CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica: &self.replica }
+    }
+
+    /// Where the archive does not help, the standby is stranded and copied anew, as without one.
+    pub(crate) async fn catch_up(&self, term: Term, address: &str) {
+        let order = self.copy_order(address);
+        // Read after the timeline, which is then known to be that of the term that we have promised.
+        if self.view.state().ctl.term != term {
+            return;
+        }
+        let tell = |progress| self.tell(Event::Progress(Some(progress)));
+        if let Err(why) = self.local.catch_up(term, order, tell).await {
+            tracing::warn!(%why, "the standby could not catch up from the WAL archive");
+        }
+    }
+
+    /// Queues what former primaries left unarchived. It must precede the first checkpoint, which could
+    /// remove those segments; whatever reads the archive runs in the background.
+    pub(crate) async fn close_archive_gaps(&self) -> postgres::Result<()> {
+        let state = self.view.state();
+        let Some(timeline) = state.election().map(|e| e.tli) else { return Ok(()) };
+        let mut unarchived = None;
+        if self.local.archives_as_primary().await? {
+            match self.inherit_archiving(timeline).await {
+                Ok(known) => unarchived = known,
+                Err(why) => self.local.note_unknown_gap(timeline, &why),
+            }
+        } else {
+            self.local.follow_archiving(None).await?;
+        }
+        let (local, replica, mut agreed) = (self.local.clone(), self.replica.clone(), self.store.watch());
+        self.runtime.spawn(async move {
+            tokio::select! {
+                _ = agreed.wait_for(|now| now.ctl.term > state.ctl.term) => {}
+                closed = local.close_archive_gaps(timeline, unarchived, &replica) => if let Err(why) = closed {
+                    tracing::warn!(%why, "whether the WAL archive has all from before the promotion is not known");
+                },
+            }
+        });
+        Ok(())
+    }
+
+    /// Asks every reachable member, because the former primary knows more than its last report said.
+    async fn inherit_archiving(&self, timeline: Timeline) -> postgres::Result<Option<Lsn>> {
+        let (snapshot, me, mut asked) = (self.shared.aged(), self.view.me(), JoinSet::new());
+        for (node, member) in &snapshot.state.members {
+            if *node != me && snapshot.scene().alive(node).is_some_and(|report| report.server.is_some()) {
+                let (peers, address) = (self.peers.clone(), member.addresses.peers.clone());
+                asked.spawn(async move {
+                    let call = Call::Storage(StorageCall::Archived);
+                    timeout(ASK_LIMIT, call_agent::<Option<Archived>>(&peers, &address, &call))
+                        .await
+                        .ok()?
+                        .ok()?
+                });
+            }
+        }
+        let mut reported: Vec<Archived> = asked.join_all().await.into_iter().flatten().collect();
+        reported.extend(self.local.archived().await);
+        self.local.inherit_archiving(timeline, &reported).await
+    }
+}

@@ -1,0 +1,64 @@
+//! Asks the leader for its logical slots, so that a standby of PostgreSQL 11 to 16 keeps copies of them,
+//! and a newer one tells which it lacks.
+//!
+//! Asks nobody unless `wal_level` is `logical`, and never restarts a server: what waits for that is told.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::NodeId;
+use cluster::state::Phase;
+use peers::Peers;
+use postgres::perform::Hands;
+use tokio::time::timeout;
+
+use crate::base::snapshot::{Shared, Snapshot};
+use crate::rpc::{Call, call_agent};
+
+/// Between two questions: about so much of what a subscriber has confirmed comes again after a failover.
+pub(crate) const ASK: Duration = Duration::from_secs(2);
+
+/// Runs as long as the agent does.
+pub(crate) async fn keep(local: Arc<Hands>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
+    let mut said = None;
+    loop {
+        shared.periodic.rest(ASK).await;
+        let trouble = follow(&local, &peers, &shared.snapshot(), &me).await.err();
+        if let Some(why) = trouble.as_ref().filter(|_| trouble != said) {
+            tracing::warn!(%why, "the copies of logical slots stay as they are for now");
+        }
+        said = trouble;
+    }
+}
+
+/// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
+pub(crate) async fn before_restart(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) {
+    // Without an answer, what was told before holds.
+    let _ = timeout(ASK, follow(local, peers, snapshot, me)).await;
+}
+
+async fn follow(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) -> Result<(), String> {
+    let state = &snapshot.state;
+    let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
+    let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);
+    let has_slots = || local.config().is_logical() || local.site().dir.shared_slots().next().is_some();
+    let Some(leader) =
+        state.ctl.leader.as_ref().and_then(|l| state.member(l)).filter(|_| follows && has_slots())
+    else {
+        local.forget_uncopied_slots();
+        if state.is_led_by(me) || !has_slots() {
+            local.forget_unsynced_slots();
+        }
+        return Ok(());
+    };
+    if local.site().programs.differences.failover_slots {
+        let originals: Vec<String> = call_agent(peers, &leader.addresses.peers, &Call::FailoverSlots).await?;
+        return local.keep_failover_slots(&originals).await.map_err(|e| e.to_string());
+    }
+    // The feedback of a delayed replica would hold VACUUM back for as long as its delay.
+    let originals = match local.config().delay_s {
+        0 => call_agent(peers, &leader.addresses.peers, &Call::LogicalSlots).await?,
+        _ => Vec::new(),
+    };
+    local.keep_slot_copies(&originals).await.map_err(|e| e.to_string())
+}

@@ -1,0 +1,104 @@
+//! The newest cluster state, shared by the main loop with actions and probes.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use cluster::command::Member;
+use cluster::lineage::term_of;
+use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
+use postgres::perform::{Probe, SlotNeed, split_address};
+use postgres::{Error as PostgresError, WalEnd};
+
+/// The newest agreed state, as this agent knows it.
+#[derive(Clone, Debug)]
+pub struct ClusterView {
+    me: NodeId,
+    state: Arc<RwLock<Arc<ClusterState>>>,
+}
+
+impl ClusterView {
+    /// Knows nothing yet.
+    #[must_use]
+    pub fn new(me: NodeId) -> ClusterView {
+        ClusterView { me, state: Arc::default() }
+    }
+
+    /// Our name.
+    #[must_use]
+    pub fn me(&self) -> NodeId {
+        self.me.clone()
+    }
+
+    /// Replaces what is known.
+    pub fn set(&self, state: Arc<ClusterState>) {
+        *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+    }
+
+    /// The newest agreed state.
+    #[must_use]
+    pub fn state(&self) -> Arc<ClusterState> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the current term is ours.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        self.state().is_led_by(&self.me)
+    }
+
+    /// The cluster's system identifier; 0 before there is one.
+    #[must_use]
+    pub fn sysid(&self) -> u64 {
+        self.state().sysid
+    }
+
+    /// Where the leader's timeline left its parent: what we have beyond it is ours alone.
+    #[must_use]
+    pub fn switch_lsn(&self) -> cluster::Lsn {
+        let state = self.state();
+        let opened = state.election().and_then(|e| e.opened.as_ref()).map(|o| o.switch_lsn);
+        opened.unwrap_or(cluster::Lsn::ZERO)
+    }
+
+    /// C-1: the term of the timeline that owns the last complete record, by
+    /// that record's start.
+    #[must_use]
+    pub fn position_of(&self, end: &WalEnd) -> Option<Position> {
+        let owner = end.lineage.owner_of(end.last_start);
+        let state = self.state();
+        // WAL of the cluster that we follow is of no term of ours.
+        let term = state.standby().map(|_| Term(0)).or_else(|| term_of(owner, state.own_elections()));
+        term.map(|term| Position::new(term, end.end))
+    }
+
+    /// The slots that every member has for all others, moved nowhere yet.
+    #[must_use]
+    pub fn slots(&self) -> SlotNeed {
+        let state = self.state();
+        let others =
+            state.members.iter().filter(|(n, m)| m.kind.keeps_wal() && m.has_seat() && **n != self.me);
+        others.map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), Lsn::ZERO)).collect()
+    }
+
+    /// What a probe found, with the member named whose server WAL comes from.
+    #[must_use]
+    pub fn name_upstream(&self, mut probe: Probe) -> Probe {
+        let Some(from) = &probe.upstream else { return probe };
+        let state = self.state();
+        let listens =
+            |m: &Member| m.has_seat() && split_address(&m.addresses.postgres).is_ok_and(|a| a == *from);
+        probe.server.upstream = state.members.iter().find(|(_, m)| listens(m)).map(|(n, _)| n.clone());
+        probe
+    }
+
+    /// Where a member's PostgreSQL listens.
+    ///
+    /// # Errors
+    /// When it is not a member, or has told no address.
+    pub fn postgres_address(&self, member: &MemberId) -> Result<String, PostgresError> {
+        let state = self.state();
+        let address = state.member(member).map(|m| m.addresses.postgres.clone());
+        address
+            .filter(|a| !a.is_empty())
+            .ok_or_else(|| PostgresError::CalledOff(format!("{member} has told no address")))
+    }
+}

@@ -1,0 +1,261 @@
+//! The snapshot that the main loop publishes for all other tasks, above all the HTTP API.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use api::Status;
+use api::proxies::ProxyStatus;
+use api::status::{EtcdStatus, status_with};
+use cluster::health::Stalls;
+use cluster::rds::seen::Observation;
+use cluster::report::Report;
+use cluster::{ClusterState, NodeId};
+use failover::Controller;
+use failover::forecast::Scene;
+use failover::rds::Ages;
+use peers::subscribers::Subscriber;
+use peers::{Bearer, Subscribers};
+use tokio::sync::watch;
+
+use super::clock;
+use super::periodic::Periodic;
+use super::troubled_proxies::ProxyTroubles;
+
+/// An agent whose loop has not turned for longer stands still.
+pub const STILL_MS: u64 = 3_000;
+/// What a proxy said is over after so long: it tells every second.
+pub const PRESENCE_AGE_MAX: Duration = Duration::from_secs(5);
+/// An observation that is older is not told any more: its ages would be wrong by as much.
+const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A snapshot of the agent's knowledge, replaced whole on every turn.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshot {
+    /// What is agreed.
+    pub state: Arc<ClusterState>,
+    /// What everybody last said, ourselves included, and how many milliseconds ago.
+    pub reports: BTreeMap<NodeId, (Report, u64)>,
+    /// What we are waiting for, in words.
+    pub waiting: Option<String>,
+    /// Whether our leadership, if we lead, is valid now.
+    pub grants: bool,
+    /// Until when our server may run, by CLOCK_BOOTTIME: the guard's deadline, and in async
+    /// the end of our lease. 0 before the first.
+    pub deadline_ms: u64,
+    /// When the loop last turned, by CLOCK_BOOTTIME.
+    pub turned_ms: u64,
+    /// The etcd that keeps what is agreed, if one does.
+    pub etcd: Option<EtcdStatus>,
+    /// Positions that should move and do not.
+    pub stalls: Stalls,
+    /// Proxies whose clients are not served, whichever agent they told.
+    pub troubled_proxies: Vec<ProxyStatus>,
+}
+
+impl Snapshot {
+    /// Whether the main loop has run recently.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        clock::boot_ms(clock::now()).saturating_sub(self.turned_ms) < STILL_MS
+    }
+
+    /// The input of the forecasts.
+    #[must_use]
+    pub fn scene(&self) -> Scene<'_> {
+        Scene { state: &self.state, reports: &self.reports }
+    }
+
+    /// `/v1/status` without the list of proxies.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let over_time = (&self.stalls, self.troubled_proxies.as_slice());
+        status_with(&self.state, &self.reports, self.waiting.clone(), self.etcd.as_ref(), over_time)
+    }
+}
+
+/// The newest snapshot.
+#[derive(Debug, Default)]
+pub struct Shared {
+    snapshot: watch::Sender<Arc<Snapshot>>,
+    /// How often the loop ran late.
+    pub late_turns: AtomicU64,
+    /// The service is being stopped, so this member should not become the primary.
+    pub(crate) stopping: AtomicBool,
+    pub(crate) periodic: Periodic,
+    pub(crate) proxy_troubles: ProxyTroubles,
+    subscribers: OnceLock<Subscribers>,
+    observed: RwLock<Option<(Observation, Ages, Instant)>>,
+}
+
+impl Shared {
+    /// The newest snapshot.
+    #[must_use]
+    pub fn snapshot(&self) -> Arc<Snapshot> {
+        self.snapshot.borrow().clone()
+    }
+
+    /// Tells of each new snapshot: on every change, and with every heartbeat.
+    #[must_use]
+    pub fn snapshots(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.snapshot.subscribe()
+    }
+
+    /// The newest snapshot as it is worth now: where the loop stands still, everything that was
+    /// heard grows old, our own report too, and nobody is told what was once so.
+    #[must_use]
+    pub fn aged(&self) -> Arc<Snapshot> {
+        let snapshot = self.snapshot();
+        let still_ms = clock::boot_ms(clock::now()).saturating_sub(snapshot.turned_ms);
+        if still_ms < STILL_MS {
+            return snapshot;
+        }
+        let mut old = Snapshot::clone(&snapshot);
+        old.reports.values_mut().for_each(|(_, age)| *age = age.saturating_add(still_ms));
+        Arc::new(old)
+    }
+
+    /// The first snapshot of which `holds`, or the one that there is after `limit`.
+    pub async fn wait_for(&self, limit: Duration, holds: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
+        let (until, mut snapshots) = (tokio::time::Instant::now() + limit, self.snapshots());
+        loop {
+            let snapshot = self.aged();
+            if holds(&snapshot) {
+                return snapshot;
+            }
+            if tokio::time::timeout_at(until, snapshots.changed()).await.is_err() {
+                return self.aged();
+            }
+        }
+    }
+
+    /// What this agent sees of RDS now, for its next report.
+    pub fn observe(&self, observation: Observation, ages: Ages) {
+        *self.observed.write().unwrap_or_else(PoisonError::into_inner) =
+            Some((observation, ages, Instant::now()));
+    }
+
+    /// What `observe` was last given, if that was of late.
+    #[must_use]
+    pub fn observed(&self) -> Option<(Observation, Ages)> {
+        let last = self.observed.read().unwrap_or_else(PoisonError::into_inner).clone();
+        last.filter(|(.., at)| at.elapsed() < OBSERVATION_AGE_MAX)
+            .map(|(observation, ages, _)| (observation, ages))
+    }
+
+    /// Lets it be known who follows this agent.
+    pub fn set_subscribers(&self, subscribers: Subscribers) {
+        let _ = self.subscribers.set(subscribers);
+    }
+
+    /// Names of the proxies that follow this agent now.
+    #[must_use]
+    pub fn proxies(&self) -> Vec<String> {
+        let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
+        let proxy = |who: &Bearer| match who {
+            Bearer::Proxy(name) | Bearer::Node(name) => name.to_string(),
+        };
+        present.values().map(|s| proxy(&s.who)).collect()
+    }
+
+    /// Names of those of them that stand on hosts of their own, with certificates of their own.
+    #[must_use]
+    pub fn proxies_alone(&self) -> Vec<String> {
+        let present = self.subscribers.get().map(|s| s.present().borrow().clone()).unwrap_or_default();
+        let alone = |who: &Bearer| match who {
+            Bearer::Proxy(name) => Some(name.to_string()),
+            Bearer::Node(_) => None,
+        };
+        let mut all: Vec<String> = present.values().filter_map(|s| alone(&s.who)).collect();
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// `/v1/status` as of `snapshot`, with the proxies that follow this agent now.
+    #[must_use]
+    pub fn status(&self, snapshot: &Snapshot) -> Status {
+        Status { proxies: self.presences(), ..snapshot.status() }
+    }
+
+    /// How the clients of those proxies fare that follow this agent and told of late, by name.
+    #[must_use]
+    pub fn presences(&self) -> Vec<ProxyStatus> {
+        self.presences_of(|who| matches!(who, Bearer::Proxy(_)))
+    }
+
+    /// The same for the chosen subscribers: the proxy of a database host has its member's certificate.
+    pub(crate) fn presences_of(&self, chosen: impl Fn(&Bearer) -> bool) -> Vec<ProxyStatus> {
+        let Some(subscribers) = self.subscribers.get() else { return Vec::new() };
+        let present = subscribers.present();
+        let said = |s: &Subscriber| match (&s.who, &s.presence) {
+            (Bearer::Proxy(name) | Bearer::Node(name), Some((body, at)))
+                if chosen(&s.who) && at.elapsed() < PRESENCE_AGE_MAX =>
+            {
+                ProxyStatus::from_bytes(name.as_str(), body)
+            }
+            _ => None,
+        };
+        let mut all: Vec<ProxyStatus> = present.borrow().values().filter_map(said).collect();
+        all.sort_by(|a, b| (&a.name, &a.listens).cmp(&(&b.name, &b.listens)));
+        all
+    }
+
+    /// Replaces the snapshot by what the controller knows.
+    pub fn update(
+        &self,
+        controller: &Controller,
+        state: Arc<ClusterState>,
+        own: Option<Report>,
+        etcd: Option<EtcdStatus>,
+    ) {
+        let now = clock::now();
+        let view = controller.view(now, 0);
+        let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
+        let heard = view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n))));
+        let own = own.map(|own| (own.member.node.clone(), (own, 0)));
+        let leader_only = state.rules.iter().all(|r| r.rule.is_leader_only());
+        // In place, unless somebody still looks at the last: this is done with each heartbeat.
+        self.snapshot.send_modify(|snapshot| {
+            let snapshot = Arc::make_mut(snapshot);
+            let mut reports = std::mem::take(&mut snapshot.reports);
+            reports.retain(|n, _| view.peers.contains_key(n) || own.as_ref().is_some_and(|(me, _)| me == n));
+            reports.extend(heard.chain(own));
+            let mut stalls = std::mem::take(&mut snapshot.stalls);
+            stalls.observe(&state, &reports, now);
+            *snapshot = Snapshot {
+                stalls,
+                troubled_proxies: self.proxy_troubles.all(),
+                grants: leader_only || failover::fencing::has_grants(&view),
+                waiting: controller.waiting().map(ToString::to_string),
+                deadline_ms: controller.guard_deadline(now).map_or(snapshot.deadline_ms, clock::boot_ms),
+                turned_ms: clock::boot_ms(now),
+                state,
+                reports,
+                etcd,
+            };
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::MemberId;
+
+    #[test]
+    fn what_was_heard_grows_old_while_the_loop_stands_still() {
+        let node = NodeId::new("n1").unwrap();
+        let report = Report::first(MemberId::new(node.clone(), 1));
+        let age = |turned_ms| {
+            let reports = BTreeMap::from([(node.clone(), (report.clone(), 0))]);
+            let snapshot = Snapshot { turned_ms, reports, ..Snapshot::default() };
+            let shared = Shared { snapshot: watch::Sender::new(Arc::new(snapshot)), ..Shared::default() };
+            shared.aged().reports[&node].1
+        };
+        let now_ms = clock::boot_ms(clock::now());
+        assert_eq!(age(now_ms), 0);
+        assert!(age(now_ms.saturating_sub(STILL_MS + 1)) > STILL_MS);
+    }
+}

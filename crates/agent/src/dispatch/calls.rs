@@ -1,0 +1,142 @@
+//! Answers the calls of other agents, and of this agent's own HTTP API.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use api::certificates::HostCertificate;
+use bytes::Bytes;
+use cluster::{ClusterState, NodeId, Settings};
+use postgres::perform::{Hands, Judgement};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::storage;
+use crate::membership::force_new_store;
+use crate::rpc::{Answer, Call, call_agent};
+use crate::security::certificates::Certificates;
+use crate::security::secrets::SecretManager;
+use crate::settings::proxy;
+use crate::standby_cluster::StandbyCluster;
+
+/// Routes each call to the part of the agent that answers it.
+#[derive(Clone)]
+pub(crate) struct Dispatcher {
+    pub local: Arc<Hands>,
+    pub certificates: Arc<Certificates>,
+    pub secrets: Arc<SecretManager>,
+    pub standby: StandbyCluster,
+    pub runtime: tokio::runtime::Handle,
+    pub check_proxy: proxy::Check,
+}
+
+impl Dispatcher {
+    /// The answer to a call of another agent.
+    pub async fn answer(&self, from: &NodeId, body: &[u8]) -> Bytes {
+        let answer = match serde_json::from_slice(body) {
+            Ok(call) => self.answer_to(from, &call).await,
+            Err(why) => Err(format!("this agent does not know that question: {why}")),
+        };
+        serde_json::to_vec(&answer).unwrap_or_default().into()
+    }
+
+    /// The answer of a member, which may be this one.
+    pub async fn call_member<T: DeserializeOwned>(
+        &self,
+        state: &ClusterState,
+        node: &NodeId,
+        call: &Call,
+    ) -> Result<T, String> {
+        if *node == self.certificates.config.name {
+            return serde_json::from_value(self.answer_to(node, call).await?).map_err(|e| e.to_string());
+        }
+        let member = state.members.get(node).ok_or("it is no member any more")?;
+        call_agent(&self.certificates.peers, &member.addresses.peers, call).await
+    }
+
+    /// The same for ourselves.
+    pub async fn answer_to(&self, from: &NodeId, call: &Call) -> Answer {
+        let certificates = &self.certificates;
+        let yes = |()| Value::from(true);
+        match call {
+            Call::Here => Ok(yes(())),
+            Call::Stopping => Ok(certificates.shared.stopping.load(Ordering::Relaxed).into()),
+            Call::TroubledProxies(proxies) => {
+                certificates.shared.proxy_troubles.set(from, proxies);
+                Ok(yes(()))
+            }
+            Call::Certificate => {
+                let replaces_secrets = self.secrets.secret_store.known().other.is_some();
+                let told = HostCertificate { replaces_secrets, ..certificates.tell()? };
+                serde_json::to_value(told).map_err(|e| e.to_string())
+            }
+            Call::Sign { by, hosts, request } => certificates.sign(from, by, hosts, request).map(Value::from),
+            Call::BeginRotation => {
+                let taken = certificates.rotation.take(from).map(yes);
+                taken.map_err(|(other, seconds)| format!("{other} began to rotate them {seconds} s ago"))
+            }
+            Call::EndRotation => {
+                certificates.rotation.end(from);
+                Ok(yes(()))
+            }
+            Call::Renew { by } => certificates.renew(by.as_ref()).await.map(yes),
+            Call::Believe { certificates: these, keys } => {
+                certificates.must_sign(from)?;
+                certificates.trust(these, keys).await.map(yes)
+            }
+            Call::ForgetOthers { but } => {
+                certificates.must_sign(from)?;
+                certificates.forget_others(but).await.map(yes)
+            }
+            Call::Secrets(asked) => self.secrets.answer(from, asked).await,
+            Call::Standby(asked) => {
+                let answering = self.standby.clone().answer(from.clone(), asked.clone());
+                self.runtime.spawn(answering).await.map_err(|e| e.to_string())?
+            }
+            Call::LogicalSlots => {
+                // Not on the thread of the heartbeats: it reads and writes files.
+                let local = self.local.clone();
+                let slots = self.runtime.spawn(async move { local.logical_slots().await }).await;
+                let slots = slots.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                serde_json::to_value(slots).map_err(|e| e.to_string())
+            }
+            Call::FailoverSlots => {
+                self.local.failover_slots().await.map(Value::from).map_err(|e| e.to_string())
+            }
+            Call::SlotNames => self.local.slot_names().await.map(Value::from).map_err(|e| e.to_string()),
+            Call::Storage(question) => {
+                storage::answer(question.clone(), self.local.clone(), &certificates.config, &self.runtime)
+                    .await
+            }
+            Call::Settings(settings) => self.judge(settings).await,
+            Call::Follow { founder } => force_new_store::agree(founder).map(|()| Value::from(true)),
+        }
+    }
+
+    /// Why the proxy of this host would not start with `settings`, if they change its part.
+    async fn proxy_objection(&self, settings: &Settings) -> Result<Option<String>, String> {
+        let (host, check) = (self.certificates.config.clone(), self.check_proxy);
+        let (old, new) =
+            (self.certificates.shared.snapshot().state.settings.proxy.clone(), settings.proxy.clone());
+        if old == new || !host.proxy.as_ref().is_some_and(|proxy| proxy.enabled) {
+            return Ok(None);
+        }
+        let checked = self.runtime.spawn_blocking(move || check(Some(&host), &old, &new)).await;
+        Ok(checked.map_err(|e| e.to_string())?.err())
+    }
+
+    async fn judge(&self, settings: &Settings) -> Answer {
+        if let Some(why) = self.proxy_objection(settings).await? {
+            let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
+            return serde_json::to_value(Judgement { refused, restart: Vec::new() })
+                .map_err(|e| e.to_string());
+        }
+        let (local, mut asked) = (self.local.clone(), self.local.config());
+        asked.parameters = settings.parameters.clone();
+        (asked.hba, asked.ident) = (settings.hba.clone(), settings.ident.clone());
+        asked.promotion = settings.promotion;
+        // A task of its own: what it puts on disk to be judged is taken back also if nobody waits any more.
+        let judged = tokio::spawn(async move { local.judge(asked).await }).await;
+        let judged = judged.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+        serde_json::to_value(judged).map_err(|e| e.to_string())
+    }
+}

@@ -1,0 +1,111 @@
+//! Receives the messages of other agents and passes each to its handler.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::HostConfig;
+use bytes::Bytes;
+use cluster::NodeId;
+use cluster::report::Report;
+use failover::Event;
+use peers::Kind as MessageKind;
+use store::Store;
+use store::embedded::Wire;
+use tokio::sync::{mpsc, oneshot};
+
+use super::calls::Dispatcher;
+use super::{hba, verifier};
+use crate::base::snapshot::Shared;
+use crate::membership::join;
+use crate::membership::other_store::ReportFilter;
+use crate::wal_transfer;
+
+/// Serves them until the agent ends. What takes a while is answered beside the others.
+pub(crate) async fn to_peers(
+    mut incoming: mpsc::Receiver<peers::Incoming>,
+    wire: Option<Wire>,
+    (store, shared): (Store, Arc<Shared>),
+    config: HostConfig,
+    dispatcher: Dispatcher,
+    events: mpsc::UnboundedSender<Event>,
+) {
+    let filter = ReportFilter::new(&config, store.clone(), dispatcher.local.site().guard.clone());
+    let mut reports = Reports { filter, events, unread: BTreeMap::new() };
+    let config = Arc::new(config);
+    while let Some(message) = incoming.recv().await {
+        let (from, body) = (message.from, message.body);
+        let (shared, config) = (shared.clone(), config.clone());
+        match message.kind {
+            MessageKind::Raft => {
+                if let Some(wire) = &wire {
+                    wire.deliver(from, body);
+                }
+            }
+            MessageKind::Report => reports.take(&from, &body),
+            MessageKind::Request => {
+                let store = store.clone();
+                reply(message.answer, async move {
+                    join::answer_join(&store, &config.cluster, &shared.snapshot(), from, &body).await
+                });
+            }
+            MessageKind::Wal => reply(message.answer, async move {
+                let state = shared.snapshot().state.clone();
+                wal_transfer::answer(config, &state, &from, &body).await
+            }),
+            MessageKind::Call => {
+                let dispatcher = dispatcher.clone();
+                reply(message.answer, async move { dispatcher.answer(&from, &body).await });
+            }
+            MessageKind::Verifier => reply(message.answer, async move {
+                match api::hba::Request::from_bytes(&body) {
+                    Some(request) => hba::answer(&config, &shared.snapshot().state, &request).await,
+                    None => verifier::answer(&config, &body).await,
+                }
+            }),
+            // Answers come where the question was asked; subscribers are served below us.
+            MessageKind::Answer
+            | MessageKind::Watch
+            | MessageKind::Routes
+            | MessageKind::Drained
+            | MessageKind::LeaseAsk
+            | MessageKind::Lease
+            | MessageKind::Presence => {}
+        }
+    }
+}
+
+fn reply(to: Option<oneshot::Sender<Bytes>>, answer: impl Future<Output = Bytes> + Send + 'static) {
+    tokio::spawn(async move {
+        let answer = answer.await;
+        if let Some(to) = to {
+            let _ = to.send(answer);
+        }
+    });
+}
+
+/// Heartbeats.
+struct Reports {
+    filter: ReportFilter,
+    events: mpsc::UnboundedSender<Event>,
+    /// Why somebody's could not be read when it was last tried.
+    unread: BTreeMap<NodeId, String>,
+}
+
+impl Reports {
+    fn take(&mut self, from: &NodeId, body: &[u8]) {
+        match serde_json::from_slice::<Report>(body) {
+            Ok(report) if report.member.node == *from => {
+                if self.filter.admits(&report) {
+                    let _ = self.events.send(Event::Heard(Box::new(report)));
+                }
+            }
+            Ok(_) => tracing::warn!(%from, "a report in another's name"),
+            // It speaks several times a second; the same again is no news.
+            Err(why) if self.unread.get(from) == Some(&why.to_string()) => {}
+            Err(why) => {
+                tracing::error!(%from, %why, "TAN0643: its reports can't be read by this build");
+                self.unread.insert(from.clone(), why.to_string());
+            }
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Answers calls about the data that this member stores.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::HostConfig;
+use postgres::perform::Hands;
+use postgres::unlogged;
+use serde_json::json;
+use tokio::runtime::Handle;
+
+use crate::actions::archive;
+use crate::rpc::{Answer, StorageCall};
+
+/// Longest that a search for unlogged tables may take: the client of a dry run is waiting.
+const UNLOGGED_LIMIT: Duration = Duration::from_secs(2);
+
+/// Answers on the runtime of the actions, where waiting for a disk delays no heartbeat.
+pub(super) async fn answer(
+    call: StorageCall,
+    local: Arc<Hands>,
+    config: &HostConfig,
+    runtime: &Handle,
+) -> Answer {
+    let replica = archive::means(&config.replica);
+    let answer = runtime.spawn(async move {
+        postgres::Result::Ok(match call {
+            StorageCall::Archived => json!(local.archived().await),
+            StorageCall::CheckCopy { primary, may_discard } => {
+                json!(local.copy_obstacle(&primary, &replica, may_discard).await?.map(|why| why.to_string()))
+            }
+            StorageCall::UnloggedTables => {
+                json!(unlogged::find(&local.site().dir, local.config().port, UNLOGGED_LIMIT).await?)
+            }
+        })
+    });
+    answer.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+}

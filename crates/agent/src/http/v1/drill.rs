@@ -1,0 +1,213 @@
+//! Faults on request: the token, the configuration's leave, and then the
+//! guard's, which makes them. And what a running drill says of itself.
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::HostConfig;
+use api::verbs::{Ability, Done, Fault, FaultBody, Notice};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use guard::fault::{disk, network};
+use guard::protocol::{Fault as GuardFault, Order};
+use tokio::time::Instant;
+
+use crate::base::paths;
+use crate::http::ApiState;
+use crate::http::reply::{Answer, problem, unreadable};
+
+/// A drill that has said nothing for so long is not shown any more.
+pub const NOTICE_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Where a running drill says what it does.
+#[derive(Debug, Default)]
+pub(crate) struct DrillStatus(Mutex<Option<Pinned>>);
+
+#[derive(Debug)]
+struct Pinned {
+    notice: Notice,
+    at: Instant,
+    /// What the claim came with. A drill may reach one agent by two addresses, and is no rival of its own.
+    claimant: Option<String>,
+}
+
+impl DrillStatus {
+    /// The running drill, if there is one.
+    pub(crate) fn read(&self) -> Option<Notice> {
+        self.lock().as_ref().map(|pinned| pinned.notice.clone())
+    }
+
+    /// Pins `notice` unless another drill runs; else gives that one's plan.
+    fn claim(&self, notice: Notice, claimant: String) -> Result<(), String> {
+        let (mut pinned, claimant) = (self.lock(), Some(claimant));
+        if let Some(other) = pinned.as_ref().filter(|p| p.notice.verdict.is_none() && p.claimant != claimant)
+        {
+            return Err(other.notice.plan.clone());
+        }
+        *pinned = Some(Pinned { notice, at: Instant::now(), claimant });
+        Ok(())
+    }
+
+    /// Without what is too old.
+    fn lock(&self) -> MutexGuard<'_, Option<Pinned>> {
+        let mut pinned = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.take_if(|pinned| pinned.at.elapsed() >= NOTICE_AGE_MAX);
+        pinned
+    }
+}
+
+fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
+    serde_json::from_slice(bytes).map_err(|e| {
+        let what = unreadable(&e);
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, "Only 'tanist drill' says this")
+    })
+}
+
+/// The first notice of a drill: of two that begin at once, one is refused.
+pub(crate) async fn claim(State(api): State<ApiState>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
+    api.drill.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
+        let what = format!("another drill runs on this cluster ('{plan}')");
+        problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
+    })?;
+    Ok(Json(Done::default()).into_response())
+}
+
+pub(crate) async fn notice(State(api): State<ApiState>) -> Json<Option<Notice>> {
+    Json(api.drill.read())
+}
+
+pub(crate) async fn pin(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let notice = notice_in(&bytes)?;
+    // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
+    if api.config.allow_drills {
+        let _ = api.guard.drill(notice.verdict.is_none()).await;
+    }
+    *api.drill.lock() = Some(Pinned { notice, at: Instant::now(), claimant: None });
+    Ok(Json(Done::default()).into_response())
+}
+
+pub(crate) async fn fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    allowed(&api)?;
+    let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
+        let what = unreadable(&e);
+        let advice = "Say {\"fault\": \"freeze-agent\", \"ms\": 500}, or another of the faults named";
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, advice)
+    })?;
+    if let Some(why) = found_out(&api, asked.fault).await {
+        let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
+        let advice = "Nothing was touched; GET /v1/drill/faults tells what can be made";
+        return Err(problem(StatusCode::CONFLICT, "TAN0510", &what, advice));
+    }
+    let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
+    let done = api.guard.fault(Order { fault, ms: asked.ms, watched: asked.watched, spared }).await;
+    done.map_err(|why| {
+        problem(
+            StatusCode::CONFLICT,
+            why.code(),
+            &why.to_string(),
+            "Nothing was touched; see the guard's log",
+        )
+    })?;
+    let term = api.shared.snapshot().state.ctl.term.0;
+    let said = format!("{:?} begins on {}", asked.fault, api.config.name);
+    Ok(Json(Done { said, term, dry_run: false }).into_response())
+}
+
+/// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
+pub(crate) async fn abilities(State(api): State<ApiState>) -> Answer {
+    allowed(&api)?;
+    let mut all = Vec::new();
+    for fault in Fault::ALL {
+        all.push(Ability { fault, why_not: found_out(&api, fault).await });
+    }
+    Ok(Json(all).into_response())
+}
+
+fn allowed(api: &ApiState) -> Result<(), Response> {
+    if api.config.allow_drills {
+        return Ok(());
+    }
+    let what = format!("{} does not allow drills: nothing was touched", api.config.name);
+    let advice = "Set allow_drills = true in its configuration and restart 'tanist run'";
+    Err(problem(StatusCode::FORBIDDEN, "TAN0503", &what, advice))
+}
+
+/// Looks into files and asks programs, so it is done aside.
+async fn found_out(api: &ApiState, fault: Fault) -> Option<String> {
+    let config = api.config.clone();
+    let looked = tokio::task::spawn_blocking(move || why_not(&config, fault)).await;
+    looked.unwrap_or_else(|e| Some(e.to_string()))
+}
+
+fn why_not(config: &HostConfig, fault: Fault) -> Option<String> {
+    let serverless = || config.postgres.is_none().then(|| "it has no PostgreSQL".to_string());
+    match fault {
+        Fault::FreezeAgent | Fault::KillAgent | Fault::KillNode => None,
+        Fault::FreezePostmaster | Fault::KillPostmaster => serverless(),
+        Fault::CutNetwork => network::why_not(&config.address, api_port(config)),
+        Fault::SlowDisk => serverless().or_else(|| disk::why_not(&paths::pgdata(config))),
+    }
+}
+
+fn api_port(config: &HostConfig) -> Option<u16> {
+    config.listen.api.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
+}
+
+/// As in the request.
+fn name(fault: Fault) -> String {
+    serde_json::to_string(&fault).unwrap_or_default().trim_matches('"').to_string()
+}
+
+fn by_the_guard(fault: Fault) -> GuardFault {
+    match fault {
+        Fault::FreezeAgent => GuardFault::FreezeAgent,
+        Fault::KillAgent => GuardFault::KillAgent,
+        Fault::FreezePostmaster => GuardFault::FreezePostmaster,
+        Fault::KillPostmaster => GuardFault::KillPostmaster,
+        Fault::KillNode => GuardFault::KillNode,
+        Fault::CutNetwork => GuardFault::CutNetwork,
+        Fault::SlowDisk => GuardFault::SlowDisk,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The way back: a fault that only the guard knew would stop the compiler here, as one
+    /// that only the API knew does above.
+    fn by_the_api(fault: GuardFault) -> Fault {
+        match fault {
+            GuardFault::FreezeAgent => Fault::FreezeAgent,
+            GuardFault::KillAgent => Fault::KillAgent,
+            GuardFault::FreezePostmaster => Fault::FreezePostmaster,
+            GuardFault::KillPostmaster => Fault::KillPostmaster,
+            GuardFault::KillNode => Fault::KillNode,
+            GuardFault::CutNetwork => Fault::CutNetwork,
+            GuardFault::SlowDisk => Fault::SlowDisk,
+        }
+    }
+
+    #[test]
+    fn a_drill_keeps_others_out_until_it_is_over() {
+        let (drill, notice) = (DrillStatus::default(), Notice { plan: "node".into(), ..Notice::default() });
+        let claims = ["a", "b", "a"].map(|by| drill.claim(notice.clone(), by.into()));
+        assert_eq!(claims, [Ok(()), Err("node".into()), Ok(())]);
+        drill.lock().as_mut().unwrap().notice.verdict = Some("pass".into());
+        assert_eq!(drill.claim(notice, "b".into()), Ok(()));
+    }
+
+    #[test]
+    fn api_and_guard_know_the_same_faults_by_the_same_names() {
+        for asked in Fault::ALL {
+            let name = name(asked);
+            let quoted = format!("\"{name}\"");
+            let made: GuardFault = serde_json::from_str(&quoted).expect("the guard knows it");
+            assert_eq!((by_the_guard(asked), by_the_api(made)), (made, asked), "{name}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Adding, removing and reinitialising members, and the checks that ask a member about its storage.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::time::Duration;
+
+use api::host_config::check_address;
+use api::verbs::MemberBody;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use cluster::NodeId;
+use cluster::command::{Addresses, Change, Kind};
+use failover::forecast;
+use postgres::unlogged::Unlogged;
+use tokio::time::timeout;
+
+use crate::http::ApiState;
+use crate::http::reply::{Answer, done, has_seat, parse_node, problem, submit, unreadable, unwise};
+use crate::rpc::{Call, StorageCall};
+
+/// Longest wait for another member's check; a client gives up on us after 5 s.
+const CHECK_LIMIT: Duration = Duration::from_secs(3);
+
+pub(crate) async fn reinit(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
+    let node = parse_node(&node)?;
+    has_seat(&api)?;
+    let foreseen =
+        forecast::reinit(api.shared.snapshot().scene(), &api.config.name, &node).map_err(unwise)?;
+    check_storage(&api, &node).await?;
+    let state = submit(&api, Change::Reinit { node: node.clone() }).await?;
+    Ok(done(&state, format!("{node} {foreseen}"), false))
+}
+
+/// Refuses a re-clone that `node` could not store. A member that gives no answer is not refused: it
+/// repeats the check before it stops its server.
+async fn check_storage(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+    let snapshot = api.shared.aged();
+    let state = &snapshot.state;
+    let is_heard = snapshot.scene().alive(node).is_some();
+    if !is_heard || state.members.get(node).is_none_or(|member| member.kind != Kind::Data) {
+        return Ok(());
+    }
+    let leader =
+        state.ctl.leader.as_ref().filter(|_| state.standby().is_none()).and_then(|l| state.member(l));
+    let primary = leader.map(|member| member.addresses.postgres.clone()).unwrap_or_default();
+    let call = Call::Storage(StorageCall::CheckCopy {
+        primary,
+        may_discard: forecast::may_discard(snapshot.scene(), node),
+    });
+    let answer = timeout(CHECK_LIMIT, api.dispatcher.call_member::<Option<String>>(state, node, &call)).await;
+    let Ok(Ok(Some(why))) = answer else { return Ok(()) };
+    let (code, why) = why.split_once(": ").unwrap_or(("TAN0462", &why));
+    let (what, remedy) = why.rsplit_once(". ").unwrap_or((why, "Check its storage"));
+    let what = format!("{node} cannot be re-cloned: {what}");
+    Err(problem(StatusCode::CONFLICT, code, &what, &format!("{remedy}. Nothing was changed")))
+}
+
+/// The rows that the primary would lose by stopping, for a dry run; `None` if there are none.
+pub(crate) async fn unlogged_rows(api: &ApiState) -> Option<String> {
+    let state = api.shared.snapshot().state.clone();
+    let leader = state.ctl.leader.as_ref().filter(|_| state.standby().is_none())?;
+    let call = Call::Storage(StorageCall::UnloggedTables);
+    let asked = api.dispatcher.call_member::<Unlogged>(&state, &leader.node, &call);
+    let tables = match timeout(CHECK_LIMIT, asked).await {
+        Ok(Ok(found)) => found.describe()?,
+        Ok(Err(_)) | Err(_) => format!("any unlogged tables, which {} did not list", leader.node),
+    };
+    Some(format!("the rows of {tables}"))
+}
+
+pub(crate) async fn add_member(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let bad = |e: serde_json::Error| {
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &unreadable(&e), "See the handbook")
+    };
+    let asked: MemberBody = serde_json::from_slice(&bytes).map_err(bad)?;
+    check_addresses(&asked.registration.addresses)?;
+    let change = Change::AddMember { node: asked.name.clone(), registration: asked.registration };
+    let state = submit(&api, change).await?;
+    let said = format!(
+        "{} may join: start its agent with a certificate of this cluster's CA in that name",
+        asked.name
+    );
+    Ok(done(&state, said, false))
+}
+
+/// The agent that joins says its own addresses; what is given beforehand must
+/// be one where somebody could listen.
+fn check_addresses(given: &Addresses) -> Result<(), Response> {
+    let known = |a: &&String| !a.is_empty();
+    for address in [&given.peers, &given.api, &given.postgres].into_iter().filter(known) {
+        if let Err(why) = check_address(address) {
+            let advice = "Nothing was changed; give the address where its agent listens for others";
+            let what = format!("'{address}' can't be an address: {why}");
+            return Err(problem(StatusCode::BAD_REQUEST, "TAN0620", &what, advice));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to take the vote of one without whom most of the others are not there: nothing could be
+/// agreed any more, and in async nobody led.
+pub(crate) fn must_leave_a_majority(api: &ApiState, node: &NodeId) -> Result<(), Response> {
+    has_seat(api)?;
+    let snapshot = api.shared.aged();
+    let votes = snapshot.state.members.iter().filter(|(n, m)| *n != node && m.votes());
+    let (there, silent): (Vec<&NodeId>, Vec<&NodeId>) =
+        votes.map(|(n, _)| n).partition(|n| snapshot.scene().alive(n).is_some());
+    if silent.is_empty() || there.len() > silent.len() {
+        return Ok(());
+    }
+    let silent: Vec<&str> = silent.into_iter().map(NodeId::as_str).collect();
+    let what = format!(
+        "without {node} only {} of {} votes would be there, and nothing could be agreed any more",
+        there.len(),
+        there.len() + silent.len()
+    );
+    let advice = format!("Bring {} back first, or take out those that never come back", silent.join(", "));
+    Err(problem(StatusCode::CONFLICT, "TAN0661", &what, &advice))
+}
+
+pub(crate) async fn remove_member(State(api): State<ApiState>, Path(node): Path<String>) -> Answer {
+    let node = parse_node(&node)?;
+    must_leave_a_majority(&api, &node)?;
+    let state = submit(&api, Change::RemoveMember { node: node.clone() }).await?;
+    Ok(done(&state, format!("{node} is being taken out"), false))
+}

@@ -1,0 +1,119 @@
+//! The verbs of a cluster over RDS, and the refusal of those that are for servers of our own.
+
+use std::sync::Arc;
+
+use api::verbs::FailoverBody;
+use axum::body::Bytes;
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::middleware::Next;
+use axum::response::Response;
+use cluster::command::Change;
+use cluster::rds::seen::Panel;
+use cluster::rds::step::Step;
+use cluster::state::Phase;
+use cluster::{ClusterState, Refused, Term};
+
+use crate::http::ApiState;
+use crate::http::reply::{Answer, body, done, problem, submit};
+
+/// Of one verb, while other steps come between.
+const TRIES_MAX: u32 = 4;
+/// What may be changed over RDS, by the beginning of its path.
+const VERBS: [&str; 8] = [
+    "/v1/failover",
+    "/v1/pause",
+    "/v1/resume",
+    "/v1/members",
+    "/v1/certificates",
+    "/v1/secrets",
+    "/v1/session",
+    "/v1/rds",
+];
+
+/// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
+pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request, next: Next) -> Response {
+    let applies =
+        request.method().is_safe() || VERBS.iter().any(|verb| request.uri().path().starts_with(verb));
+    if applies || api.store.state().rds.is_none() {
+        next.run(request).await
+    } else {
+        refused(&Refused::OverRds)
+    }
+}
+
+pub(crate) async fn failover(api: &ApiState, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
+    let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
+    if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
+        return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
+    }
+    if ctl.phase == Phase::Revoking && panel.fleet.is_deposed() && asked.to.as_ref() == Some(old) {
+        if !asked.dry_run {
+            take(api, panel.state, Step::Reinstate).await?;
+        }
+        return Ok(done(panel.state, Step::Reinstate.to_string(), asked.dry_run));
+    }
+    let any_loss = !asked.accept_loss.is_empty();
+    let forecast = match &panel.fleet.candidate {
+        Some(name)
+            if ctl.phase == Phase::Elected
+                && (!any_loss || asked.to.as_ref().is_none_or(|to| to == name)) =>
+        {
+            Err(format!(
+                "{name} is being promoted already; --to another, with --accept-loss {old}, gives that up"
+            ))
+        }
+        _ if asked.accept_loss.iter().any(|name| name != old) => {
+            Err(format!("--accept-loss must name the primary, {old}"))
+        }
+        _ => failover::rds::forecast(
+            panel,
+            asked.to.as_ref(),
+            any_loss,
+            api.shared.observed().unwrap_or_default().1,
+        ),
+    };
+    let forecast = forecast.map_err(|why| {
+        let what = format!("no replica can be promoted: {why}");
+        problem(
+            StatusCode::CONFLICT,
+            "TAN0922",
+            &what,
+            "Nothing was changed; 'tanist status' shows the replicas",
+        )
+    })?;
+    if asked.dry_run {
+        let waiting = panel.heard.values().find_map(|(seen, _)| seen.waiting.as_ref());
+        let instead = waiting.map_or(String::new(), |why| format!(". Left alone, the observers wait {why}"));
+        let said = format!(
+            "{forecast}. Clients wait for the minutes that RDS takes. It can't be taken back: {old} is fenced, and new replicas are made, which are billed{instead}"
+        );
+        return Ok(done(panel.state, said, true));
+    }
+    let state = take(api, panel.state, Step::Ask { to: asked.to, any_loss }).await?;
+    Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
+}
+
+pub(crate) async fn set_policy(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let step = Step::Set(body(&bytes)?);
+    let said = step.to_string();
+    let state = take(&api, &api.store.state(), step).await?;
+    Ok(done(&state, said, false))
+}
+
+/// Takes `step` in the term and phase of `seen`; a survey that comes between is no reason to refuse an operator.
+async fn take(api: &ApiState, seen: &ClusterState, step: Step) -> Result<Arc<ClusterState>, Response> {
+    let (mut revision, mut tries) = (seen.revision, 1);
+    loop {
+        let taken = submit(api, Change::Rds { revision, step: Box::new(step.clone()) }).await;
+        let now = api.store.state();
+        if taken.is_ok() || now.revision == revision || now.ctl != seen.ctl || tries == TRIES_MAX {
+            return taken;
+        }
+        (revision, tries) = (now.revision, tries + 1);
+    }
+}
+
+fn refused(why: &Refused) -> Response {
+    problem(StatusCode::CONFLICT, why.code(), &why.to_string(), "Nothing was changed")
+}

@@ -1,0 +1,217 @@
+//! `/v1/settings`: the cluster's settings, and the only way to change them. Nothing is agreed that
+//! a member's own PostgreSQL would refuse.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::collections::BTreeMap;
+
+use api::proxies::ProxyStatus;
+use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use cluster::command::{Change, Command};
+use cluster::policy::is_proxy_sql;
+use cluster::{ClusterState, Settings, redact};
+use peers::Bearer;
+
+use crate::base::clock;
+use crate::dispatch::fan_out::{SettingsVerdict, judge};
+use crate::http::ApiState;
+use crate::http::access::Role;
+use crate::http::reply::{Answer, problem, submit, unreadable};
+
+const UNCHANGED: &str = "Nothing was changed";
+const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
+
+/// Whoever has no token is not shown what may hold a password.
+pub(crate) async fn show(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+    let snapshot = api.shared.snapshot();
+    let state = &snapshot.state;
+    let waiting = snapshot.reports.iter().filter_map(|(node, (report, _))| {
+        let names = &report.server.as_ref()?.pending_restart;
+        (!names.is_empty()).then(|| (node.to_string(), names.clone()))
+    });
+    let mut document = Document {
+        settings: state.settings.clone(),
+        since: state.settings_since,
+        old: state.old_settings.iter().cloned().collect(),
+        waiting: waiting.collect(),
+        proxies_pending: proxies_pending(&api, &state.settings),
+        level: state.level,
+    };
+    if role != Role::Admin {
+        document.settings = for_all(&document.settings);
+        document.old.iter_mut().for_each(|old| old.settings = for_all(&old.settings));
+    }
+    Json(document).into_response()
+}
+
+/// By member, why its proxy has not applied `settings`. An upgrade by reload leaves the old proxy running.
+fn proxies_pending(api: &ApiState, settings: &Settings) -> BTreeMap<String, String> {
+    let pending = |proxy: ProxyStatus| {
+        let is_outdated = !proxy.follows_settings && !settings.proxy.is_empty();
+        let why = if is_outdated { Some(OUTDATED.to_string()) } else { proxy.settings_pending };
+        Some((proxy.name, why?))
+    };
+    api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).into_iter().filter_map(pending).collect()
+}
+
+/// Reading takes no token, and a command, a connection or an extension's setting may hold a password.
+pub(crate) fn for_all(settings: &Settings) -> Settings {
+    let mut plain = settings.clone();
+    for (_, value) in plain.parameters.iter_mut().filter(|(name, _)| redact::is_secret_parameter(name)) {
+        *value = HIDDEN.to_string();
+    }
+    for line in plain.hba.iter_mut().filter(|line| redact::is_secret_rule(line)) {
+        *line = HIDDEN.to_string();
+    }
+    for (_, value) in plain.proxy.iter_mut().filter(|(key, _)| is_proxy_sql(key)) {
+        *value = format!("\"{HIDDEN}\"");
+    }
+    plain
+}
+
+pub(crate) async fn put(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
+        let what = unreadable(&e);
+        problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)
+    })?;
+    let mut settings = asked.settings;
+    settings.parameters =
+        settings.parameters.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+    // A client that does not know the proxy settings must not clear them.
+    let sent: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    if sent["settings"].get("proxy").is_none() {
+        settings.proxy = api.store.state().settings.proxy.clone();
+    }
+    Ok(Json(change(&api, settings, asked.from, asked.dry_run).await?).into_response())
+}
+
+/// Has settings agreed that no member's PostgreSQL would refuse.
+pub(crate) async fn change(
+    api: &ApiState,
+    mut settings: Settings,
+    from: Option<u64>,
+    dry_run: bool,
+) -> Result<Taken, Response> {
+    let mut values = settings.parameters.values().chain(&settings.hba).chain(settings.proxy.values());
+    if values.any(|value| value.trim_matches('"') == HIDDEN) {
+        let what = "these settings were read without the token, so some values are missing";
+        return Err(problem(StatusCode::BAD_REQUEST, "TAN0628", what, "Read them again with the token"));
+    }
+    let before = api.shared.snapshot().state.clone();
+    let proxy_restart = check_proxy(api, &before.settings, &mut settings).map_err(|why| {
+        problem(StatusCode::CONFLICT, "TAN0630", &format!("invalid proxy settings: {why}"), UNCHANGED)
+    })?;
+    let change = Change::SetSettings { settings: Box::new(settings.clone()), from };
+    // What the store would refuse need not be asked of anybody.
+    let command = Command { at_ms: clock::unix_ms(), by: api.config.name.clone(), change: change.clone() };
+    before.apply(&command).map_err(|why| {
+        problem(StatusCode::CONFLICT, why.code(), &scrubbed(why.to_string(), &settings), UNCHANGED)
+    })?;
+    let judged = judge(&api.dispatcher, &before, &settings).await;
+    let were_in_force = before.old_settings.iter().any(|old| old.settings == settings);
+    accepted(&judged, &settings, were_in_force)?;
+    let after = if dry_run { before.clone() } else { submit(api, change).await? };
+    let mut taken = Taken { proxy_restart, ..taken(&before, &after, &settings, judged, dry_run) };
+    if before.settings.proxy != settings.proxy {
+        let outdated = proxies_pending(api, &settings).into_iter().filter(|(_, why)| why == OUTDATED);
+        taken.remarks.extend(outdated.map(|(node, why)| format!("Proxy of {node}: {why} (TAN0631).")));
+        if api.shared.presences_of(|who| matches!(who, Bearer::Node(_))).is_empty() {
+            taken
+                .remarks
+                .push("No member runs a proxy now. A standalone proxy reads only its own file.".into());
+        }
+    }
+    Ok(taken)
+}
+
+/// Brings changed proxy settings into their stored form and checks them, also where no member runs a
+/// proxy yet. Returns the changed keys that require a restart.
+fn check_proxy(api: &ApiState, old: &Settings, new: &mut Settings) -> Result<Vec<String>, String> {
+    if old.proxy == new.proxy {
+        return Ok(Vec::new());
+    }
+    new.proxy = proxy::from_text(&proxy::to_text(&new.proxy))?;
+    let restart = (api.dispatcher.check_proxy)(None, &old.proxy, &new.proxy)?;
+    Ok(restart.iter().map(|key| format!("proxy.{key}")).collect())
+}
+
+/// Refused where any member refuses, or none could be asked. The way back to those that `were_in_force`
+/// is open also then: it may be the newer ones that keep every server from answering.
+fn accepted(judged: &SettingsVerdict, settings: &Settings, were_in_force: bool) -> Result<(), Response> {
+    if judged.answered == 0 && !were_in_force {
+        let why: Vec<String> = judged.unasked.iter().map(|(node, why)| format!("{node}: {why}")).collect();
+        let what = format!("no PostgreSQL could be asked whether it takes them ({})", why.join("; "));
+        return Err(problem(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "TAN0629",
+            &scrubbed(what, settings),
+            UNCHANGED,
+        ));
+    }
+    let Some((first, _)) = judged.refused.first_key_value() else { return Ok(()) };
+    let (code, _) = first.split_once(": ").unwrap_or(("TAN0409", ""));
+    let plain = |why: &str| why.strip_prefix(code).map_or(why, |w| w.trim_start_matches(": ")).to_string();
+    let all = judged.refused.iter().map(|(why, nodes)| {
+        let mut nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        nodes.sort();
+        format!("{} (says {})", plain(why), nodes.join(", "))
+    });
+    Err(problem(
+        StatusCode::CONFLICT,
+        code,
+        &scrubbed(all.collect::<Vec<_>>().join("; "), settings),
+        UNCHANGED,
+    ))
+}
+
+/// A message without the secret values of `settings` that it quotes.
+fn scrubbed(message: String, settings: &Settings) -> String {
+    let values = settings.parameters.iter().filter(|(name, _)| redact::is_secret_parameter(name));
+    let quoted = values.flat_map(|(_, value)| [format!("\"{value}\""), format!("'{value}'")]);
+    let rules = settings.hba.iter().filter(|line| redact::is_secret_rule(line));
+    // PostgreSQL quotes the one option that it refuses.
+    let options = rules.clone().flat_map(|line| line.split_whitespace()).filter(|word| word.contains('='));
+    let options = options.filter(|word| redact::is_secret_rule(word)).map(ToString::to_string);
+    quoted.chain(rules.cloned()).chain(options).fold(message, |text, secret| text.replace(&secret, HIDDEN))
+}
+
+fn taken(
+    before: &ClusterState,
+    after: &ClusterState,
+    settings: &Settings,
+    judged: SettingsVerdict,
+    dry_run: bool,
+) -> Taken {
+    let restart = judged
+        .restart
+        .iter()
+        .map(|(name, (from, to))| match redact::is_secret_parameter(name) {
+            true => Restart::new(name, HIDDEN, HIDDEN),
+            false => Restart::new(name, from, to),
+        })
+        .collect();
+    let said = if dry_run {
+        "every member that could be asked would take them".to_string()
+    } else {
+        format!("the settings of revision {} are in force", after.settings_since)
+    };
+    Taken {
+        said,
+        changes: before.settings.differences(settings).iter().map(|l| redact::difference(l)).collect(),
+        restart,
+        proxy_restart: Vec::new(),
+        remarks: remarks(before, settings),
+        unasked: judged
+            .unasked
+            .into_iter()
+            .map(|(node, why)| (node.to_string(), scrubbed(why, settings)))
+            .collect(),
+        since: after.settings_since,
+        dry_run,
+    }
+}

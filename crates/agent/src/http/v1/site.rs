@@ -1,0 +1,237 @@
+//! The verbs of a standby cluster: `link`, `follow`, `promote`.
+//!
+//! Every member looks at the source for them, at that moment: one host's cut line must not pass for a lost site.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::host_config::host_port;
+use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use cluster::command::{Change, Command, Kind};
+use cluster::standby::{Look, Source, Step};
+use cluster::state::Phase;
+use cluster::{ClusterState, Settings, Timeline};
+use failover::forecast::ALIVE_MS;
+use failover::standby::forecast::{self, Objection};
+use postgres::perform::split_address;
+use postgres::roles;
+use postgres::secrets::Password;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::base::digest::sha256;
+use crate::http::ApiState;
+use crate::http::reply::{Answer, body, done, problem, submit};
+use crate::rpc::{Call, StandbyCall};
+use crate::security::server_tls;
+use crate::standby_cluster;
+
+/// Longest that a member may take to answer: before whoever asked us gives up.
+const ANSWER_LIMIT: Duration = Duration::from_secs(4);
+
+fn refuse(code: &str, what: &str, advice: &str) -> Response {
+    problem(StatusCode::CONFLICT, code, what, &format!("Nothing was changed. {advice}"))
+}
+
+fn objected(why: Objection) -> Response {
+    refuse(why.code, &why.what, why.advice)
+}
+
+fn no_link(why: impl std::fmt::Display) -> Response {
+    problem(
+        StatusCode::CONFLICT,
+        "TAN0691",
+        &format!("no link was made: {why}"),
+        "See 'tanist site link --help'",
+    )
+}
+
+pub(crate) async fn link(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let asked: LinkBody = body(&bytes)?;
+    let state = api.shared.snapshot().state.clone();
+    if api.config.kind != Kind::Data {
+        return Err(no_link("this is a witness; ask on a host with a database"));
+    }
+    let (role, password) = match state.standby() {
+        // It can make no role; the one that it follows by is in its copy too.
+        Some(f) if asked.renew || asked.name != f.source.cluster => {
+            let source = &f.source.cluster;
+            return Err(no_link(format!(
+                "a standby cluster makes and renews no role, and gives a link only to its source; ask on '{source}'"
+            )));
+        }
+        Some(f) => (
+            f.source.role.clone(),
+            standby_cluster::password(&api.dispatcher.local, &f.source).map_err(no_link)?,
+        ),
+        None => (
+            format!("{}_{}", roles::LINKS, asked.name.replace('-', "_")),
+            Password::generate().map_err(no_link)?,
+        ),
+    };
+    if !roles::is_of_a_link(&role) {
+        return Err(no_link("a name has 1 to 51 small letters, digits, '-' and '_'"));
+    }
+    let link = describe(&api, &state, asked.proxies, role.clone(), &password).map_err(no_link)?;
+    if state.standby().is_none() {
+        let leader = state.ctl.leader.as_ref().filter(|_| state.ctl.phase == Phase::Open);
+        let leader = &leader.ok_or_else(|| no_link("nobody leads"))?.node;
+        let make =
+            Call::Standby(StandbyCall::Role { role, verifier: password.verifier(), renew: asked.renew });
+        if !api.dispatcher.call_member::<bool>(&state, leader, &make).await.map_err(no_link)? {
+            return Err(no_link(format!("there is one for '{}' already; --renew replaces it", asked.name)));
+        }
+    }
+    Ok(Json(link).into_response())
+}
+
+fn describe(
+    api: &ApiState,
+    state: &ClusterState,
+    mut proxies: Vec<String>,
+    role: String,
+    password: &Password,
+) -> Result<Link, String> {
+    let data = state.members.values().filter(|m| m.kind == Kind::Data && m.has_seat());
+    let servers: Vec<String> = data.map(|m| m.addresses.postgres.clone()).collect();
+    if let Some(ours) = api.config.proxy.as_ref().filter(|p| p.enabled && proxies.is_empty()) {
+        let hosts = servers.iter().filter_map(|address| split_address(address).ok());
+        proxies = hosts.map(|(host, _)| host_port(&host, ours.write_port)).collect();
+    }
+    let local = &api.dispatcher.local;
+    let trusted = local.site().dir.secrets().join(server_tls::TRUSTED);
+    let authority = local.config().tls.map(|_| std::fs::read_to_string(trusted)).transpose();
+    let source = Source {
+        cluster: state.cluster.clone(),
+        sysid: state.sysid,
+        proxies,
+        servers,
+        authority: authority.map_err(|e| e.to_string())?.unwrap_or_default(),
+        role,
+        password_sha256: sha256(password.reveal().as_bytes()),
+    };
+    let Settings { mut parameters, hba, ident, proxy, .. } = state.settings.clone();
+    // Where another site archives is for its operator to say.
+    parameters.retain(|name, _| !name.starts_with("archive_"));
+    let settings = Settings { parameters, hba, ident, proxy, ..Settings::default() };
+    let major = local.site().programs.version.major();
+    let link = Link { source, password: password.reveal().to_string(), major, settings };
+    standby_cluster::check(&link).map(|()| link)
+}
+
+pub(crate) async fn follow(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
+    let snapshot = api.shared.aged();
+    let (state, source) = (&snapshot.state, &link.source);
+    let unfit = |why: String| {
+        refuse("TAN0092", &format!("this link can't be used: {why}"), "Make one on the other cluster")
+    };
+    standby_cluster::check(&link).map_err(unfit)?;
+    let change = |rewinds_below| {
+        Change::Standby(Step::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
+    };
+    let judged = state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0)) });
+    judged.map_err(|e| refuse(e.code(), &e.to_string(), "'tanist status' shows how things are"))?;
+    if source.cluster == state.cluster {
+        return Err(unfit("it leads to this cluster itself".into()));
+    }
+    let calls_off = forecast::calls_off(state, force).map_err(objected)?;
+    let look = look(&api, state, source, &link.password).await?;
+    let change = change(look.as_ref().ok().filter(|_| rewind).map_or(Timeline(0), |s| s.lineage.timeline));
+    let cost = match look {
+        Ok(sight) => forecast::follow(snapshot.scene(), source, &sight, rewind, force).map_err(objected)?,
+        Err(_) if force => "whether their histories agree is not known".to_string(),
+        Err(why) => {
+            let what = format!("'{}' can't be asked: {why}", source.cluster);
+            return Err(refuse(
+                "TAN0692",
+                &what,
+                "Open the way to its proxies and servers; --force goes on without",
+            ));
+        }
+    };
+    let also = if calls_off { "; its promotion is called off" } else { "" };
+    let said = format!("'{}' takes no writes and follows '{}': {cost}{also}", state.cluster, source.cluster);
+    if dry_run {
+        return Ok(done(state, format!("It would be done: {said}"), true));
+    }
+    if ask_all::<bool>(&api, state, StandbyCall::Keep(link.password.clone())).await.is_empty() {
+        return Err(refuse("TAN0695", "no member could keep the link's password", "Look at their disks"));
+    }
+    Ok(done(&*submit(&api, change).await?, said, false))
+}
+
+pub(crate) async fn promote(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+    let asked: PromoteBody = body(&bytes)?;
+    let state = api.shared.snapshot().state.clone();
+    let look = match state.standby() {
+        Some(follows) => {
+            let password = standby_cluster::password(&api.dispatcher.local, &follows.source);
+            let password = password.map_err(|why| refuse("TAN0695", &why, "Ask another member"))?;
+            look(&api, &state, &follows.source, password.reveal()).await?
+        }
+        None => Err(String::new()),
+    };
+    let (order, loss) = forecast::promote(api.shared.aged().scene(), &look, asked.force).map_err(objected)?;
+    if asked.dry_run {
+        return Ok(done(&state, format!("It would be promoted: {loss}"), true));
+    }
+    if forecast::needs_consent(&state, order) && !asked.accept_loss {
+        return Err(refuse(LOSES, &loss, "--yes accepts that"));
+    }
+    let term = state.ctl.term;
+    let state = submit(&api, Change::Standby(Step::Promote { term, order })).await.map_err(|answer| {
+        if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
+            return answer;
+        }
+        refuse(
+            "TAN0698",
+            "another 'site promote' or 'site follow' came first",
+            "'tanist status' shows what came of it",
+        )
+    })?;
+    Ok(done(&state, format!("it is being promoted: {loss}"), false))
+}
+
+async fn look(
+    api: &ApiState,
+    state: &Arc<ClusterState>,
+    source: &Source,
+    password: &str,
+) -> Result<Look, Response> {
+    let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
+    if looks.is_empty() {
+        return Err(refuse(
+            "TAN0695",
+            "no member could look at the other cluster",
+            "'tanist status' shows how they are",
+        ));
+    }
+    Ok(forecast::best(looks))
+}
+
+/// The answers of those members with a database that give one in time.
+async fn ask_all<T: DeserializeOwned + Send + 'static>(
+    api: &ApiState,
+    state: &Arc<ClusterState>,
+    asked: StandbyCall,
+) -> Vec<T> {
+    let (mut all, snapshot) = (JoinSet::new(), api.shared.aged());
+    let heard = snapshot.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| &r.member);
+    for id in heard.filter(|id| state.member(id).is_some_and(|m| m.kind == Kind::Data && m.has_seat())) {
+        let (dispatcher, state, node, call) =
+            (api.dispatcher.clone(), state.clone(), id.node.clone(), Call::Standby(asked.clone()));
+        all.spawn(async move {
+            timeout(ANSWER_LIMIT, dispatcher.call_member(&state, &node, &call)).await.ok()?.ok()
+        });
+    }
+    all.join_all().await.into_iter().flatten().collect()
+}

@@ -1,0 +1,38 @@
+//! `/v1/status` and `/v1/history`.
+
+use api::history::Entry;
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+
+use crate::http::ApiState;
+use crate::http::reply::problem;
+
+/// Most history entries in one answer.
+pub const HISTORY_MAX: usize = 1000;
+
+pub(crate) async fn status(State(api): State<ApiState>) -> Response {
+    let snapshot = api.shared.aged();
+    Json(api.shared.status(&snapshot)).into_response()
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Since {
+    since: Option<u64>,
+}
+
+pub(crate) async fn history(
+    State(api): State<ApiState>,
+    query: Result<Query<Since>, QueryRejection>,
+) -> Response {
+    let Ok(Query(q)) = query else {
+        return problem(StatusCode::BAD_REQUEST, "TAN0616", "'since' is not a number", "Give a revision");
+    };
+    let snapshot = api.shared.snapshot();
+    let since = q.since.unwrap_or(0);
+    let entries = snapshot.state.history.iter().filter(|e| e.revision > since).take(HISTORY_MAX);
+    Json(entries.map(Entry::from).collect::<Vec<_>>()).into_response()
+}

@@ -1,0 +1,26 @@
+//! What a member may do: its tags, changed one by one.
+
+#![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
+
+use api::verbs::TagsBody;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use cluster::command::Change;
+
+use super::members::must_leave_a_majority;
+use crate::http::ApiState;
+use crate::http::reply::{Answer, body, done, parse_node, problem, submit};
+
+pub(crate) async fn set(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+    let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
+    let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
+    let tags = asked.onto(&old).map_err(|e| {
+        problem(StatusCode::BAD_REQUEST, "TAN0005", &e.to_string(), "'tanist status' lists the nodes")
+    })?;
+    if tags.no_vote && !old.no_vote {
+        must_leave_a_majority(&api, &node)?;
+    }
+    let state = submit(&api, Change::SetTags { node: node.clone(), tags: tags.clone() }).await?;
+    Ok(done(&state, format!("{node} is tagged {tags}"), false))
+}

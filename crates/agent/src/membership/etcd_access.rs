@@ -1,0 +1,79 @@
+//! The cluster's etcd, as a new member needs it: where it is, and what opens it.
+//!
+//! Each member has copies of password and certificates in its own folder, so that nothing is to be
+//! installed before `tanist join`.
+
+use std::path::{Path, PathBuf};
+
+use api::store_config::{Kind, Store};
+use os::durable;
+use postgres::RunAs;
+use serde::{Deserialize, Serialize};
+
+/// All of it, files read.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct EtcdAccess {
+    endpoints: Vec<String>,
+    prefix: String,
+    user: Option<String>,
+    password: Option<String>,
+    ca: Option<String>,
+    certificate: Option<String>,
+    key: Option<String>,
+}
+
+impl EtcdAccess {
+    /// What `store` names; `None` where the agents keep the state.
+    ///
+    /// # Errors
+    /// A file can't be read.
+    pub fn read(store: Option<&Store>) -> Result<Option<EtcdAccess>, String> {
+        let Some(store) = store.filter(|s| s.kind == Kind::Etcd) else { return Ok(None) };
+        let read = |file: &Option<PathBuf>| {
+            let text = |path: &PathBuf| {
+                let failed = |e| format!("TAN0217: '{}' can't be read: {e}", path.display());
+                text_file::read(path).map_err(failed)
+            };
+            file.as_ref().map(text).transpose()
+        };
+        Ok(Some(EtcdAccess {
+            endpoints: store.endpoints.clone(),
+            prefix: store.prefix.clone(),
+            user: store.user.clone(),
+            password: read(&store.password_file)?,
+            ca: read(&store.ca)?,
+            certificate: read(&store.cert)?,
+            key: read(&store.key)?,
+        }))
+    }
+
+    fn files(&self) -> [(&'static str, Option<&String>); 4] {
+        [
+            ("etcd.pass", self.password.as_ref()),
+            ("etcd-ca.crt", self.ca.as_ref()),
+            ("etcd.crt", self.certificate.as_ref()),
+            ("etcd.key", self.key.as_ref()),
+        ]
+    }
+
+    /// The configuration of a host that has its copies in `dir`.
+    #[must_use]
+    pub fn configured(&self, dir: &Path) -> Store {
+        let [password_file, ca, cert, key] = self.files().map(|(name, there)| there.map(|_| dir.join(name)));
+        let (endpoints, prefix, user) = (self.endpoints.clone(), self.prefix.clone(), self.user.clone());
+        Store { kind: Kind::Etcd, endpoints, prefix, user, password_file, ca, cert, key }
+    }
+
+    /// Writes the copies, mode 0600.
+    ///
+    /// # Errors
+    /// What the disk said.
+    pub fn write(&self, dir: &Path) -> Result<(), os::Error> {
+        for (name, text) in self.files() {
+            if let Some(text) = text {
+                durable::replace(&dir.join(name), text.as_bytes(), RunAs::current())?;
+            }
+        }
+        Ok(())
+    }
+}

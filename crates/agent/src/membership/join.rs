@@ -1,0 +1,312 @@
+//! Joining the cluster: the request of a node without a store, and a member's answer to it.
+
+use std::time::Duration;
+
+use api::HostConfig;
+use bytes::Bytes;
+use cluster::command::{Addresses, Change, Command, Member, MemberState};
+use cluster::refounded::Store as StoreRelation;
+use cluster::{ClusterState, NodeId, StoreId};
+use peers::Peers;
+use serde::{Deserialize, Serialize};
+use store::record::Unfit;
+use store::{Store, SubmitError};
+
+use super::retired_store::RetiredStore;
+use crate::base::snapshot::Snapshot;
+use crate::base::{build, clock};
+
+/// Between two rounds of asking for a seat, at first and at most.
+pub const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(3));
+
+/// A node of that name that was heard within so many milliseconds is alive.
+pub const HEARD_LATELY_MS: u64 = 2_000;
+
+/// "I have an empty disk; may I have a seat?"
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    /// Which cluster is meant.
+    pub cluster: String,
+    /// Where the node is.
+    pub addresses: Addresses,
+    /// Knows a repeated request.
+    pub nonce: u64,
+    /// The number of the seat that the node has, and only wants to know of; 0 asks for one.
+    pub had: u64,
+    /// What its build understands.
+    pub level: u32,
+    /// The store that the node knows, or gave up for a newer one.
+    pub store: StoreId,
+    /// The life that the node means to go on with, its promises and its data; 0: it has none.
+    pub life: u32,
+}
+
+/// The seat, or why there is none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JoinAnswer {
+    /// Everything that is agreed; the node finds its own seat in it.
+    Welcome(Box<ClusterState>),
+    /// Not now, or not at all, in words.
+    No(String),
+    /// The seat that it had is nobody's any more.
+    Gone,
+    /// The seat that it had is its own, as far as is known here.
+    Kept,
+}
+
+/// Asks until there is a seat, for the life that was kept, if any.
+pub async fn request_join(
+    config: &HostConfig,
+    peers: &Peers,
+    nonce: u64,
+    kept: &RetiredStore,
+) -> (Member, ClusterState) {
+    let (mut told, mut pause) = (String::new(), ASK_AGAIN.0);
+    let request = JoinRequest {
+        cluster: config.cluster.clone(),
+        addresses: config.addresses(),
+        nonce,
+        had: 0,
+        level: build::level(),
+        store: kept.store,
+        life: kept.life,
+    };
+    let agents = config.agents_to_ask();
+    loop {
+        for address in agents.iter().chain(&kept.others) {
+            match ask_one(config, peers, address, &request).await {
+                Ok(member) => return member,
+                // The same answer again is no news.
+                Err(why) if why == told => {}
+                Err(why) => {
+                    tracing::warn!(%address, %why, "no seat yet");
+                    told = why;
+                }
+            }
+        }
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(ASK_AGAIN.1);
+        // It may be our certificate that nobody believes, until `join --renew` brings another.
+        if let Err(why) = peers.identity().refresh() {
+            tracing::debug!(%why, "certificates stay as they were");
+        }
+    }
+}
+
+/// Asks one agent about a seat, or for one.
+pub(crate) async fn ask(peers: &Peers, address: &str, request: &JoinRequest) -> Result<JoinAnswer, String> {
+    let body = serde_json::to_vec(request).map_err(|e| e.to_string())?;
+    let (_, answer) = peers.ask(address, Bytes::from(body)).await.map_err(|e| e.to_string())?;
+    serde_json::from_slice(&answer).map_err(|e| format!("its answer can't be read by this build: {e}"))
+}
+
+async fn ask_one(
+    config: &HostConfig,
+    peers: &Peers,
+    address: &str,
+    request: &JoinRequest,
+) -> Result<(Member, ClusterState), String> {
+    match ask(peers, address, request).await? {
+        JoinAnswer::Welcome(state) => {
+            let member = state.members.get(&config.name).filter(|m| m.raft_id != 0).cloned();
+            member.map(|m| (m, *state)).ok_or_else(|| "it gave no seat".to_string())
+        }
+        JoinAnswer::No(why) => Err(why),
+        JoinAnswer::Gone | JoinAnswer::Kept => Err("it answered what was not asked".to_string()),
+    }
+}
+
+/// Answers a node that asks; its name is what its certificate says.
+pub async fn answer_join(
+    store: &Store,
+    cluster: &str,
+    snapshot: &Snapshot,
+    from: NodeId,
+    body: &[u8],
+) -> Bytes {
+    let answer = match serde_json::from_slice::<JoinRequest>(body) {
+        Ok(request) if request.cluster == cluster && request.had != 0 => {
+            let votes = store.health().voters.contains(&request.had);
+            // Who is in another store hears of ours by reports, and gives way by itself.
+            let same = snapshot.state.store.judge(request.store) == StoreRelation::Same;
+            let gone = same && !votes && is_gone(&snapshot.state, &from, request.had);
+            if gone { JoinAnswer::Gone } else { JoinAnswer::Kept }
+        }
+        Ok(request) if request.cluster == cluster && is_heard(snapshot, &from) => JoinAnswer::No(format!(
+            "TAN0618: a node named '{from}' is running and heard: stop that one, or give this one another name"
+        )),
+        Ok(request) if request.cluster == cluster && request.level < level_to_join(&snapshot.state) => {
+            let (agreed, own) = (level_to_join(&snapshot.state), request.level);
+            JoinAnswer::No(Unfit::Outdated { agreed, own }.to_string())
+        }
+        Ok(request) if request.cluster == cluster && is_invited(&snapshot.state, &from) => {
+            JoinAnswer::No(format!(
+                "TAN0639: a one-time token for '{from}' is open, and only the host that shows it gets that seat: 'tanist join' shows it"
+            ))
+        }
+        Ok(request) if request.cluster == cluster && is_replaced(&snapshot.state, &from, &request) => {
+            JoinAnswer::No(format!(
+                "TAN0639: the last token for '{from}' was shown at another address. If this one is meant: 'tanist member add {from}', then 'tanist join --renew' here"
+            ))
+        }
+        Ok(request) if request.cluster == cluster => admit(store, &snapshot.state, from, request).await,
+        Ok(request) => {
+            JoinAnswer::No(format!("TAN0604: this is cluster '{cluster}', not '{}'", request.cluster))
+        }
+        Err(why) => JoinAnswer::No(why.to_string()),
+    };
+    serde_json::to_vec(&answer).unwrap_or_default().into()
+}
+
+/// Whether the seat of `node` waits for a host with a token: another one that still has a
+/// certificate in that name would take it from under its feet.
+fn is_invited(state: &ClusterState, node: &NodeId) -> bool {
+    let ticket = state.members.get(node).and_then(|m| m.ticket.as_ref());
+    ticket.is_some_and(|t| clock::unix_ms() < t.until_ms)
+}
+
+/// Whether the name was given to another host than the one that asks: this one would take the seat
+/// in the first moment in which that one is not heard.
+fn is_replaced(state: &ClusterState, node: &NodeId, request: &JoinRequest) -> bool {
+    state
+        .members
+        .get(node)
+        .is_some_and(|m| !m.redeemed_at.is_empty() && m.redeemed_at != request.addresses.peers)
+}
+
+/// Whether anybody has heard `node` lately. A node that lives needs no seat: who
+/// asks for one in its name is somebody else, and would push it out.
+pub(crate) fn is_heard(snapshot: &Snapshot, node: &NodeId) -> bool {
+    let young = |age: u64| age < HEARD_LATELY_MS;
+    snapshot.reports.iter().any(|(speaker, (report, age))| {
+        let by_others = report.hears.get(node).map(|heard| heard.saturating_add(*age));
+        young(*age) && (speaker == node || by_others.is_some_and(young))
+    })
+}
+
+/// Whether `request` is of a survivor of the store before ours, whose life goes on: it has its
+/// seat already, and has never voted on it.
+fn goes_on(state: &ClusterState, voters: &[u64], node: &NodeId, request: &JoinRequest) -> bool {
+    let member = state.members.get(node).filter(|m| m.has_seat() && m.state != MemberState::WrittenOff);
+    request.life > 0
+        && state.store.judge(request.store) == StoreRelation::Older
+        && member.is_some_and(|m| m.incarnation == request.life && !voters.contains(&m.raft_id))
+}
+
+async fn admit(store: &Store, known: &ClusterState, node: NodeId, request: JoinRequest) -> JoinAnswer {
+    if goes_on(known, &store.health().voters, &node, &request) {
+        return match store.read().await {
+            Ok(state) if goes_on(&state, &store.health().voters, &node, &request) => {
+                JoinAnswer::Welcome(Box::new((*state).clone()))
+            }
+            Ok(_) => JoinAnswer::No("its seat has changed meanwhile".to_string()),
+            Err(why) => JoinAnswer::No(why.to_string()),
+        };
+    }
+    let JoinRequest { addresses, nonce, .. } = request;
+    let change = Change::Join { node: node.clone(), addresses, nonce };
+    let command = Command { at_ms: clock::unix_ms(), by: node.clone(), change };
+    // What would be refused is not even written down: whoever was taken out asks on and on.
+    if let Err(why @ cluster::Refused::NoSuchNode(_)) = known.apply(&command) {
+        let advice = format!("'tanist member add {node} ADDRESS' lets it in");
+        return JoinAnswer::No(format!("{}: {why}. {advice}", why.code()));
+    }
+    match store.submit(command).await {
+        Ok(state) => JoinAnswer::Welcome(Box::new((*state).clone())),
+        Err(SubmitError::Refused(cluster::Refused::NothingToDo(_))) => match store.read().await {
+            Ok(state) => JoinAnswer::Welcome(Box::new((*state).clone())),
+            Err(why) => JoinAnswer::No(why.to_string()),
+        },
+        Err(why) => JoinAnswer::No(why.to_string()),
+    }
+}
+
+/// A new cluster has settings of a higher level from its claim on, before its level is raised.
+fn level_to_join(state: &cluster::ClusterState) -> u32 {
+    state.level.max(state.settings.level().unwrap_or_default())
+}
+
+/// Whether the seat number `had` of `node` is nobody's any more, by a state that
+/// knows that it was given: numbers only grow, and none is given twice.
+#[must_use]
+pub fn is_gone(state: &ClusterState, node: &NodeId, had: u64) -> bool {
+    let holds = |m: &cluster::command::Member| m.raft_id == had && m.state != MemberState::Removed;
+    state.exists() && state.raft_id_next > had && !state.members.get(node).is_some_and(holds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use cluster::MemberId;
+    use cluster::report::Report;
+    use std::collections::BTreeMap;
+
+    fn report(of: &str, hears: &[(&str, u64)]) -> Report {
+        let node = |n: &str| NodeId::new(n).unwrap();
+        Report {
+            hears: hears.iter().map(|(n, ms)| (node(n), *ms)).collect(),
+            ..Report::first(MemberId::new(node(of), 1))
+        }
+    }
+
+    #[test]
+    fn a_name_is_of_the_host_that_showed_the_last_token() {
+        let node = NodeId::new("n2").unwrap();
+        let is_refused = |redeemed_at: &str| {
+            let member = Member { redeemed_at: redeemed_at.into(), ..Member::default() };
+            let state = ClusterState { members: [(node.clone(), member)].into(), ..ClusterState::default() };
+            let addresses = Addresses { peers: "old:8009".into(), ..Addresses::default() };
+            let (cluster, store) = Default::default();
+            is_replaced(
+                &state,
+                &node,
+                &JoinRequest { cluster, addresses, nonce: 1, had: 0, level: 1, store, life: 0 },
+            )
+        };
+        assert_eq!(["new:8009", "old:8009", ""].map(is_refused), [true, false, false]);
+    }
+
+    #[test]
+    fn a_name_that_anybody_hears_gets_no_second_seat() {
+        let node = NodeId::new("n2").unwrap();
+        let snapshot = |all: &[(Report, u64)]| Snapshot {
+            reports: all
+                .iter()
+                .map(|(r, age)| (r.member.node.clone(), (r.clone(), *age)))
+                .collect::<BTreeMap<_, _>>(),
+            ..Snapshot::default()
+        };
+        let heard = |all: &[(Report, u64)]| is_heard(&snapshot(all), &node);
+        assert!(!heard(&[]));
+        assert!(heard(&[(report("n2", &[]), 100)]));
+        assert!(!heard(&[(report("n2", &[]), HEARD_LATELY_MS)]));
+        assert!(heard(&[(report("n1", &[("n2", 900)]), 900)]), "heard by another");
+        assert!(!heard(&[(report("n1", &[("n2", 900)]), 1_200)]), "that is too long ago");
+    }
+
+    fn state(next: u64, member: Option<(u64, MemberState)>) -> ClusterState {
+        let mut s = ClusterState { raft_id_next: next, ..ClusterState::default() };
+        s.ctl.term = cluster::Term(1);
+        if let Some((raft_id, state)) = member {
+            let member = Member { incarnation: 1, raft_id, state, ..Member::default() };
+            s.members.insert(me(), member);
+        }
+        s
+    }
+
+    fn me() -> NodeId {
+        NodeId::new("n2").unwrap()
+    }
+
+    #[test]
+    fn a_seat_is_gone_only_by_a_state_that_knew_it() {
+        let voter = MemberState::Voter;
+        assert!(!is_gone(&ClusterState::default(), &me(), 4), "nothing is known");
+        assert!(!is_gone(&state(5, Some((4, voter.clone()))), &me(), 4), "it stands");
+        assert!(!is_gone(&state(4, Some((3, voter.clone()))), &me(), 4), "an older state");
+        assert!(is_gone(&state(6, Some((5, voter))), &me(), 4), "a later life");
+        assert!(is_gone(&state(5, Some((4, MemberState::Removed))), &me(), 4), "taken out");
+        assert!(is_gone(&state(5, Some((0, MemberState::Registered))), &me(), 4), "may join again");
+        assert!(is_gone(&state(5, None), &me(), 4), "nobody of that name");
+    }
+}

@@ -1,0 +1,232 @@
+//! Tasks that probe the local server, the leader, the store and the guard for the main loop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::command::MemberState;
+use cluster::state::Phase;
+use cluster::{Lsn, NodeId, Time};
+use failover::Event;
+use failover::replay::is_urgent;
+use guard::log::wait_until_written;
+use guard::protocol::Event as GuardEvent;
+use guard::tree;
+use postgres::perform::{Hands, Probe};
+use store::Store;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::block_in_place;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::base::clock;
+use crate::base::cluster_view::ClusterView;
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
+
+/// Between two probes while nothing moves, and while something does.
+pub const PROBE: (Duration, Duration) = (ROUND, Duration::from_millis(100));
+/// Housekeeping is done about this often.
+pub const KEEP: Duration = Duration::from_secs(2);
+/// The guard hears of an agent that is starting at least this often.
+pub const SIGN_OF_LIFE: Duration = Duration::from_millis(300);
+/// Between two looks at a leader whose heartbeat is late.
+pub const LOOK: Duration = Duration::from_millis(50);
+/// Between two reads of the store by a leader that needs them.
+pub const READ: Duration = Duration::from_millis(400);
+/// The guard's deadline, which is seconds ahead, is moved on this often.
+pub const ARM: Duration = Duration::from_millis(250);
+/// How long the leader's PostgreSQL may take to answer such a look.
+pub const LOOK_LIMIT: Duration = Duration::from_millis(400);
+
+/// libpq's request for TLS (protocol 3.0, "SSL Session Encryption"): any server
+/// answers it with one byte, however busy it is with queries.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+type Events = mpsc::UnboundedSender<Event>;
+
+/// Probes the own server, now and then or when asked.
+pub async fn probe(
+    local: Arc<Hands>,
+    (view, shared): (ClusterView, Arc<Shared>),
+    events: Events,
+    again: Arc<Notify>,
+) {
+    loop {
+        let Some(probe) = local.probe_in_order(|probe| deliver(view.name_upstream(probe), &events)).await
+        else {
+            return;
+        };
+        let urgent = is_urgent(&view.state(), &view.me(), &probe.server, clock::unix_ms());
+        let moving = {
+            let snapshot = shared.snapshot();
+            let term = snapshot.state.ctl.term;
+            let settled = probe.leading.is_some() || probe.server.streaming == Some(term);
+            let voters = snapshot
+                .state
+                .members
+                .values()
+                .all(|m| matches!(m.state, MemberState::Voter | MemberState::Removed));
+            let afoot = !settled || snapshot.state.ctl.phase != Phase::Open || snapshot.state.rules.len() > 1;
+            let switchover = snapshot.state.ctl.target.as_ref().is_some_and(|t| t.at_ms.is_none());
+            (afoot || !voters || urgent || switchover) && snapshot.state.standby().is_none()
+        };
+        if urgent && let Ok(ended @ 1..) = local.end_recovery_conflicts().await {
+            tracing::warn!(ended, "terminated sessions that blocked WAL replay during a change of primary");
+        }
+        until_next_probe(&shared, moving, &again).await;
+    }
+}
+
+/// Sends what a probe found to the loop; `None` once the loop has ended.
+fn deliver(probe: Probe, events: &Events) -> Option<Probe> {
+    if let Some(ms) = probe.wal_silent_ms {
+        events.send(Event::LeaderAlive(Duration::from_millis(ms))).ok()?;
+    }
+    events.send(Event::Hung(probe.hung)).ok()?;
+    events.send(Event::Probed(Box::new(probe.server.clone()), probe.leading.clone().map(Box::new))).ok()?;
+    Some(probe)
+}
+
+/// Waits as `PROBE` says, or until one is asked for.
+pub(crate) async fn until_next_probe(shared: &Shared, moving: bool, again: &Notify) {
+    tokio::select! {
+        () = sleep(PROBE.1), if moving => {}
+        () = shared.periodic.rest(PROBE.0), if !moving => {}
+        () = again.notified() => {}
+    }
+}
+
+/// Looks at the leader's PostgreSQL while its agent is silent (C-23), or it itself.
+pub async fn look_at_leader(view: ClusterView, asked: Arc<Notify>, events: Events) {
+    loop {
+        asked.notified().await;
+        let state = view.state();
+        let Some(leader) = state.ctl.leader.clone().filter(|l| l.node != view.me()) else { continue };
+        let address = state.member(&leader).map(|m| m.addresses.postgres.clone()).unwrap_or_default();
+        if answers(&address).await {
+            let _ = events.send(Event::LeaderAlive(Duration::ZERO));
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Whether a PostgreSQL answers there.
+async fn answers(address: &str) -> bool {
+    let asking = async {
+        let mut stream = TcpStream::connect(address).await.ok()?;
+        stream.write_all(&SSL_REQUEST).await.ok()?;
+        let mut byte = [0u8; 1];
+        stream.read_exact(&mut byte).await.ok()?;
+        Some(())
+    };
+    timeout(LOOK_LIMIT, asking).await.ok().flatten().is_some()
+}
+
+/// Hands the deadline to the guard each time the loop turned, which is also the
+/// sign of life by which the guard knows the agent. Before the loop turns for
+/// the first time, which may take days while there is no seat, being here is one.
+pub async fn arm(local: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>) {
+    let (mut turns, mut armed) = (false, None::<Instant>);
+    loop {
+        tokio::select! {
+            changed = deadline.changed() => match changed {
+                Ok(()) => turns = true,
+                Err(_) => return,
+            },
+            () = sleep(SIGN_OF_LIFE), if !turns => {}
+        }
+        if armed.is_some_and(|at| at.elapsed() < ARM) {
+            continue;
+        }
+        armed = Some(Instant::now());
+        let until = *deadline.borrow_and_update();
+        let guard = &local.site().guard;
+        let asking = async {
+            match until {
+                Some(t) => guard.arm(Some(clock::boot_ms(t))).await,
+                None => guard.status().await.map(|_| ()),
+            }
+        };
+        tokio::pin!(asking);
+        let said = loop {
+            tokio::select! {
+                said = &mut asking => break said,
+                // While it does not answer, the deadline is ours to keep (`second_hand`).
+                Ok(()) = deadline.changed() => {
+                    if let Some(t) = *deadline.borrow_and_update() {
+                        guard.intend(clock::boot_ms(t));
+                    }
+                }
+            }
+        };
+        if let Err(why) = said {
+            tracing::error!(%why, "the guard is gone; this agent ends with it, and the server before");
+            // One that only stands still would kill nobody at the deadline, nor would we once we are gone.
+            let pgdata = local.site().dir.pgdata();
+            let gone = block_in_place(|| tree::kill_all(&pgdata));
+            tracing::info!(gone, "the server was killed");
+            wait_until_written();
+            std::process::exit(1);
+        }
+    }
+}
+
+/// News from the guard: look at once.
+pub async fn hear_guard(mut news: mpsc::UnboundedReceiver<GuardEvent>, again: Arc<Notify>) {
+    while let Some(event) = news.recv().await {
+        tracing::warn!(?event, "from the guard");
+        again.notify_one();
+    }
+}
+
+/// As leader, proves now and then by a linearizable read that our term stands.
+pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
+    loop {
+        asked.notified().await;
+        let started = clock::now();
+        if let Ok(state) = store.read().await {
+            let _ = events.send(Event::StoreRead(started, state.ctl.term));
+        }
+        sleep(READ).await;
+    }
+}
+
+/// Slots on every member, and our roles on the primary.
+pub async fn maintain_slots_and_roles(local: Arc<Hands>, view: ClusterView, shared: Arc<Shared>) {
+    let mut last_failure = None;
+    loop {
+        // Whoever is being cloned waits for its slot.
+        let clones = |m: &cluster::command::Member| m.state == MemberState::Clone;
+        let waits = shared.snapshot().state.members.values().any(clones);
+        if waits {
+            sleep(PROBE.1).await
+        } else {
+            shared.periodic.rest(KEEP).await
+        }
+        let snapshot = shared.snapshot();
+        let running = snapshot.reports.get(&view.me()).and_then(|(r, _)| r.server.as_ref());
+        if !running.is_some_and(|s| {
+            matches!(s.state, cluster::report::ServerState::Standby | cluster::report::ServerState::Primary)
+        }) {
+            continue;
+        }
+        if running.is_some_and(|s| s.state == cluster::report::ServerState::Primary)
+            && view.leads()
+            && let Err(why) = local.repair_objects().await
+        {
+            let why = why.to_string();
+            if last_failure.replace(why.clone()) != Some(why.clone()) {
+                tracing::warn!(why, "Tanist's roles and database could not be checked or restored");
+            }
+        }
+        let flushed = |n: &NodeId| Some(snapshot.reports.get(n)?.0.server.as_ref()?.end);
+        let mut wanted = view.slots();
+        for (member, lsn) in &mut wanted {
+            *lsn = flushed(&member.node).unwrap_or(Lsn::ZERO);
+        }
+        if let Err(why) = local.keep_slots(&wanted).await {
+            tracing::debug!(%why, "slots stay as they are for now");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Gives RDS the orders that follow from what is agreed, and writes down what it answered.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::rds::seen::Panel;
+use cluster::rds::step::{Deed, Order, Step};
+use cluster::state::Phase;
+use cluster::{ClusterState, NodeId};
+use failover::rds::replica::with_default_storage;
+use failover::rds::upkeep;
+use rds::Error;
+use tokio::time::sleep;
+
+use super::Observer;
+
+/// Between two looks at what is still to be ordered.
+const LOOK: Duration = Duration::from_millis(500);
+/// An order that shows no effect is given again after so long: one that was accepted, and one that was not.
+const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(10));
+/// Tries to write an answer of RDS's down, while other steps come between.
+const RECORDS_MAX: u32 = 5;
+
+/// An order that was given recently, RDS's answer, and when that came.
+type RecentOrder = (Order, Result<(), Error>, Instant);
+
+impl Observer {
+    /// For the observer whose `Try` made `state`.
+    pub(super) async fn promote(&self, state: &ClusterState) {
+        let Some(fleet) = &state.rds else { return };
+        let Some((name, candidate)) = fleet.candidate.as_ref().and_then(|c| fleet.instances.get_key_value(c))
+        else {
+            return;
+        };
+        let days = fleet.instances.get(&fleet.primary).map_or(0, |old| old.shape.backup_days).max(1);
+        let is_ours = |now: &ClusterState| {
+            (now.ctl.term, now.ctl.phase) == (state.ctl.term, Phase::Elected)
+                && now.rds.as_ref().is_some_and(|f| f.tries == fleet.tries)
+        };
+        let is_wanted = || {
+            let snapshot = self.shared.aged();
+            let is_back = Panel::of(&snapshot.state, &snapshot.reports)
+                .is_some_and(|panel| panel.writes(&fleet.primary));
+            is_ours(&self.store.state()) && (state.ctl.asked || !is_back)
+        };
+        let order = Order { id: candidate.id.clone(), deed: Deed::Promote(days) };
+        let step = match self.aws.order(&order, is_wanted).await {
+            Ok(()) => Step::Ordered(order),
+            // A later try may be refused just because an earlier one is being carried out.
+            Err(why) if fleet.tries > 1 && why.is_of_state() || matches!(why, Error::Unanswered { .. }) => {
+                return self.trouble(name, "promotion", Some(why.to_string()));
+            }
+            Err(why) => Step::Abandon(why.to_string()),
+        };
+        self.record(&step, is_ours).await;
+    }
+
+    /// Fences instance `name` or has it made, whenever that is due and ours to do.
+    pub(super) async fn look_after(self: Arc<Self>, name: NodeId) {
+        let mut given: Vec<RecentOrder> = Vec::new();
+        loop {
+            sleep(LOOK).await;
+            let snapshot = self.shared.aged();
+            if snapshot.state.ctl.phase != Phase::Elected {
+                self.trouble(&name, "promotion", None);
+            }
+            let panel =
+                Panel::of(&snapshot.state, &snapshot.reports).filter(|p| upkeep::is_ours(p, &self.me, &name));
+            let due = panel.map(|panel| upkeep::orders(&panel, &self.described(), &name)).unwrap_or_default();
+            given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
+            let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
+            let Some(order) = next_order(&due, &given) else {
+                self.trouble(&name, "order", refusal.map(|why| why.to_string()));
+                continue;
+            };
+            // An observer that is cut off takes itself for the first.
+            if self.store.read().await.is_ok_and(|now| now.revision == snapshot.state.revision) {
+                let answer =
+                    self.aws.order(&order, || self.store.state().ctl.term == snapshot.state.ctl.term).await;
+                if answer.is_ok() {
+                    if let Some(why) = refusal.filter(|_| !due.contains(&order)) {
+                        tracing::warn!(instance = %name, "the replica is created with RDS's default storage, because the requested storage was refused: {why}");
+                    }
+                    self.record(&Step::Ordered(order.clone()), |_| true).await;
+                }
+                given.push((order, answer, Instant::now()));
+            }
+        }
+    }
+
+    async fn record(&self, step: &Step, applies: impl Fn(&ClusterState) -> bool) {
+        for _ in 0..RECORDS_MAX {
+            let now = self.store.state();
+            if !applies(&now) || self.submit(now.revision, step).await.is_some() {
+                return;
+            }
+        }
+    }
+}
+
+fn answer_to<'a>(order: &Order, given: &'a [RecentOrder]) -> Option<&'a Result<(), Error>> {
+    given.iter().find(|(other, ..)| other == order).map(|(_, answer, _)| answer)
+}
+
+/// RDS does one thing at a time: an accepted order is waited for, and one that is refused for good is skipped.
+fn next_order(due: &[Order], given: &[RecentOrder]) -> Option<Order> {
+    let refusal = |order: &Order| answer_to(order, given)?.as_ref().err();
+    // A replica with default storage is better than none.
+    let fallbacks = due
+        .iter()
+        .filter(|order| refusal(order).is_some_and(Error::may_concern_storage))
+        .filter_map(with_default_storage);
+    let next =
+        due.iter().cloned().chain(fallbacks).find(|order| !refusal(order).is_some_and(Error::is_lasting));
+    next.filter(|order| answer_to(order, given).is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster::rds::{InstanceId, Shape, Storage};
+
+    use super::*;
+
+    fn creation(kind: Option<&str>) -> Order {
+        let storage = Storage { kind: kind.map(Into::into), ..Storage::default() };
+        let shape = Shape { storage, deletion_protection: true, ..Shape::default() };
+        Order { id: InstanceId::parse("shop-t2", "east"), deed: Deed::Create("near".into(), shape) }
+    }
+
+    fn refused(order: Order, code: &str) -> RecentOrder {
+        let why =
+            Error::Refused { call: "", region: String::new(), code: code.into(), message: String::new() };
+        (order, Err(why), Instant::now())
+    }
+
+    #[test]
+    fn refused_storage_falls_back_to_the_default() {
+        let due = [creation(Some("io2"))];
+        assert_eq!(next_order(&due, &[]), Some(creation(Some("io2"))));
+        let after = |code| next_order(&due, &[refused(creation(Some("io2")), code)]);
+        for code in
+            ["InvalidParameterCombination", "StorageTypeNotSupported", "ProvisionedIopsNotAvailableInAZFault"]
+        {
+            assert_eq!(after(code), Some(creation(None)), "{code}");
+        }
+        for code in ["AccessDenied", "InstanceQuotaExceeded", "InvalidDBInstanceState", "Throttling"] {
+            assert_eq!(after(code), None, "{code}");
+        }
+        let first = || refused(creation(Some("io2")), "InvalidParameterValue");
+        assert_eq!(next_order(&due, &[first(), (creation(None), Ok(()), Instant::now())]), None);
+        assert_eq!(next_order(&due, &[first(), refused(creation(None), "InvalidParameterValue")]), None);
+    }
+}

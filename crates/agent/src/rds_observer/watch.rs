@@ -1,0 +1,310 @@
+//! Looks at one instance, by SQL and by Amazon's APIs, and keeps what was seen.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::NodeId;
+use cluster::rds::seen::{Answer, Description, NOT_FOUND, REACH_MS, Said, Sighting};
+use cluster::rds::status::BACKING_UP;
+use cluster::rds::{Instance, InstanceId, Policy, Standing};
+use cluster::state::Phase;
+use failover::rds::events::{Backups, Stage, is_backing_up};
+use failover::rds::replica::{exclusion, undescribed};
+use rds::probe::{Failure, Login, Probe, Reply};
+use rds::{Error, Event, Point};
+use tokio::time::sleep;
+
+use super::{Observer, TURN, ms};
+use crate::base::clock;
+
+/// Between two questions by SQL: at rest, and while the primary is in doubt.
+const PROBE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_millis(150));
+/// Likewise between two descriptions. The whole account shares RDS's rate limit.
+const DESCRIBE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(1));
+/// Longest wait for Amazon.
+pub(super) const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+/// A primary that is silent for so long is in doubt.
+const DOUBT: Duration = Duration::from_secs(1);
+/// Of a longer turn no more counts as silence: it was we who stood still.
+const TURN_MAX: Duration = Duration::from_millis(250);
+/// CloudWatch's period for RDS, and so the time between two questions to it; each costs money.
+const MINUTE: Duration = Duration::from_secs(60);
+/// So long after RDS calls a failover completed, DNS and crash recovery may still be at it.
+const AFTER_FAILOVER_MS: u64 = 60_000;
+/// Reported for a listed replica that is neither a standby nor promoted.
+const NOT_PHYSICAL: &str =
+    "it is read-only but not in recovery, so it is not a physical replica and cannot be promoted";
+/// The event of a shutdown may be dated so long before the last answer.
+const SHUTDOWN: Duration = Duration::from_secs(2);
+/// One that is being renamed or promoted may not be found for a while.
+const MISSES_MAX: u32 = 12;
+
+/// The result of a request for an instance's events.
+enum Events {
+    /// Only the events of a silent primary are requested.
+    NotNeeded,
+    Failed,
+    Read(Vec<Event>),
+}
+
+/// What is known of one instance.
+#[derive(Default)]
+pub(super) struct Watch {
+    silent: Duration,
+    answer: Option<(Answer, Instant)>,
+    moved: Option<Instant>,
+    recovering: Option<Instant>,
+    described: Option<(Description, Said, Instant)>,
+    backups: Backups,
+    /// If this is the primary, the read replicas that RDS lists for it and that are outside the cluster.
+    pub listed: Vec<Description>,
+    /// The newest point of a metric, and when CloudWatch was asked.
+    points: BTreeMap<&'static str, (Option<Point>, Instant)>,
+    /// A login is being prepared, so the server has not been asked.
+    is_preparing: bool,
+    troubles: BTreeMap<&'static str, String>,
+}
+
+impl Watch {
+    /// As of now, `passed` after the last.
+    pub fn sighting(&mut self, passed: Duration) -> Sighting {
+        if !self.is_preparing {
+            self.silent += passed.min(TURN_MAX);
+        }
+        Sighting {
+            silent_ms: ms(self.silent),
+            answer: self.answer.map(|(answer, at)| (answer, ms(at.elapsed()))),
+            moved_ms: self.moved.map(|at| ms(at.elapsed())),
+            recovering_ms: self.recovering.map(|at| ms(at.elapsed())),
+            said: self.described.as_ref().map(|(_, said, at)| (said.clone(), ms(at.elapsed()))),
+            troubles: self.troubles.values().cloned().collect(),
+        }
+    }
+
+    /// RDS's, if it is of late.
+    pub fn description(&self) -> Option<&Description> {
+        self.described
+            .as_ref()
+            .filter(|(.., at)| ms(at.elapsed()) < REACH_MS)
+            .map(|(description, ..)| description)
+    }
+}
+
+impl Observer {
+    /// What fails of `kind` for instance `name`, or that nothing does; logged when it is news.
+    pub(super) fn trouble(&self, name: &NodeId, kind: &'static str, why: Option<String>) {
+        let Some(why) = why else { return drop(self.watch(name, |w| w.troubles.remove(kind))) };
+        if self.watch(name, |w| w.troubles.insert(kind, why.clone())).as_ref() != Some(&why) {
+            tracing::warn!(instance = %name, "{why}");
+        }
+    }
+
+    fn agreed(&self, name: &NodeId) -> Option<(Instance, Policy)> {
+        let state = self.store.state();
+        state.rds.as_ref().and_then(|fleet| Some((fleet.instances.get(name)?.clone(), fleet.policy.clone())))
+    }
+
+    /// Waits for the first of the two times, or only for the second as soon as the primary is in doubt.
+    async fn pause(&self, (at_rest, in_doubt): (Duration, Duration)) {
+        let is_in_doubt = || {
+            let state = self.store.state();
+            state.ctl.phase != Phase::Open
+                || state.rds.iter().any(|f| self.watch(&f.primary, |w| w.silent >= DOUBT))
+        };
+        let began = Instant::now();
+        sleep(in_doubt).await;
+        while began.elapsed() < at_rest && !is_in_doubt() {
+            sleep(at_rest.saturating_sub(began.elapsed()).min(TURN * 8)).await;
+        }
+    }
+
+    /// By SQL, for ever.
+    pub(super) async fn probe(self: Arc<Self>, name: NodeId) {
+        loop {
+            match self.agreed(&name).filter(|(i, _)| i.standing == Standing::Serving && !i.address.is_empty())
+            {
+                Some(agreed) => {
+                    if let Err(failure) = self.keep_asking(&name, agreed).await {
+                        self.watch(&name, |w| match failure {
+                            Failure::Trouble(_) => w.silent = Duration::ZERO,
+                            Failure::Recovering(_) => w.recovering = Some(Instant::now()),
+                            Failure::Silent(_) => {}
+                        });
+                        self.trouble(&name, "sql", Some(failure.to_string()));
+                    }
+                }
+                None => {
+                    // Who is not asked is not silent.
+                    self.watch(&name, |w| w.silent = Duration::ZERO);
+                    self.trouble(&name, "sql", None);
+                }
+            }
+            self.pause(PROBE).await;
+        }
+    }
+
+    /// Over one connection, as long as instance and policy are as `agreed`.
+    async fn keep_asking(&self, name: &NodeId, agreed: (Instance, Policy)) -> Result<(), Failure> {
+        self.watch(name, |w| w.is_preparing = true);
+        let login = Login::prepare(&self.aws, &agreed.1, &agreed.0, self.me.as_str()).await;
+        self.watch(name, |w| w.is_preparing = false);
+        let probe: Probe = login?.connect().await?;
+        // One that lets us in and is slow to commit is overloaded, and a promotion would not help.
+        self.watch(name, |w| w.silent = Duration::ZERO);
+        while self.agreed(name).as_ref() == Some(&agreed) {
+            let asked = Instant::now();
+            let Reply { answer, is_read_only } = probe.ask().await?;
+            // The connection to a logical replica is kept, but its answer must not pass for a promotion.
+            let is_logical = answer.wrote && is_read_only && !self.may_lead(name);
+            self.trouble(name, "sql", is_logical.then(|| NOT_PHYSICAL.into()));
+            self.watch(name, |w| {
+                let before = std::mem::replace(&mut w.answer, (!is_logical).then_some((answer, asked)));
+                if !answer.wrote && before.is_some_and(|(before, _)| before.lsn < answer.lsn) {
+                    w.moved = Some(asked);
+                }
+                w.silent = Duration::ZERO;
+            });
+            self.pause(PROBE).await;
+        }
+        Ok(())
+    }
+
+    /// By Amazon's APIs, for ever.
+    pub(super) async fn describe(self: Arc<Self>, name: NodeId) {
+        let (mut misses, began) = (0, Instant::now());
+        loop {
+            let asked = Instant::now();
+            if let Some((instance, policy)) = self.agreed(&name)
+                && let (Some(found), events) = tokio::join!(
+                    self.ask(&name, "describe", self.find(&instance)),
+                    self.events(&name, &instance, &policy)
+                )
+            {
+                let is_missed = found.status == NOT_FOUND
+                    && (instance.was_tried || matches!(instance.standing, Standing::Deposed(_)));
+                misses = if is_missed { misses + 1 } else { 0 };
+                if !(1..MISSES_MAX).contains(&misses) {
+                    let said = self.said(&name, &found, &events, ms(began.elapsed())).await;
+                    self.watch(&name, |w| w.described = Some((found, said, asked)));
+                }
+            }
+            self.pause(DESCRIBE).await;
+        }
+    }
+
+    async fn find(&self, instance: &Instance) -> Result<Description, Error> {
+        let renamed = match instance.standing {
+            Standing::Deposed(term) => Some(instance.id.deposed(term)).filter(|id| *id != instance.id),
+            Standing::Serving | Standing::Wanted | Standing::Orphan => None,
+        };
+        for id in renamed.iter().chain([&instance.id]) {
+            match self.aws.instance(id).await {
+                Err(why) if why.is_not_found() => {}
+                // That name may be left over from an earlier cluster.
+                Ok(other) if *id != instance.id && other.instance.resource != instance.resource => {}
+                found => return found,
+            }
+        }
+        Ok(Description { instance: instance.clone(), status: NOT_FOUND.into(), ..Description::default() })
+    }
+
+    async fn events(&self, name: &NodeId, instance: &Instance, policy: &Policy) -> Events {
+        if !self.leads(name) || self.watch(name, |w| w.silent < PROBE.0) {
+            self.trouble(name, "events", None);
+            return Events::NotNeeded;
+        }
+        let (id, last) = (&instance.id, Duration::from_millis(policy.work_limit_ms()));
+        let events = self.ask(name, "events", self.aws.events(&id.region, Some(&id.name), last)).await;
+        events.map_or(Events::Failed, Events::Read)
+    }
+
+    fn leads(&self, name: &NodeId) -> bool {
+        self.store.state().rds.as_ref().is_some_and(|f| f.primary == *name && !f.is_deposed())
+    }
+
+    /// Whether instance `name` is the primary, or may have been promoted at the observers' request.
+    fn may_lead(&self, name: &NodeId) -> bool {
+        let state = self.store.state();
+        state.rds.iter().any(|f| f.primary == *name || f.instances.get(name).is_some_and(|i| i.was_tried))
+    }
+
+    /// Compares a replica with the last description of the primary, whose region may be down by now.
+    fn excluded(&self, name: &NodeId, found: &Description) -> Option<String> {
+        let state = self.store.state();
+        let fleet = state.rds.as_ref().filter(|fleet| fleet.primary != *name)?;
+        let agreed = fleet.instances.get(&fleet.primary)?;
+        let last = self.watch(&fleet.primary, |w| w.described.as_ref().map(|(last, ..)| last.clone()));
+        exclusion(found, &last.unwrap_or_else(|| undescribed(&agreed.id)))
+    }
+
+    /// CloudWatch is asked only where SQL leaves a question open. `steady_ms` is a monotonic time.
+    async fn said(&self, name: &NodeId, found: &Description, events: &Events, steady_ms: u64) -> Said {
+        let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
+        let mut said = Said { status: found.status.clone(), multi_az, ..Said::default() };
+        said.excluded = self.excluded(name, found);
+        said.events_unknown = !matches!(events, Events::Read(_));
+        let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));
+        let events = match events {
+            Events::NotNeeded => Some([].as_slice()),
+            Events::Failed => None,
+            Events::Read(events) => Some(events.as_slice()),
+        };
+        (said.failing_over, said.restarting) = match events {
+            Some(events) => {
+                let is_recent = |event: &Event, ms: u64| now_ms.saturating_sub(event.at_ms) < ms;
+                (
+                    Stage::current(events, |event| &event.message).is_some_and(|(stage, event)| {
+                        stage.is_in_progress() || is_recent(event, AFTER_FAILOVER_MS)
+                    }),
+                    events.iter().any(|event| event.is_shutdown() && is_recent(event, ms(silent + SHUTDOWN))),
+                )
+            }
+            None => self
+                .watch(name, |w| w.described.as_ref().map(|(_, was, _)| (was.failing_over, was.restarting)))
+                .unwrap_or_default(),
+        };
+        let in_events = events.map(|events| is_backing_up(events.iter().map(|e| e.message.as_str())));
+        said.backing_up = self.watch(name, |w| {
+            w.backups.record(steady_ms, found.status == BACKING_UP, in_events);
+            w.backups.explain_silence(steady_ms, ms(silent))
+        });
+        let age = |point: &Point| now_ms.saturating_sub(point.at_ms);
+        if self.leads(name) && silent >= MINUTE {
+            let point = self.newest(name, id, "DatabaseConnections").await;
+            said.has_clients =
+                point.is_some_and(|point| point.value > 0.0 && age(&point) + ms(DOUBT) < ms(silent));
+        } else if silent < DOUBT && answer.is_some_and(|(answer, _)| !answer.wrote && answer.lag_ms.is_none())
+        {
+            // RDS says -1 while it does not know.
+            let point = self.newest(name, id, "ReplicaLag").await.filter(|point| point.value >= 0.0);
+            said.lag_ms = point.map(|point| age(&point).saturating_add((point.value * 1e3) as u64));
+        } else {
+            self.trouble(name, "cloudwatch", None);
+        }
+        said
+    }
+
+    async fn newest(&self, name: &NodeId, id: &InstanceId, metric: &'static str) -> Option<Point> {
+        if let Some((point, _)) =
+            self.watch(name, |w| w.points.get(metric).copied()).filter(|(_, at)| at.elapsed() < MINUTE)
+        {
+            return point;
+        }
+        let series = self.ask(name, "cloudwatch", self.aws.series(id, metric, MINUTE * 3, MINUTE)).await;
+        let point = series.and_then(|mut all| all.pop());
+        self.watch(name, |w| w.points.insert(metric, (point, Instant::now())));
+        point
+    }
+
+    async fn ask<T>(
+        &self,
+        name: &NodeId,
+        kind: &'static str,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Option<T> {
+        let answer = rds::answer_within(ANSWER_LIMIT, call).await;
+        self.trouble(name, kind, answer.as_ref().err().cloned());
+        answer.ok()
+    }
+}

@@ -1,0 +1,44 @@
+//! Makes a proxy's trouble known to every agent.
+//!
+//! A proxy that cannot reach the primary's host cannot reach that host's agent either. So each agent
+//! passes on what its proxies report. Nothing is sent while all proxies are well.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::status::proxy_problem;
+use cluster::NodeId;
+use peers::Peers;
+use tokio::time::timeout;
+
+use crate::base::periodic::ROUND;
+use crate::base::snapshot::Shared;
+use crate::base::troubled_proxies::PROXIES_MAX;
+use crate::rpc::{Call, call_agent};
+
+/// How long passing it on to one agent may take.
+const CALL_LIMIT: Duration = Duration::from_secs(2);
+
+/// Tells the other agents about troubled proxies in every round, and once more when the trouble is over.
+pub(crate) async fn share(me: NodeId, peers: Peers, shared: Arc<Shared>) {
+    let mut was_troubled = false;
+    loop {
+        shared.periodic.rest(ROUND).await;
+        let mut proxies = shared.presences_of(|_| true);
+        proxies.retain(|proxy| proxy_problem(proxy).is_some());
+        proxies.truncate(PROXIES_MAX);
+        if !std::mem::replace(&mut was_troubled, !proxies.is_empty()) && proxies.is_empty() {
+            continue;
+        }
+        shared.proxy_troubles.set(&me, &proxies);
+        let state = shared.snapshot().state.clone();
+        for (_, member) in state.members.iter().filter(|(node, m)| **node != me && m.has_seat()) {
+            let (peers, address) = (peers.clone(), member.addresses.peers.clone());
+            let call = Call::TroubledProxies(proxies.clone());
+            // An agent that misses this gets the next round's.
+            tokio::spawn(
+                async move { timeout(CALL_LIMIT, call_agent::<bool>(&peers, &address, &call)).await },
+            );
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! WAL handed from one agent to another, on request, in bounded pieces.
+//!
+//! Who asks is known by certificate and must have a seat with a database: WAL
+//! holds everything that the database does. Whoever answers reads files that are
+//! there; whoever asks checks every record before it uses one.
+//!
+//! Never sends what was not asked for.
+
+use std::sync::Arc;
+
+use api::HostConfig;
+use bytes::Bytes;
+use cluster::command::Kind;
+use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
+use peers::Peers;
+use postgres::Error;
+use postgres::perform::Hands;
+use postgres::salvage::{PIECE_BYTES_MAX, Piece, Shelf, Stage};
+use serde::{Deserialize, Serialize};
+use wal::history;
+
+use crate::base::paths::{pgdata, wal_dir};
+
+/// Ends the words of an answer; bytes may follow. No JSON on one line holds it.
+const END: u8 = b'\n';
+
+/// What is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Request {
+    /// Every history file.
+    Histories,
+    /// WAL, as the past that ends on that timeline sees it.
+    Bytes { timeline: Timeline, at: Lsn, bytes_max: u32 },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Response {
+    Histories(Vec<(Timeline, Vec<u8>)>),
+    /// The bytes themselves follow it: a serializer would look at each of them.
+    Bytes {
+        timeline: Timeline,
+        at: Lsn,
+    },
+    No(String),
+}
+
+/// A stretch of a member's WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WalRange {
+    /// Who has it.
+    pub holder: MemberId,
+    /// The timeline that it is on at its end.
+    pub timeline: Timeline,
+    /// Our own end.
+    pub from: Lsn,
+    /// Its end.
+    pub to: Lsn,
+}
+
+/// Answers a member's request for WAL.
+pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId, body: &[u8]) -> Bytes {
+    let may = state.members.get(from).is_some_and(|m| m.kind == Kind::Data && m.has_seat());
+    let request = serde_json::from_slice::<Request>(body);
+    let no = |why: String| (Response::No(why), Vec::new());
+    let (answer, bytes) = match request {
+        _ if !may => no(format!("{from} has no seat with a database here")),
+        Err(why) => no(why.to_string()),
+        Ok(request) => {
+            let read = postgres::blocking::off_loop(move || look_up(&shelf(&config)?, request));
+            read.await.unwrap_or_else(|why| no(why.to_string()))
+        }
+    };
+    let mut body = serde_json::to_vec(&answer).unwrap_or_default();
+    body.push(END);
+    body.extend(bytes);
+    body.into()
+}
+
+fn look_up(shelf: &Shelf, request: Request) -> postgres::Result<(Response, Vec<u8>)> {
+    match request {
+        Request::Histories => Ok((Response::Histories(shelf.histories()?), Vec::new())),
+        Request::Bytes { timeline, at, bytes_max } => {
+            let Piece { timeline, at, bytes } = shelf.read(timeline, at, bytes_max)?;
+            Ok((Response::Bytes { timeline, at }, bytes))
+        }
+    }
+}
+
+/// Fetches `range` from the agent at `address` into the log of our standby, whose
+/// last record is on `ours`. No receiver may run there.
+///
+/// # Errors
+/// That it can't be reached, has it not, or sent what is not whole: nothing was changed.
+pub async fn fetch(
+    peers: &Peers,
+    address: &str,
+    range: &WalRange,
+    ours: Timeline,
+    local: &Hands,
+    progress: impl Fn(Lsn),
+) -> postgres::Result<()> {
+    let site = local.site();
+    let mut stage = Stage::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
+    let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
+    let (Response::Histories(histories), _) = ask(peers, address, range, Request::Histories).await? else {
+        return Err(unasked());
+    };
+    for (timeline, text) in histories.into_iter().filter(|(t, _)| *t <= range.timeline) {
+        if timeline == range.timeline {
+            lineage = history::parse(timeline, &text)?;
+        }
+        if timeline > ours {
+            stage.put_history(timeline, text)?;
+        }
+    }
+    let mut at = stage.first();
+    // Each turn brings at least a byte, or is the last.
+    while at < range.to {
+        let bytes_max = u32::try_from(range.to.bytes_past(at)).unwrap_or(u32::MAX).min(PIECE_BYTES_MAX);
+        let request = Request::Bytes { timeline: range.timeline, at, bytes_max };
+        match ask(peers, address, range, request).await? {
+            (Response::Bytes { timeline, at: start }, bytes) if start == at => {
+                at = stage.put(&Piece { timeline, at, bytes: bytes.to_vec() })?;
+                progress(at);
+            }
+            _ => return Err(unasked()),
+        }
+    }
+    local.put_in_place(stage, lineage, range.to).await
+}
+
+async fn ask(
+    peers: &Peers,
+    address: &str,
+    of: &WalRange,
+    request: Request,
+) -> postgres::Result<(Response, Bytes)> {
+    let body = serde_json::to_vec(&request).unwrap_or_default();
+    let asked = peers.ask_for_wal(address, Bytes::from(body)).await;
+    let (who, answer) = asked.map_err(|e| Error::Unreachable(e.to_string()))?;
+    if who != of.holder.node {
+        return Err(Error::BadAnswer(format!("{who} answers where {} was asked", of.holder.node)));
+    }
+    let end = answer.iter().position(|b| *b == END).unwrap_or(answer.len());
+    match serde_json::from_slice(&answer[..end]) {
+        Ok(Response::No(why)) => Err(Error::BadAnswer(format!("{who} has no such WAL to give: {why}"))),
+        Ok(said) => Ok((said, answer.slice((end + 1).min(answer.len())..))),
+        Err(why) => Err(Error::BadAnswer(why.to_string())),
+    }
+}
+
+fn unasked() -> Error {
+    Error::BadAnswer("it answered what was not asked".to_string())
+}
+
+/// Where the WAL is that we may be asked for.
+fn shelf(config: &HostConfig) -> postgres::Result<Shelf> {
+    if config.kind == Kind::Data {
+        Shelf::of_server(&pgdata(config))
+    } else {
+        Shelf::of_witness(&wal_dir(config))
+    }
+}

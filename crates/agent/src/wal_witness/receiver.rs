@@ -1,0 +1,248 @@
+//! Receives and stores WAL on a witness, in place of a server.
+//!
+//! To the thinking part it is a standby that can't be promoted: `Down` with its
+//! receiver off, `Standby` with it on, `Empty` with nothing on its disk. Actions that
+//! need a database are called off; they are never asked of it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cluster::report::{ServerReport, ServerState};
+use cluster::{Lsn, MemberId};
+use os::is_loopback;
+use peers::Identity;
+use postgres::perform::split_address;
+use postgres::witness::{Receiver, Store, Upstream, begin_anew};
+use postgres::{Error as PostgresError, Keyring, RunAs, WalEnd};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::Mutex;
+
+/// PostgreSQL's request for TLS, and its yes.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+const SSL_YES: u8 = b'S';
+
+/// WAL that is kept, and what keeps it.
+pub struct WalWitness {
+    dir: PathBuf,
+    identity: Identity,
+    pub secrets: Keyring,
+    /// More than so many bytes is trouble: then it wants out of the rule, and drops what it may.
+    bytes_max: u64,
+    wal: Mutex<WalState>,
+}
+
+enum WalState {
+    /// Nobody has looked yet.
+    Unread,
+    /// Nothing, or nothing that was finished.
+    Nothing,
+    /// The receiver is off.
+    Stopped(Box<Store>, Option<WalEnd>),
+    /// And on.
+    Receiving(Receiver),
+}
+
+/// What a look at it found.
+pub struct WitnessProbe {
+    /// For everybody.
+    pub server: ServerReport,
+    /// Since the leader's server was last heard.
+    pub wal_silent: Option<Duration>,
+}
+
+impl WalWitness {
+    /// A witness that keeps its WAL in `dir`.
+    #[must_use]
+    pub fn new(dir: PathBuf, identity: Identity, secrets: Keyring, bytes_max: u64) -> WalWitness {
+        WalWitness { dir, identity, secrets, bytes_max, wal: Mutex::new(WalState::Unread) }
+    }
+
+    /// Looks at it; never fails, for not to be readable is a finding too.
+    pub async fn look(&self) -> WitnessProbe {
+        let mut wal = self.wal.lock().await;
+        if let Err(why) = self.read(&mut wal) {
+            let (state, trouble) = (ServerState::Down, Some(why.to_string()));
+            return WitnessProbe {
+                server: ServerReport { state, trouble, ..ServerReport::default() },
+                wal_silent: None,
+            };
+        }
+        match &*wal {
+            WalState::Unread | WalState::Nothing => {
+                let server = ServerReport { state: ServerState::Empty, ..ServerReport::default() };
+                WitnessProbe { server, wal_silent: None }
+            }
+            WalState::Stopped(store, end) => {
+                let end = end.as_ref();
+                let server = ServerReport {
+                    state: ServerState::Down,
+                    sysid: store.origin().sysid,
+                    version: store.origin().major * 10_000,
+                    lineage: end.map(|e| e.lineage.clone()).unwrap_or_default(),
+                    end: end.map_or(Lsn::ZERO, |e| e.end),
+                    replay: end.map_or(Lsn::ZERO, |e| e.end),
+                    ..ServerReport::default()
+                };
+                WitnessProbe { server, wal_silent: None }
+            }
+            WalState::Receiving(receiver) => {
+                let state = receiver.state();
+                let full = state.bytes > self.bytes_max;
+                let full = full.then(|| format!("TAN0623: it keeps {} MB of WAL", state.bytes >> 20));
+                let trouble = full.or(state.trouble);
+                let server = ServerReport {
+                    state: ServerState::Standby,
+                    sysid: state.sysid,
+                    version: state.major * 10_000,
+                    lineage: state.lineage,
+                    end: state.flushed,
+                    replay: state.flushed,
+                    streaming: state.streams.then_some(receiver.term()),
+                    trouble,
+                    ..ServerReport::default()
+                };
+                let wal_silent = state.heard.filter(|_| state.streams).map(|at| at.elapsed());
+                WitnessProbe { server, wal_silent }
+            }
+        }
+    }
+
+    /// WAL before `keep` is needed by nobody.
+    pub async fn may_drop(&self, keep: Lsn) {
+        if let WalState::Receiving(receiver) = &*self.wal.lock().await {
+            receiver.may_drop(keep);
+        }
+    }
+
+    /// Where what is kept begins; `None` while nothing is received.
+    pub async fn begin(&self) -> Option<Lsn> {
+        match &*self.wal.lock().await {
+            WalState::Receiving(receiver) => Some(receiver.state().begin),
+            WalState::Unread | WalState::Nothing | WalState::Stopped(..) => None,
+        }
+    }
+
+    fn read(&self, wal: &mut WalState) -> Result<(), PostgresError> {
+        if !matches!(wal, WalState::Unread) {
+            return Ok(());
+        }
+        *wal = match Store::open(&self.dir, RunAs::current())? {
+            None => WalState::Nothing,
+            Some(store) => {
+                let end = store.end()?;
+                WalState::Stopped(Box::new(store), end)
+            }
+        };
+        Ok(())
+    }
+
+    /// C-5: nothing is acknowledged any more when this returns.
+    pub async fn cut(&self) -> Result<(), PostgresError> {
+        let mut wal = self.wal.lock().await;
+        if let WalState::Receiving(receiver) = &mut *wal {
+            *wal = match receiver.stop().await? {
+                Some(store) => WalState::Stopped(Box::new(store), None),
+                None => WalState::Unread,
+            };
+        }
+        // That it can't be read now does not undo the cut.
+        if let Err(why) = self.read(&mut wal) {
+            tracing::warn!(%why, "the WAL that is kept can't be read");
+        }
+        if let WalState::Stopped(store, end) = &mut *wal {
+            *end = store.end().unwrap_or_else(|why| {
+                tracing::warn!(%why, "where the WAL ends can't be told");
+                None
+            });
+        }
+        Ok(())
+    }
+
+    /// Where the log ends, by the look after the cut; on disk.
+    pub async fn wal_end(&self) -> Option<WalEnd> {
+        match &*self.wal.lock().await {
+            WalState::Stopped(_, end) => end.clone(),
+            WalState::Unread | WalState::Nothing | WalState::Receiving(_) => None,
+        }
+    }
+
+    pub async fn follow(&self, up: Upstream, leader: &MemberId, address: &str) -> Result<(), PostgresError> {
+        let again = |k: &WalState| matches!(k, WalState::Receiving(r) if r.term() == up.term && !r.is_dead());
+        if again(&*self.wal.lock().await) {
+            return Ok(());
+        }
+        self.cut().await?;
+        let mut wal = self.wal.lock().await;
+        *wal = match std::mem::replace(&mut *wal, WalState::Unread) {
+            WalState::Stopped(store, end) => {
+                WalState::Receiving(Receiver::start(*store, end, up, self.connector(leader, address))?)
+            }
+            other => {
+                *wal = other;
+                return Err(PostgresError::StartFailed("no WAL is kept here yet".to_string()));
+            }
+        };
+        Ok(())
+    }
+
+    pub async fn reinitialize(
+        &self,
+        up: &Upstream,
+        leader: &MemberId,
+        address: &str,
+        oldest: Option<Lsn>,
+    ) -> Result<u64, PostgresError> {
+        self.cut().await.or_else(|why| {
+            if matches!(why, PostgresError::AckPathStays { .. }) { Err(why) } else { Ok(()) }
+        })?;
+        let mut wal = self.wal.lock().await;
+        *wal = WalState::Unread;
+        let connect = self.connector(leader, address);
+        let store = begin_anew(&self.dir, RunAs::current(), up, oldest, connect).await?;
+        let sysid = store.origin().sysid;
+        *wal = WalState::Stopped(Box::new(store), None);
+        Ok(sysid)
+    }
+
+    fn connector(
+        &self,
+        leader: &MemberId,
+        address: &str,
+    ) -> impl Fn() -> std::pin::Pin<Box<dyn Future<Output = Result<Connection, PostgresError>> + Send>>
+    + Send
+    + use<> {
+        let (identity, leader, address) = (self.identity.clone(), leader.clone(), address.to_string());
+        move || Box::pin(connect(identity.clone(), leader.clone(), address.clone()))
+    }
+}
+
+/// A connection, encrypted or not.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+pub(crate) type Connection = Box<dyn Duplex>;
+
+/// As a standby's `primary_conninfo` says it: in the clear only on one host.
+pub(crate) async fn connect(
+    identity: Identity,
+    leader: MemberId,
+    address: String,
+) -> Result<Connection, PostgresError> {
+    let gone = |e: std::io::Error| PostgresError::Unreachable(format!("{address}: {e}"));
+    let (host, _) = split_address(&address)?;
+    let mut socket = TcpStream::connect(&address).await.map_err(gone)?;
+    let _ = socket.set_nodelay(true);
+    if is_loopback(&host) {
+        return Ok(Box::new(socket));
+    }
+    socket.write_all(&SSL_REQUEST).await.map_err(gone)?;
+    if socket.read_u8().await.map_err(gone)? != SSL_YES {
+        return Err(PostgresError::Unreachable(format!("{address} does not encrypt")));
+    }
+    let secured = identity.secure(socket, &address).await;
+    let (stream, who) = secured.map_err(|e| PostgresError::Unreachable(e.to_string()))?;
+    if let Some(who) = who.filter(|who| *who != leader.node) {
+        return Err(PostgresError::Unreachable(format!("{who} answers at {address} for {leader}")));
+    }
+    Ok(Box::new(stream))
+}
