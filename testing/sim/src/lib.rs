@@ -1,48 +1,45 @@
-//! A whole cluster in one thread, told as a story or thrown into a storm.
+//! A deterministic simulator of a whole cluster, in one thread and in virtual time.
 //!
-//! The same `failover` and `cluster` code that ships runs here against a model
-//! of PostgreSQL, disks, links, clocks, clients and a store, in virtual time.
+//! The real `failover`, `cluster`, `consensus` and `route` code runs against models of PostgreSQL,
+//! disks, links, clocks and clients.
 //!
 //! ```text
-//!   seed ──▶ storm ──▶ a story (text) ──▶ runner ──▶ World ◀── laws, at every step
-//!                           ▲                          │
-//!                        shrink ◀──── it failed ◀──────┘
+//!   seed ──▶ generate ──▶ scenario (text) ──▶ run ──▶ World ◀── invariants, after every event
+//!                              ▲                        │
+//!                           shrink ◀───── Failure ◀─────┘
 //! ```
-//! A story is text (`scenarios/*.story`): what is done to the cluster, and what
-//! must follow. A storm is a story made by chance, so whatever it finds can be
-//! read, cut down, and kept.
+//! A scenario (`scenarios/*.story`) lists what is done to the cluster and what must follow. [`run`]
+//! plays one and returns the final [`World`], and a [`Failure`] if an invariant or an expectation did
+//! not hold. [`generate()`] makes a random scenario from a seed, so every failure can be read, reduced
+//! with [`shrink()`] and kept as a file. A [`mutation`] is a deliberate bug that must be caught.
 //!
-//! Never reads a clock; the same story always runs the same way.
+//! Each layer uses only those below it:
+//!
+//! | layer | contents |
+//! |---|---|
+//! | `generate` | random scenarios |
+//! | `scenario` | the interpreter and the shrinker |
+//! | `event_loop` | dispatches each event |
+//! | `fault` | one file for each kind of fault |
+//! | `actor` | the behaviour of agents, guards, servers, the store, proxies and clients |
+//! | `invariant` | the checks I1 to I15 and F1 to F8 |
+//! | `world` | all state, and the event queue |
+//! | `state` | the data of each component, and the event types |
+//! | `base` | time, randomness, disk, network and WAL models, the scenario syntax |
 
-mod agent;
-pub mod client;
-pub mod clock;
-mod commit;
-pub mod cover;
-pub mod deed;
-pub mod disk;
-pub mod fault;
-pub mod front;
-pub mod fronted;
-mod guard;
-pub mod host;
-pub mod late;
-pub mod law;
-pub mod mutation;
-pub mod network;
-pub mod operator;
-pub mod point;
-mod process;
-pub mod raft;
-pub mod rehearsal;
-pub mod rng;
-pub mod runner;
-pub mod server;
-pub mod shrink;
-pub mod store;
-pub mod storm;
-pub mod story;
-pub mod stream;
-pub mod trace;
-pub mod wal;
-pub mod world;
+mod actor;
+mod base;
+mod event_loop;
+mod fault;
+mod generate;
+mod invariant;
+mod scenario;
+mod state;
+mod world;
+
+pub use base::mutation;
+pub use generate::front::generate_with_proxies;
+pub use generate::generate;
+pub use scenario::runner::{Failure, check, run};
+pub use scenario::shrink::shrink;
+pub use world::{Counts, World};

@@ -7,9 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use sim::mutation::{self, Mutation};
-use sim::runner::{Failure, told};
-use sim::world::{Counts, World};
-use sim::{fronted, shrink, storm};
+use sim::{Counts, Failure, World, generate, generate_with_proxies, run, shrink};
 
 const USAGE: &str = "\
 usage: sim --seeds A..B [--mutation NAME] [--stop-at-first] [--threads N] [--marks]
@@ -35,7 +33,7 @@ struct Wanted {
 
 impl Wanted {
     fn storm(&self, seed: u64) -> String {
-        if self.front { fronted::story(seed) } else { storm::story(seed) }
+        if self.front { generate_with_proxies(seed) } else { generate(seed) }
     }
 }
 
@@ -53,7 +51,7 @@ fn main() -> ExitCode {
         Ok(w) => match (&w.story, w.replay) {
             (Some(path), _) => tell_file(path, w.mutation),
             (None, Some(seed)) => replay(seed, &w),
-            (None, None) => run(&w),
+            (None, None) => run_seeds(&w),
         },
     }
 }
@@ -104,7 +102,7 @@ fn tell_file(path: &str, mutation: Option<Mutation>) -> ExitCode {
         eprintln!("{path} can't be read");
         return ExitCode::from(2);
     };
-    let (world, outcome) = told(&text, mutation, true);
+    let (world, outcome) = run(&text, mutation, true);
     print!("{}", world.trace.text());
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -117,13 +115,13 @@ fn tell_file(path: &str, mutation: Option<Mutation>) -> ExitCode {
 
 fn replay(seed: u64, w: &Wanted) -> ExitCode {
     let (story, mutation) = (w.storm(seed), w.mutation);
-    let (world, outcome) = told(&story, mutation, true);
+    let (world, outcome) = run(&story, mutation, true);
     print!("{}", world.trace.text());
     let Err(failure) = outcome else {
         println!("seed {seed} holds, digest {:016x}", world.trace.digest());
         return ExitCode::SUCCESS;
     };
-    println!("{}\nshrunk:\n{}", failure.text, shrink::shrink(&story, mutation));
+    println!("{}\nshrunk:\n{}", failure.text, shrink(&story, mutation));
     ExitCode::FAILURE
 }
 
@@ -165,7 +163,7 @@ impl Tally {
     }
 }
 
-fn run(w: &Wanted) -> ExitCode {
+fn run_seeds(w: &Wanted) -> ExitCode {
     let began = Instant::now();
     let next = AtomicU64::new(w.seeds.start);
     let tally = Mutex::new(Tally::default());
@@ -189,7 +187,7 @@ fn tell_stories(w: &Wanted, marks: &mut BTreeSet<String>) -> bool {
     let files = w.stories.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|e| e.path());
     let mut well = true;
     for path in files.filter(|p| p.extension().is_some_and(|x| x == "story")) {
-        let (world, outcome) = told(&std::fs::read_to_string(&path).unwrap_or_default(), w.mutation, false);
+        let (world, outcome) = run(&std::fs::read_to_string(&path).unwrap_or_default(), w.mutation, false);
         marks.extend(world.marks);
         if let Err(failure) = outcome {
             println!("{}: {}", path.display(), failure.text);
@@ -220,7 +218,7 @@ fn work(w: &Wanted, next: &AtomicU64, tally: &Mutex<Tally>) {
             return;
         }
         let story = w.storm(seed);
-        let (world, outcome) = told(&story, w.mutation, false);
+        let (world, outcome) = run(&story, w.mutation, false);
         let Ok(mut tally) = tally.lock() else { return };
         tally.add(seed, &world, &outcome);
         if let Err(failure) = outcome {

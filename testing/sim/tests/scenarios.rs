@@ -14,7 +14,7 @@ fn every_story_holds() {
     let mut failed = Vec::new();
     for path in told {
         let text = std::fs::read_to_string(path).unwrap();
-        if let Err(why) = sim::runner::tell(&text) {
+        if let Err(why) = sim::check(&text) {
             failed.push(format!("{}: {why}", path.file_name().unwrap().to_string_lossy()));
         }
     }

@@ -6,21 +6,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Kind, MemberState};
+use cluster::local::Vows;
 use cluster::report::{Leading, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{Durability, MemberId, Term, Time};
+use cluster::{Durability, MemberId, NodeId, Term, Time};
 use failover::Event;
 use failover::pace::Pace;
 use failover::speech::STALL_LIMIT;
 use failover::suspicion::LATE_MAX;
 
-use crate::clock::{Us, ms, us};
-use crate::law::Moment;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::server::Process;
-use crate::wal::Wal;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms, us};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::Process;
+use crate::base::wal::Wal;
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::state::host::Host;
+use crate::world::World;
 
 /// A turn that begins this much late is counted as lateness (`agent::run::LATE`).
 const LATE: Duration = Duration::from_millis(100);
@@ -219,7 +222,7 @@ impl World {
         let (stalled, life) = (host.disk.stalled_until, host.agent.life);
         if stalled > self.now {
             host.agent.stopped = true;
-            let over = crate::fault::Over::AgentGoesOn(at, life);
+            let over = crate::state::event::Over::AgentGoesOn(at, life);
             self.at(stalled, What::Over(self.calms, Box::new(over)));
         }
         self.tell(at, life, Event::Vows(vows));
@@ -444,5 +447,27 @@ impl World {
             let (life, vows) = (host.agent.life, Box::new(host.vows.clone()));
             self.tell(at, life, Event::Vows(vows));
         }
+    }
+
+    /// Registers a host and starts its agent.
+    pub(crate) fn add(&mut self, name: &NodeId, kind: Kind) -> At {
+        let at = self.places.get(name).copied().unwrap_or(self.hosts.len());
+        let mut host = Host::new(name.clone(), kind);
+        if let Some(old) = self.hosts.get(at) {
+            (host.clock, host.disk) = (old.clock, old.disk);
+            host.agent.begin_life(name, kind, old.agent.life + 1, Vows::default());
+            host.server.life = old.server.life + 1;
+            host.guard.timer = old.guard.timer;
+            (host.agent.turn, host.agent.probe) = (old.agent.turn, old.agent.probe);
+            self.drop_streams(at);
+            self.hosts[at] = host;
+        } else {
+            self.hosts.push(host);
+            self.network.resize(self.hosts.len());
+            self.places.insert(name.clone(), at);
+            self.watch_new_agent(at);
+        }
+        self.start_agent(at);
+        at
     }
 }

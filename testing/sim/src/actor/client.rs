@@ -4,87 +4,17 @@
 //! nobody else writes, or reads. A write whose connection is lost is ambiguous:
 //! it may be there or not. One that was refused must never be seen.
 
-use cluster::Term;
-
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::server::Process;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::Process;
+use crate::state::client::{Client, Fate, Write};
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::world::World;
 
 /// Longest that a client waits for an answer.
 const PATIENCE: Us = ms(3000);
-
-/// What a client knows of its write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// No answer yet.
-    Open,
-    /// It is committed.
-    Acked,
-    /// It was refused before it could be done.
-    Failed,
-    /// The connection was lost.
-    Ambiguous,
-}
-
-/// A write, and what really became of it.
-#[derive(Clone, Copy, Debug)]
-pub struct Write {
-    /// What its client was told.
-    pub fate: Fate,
-    /// Where it was executed.
-    pub on: Option<At>,
-    /// In which term the server that acknowledged it was promoted.
-    pub term: Term,
-    /// In which term the server that executed it was promoted.
-    pub ran_in: Term,
-    /// Its place in that log, counted behind it, and the record's number.
-    pub place: (usize, u32),
-    /// The transaction id it was given there.
-    pub xid: u64,
-    /// When it was acknowledged.
-    pub acked_at: Us,
-    /// Nobody was waited for, by a rule of async.
-    pub leased: bool,
-    /// An operator has accepted that it may be lost.
-    pub forfeited: bool,
-}
-
-impl Write {
-    fn new() -> Write {
-        Write {
-            fate: Fate::Open,
-            on: None,
-            term: Term(0),
-            ran_in: Term(0),
-            place: (0, 0),
-            xid: 0,
-            acked_at: 0,
-            leased: false,
-            forfeited: false,
-        }
-    }
-
-    /// Its record is written.
-    pub(crate) fn place(&mut self, on: At, ran_in: Term, place: (usize, u32), xid: u64) {
-        (self.on, self.ran_in, self.place, self.xid) = (Some(on), ran_in, place, xid);
-    }
-}
-
-/// One session.
-#[derive(Clone, Debug)]
-pub struct Client {
-    /// Where it is connected.
-    pub target: At,
-    /// The write it waits for.
-    pub waits: Option<u32>,
-    /// Counts its operations.
-    pub number: u64,
-    /// Longest pause between two of them.
-    pub pause: Us,
-}
 
 impl World {
     /// A client's next operation.
@@ -176,7 +106,7 @@ impl World {
     }
 
     /// So many clients, with pauses of up to `pause`.
-    pub fn start_load(&mut self, count: usize, pause: Us) {
+    pub(crate) fn start_load(&mut self, count: usize, pause: Us) {
         self.load = true;
         for _ in 0..count {
             let target = self.rng.below(self.hosts.len() as u64) as At;

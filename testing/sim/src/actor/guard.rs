@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use cluster::Time;
 
-use crate::clock::{Us, ms};
-use crate::mutation::Env;
-use crate::network::At;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::state::event::What;
+use crate::world::World;
 
 /// The guard's deadline is moved on this often.
 const ARM: Duration = Duration::from_millis(250);

@@ -1,17 +1,17 @@
 //! What operators ask for, as the HTTP API does it: foreseen by the agent that is
 //! asked, then judged by the store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cluster::command::{Change, Kind, MemberState, Registration, Tags};
+use cluster::command::{Change, Kind, Kind as NodeKind, MemberState, Registration, Tags};
 use cluster::plan::Task;
 use cluster::report::Report;
 use cluster::{Durability, NodeId, Settings};
-use failover::forecast::{self, Asked, Order, Scene};
-use std::collections::BTreeMap;
+use failover::forecast;
+use failover::forecast::{Asked, Order, Scene};
 
-use crate::network::At;
-use crate::story::Line;
+use crate::base::network::At;
+use crate::base::syntax::Line;
 use crate::world::World;
 
 /// More members than a cluster may have.
@@ -154,7 +154,7 @@ fn failover(world: &mut World, at: At, line: &Line, to: Option<NodeId>) -> Resul
     let names = line.after("losing").unwrap_or("").split(',').filter(|n| !n.is_empty());
     let leader = world.truth.ctl.leader.as_ref().map_or("", |l| l.node.as_str());
     let dead: Result<BTreeSet<NodeId>, _> =
-        names.map(|n| NodeId::new(if n == crate::fault::LEADER { leader } else { n })).collect();
+        names.map(|n| NodeId::new(if n == crate::actor::operator::LEADER { leader } else { n })).collect();
     let accept_loss = dead.map_err(|e| e.to_string())?;
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
     let by = world.hosts[at].name.clone();
@@ -175,8 +175,8 @@ fn add_member(world: &mut World, node: &NodeId) -> Result<(), String> {
     if let Some(at) = world.places.get(node).copied() {
         world.kill_server(at);
     }
-    crate::fault::fresh(world, node, Kind::Data);
-    crate::fault::join(world, node)
+    crate::actor::operator::fresh(world, node, Kind::Data);
+    crate::actor::operator::join(world, node)
 }
 
 /// Registers nodes until no more are let in; the refusal, if there is one.
@@ -186,4 +186,30 @@ pub fn crowd(world: &mut World) -> Option<(&'static str, String)> {
         let change = Change::AddMember { node, registration: Registration::default() };
         world.ask(&by, change).err().map(|e| (e.code(), e.to_string()))
     })
+}
+
+/// Whoever leads then, or is elected to.
+pub const LEADER: &str = "leader";
+
+/// Registers and seats a node, with an empty disk.
+pub fn join(world: &mut World, name: &NodeId) -> Result<(), String> {
+    let nonce = world.truth.revision + 1;
+    if world.store.group.is_some() {
+        let at = world.place(name)?;
+        world.raft_want_seat(at, nonce);
+        return Ok(());
+    }
+    let addresses = cluster::command::Addresses::default();
+    let change = cluster::command::Change::Join { node: name.clone(), addresses, nonce };
+    world.ask(name, change).map_err(|e| e.to_string())
+}
+
+/// Adds a host of that kind, or its next life with an empty disk.
+pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> At {
+    let at = world.places.get(name).copied().unwrap_or(world.hosts.len());
+    // Its disk is empty, of the last entries as well.
+    world.store.remember(at, std::sync::Arc::default());
+    world.store.remember(at, std::sync::Arc::default());
+    world.raft_wipe(at);
+    world.add(name, kind)
 }

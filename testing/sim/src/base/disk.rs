@@ -1,7 +1,7 @@
 //! One host's disk: how long it takes to keep something, and whether it can.
 
-use crate::clock::{Us, ms};
-use crate::rng::Rng;
+use super::clock::{Us, ms};
+use super::rng::Rng;
 
 /// A disk. PostgreSQL's WAL and the agent's promises are on the same one.
 #[derive(Clone, Copy, Debug, Default)]

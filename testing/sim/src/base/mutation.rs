@@ -7,7 +7,7 @@
 use cluster::Timeline;
 use cluster::mutant::Mutant;
 
-use crate::wal::Wal;
+use super::wal::Wal;
 
 /// A mistake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

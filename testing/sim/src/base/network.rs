@@ -3,8 +3,8 @@
 //! Words between agents may be lost, late, twice or out of order. Connections of
 //! PostgreSQL are TCP's: in order and whole, or broken after a while.
 
-use crate::clock::{Us, ms};
-use crate::rng::Rng;
+use super::clock::{Us, ms};
+use super::rng::Rng;
 
 /// A host's place in the world.
 pub type At = usize;

@@ -9,13 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cluster::report::ServerState;
+use cluster::report::{Progress, ServerState};
 use cluster::{Lineage, MemberId, Rule, Term, Timeline};
 
-use crate::clock::Us;
-use crate::fault::slow::Backlog;
-use crate::network::At;
-use crate::wal::Wal;
+use super::clock::Us;
+use super::network::At;
+use super::wal::Wal;
 
 /// `synchronous_standby_names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -228,4 +227,28 @@ impl Server {
         self.replay_paused = false;
         self.replayed = self.wal.records.len();
     }
+
+    /// Whether it is in recovery with WAL of its own still to replay.
+    pub(crate) fn replays(&self, now: Us) -> bool {
+        matches!(self.state, ServerState::Starting | ServerState::Standby) && now < self.backlog.replayed_at
+    }
+
+    /// What a probe reports of that replay.
+    pub(crate) fn work(&self, now: Us) -> Option<Progress> {
+        let advances = self.replays(now) && self.receiver.is_none() && self.works(Process::Startup);
+        advances.then(|| Progress { what: "recovery".into(), percent: None, detail: String::new() })
+    }
+}
+
+/// Work that a server has ahead of it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// What replay takes after each start, until a checkpoint or restartpoint.
+    pub redo: Us,
+    /// When the running server will have replayed its WAL.
+    pub replayed_at: Us,
+    /// What the next checkpoint takes.
+    pub checkpoint: Us,
+    /// What the next rewind or clone takes.
+    pub copy: Us,
 }

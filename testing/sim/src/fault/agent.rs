@@ -1,6 +1,7 @@
 //! An agent dies or stands still: `crash n1 agent`, `freeze n1 agent for 700ms`.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -1,7 +1,7 @@
 //! Everything that is wrong ends: `calm`.
 
 use super::{Fault, guard, host, pause_host};
-use crate::network::Weather;
+use crate::base::network::Weather;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -1,8 +1,8 @@
 //! A wall clock is set to something else: `jump n1 +5s`, `jump n1 -30s`.
 
 use super::{Fault, host_at};
-use crate::clock::us;
-use crate::story::span;
+use crate::base::clock::us;
+use crate::base::syntax::span;
 
 pub(super) const FAULT: Fault = Fault {
     name: "clock",

@@ -1,8 +1,9 @@
 //! Links are cut: `cut n1`, `cut n1 n2`, `cut n1 > n2`, each also `for 2s`; `heal`.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
-use crate::clock::Us;
-use crate::network::At;
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::base::clock::Us;
+use crate::base::network::At;
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -1,8 +1,9 @@
 //! A disk hangs, is full, or fails an fsync: `stall n1 for 4s`, `fill n1 for 3s`,
 //! `spoil n1` (PostgreSQL panics, and what was not flushed may be gone).
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
-use crate::clock::ms;
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::base::clock::ms;
+use crate::state::event::Over;
 
 pub(super) const FAULT: Fault = Fault {
     name: "disk",

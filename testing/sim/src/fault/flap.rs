@@ -1,7 +1,8 @@
 //! A link comes and goes: `flap n1 n2 6` (so many times, up to 0.8 s each).
 
-use super::{Fault, Over, host_at, last};
-use crate::clock::ms;
+use super::{Fault, host_at, last};
+use crate::base::clock::ms;
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -1,7 +1,8 @@
 //! Processes of a server are stopped by a signal: `freeze n1 walsender for 3s`.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
-use crate::server::Process;
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::base::server::Process;
+use crate::state::event::Over;
 
 const PROCESSES: [(&str, Process); 6] = [
     ("postmaster", Process::Postmaster),

@@ -19,15 +19,14 @@
 use cluster::NodeId;
 use route::Rules;
 
-use crate::clock::{Us, us};
-use crate::fault::Over;
-use crate::network::At;
-use crate::story::Line;
-use crate::wal::Record;
-use crate::world::{What, World};
-
-use super::app::Kind;
-use super::told::Told;
+use crate::base::clock::{Us, us};
+use crate::base::network::At;
+use crate::base::syntax::Line;
+use crate::base::wal::Record;
+use crate::state::event::{Over, What};
+use crate::state::front::app::App;
+use crate::state::front::op::{Kind, Told};
+use crate::world::World;
 
 /// Connections of each proxy: fewer than it has applications.
 const SIZE: usize = 3;
@@ -69,7 +68,7 @@ fn proxy(world: &mut World, line: &Line) -> Result<(), String> {
 
 fn apps(world: &mut World, line: &Line) -> Result<(), String> {
     let count = line.word(1).parse().map_err(|_| "apps COUNT PAUSE")?;
-    let pause = us(crate::story::span(line.word(2))?);
+    let pause = us(crate::base::syntax::span(line.word(2))?);
     if !world.front.is_there() {
         return Err("there is no proxy".into());
     }
@@ -119,7 +118,7 @@ fn proxy_at(world: &World, name: &str) -> Result<usize, String> {
 }
 
 fn server(world: &World, line: &Line, i: usize) -> Result<At, String> {
-    let leader = world.truth.ctl.leader.as_ref().filter(|_| line.word(i) == crate::fault::LEADER);
+    let leader = world.truth.ctl.leader.as_ref().filter(|_| line.word(i) == crate::actor::operator::LEADER);
     match leader {
         Some(leader) => world.place(&leader.node),
         None => world.place(&line.node(i)?),
@@ -158,7 +157,7 @@ pub fn condition(line: &Line) -> Option<Check> {
         "unreached" => Box::new(move |w| !w.marks.contains(&name)),
         "leased" => Box::new(move |w| proxy_at(w, &name).is_ok_and(|p| w.leased(p).is_some())),
         "fronted" => Box::new(|w| {
-            let served = |a: &super::App| a.pause().is_none() || a.done_at > w.front.calmed_at;
+            let served = |a: &App| a.pause().is_none() || a.done_at > w.front.calmed_at;
             w.front.apps.iter().all(served)
         }),
         _ => return None,

@@ -1,8 +1,9 @@
 //! A guard dies, and server and agent with it, until it is started again; or it
 //! stands still: `crash n1 guard`, `freeze n1 guard for 2s`.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
-use crate::clock::ms;
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::base::clock::ms;
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

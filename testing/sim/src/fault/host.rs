@@ -2,7 +2,8 @@
 //!
 //! What PostgreSQL had written and not flushed is gone, or some of it.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -65,7 +66,7 @@ pub(super) fn on(world: &mut World, at: usize) {
     }
     world.hosts[at].up = true;
     let now = world.hosts[at].clock.local(world.now);
-    if world.is(crate::mutation::Env::VowsForgotten) {
+    if world.is(crate::base::mutation::Env::VowsForgotten) {
         world.hosts[at].vows.promise = cluster::Term(0);
     }
     world.hosts[at].restart_agent(now);

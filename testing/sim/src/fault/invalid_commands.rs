@@ -8,9 +8,9 @@ use cluster::command::{Addresses, Ballot, Change, Kind, Member, MemberState, Reg
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Rule, Settings, Term, Timeline};
 
-use crate::law::Broken;
-use crate::operator::CROWD;
-use crate::rng::Rng;
+use crate::actor::operator::CROWD;
+use crate::base::rng::Rng;
+use crate::state::history::Broken;
 use crate::world::World;
 
 /// Asks for all of it.

@@ -12,10 +12,11 @@ mod disk;
 mod flap;
 mod foreign;
 mod freeze;
+pub(crate) mod front;
 mod guard;
 mod host;
+pub(crate) mod invalid_commands;
 mod loss;
-pub(crate) mod nonsense;
 pub(crate) mod operator;
 mod pause_host;
 mod port;
@@ -30,14 +31,13 @@ mod tear;
 mod user_promote;
 mod wipe;
 
-use cluster::NodeId;
-use cluster::command::Kind as NodeKind;
-
-use crate::clock::{Us, us};
-use crate::network::At;
-use crate::rng::Rng;
-use crate::story::Line;
-use crate::world::{What, World};
+use crate::actor::operator::LEADER;
+use crate::base::clock::{Us, us};
+use crate::base::network::At;
+use crate::base::rng::Rng;
+use crate::base::syntax::Line;
+use crate::state::event::{Over, What};
+use crate::world::World;
 
 /// A kind of fault.
 pub struct Fault {
@@ -50,9 +50,6 @@ pub struct Fault {
     /// Does what a line says. `None`: the line is another kind's.
     pub act: fn(&mut World, &Line) -> Option<Result<(), String>>,
 }
-
-/// Whoever leads then, or is elected to.
-pub const LEADER: &str = "leader";
 
 /// What a storm knows when it draws.
 #[derive(Clone, Debug)]
@@ -120,39 +117,6 @@ pub const FAULTS: [Fault; 24] = [
     calm::FAULT,
 ];
 
-/// A fault that lasts, and ends.
-#[derive(Clone, Debug)]
-pub enum Over {
-    /// The agent waited for its disk and goes on.
-    AgentGoesOn(At, u32),
-    /// A stopped agent is continued.
-    Agent(At),
-    /// Stopped processes of the server of that life are continued.
-    Processes(At, u32),
-    /// A stopped guard is continued.
-    Guard(At),
-    /// A host gets its power back.
-    Power(At),
-    /// A paused host runs again.
-    Host(At),
-    /// A link that was cut works again.
-    Link(At, At),
-    /// A port can be reached again from that host.
-    Port(At, At),
-    /// A link flaps once more, so often.
-    Flap(At, At, u32),
-    /// A guard that died is started again, and its agent with it.
-    Restart(At, u32),
-    /// A rogue asks for that.
-    Rogue(u64),
-    /// There is room again.
-    Room(At),
-    /// The link between a proxy and a server works again.
-    ProxyLink(usize, At),
-    /// A proxy hears agents again.
-    ProxyHears(usize),
-}
-
 /// Does what a line says.
 ///
 /// # Errors
@@ -170,7 +134,7 @@ pub fn act(world: &mut World, line: &Line) -> Result<(), String> {
             return done;
         }
     }
-    if let Some(done) = crate::front::words::act(world, line) {
+    if let Some(done) = crate::fault::front::act(world, line) {
         let words = line.words.join(" ");
         world.note(None, || format!("! {words}"));
         return done;
@@ -232,27 +196,4 @@ fn last(world: &mut World, span: Us, over: Over) {
 /// A span for a storm's line.
 fn span_text(rng: &mut Rng, low_ms: u64, high_ms: u64) -> String {
     format!("{}ms", rng.range(low_ms, high_ms))
-}
-
-/// Registers and seats a node, with an empty disk.
-pub(crate) fn join(world: &mut World, name: &NodeId) -> Result<(), String> {
-    let nonce = world.truth.revision + 1;
-    if world.store.group.is_some() {
-        let at = world.place(name)?;
-        world.raft_want_seat(at, nonce);
-        return Ok(());
-    }
-    let addresses = cluster::command::Addresses::default();
-    let change = cluster::command::Change::Join { node: name.clone(), addresses, nonce };
-    world.ask(name, change).map_err(|e| e.to_string())
-}
-
-/// Adds a host of that kind, or its next life with an empty disk.
-pub(crate) fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> At {
-    let at = world.places.get(name).copied().unwrap_or(world.hosts.len());
-    // Its disk is empty, of the last entries as well.
-    world.store.remember(at, std::sync::Arc::default());
-    world.store.remember(at, std::sync::Arc::default());
-    world.raft_wipe(at);
-    world.add(name, kind)
 }

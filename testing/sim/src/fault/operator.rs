@@ -1,15 +1,15 @@
 //! Operators ask for things at the worst moments, and take no for an answer.
 
 use super::{Fault, Scene};
-use crate::rng::Rng;
+use crate::base::rng::Rng;
 
 pub(super) const FAULT: Fault = Fault {
     name: "operator",
     verbs: &["maybe"],
     draw,
     act: |world, line| {
-        let asked = crate::story::Line { number: line.number, words: line.words[1..].to_vec() };
-        let _ = crate::operator::ask(world, &asked);
+        let asked = crate::base::syntax::Line { number: line.number, words: line.words[1..].to_vec() };
+        let _ = crate::actor::operator::ask(world, &asked);
         Some(Ok(()))
     },
 };

@@ -1,6 +1,7 @@
 //! A virtual machine is paused: everything on it stands still: `pause-host n1 for 4s`.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -2,7 +2,8 @@
 //! other: `close-port n1 [for 2s]` for all of them, `close-port n1 n2` for one. Connections
 //! that are there hang, too.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -19,7 +20,7 @@ pub(super) const FAULT: Fault = Fault {
     act: |world, line| Some(close(world, line)),
 };
 
-fn close(world: &mut World, line: &crate::story::Line) -> Result<(), String> {
+fn close(world: &mut World, line: &crate::base::syntax::Line) -> Result<(), String> {
     let at = host_at(world, line, 1)?;
     let others = match line.word(2) {
         "" | "for" => (0..world.hosts.len()).filter(|b| *b != at).collect(),

@@ -8,10 +8,12 @@ use cluster::command::{Addresses, Ballot, Change, Evidence, Kind, MemberState, R
 use cluster::state::Phase;
 use cluster::{MemberId, NodeId, Rule, Settings, Timeline};
 
-use super::{Fault, Over, last, span_text};
-use crate::clock::us;
-use crate::network::At;
-use crate::rng::Rng;
+use super::{Fault, last, span_text};
+use crate::actor::operator::{fresh, join};
+use crate::base::clock::us;
+use crate::base::network::At;
+use crate::base::rng::Rng;
+use crate::state::event::Over;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -25,7 +27,7 @@ pub(super) const FAULT: Fault = Fault {
     act: |world, line| {
         Some((|| {
             if line.word(0) == "nonsense" {
-                super::nonsense::ask(world, &mut Rng::new(1));
+                super::invalid_commands::ask(world, &mut Rng::new(1));
                 return Ok(());
             }
             if let Some(after) = line.span("after")? {
@@ -68,12 +70,12 @@ fn ask_some(world: &mut World, number: u64) -> Result<(), String> {
             if let Some(at) = world.places.get(&node).copied() {
                 world.kill_server(at);
             }
-            super::fresh(world, &node, Kind::Data);
-            super::join(world, &node)?;
+            fresh(world, &node, Kind::Data);
+            join(world, &node)?;
         }
     }
     if world.truth.exists() {
-        super::nonsense::ask(world, &mut rng);
+        super::invalid_commands::ask(world, &mut rng);
         spoil(world, &mut rng);
     }
     Ok(())
@@ -87,8 +89,8 @@ fn spoil(world: &mut World, rng: &mut Rng) {
     let own = Ballot { rule: own.unwrap_or_else(|_| Rule::leader_only()), ..ballot.clone() };
     let elsewhere = Ballot { parent_tli: Timeline(ballot.parent_tli.0 + 1000), ..ballot };
     let by = world.hosts[at].name.clone();
-    super::nonsense::refused(world, &by, Change::Elect(own));
-    super::nonsense::refused(world, &by, Change::Elect(elsewhere));
+    super::invalid_commands::refused(world, &by, Change::Elect(own));
+    super::invalid_commands::refused(world, &by, Change::Elect(elsewhere));
 }
 
 fn draw(world: &World, rng: &mut Rng, at: At) -> Change {

@@ -6,13 +6,10 @@
 
 use core::fmt::Write as _;
 
-use cluster::report::{Progress, ServerState};
-
 use super::{Fault, Scene, host_at};
-use crate::clock::{Us, us};
-use crate::rng::Rng;
-use crate::server::{Process, Server};
-use crate::story::span;
+use crate::base::clock::us;
+use crate::base::rng::Rng;
+use crate::base::syntax::span;
 
 pub(super) const FAULT: Fault = Fault {
     name: "slow",
@@ -37,32 +34,6 @@ pub(super) const FAULT: Fault = Fault {
 const STORMS: u64 = 40;
 /// Longest replay, checkpoint or copy in a storm, in seconds.
 const LONGEST_S: u64 = 130;
-
-/// Work that a server has ahead of it.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Backlog {
-    /// What replay takes after each start, until a checkpoint or restartpoint.
-    pub redo: Us,
-    /// When the running server will have replayed its WAL.
-    pub replayed_at: Us,
-    /// What the next checkpoint takes.
-    pub checkpoint: Us,
-    /// What the next rewind or clone takes.
-    pub copy: Us,
-}
-
-impl Server {
-    /// Whether it is in recovery with WAL of its own still to replay.
-    pub(crate) fn replays(&self, now: Us) -> bool {
-        matches!(self.state, ServerState::Starting | ServerState::Standby) && now < self.backlog.replayed_at
-    }
-
-    /// What a probe reports of that replay.
-    pub(crate) fn work(&self, now: Us) -> Option<Progress> {
-        let advances = self.replays(now) && self.receiver.is_none() && self.works(Process::Startup);
-        advances.then(|| Progress { what: "recovery".into(), percent: None, detail: String::new() })
-    }
-}
 
 /// The end of some storms. It has a chance of its own, so that the rest of each storm stays as it is.
 pub(crate) fn epilogue(text: &mut String, seed: u64, scene: &Scene, everybody: &str) {

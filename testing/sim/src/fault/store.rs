@@ -1,7 +1,7 @@
 //! The store's group is without a leader for a while: `leaderless for 800ms`.
 
 use super::{Fault, lasts, span_text};
-use crate::clock::ms;
+use crate::base::clock::ms;
 
 pub(super) const FAULT: Fault = Fault {
     name: "store",

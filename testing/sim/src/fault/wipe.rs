@@ -1,7 +1,8 @@
 //! A host's disk is lost, store and promises with it; it comes back empty and asks
 //! for a seat: `wipe n2`. In storms only where everybody has a copy: `lose-disk n2`.
 
-use super::{Fault, fresh, join};
+use super::Fault;
+use crate::actor::operator::{fresh, join};
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {

@@ -5,17 +5,16 @@
 
 use std::fmt::Write as _;
 
-use crate::rng::Rng;
-use crate::storm;
+use crate::base::rng::Rng;
 
 /// From the end of all faults until every application was told that a write is done.
 pub const FRONTED_WITHIN: &str = "60s";
 
 /// The story of that seed.
 #[must_use]
-pub fn story(seed: u64) -> String {
+pub fn generate_with_proxies(seed: u64) -> String {
     let mut rng = Rng::new(seed ^ 0xF207_7E57);
-    let plain = storm::story(seed);
+    let plain = super::generate(seed);
     let nodes: Vec<&str> = plain
         .lines()
         .find_map(|l| l.strip_prefix("cluster "))

@@ -2,12 +2,14 @@
 //! and faults, of which each seed leaves whole kinds out (swarm testing, Groce and
 //! others 2012). Then all faults end, and the cluster must heal and serve.
 
+pub mod front;
+
 use std::fmt::Write as _;
 
+use crate::base::rng::Rng;
 use crate::fault::operator::NOTHING;
 use crate::fault::{FAULTS, Fault, Scene};
-use crate::rehearsal;
-use crate::rng::Rng;
+use crate::scenario::outage;
 
 /// From the end of all faults until writes are acknowledged again.
 pub const SERVE_WITHIN: &str = "60s";
@@ -101,7 +103,7 @@ const SPECIALS: &[&str] = &[
 
 /// The story of that seed.
 #[must_use]
-pub fn story(seed: u64) -> String {
+pub fn generate(seed: u64) -> String {
     let mut rng = Rng::new(seed ^ 0x5EED);
     let (head, data, witnesses) = CLUSTERS[rng.below(CLUSTERS.len() as u64) as usize];
     let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -197,7 +199,7 @@ fn with_restores(text: String, seed: u64, scene: &Scene) -> String {
 /// Then one thing at a time goes wrong, and stays so: that must not take long.
 fn rehearsals(text: &mut String, rng: &mut Rng, scene: &Scene, everybody: &str) {
     for _ in 0..REHEARSALS {
-        let rehearsal = rehearsal::draw(rng, &scene.all, &scene.data, scene.asynchronous);
+        let rehearsal = outage::draw(rng, &scene.all, &scene.data, scene.asynchronous);
         let _ = write!(
             text,
             "wait 3s\n{rehearsal}\ncalm\nexpect serving within {SERVE_WITHIN}\n\

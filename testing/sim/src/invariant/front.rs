@@ -7,13 +7,11 @@ use std::collections::BTreeSet;
 
 use cluster::command::Change;
 
-use super::Moment;
-use crate::clock::{Us, ms};
-use crate::front::app::Kind;
-use crate::front::told::{Sends, UNKNOWN};
-use crate::front::{Op, Told};
-use crate::network::At;
-use crate::wal::Record;
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::base::wal::Record;
+use crate::state::front::op::{Kind, Op, Sends, Told, UNKNOWN};
+use crate::state::history::Moment;
 use crate::world::World;
 
 /// What a client may be told of a statement of this model besides that it is done.
@@ -139,7 +137,7 @@ pub(super) fn stays(world: &World, moment: &Moment) -> Option<String> {
 pub(super) fn held(world: &World, moment: &Moment) -> Option<String> {
     match moment {
         Moment::Step => {
-            let late = |p: &&crate::front::Proxy| {
+            let late = |p: &&crate::state::front::proxy::Proxy| {
                 p.home.is_none() && p.queue.front().is_some_and(|w| world.now > w.since + HELD_MAX)
             };
             let p = world.front.proxies.iter().find(late)?;

@@ -1,51 +1,13 @@
 //! What laws remember of what they saw.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use cluster::command::{Change, MemberState, Trigger};
-use cluster::{Lsn, MemberId, NodeId, Term, Timeline};
+use cluster::{Lsn, NodeId, Term};
 
-use super::Moment;
-use crate::clock::Us;
-use crate::network::At;
-use crate::wal::Record;
+use crate::base::network::At;
+use crate::state::history::Moment;
 use crate::world::World;
-
-/// How a timeline came about: from which parent, where, in which term, on which host.
-pub type Birth = (Option<Timeline>, Lsn, Term, At);
-
-/// What laws remember.
-#[derive(Debug, Default)]
-pub struct Witnessed {
-    /// Acknowledged writes, in order.
-    pub acked: Vec<u32>,
-    /// The newest term whose leader acknowledged anything.
-    pub newest_acker: Term,
-    /// Every timeline that was opened by a deed.
-    pub births: BTreeMap<Timeline, Birth>,
-    /// Nodes that an operator declared dead, and in which term.
-    pub dead: BTreeMap<NodeId, Term>,
-    /// Lives whose disk was lost.
-    pub wiped: BTreeSet<MemberId>,
-    /// The last reply of each member in each term: how many records, and the last one.
-    pub replied: BTreeMap<(Term, MemberId), (usize, Record)>,
-    /// When failover by itself was last paused.
-    pub paused_at: Option<Us>,
-    /// When each term was opened.
-    pub opened: Vec<(Term, Us)>,
-    /// When a host was last without a guard that could act.
-    pub unguarded: BTreeMap<At, Us>,
-    /// How many terms had begun when all faults were over.
-    pub terms_at_heal: Option<u64>,
-}
-
-impl Witnessed {
-    /// Whether an operator declared `node` dead, after the term in which it leads or led.
-    #[must_use]
-    pub fn is_dead(&self, node: &NodeId, term: Term) -> bool {
-        self.dead.get(node).is_some_and(|at| *at > term)
-    }
-}
 
 impl World {
     /// Takes a moment into memory, after every law has looked at it.

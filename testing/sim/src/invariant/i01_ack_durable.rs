@@ -14,8 +14,8 @@
 use cluster::command::{Change, Trigger};
 use cluster::{ActiveRule, ClusterState, MemberId, Reason, Term};
 
-use super::Moment;
-use crate::network::At;
+use crate::base::network::At;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

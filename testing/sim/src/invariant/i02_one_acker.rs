@@ -5,7 +5,7 @@
 //! but for what the later one has: acknowledgements of standbys that lay in a
 //! socket when they were recruited (2.1).
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

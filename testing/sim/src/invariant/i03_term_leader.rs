@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

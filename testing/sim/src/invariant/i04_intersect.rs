@@ -3,9 +3,9 @@
 //!
 //! Source: docs/protocol.md, section 5 and (i).
 
-use super::Moment;
-use crate::server::Names;
-use crate::stream::Stream;
+use crate::base::server::Names;
+use crate::state::history::Moment;
+use crate::state::stream::Stream;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

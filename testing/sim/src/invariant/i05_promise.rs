@@ -3,7 +3,7 @@
 //!
 //! Source: docs/protocol.md, section 5, C-4 and C-5.
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -3,8 +3,8 @@
 //!
 //! Source: docs/protocol.md, section 5 and C-1.
 
-use super::Moment;
-use crate::wal::Wal;
+use crate::base::wal::Wal;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -6,8 +6,8 @@
 use cluster::MemberId;
 use cluster::command::Change;
 
-use super::Moment;
-use crate::wal::Wal;
+use crate::base::wal::Wal;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -4,8 +4,8 @@
 //! Source: docs/protocol.md, section 5, 2.4 ("direct connections") and C-25. The
 //! strict form, with read grants and route leases, comes with the proxy.
 
-use super::Moment;
-use crate::clock::{Us, ms};
+use crate::base::clock::{Us, ms};
+use crate::state::history::Moment;
 use crate::world::World;
 
 /// Beyond the deadline itself: grants are believed for S, a deadline is armed up to

@@ -8,7 +8,7 @@
 use cluster::report::ServerState;
 use cluster::{ClusterState, Durability};
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -3,7 +3,7 @@
 //!
 //! Source: docs/protocol.md, section 5, (h) and C-11.
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

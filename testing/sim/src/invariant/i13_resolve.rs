@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use super::Moment;
-use crate::client::Fate;
-use crate::wal::{Record, Wal};
+use crate::base::wal::{Record, Wal};
+use crate::state::client::Fate;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use cluster::command::{Change, Member, Trigger};
 use cluster::{ClusterState, Command, Durability, MemberId, NodeId};
 
-use super::Moment;
-use crate::clock::{Us, ms};
+use crate::base::clock::{Us, ms};
+use crate::state::history::Moment;
 use crate::world::World;
 
 /// Most terms that may begin between the end of all faults and rest.

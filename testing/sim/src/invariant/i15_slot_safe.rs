@@ -5,7 +5,7 @@
 //! slots; physical ones are looked at here: a standby is never ahead of its leader's
 //! flushed end, since walsenders send only what is flushed.
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

@@ -7,7 +7,7 @@
 use cluster::Term;
 use cluster::command::Change;
 
-use super::Moment;
+use crate::state::history::Moment;
 use crate::world::World;
 
 pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {

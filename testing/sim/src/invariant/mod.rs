@@ -5,6 +5,7 @@
 //! the thinking code's own checks: a mistake there must show in the world.
 
 mod front;
+mod history;
 mod i01_ack_durable;
 mod i02_one_acker;
 mod i03_term_leader;
@@ -21,135 +22,14 @@ mod i13_resolve;
 mod i14_progress;
 mod i15_slot_safe;
 mod lease;
-mod witness;
 
-use std::sync::Arc;
-
-use cluster::report::Recruited;
-use cluster::{ClusterState, Command, Term};
-
-use crate::network::At;
+use crate::state::history::{Broken, Moment};
 use crate::world::World;
-
-pub use i14_progress::TERMS_TO_HEAL_MAX;
-pub use witness::Witnessed;
-
-/// A moment that a law may have something to say about.
-#[derive(Debug)]
-pub enum Moment {
-    /// Something happened.
-    Step,
-    /// A server tells a client that a write is committed.
-    Acked {
-        /// Where.
-        at: At,
-        /// Which.
-        write: u32,
-    },
-    /// The store agreed to a command; the world already holds the new state.
-    Agreed {
-        /// What was agreed before.
-        old: Arc<ClusterState>,
-        /// The command.
-        command: Command,
-    },
-    /// A server has become primary by a deed.
-    Promoted {
-        /// Which.
-        at: At,
-        /// In which term.
-        term: Term,
-    },
-    /// A standby begins to stream.
-    Attached {
-        /// From whom.
-        up: At,
-        /// Which.
-        down: At,
-    },
-    /// A walreceiver acknowledges.
-    AckSent {
-        /// Which.
-        at: At,
-        /// To a leader of this term.
-        term: Term,
-    },
-    /// An agent says that it is recruited.
-    Recruited {
-        /// Which.
-        at: At,
-        /// Its answer.
-        answer: Recruited,
-    },
-    /// A server has come up.
-    Started {
-        /// Which.
-        at: At,
-    },
-    /// A directory was made anew.
-    Rebuilt {
-        /// Which.
-        at: At,
-        /// From whose.
-        from: At,
-    },
-    /// An agent sends its report.
-    Spoke {
-        /// Whose.
-        at: At,
-        /// Whether it says that it misses the leader.
-        misses: bool,
-    },
-    /// A client reads.
-    Read {
-        /// Where.
-        at: At,
-    },
-    /// A proxy gives a server an application, or something of what it wants.
-    Sent {
-        /// Whose it is.
-        app: usize,
-        /// To which server.
-        to: At,
-        /// In which term it was taken from the pool.
-        term: Term,
-        /// What.
-        sends: crate::front::told::Sends,
-    },
-    /// A server has written the commit of an application's operation.
-    Committed {
-        /// Where.
-        at: At,
-        /// Which.
-        op: usize,
-    },
-    /// A proxy was given a lease.
-    Leased {
-        /// Which.
-        proxy: usize,
-    },
-    /// An application was told what became of its operation.
-    Told {
-        /// Which.
-        op: usize,
-    },
-    /// All faults are over and the cluster was given time.
-    Ended,
-}
-
-/// A law that was broken.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
-    /// Which.
-    pub law: &'static str,
-    /// By what.
-    pub what: String,
-}
 
 type Judge = fn(&World, &Moment) -> Option<String>;
 
 /// Every law, by the name that docs/protocol.md gives it.
-pub const LAWS: [(&str, Judge); 23] = [
+const LAWS: [(&str, Judge); 23] = [
     ("I1 AckDurable", i01_ack_durable::judge),
     ("I2 OneAcker", i02_one_acker::judge),
     ("I3 TermLeader", i03_term_leader::judge),
@@ -175,8 +55,13 @@ pub const LAWS: [(&str, Judge); 23] = [
     ("F8 Lease", lease::judge),
 ];
 
-/// What every law says of a moment.
-#[must_use]
-pub fn judge(world: &World, moment: &Moment) -> Option<Broken> {
-    LAWS.iter().find_map(|(law, judge)| judge(world, moment).map(|what| Broken { law, what }))
+impl World {
+    /// A moment that laws look at.
+    pub(crate) fn judge(&mut self, moment: &Moment) {
+        if self.broken.is_none() {
+            self.broken =
+                LAWS.iter().find_map(|(law, judge)| judge(self, moment).map(|what| Broken { law, what }));
+            self.remember(moment);
+        }
+    }
 }

@@ -12,11 +12,12 @@ use cluster::report::ServerState;
 use cluster::{Durability, MemberId, NodeId, Position, Rule, Settings, Term, Timeline};
 use failover::rules::next_towards;
 
-use crate::fault::join;
-use crate::network::At;
-use crate::server::Names;
-use crate::story::Line;
-use crate::world::{What, World};
+use crate::actor::operator::join;
+use crate::base::network::At;
+use crate::base::server::Names;
+use crate::base::syntax::Line;
+use crate::state::event::What;
+use crate::world::World;
 
 /// Makes the state that `late TERMS [tail] [changing | revoking | elected]` names.
 ///
@@ -121,7 +122,7 @@ impl Late<'_> {
         host.vows.promise = term;
         host.vows.promoting = Some(Promoting { term, next_xid });
         host.vows.sysid = 7;
-        self.world.judge(&crate::law::Moment::Promoted { at, term });
+        self.world.judge(&crate::state::history::Moment::Promoted { at, term });
         self.world.hosts[at].ghost.promoted.push(term);
         self.world.hosts[at].ghost.leads = term;
         // Its standbys have the beginning of its timeline.

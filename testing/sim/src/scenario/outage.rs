@@ -10,10 +10,10 @@ use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::state::Phase;
 use cluster::{Durability, NodeId, Reason};
 
-use crate::clock::{Us, ms};
-use crate::network::At;
-use crate::rng::Rng;
-use crate::story::Line;
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::base::rng::Rng;
+use crate::base::syntax::Line;
 use crate::world::World;
 
 /// From the fault on until writes are acknowledged, in seconds, in quorum and in async: what
@@ -53,7 +53,7 @@ const SEEN: Us = ms(1500);
 /// That no word does.
 fn about(world: &World, line: &Line) -> Result<At, String> {
     let node = line.words.iter().find_map(|w| match w.as_str() {
-        crate::fault::LEADER => world.truth.ctl.leader.as_ref().map(|l| l.node.clone()),
+        crate::actor::operator::LEADER => world.truth.ctl.leader.as_ref().map(|l| l.node.clone()),
         name => NodeId::new(name).ok().filter(|n| world.places.contains_key(n)),
     });
     world.place(&node.ok_or("a rehearsal names a node")?)
@@ -80,7 +80,7 @@ pub fn begin(world: &mut World, line: &Line) -> Result<bool, String> {
     if leads || world.hosts[at].kind != Kind::Data {
         return Ok(false);
     }
-    crate::operator::ask(world, &line)?;
+    crate::actor::operator::ask(world, &line)?;
     match world.refused.take() {
         None => Ok(true),
         Some((_, why)) => Err(format!("refused though the cluster is whole: {why}")),

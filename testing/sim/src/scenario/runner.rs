@@ -7,18 +7,18 @@ use cluster::command::{Change, Kind, MemberState, Registration, Tags};
 use cluster::state::Phase;
 use cluster::{Durability, NodeId, Settings};
 
-use crate::client::Fate;
-use crate::clock::{Clock, ms, us};
-use crate::disk::Disk;
+use super::outage;
+use crate::actor::operator;
+use crate::base::clock::{Clock, ms, us};
+use crate::base::disk::Disk;
+use crate::base::mutation::Mutation;
+use crate::base::network::Weather;
+use crate::base::syntax::{Line, parse, span};
 use crate::fault;
-use crate::host::Host;
-use crate::law::Moment;
-use crate::mutation::Mutation;
-use crate::network::Weather;
-use crate::operator;
-use crate::point::Armed;
-use crate::rehearsal;
-use crate::story::{Line, parse, span};
+use crate::state::client::Fate;
+use crate::state::history::Moment;
+use crate::state::host::Host;
+use crate::world::point::Armed;
 use crate::world::{RECENT, World};
 
 /// Longest that anything is waited for in a story that says nothing else.
@@ -37,14 +37,14 @@ pub struct Failure {
 ///
 /// # Errors
 /// The line that did not hold, what was found instead, and the cluster's history.
-pub fn tell(text: &str) -> Result<World, String> {
-    let (world, outcome) = told(text, None, false);
+pub fn check(text: &str) -> Result<World, String> {
+    let (world, outcome) = run(text, None, false);
     outcome.map(|()| world).map_err(|f| f.text)
 }
 
 /// Tells a story with a deliberate mistake, if one is named, and keeps its trace,
 /// if that is wanted. Gives the trace, and the world or how it failed.
-pub fn told(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result<(), Failure>) {
+pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result<(), Failure>) {
     let lines = parse(text);
     let seed = lines.iter().find(|l| l.word(0) == "seed").and_then(|l| l.word(1).parse().ok());
     let mut world = World::new(seed);
@@ -131,7 +131,8 @@ impl Teller {
             "weather" => self.weather(line),
             "store" => self.store(line),
             "lead" => self.lead(line).map(|()| self.form_group()),
-            "late" => crate::late::begin(&mut self.world, &self.settings, line).map(|()| self.form_group()),
+            "late" => crate::scenario::late_state::begin(&mut self.world, &self.settings, line)
+                .map(|()| self.form_group()),
             "load" => self.load(line),
             "write" => self.write(line),
             "try" => {
@@ -241,7 +242,7 @@ impl Teller {
         let (point, on) = (line.word(1).to_string(), line.word(2));
         let on = if on == "any" { None } else { Some(self.world.place(&line.node(2)?)?) };
         let line = Line { number: line.number, words: line.words[3..].to_vec() };
-        self.world.armed.push(Armed { point, on, line });
+        self.world.armed.push(Armed { point, on, line, inject: fault::act });
         Ok(())
     }
 
@@ -254,7 +255,7 @@ impl Teller {
         let members: BTreeMap<NodeId, Registration> =
             self.world.hosts.iter().map(|n| (n.name.clone(), register(n))).collect();
         let (cluster, settings) = ("story".to_string(), self.settings.clone());
-        fault::nonsense::before_the_claim(&mut self.world, &leader);
+        fault::invalid_commands::before_the_claim(&mut self.world, &leader);
         let claim = Change::Claim {
             cluster,
             settings: Box::new(settings),
@@ -264,12 +265,12 @@ impl Teller {
             adopts: None,
         };
         self.world.ask(&leader, claim).map_err(|e| e.to_string())?;
-        fault::nonsense::before_joining(&mut self.world, &leader);
+        fault::invalid_commands::before_joining(&mut self.world, &leader);
         let others: Vec<NodeId> = self.world.places.keys().filter(|n| **n != leader).cloned().collect();
         for node in others {
-            fault::join(&mut self.world, &node)?;
+            operator::join(&mut self.world, &node)?;
         }
-        fault::nonsense::before_opening(&mut self.world, &leader);
+        fault::invalid_commands::before_opening(&mut self.world, &leader);
         let data = self.world.hosts.iter().filter(|n| n.kind.keeps_wal()).count() - 1;
         let expected = if self.settings.durability == Durability::Async { 0 } else { data };
         self.until(PATIENCE, "the cluster to be whole", |w| {
@@ -333,11 +334,11 @@ impl Teller {
 
     /// The outage lasts for the whole time, and when it is over somebody serves.
     fn rehearse(&mut self, line: &Line) -> Result<(), String> {
-        if !rehearsal::begin(&mut self.world, line)? {
+        if !outage::begin(&mut self.world, line)? {
             return Ok(());
         }
         self.world.run_for(line.span("within")?.ok_or("rehearse WHAT within SPAN")?);
-        self.until(RECENT, "writes to be taken", |w| rehearsal::is_well(w, line))
+        self.until(RECENT, "writes to be taken", |w| outage::is_well(w, line))
     }
 
     /// No more writes; what is on its way settles, and the laws look at the rest.
@@ -374,7 +375,7 @@ type Check = Box<dyn Fn(&World) -> bool>;
 /// What an `expect` line asks of the world.
 fn condition(line: &Line) -> Result<Check, String> {
     let word = line.word(2).to_string();
-    if let Some(check) = crate::front::words::condition(line) {
+    if let Some(check) = crate::fault::front::condition(line) {
         return Ok(check);
     }
     Ok(match line.word(1) {

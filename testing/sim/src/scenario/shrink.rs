@@ -1,7 +1,7 @@
 //! Cuts a story that fails down to what makes it fail.
 
-use crate::mutation::Mutation;
-use crate::runner::told;
+use super::runner::run;
+use crate::base::mutation::Mutation;
 
 /// Most stories that are told on the way.
 pub const TRIES_MAX: usize = 400;
@@ -11,11 +11,11 @@ pub const TRIES_MAX: usize = 400;
 /// Zeller and Hildebrandt 2002).
 #[must_use]
 pub fn shrink(story: &str, mutation: Option<Mutation>) -> String {
-    let law = match told(story, mutation, false).1 {
+    let law = match run(story, mutation, false).1 {
         Ok(()) => return story.to_string(),
         Err(failure) => failure.law,
     };
-    let fails = |lines: &[&str]| told(&lines.join("\n"), mutation, false).1.is_err_and(|f| f.law == law);
+    let fails = |lines: &[&str]| run(&lines.join("\n"), mutation, false).1.is_err_and(|f| f.law == law);
     let mut lines: Vec<&str> = story.lines().collect();
     let mut tries = 0;
     let mut chunk = lines.len() / 2;

@@ -9,10 +9,10 @@ use cluster::{NodeId, Term, Time, Vows};
 use failover::facts::Facts;
 use failover::{Controller, Event};
 
-use crate::clock::Clock;
-use crate::deed::Deed;
-use crate::disk::Disk;
-use crate::server::Server;
+use super::action::Deed;
+use crate::base::clock::Clock;
+use crate::base::disk::Disk;
+use crate::base::server::Server;
 
 /// The agent's process: the code that ships, and what its shell keeps.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ pub struct Ghost {
     /// Since when it missed the leader and when it asked for a term, by its clock, the last times.
     pub asked: Vec<(Time, Time)>,
     /// When it last asked for a change of the rule.
-    pub rule_asked: crate::clock::Us,
+    pub rule_asked: crate::base::clock::Us,
     /// Until when its agent, whose loop ran late, must suspect nobody.
     pub late_until: Time,
 }
@@ -239,10 +239,16 @@ impl Host {
     pub fn position(&self, term: Term) -> Recruited {
         let wal = &self.server.wal;
         let state = &self.agent.controller.view(Time::default(), 0).state.elections;
-        let owner = crate::mutation::position_owner(wal);
+        let owner = crate::base::mutation::position_owner(wal);
         let position =
             cluster::lineage::term_of(owner, state).map(|term| cluster::Position::new(term, wal.end()));
         let replay = if self.server.backlog.redo > 0 { cluster::Lsn::ZERO } else { wal.end() };
-        Recruited { term, position, lineage: crate::mutation::position_lineage(wal), replay }
+        Recruited { term, position, lineage: crate::base::mutation::position_lineage(wal), replay }
+    }
+
+    /// The next transaction id as far as replay has come.
+    pub fn xid_replayed(&self) -> u64 {
+        let wal = &self.server.wal;
+        3 + wal.records.iter().take(self.server.replayed).filter(|r| r.begins().is_some()).count() as u64
     }
 }

@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::clock::Us;
-use crate::world::What;
+use super::event::What;
+use crate::base::clock::Us;
 
 /// How to read a trace.
 pub const LEGEND: &str = "\

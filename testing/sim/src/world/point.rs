@@ -3,9 +3,9 @@
 //! A point is a step of a deed that is about to be done, or a kind of command
 //! that was just agreed. What is armed there is done once, at the first that comes.
 
-use crate::network::At;
-use crate::story::Line;
-use crate::world::World;
+use super::World;
+use crate::base::network::At;
+use crate::base::syntax::Line;
 
 /// A moment in the life of a deed or of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Armed {
     pub on: Option<At>,
     /// What is done then; the word `it` stands for the host at which it happened.
     pub line: Line,
+    /// Injects the fault that `line` describes.
+    pub inject: fn(&mut World, &Line) -> Result<(), String>,
 }
 
 /// Something has come to a point.
@@ -41,6 +43,6 @@ pub(crate) fn reach(world: &mut World, point: Point, at: At) {
         }
         world.mark(&format!("point: {text}"));
         // What can't be done now is not done.
-        let _ = crate::fault::act(world, &line);
+        let _ = (armed.inject)(world, &line);
     }
 }

@@ -5,10 +5,10 @@ use cluster::report::ServerState;
 use cluster::{MemberId, Term};
 
 use super::{Next, done, failed};
-use crate::clock::ms;
-use crate::law::Moment;
-use crate::network::At;
-use crate::server::{Names, Process};
+use crate::base::clock::ms;
+use crate::base::network::At;
+use crate::base::server::{Names, Process};
+use crate::state::history::Moment;
 use crate::world::World;
 
 impl World {

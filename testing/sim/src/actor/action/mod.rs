@@ -8,17 +8,19 @@ mod joining;
 mod opening;
 
 use cluster::local::Rebuild;
-use cluster::report::{Recruited, ServerState};
+use cluster::report::ServerState;
 use cluster::{Action, Position, Term};
 use failover::{Event, Outcome, Setback};
 
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::point::Point;
-use crate::server::Process;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::Process;
+use crate::state::action::{Deed, Found};
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::world::World;
+use crate::world::point::Point;
 
 /// `stream::CUT_LIMIT`, `executor::BARRIER_LIMIT`, `executor::HAND_OVER_LIMIT`,
 /// `life::SENT_LIMIT`, `rule::LAGGING_LIMIT`, `rule::CHANGE_LIMIT`, `opening::RELOAD_LIMIT`.
@@ -33,30 +35,6 @@ const CHANGE_LIMIT: Us = ms(15_000);
 const RELOAD_LIMIT: Us = ms(5000);
 /// Between two looks of a deed that waits.
 const LOOK: Us = ms(5);
-
-/// A deed under way.
-#[derive(Clone, Debug)]
-pub struct Deed {
-    /// What is done.
-    pub action: Action,
-    /// Which of the host's deeds this is.
-    pub number: u32,
-    /// The step that comes next.
-    pub step: u8,
-    /// When this step was first tried.
-    since: Us,
-    /// What earlier steps found out.
-    found: Found,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Found {
-    count: usize,
-    next_xid: u64,
-    recruited: Option<Recruited>,
-    clean: bool,
-    read_at: Us,
-}
 
 /// What is opened, and when it is due.
 #[derive(Clone, Copy)]

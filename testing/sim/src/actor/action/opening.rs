@@ -6,15 +6,14 @@ use cluster::state::Phase;
 use cluster::{MemberId, Rule, Term};
 use failover::Outcome;
 
-use super::{
-    BARRIER_LIMIT, CHANGE_LIMIT, Deed, LAGGING_LIMIT, LOOK, Next, Order, RELOAD_LIMIT, done, failed,
-};
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::server::{Names, Process};
-use crate::wal::Wal;
+use super::{BARRIER_LIMIT, CHANGE_LIMIT, LAGGING_LIMIT, LOOK, Next, Order, RELOAD_LIMIT, done, failed};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::{Names, Process};
+use crate::base::wal::Wal;
+use crate::state::action::Deed;
+use crate::state::history::Moment;
 use crate::world::World;
 
 impl World {
@@ -251,13 +250,5 @@ impl World {
             return failed("the new commit rule could not be put in force", false);
         }
         Next::Again(LOOK)
-    }
-}
-
-impl crate::host::Host {
-    /// The next transaction id as far as replay has come.
-    fn xid_replayed(&self) -> u64 {
-        let wal = &self.server.wal;
-        3 + wal.records.iter().take(self.server.replayed).filter(|r| r.begins().is_some()).count() as u64
     }
 }

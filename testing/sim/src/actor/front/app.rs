@@ -5,105 +5,20 @@ use std::sync::Arc;
 
 use cluster::Durability;
 use route::Session;
-use wire::back::{self, Transaction, Words};
+use wire::back::{Transaction, Words};
 use wire::frame::{HEADER_BYTES, Header};
-use wire::front;
+use wire::{back, front};
 
-use crate::clock::{Us, ms};
-use crate::world::{What, World};
-
-use super::Due;
-use super::pool::Who;
-use super::settle::Settling;
-use super::told::{Loss, Op, Told};
-
-/// What an operation does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// One INSERT, as a simple query.
-    Single,
-    /// One INSERT by a statement that is prepared once.
-    Prepared,
-    /// BEGIN, INSERT, COMMIT.
-    Block,
-    /// The same in one batch.
-    AtOnce,
-    /// BEGIN, INSERT, ROLLBACK.
-    Undone,
-    /// A SELECT.
-    Read,
-}
-
-/// One.
-#[derive(Debug)]
-pub struct App {
-    /// Whose client it is.
-    pub proxy: usize,
-    /// What the proxy knows of it.
-    pub session: Session,
-    /// Sent, and not taken by the proxy.
-    pub(super) input: Vec<u8>,
-    /// The server that it has.
-    pub(super) conn: Option<u64>,
-    /// That has not been sent anything of its yet.
-    pub(super) fresh: bool,
-    /// It waits for one, since then.
-    pub(super) waits_since: Option<Us>,
-    /// The fate of its transaction is being asked for.
-    pub(super) settling: Option<Settling>,
-    /// The proxy has closed it.
-    pub closed: bool,
-    /// Said to it, and not read.
-    pub(super) heard: Vec<u8>,
-    /// How its server was last lost.
-    pub(super) loss: Loss,
-    /// What it does now.
-    pub op: Option<usize>,
-    kind: Kind,
-    step: usize,
-    /// Answers that are owed to it.
-    owed: u32,
-    /// What its block has failed with.
-    failed: Option<String>,
-    prepared: bool,
-    /// Counts its operations and their steps.
-    number: u64,
-    /// Longest pause between two of them; none for one that a story moves.
-    pause: Option<Us>,
-    /// When it was last told that a write is done.
-    pub done_at: Us,
-}
-
-impl App {
-    /// The number of its operation's present step.
-    #[must_use]
-    pub fn number(&self) -> u64 {
-        self.number
-    }
-
-    /// Longest pause between two operations; none for one that a story moves.
-    #[must_use]
-    pub fn pause(&self) -> Option<Us> {
-        self.pause
-    }
-
-    /// What it waits for, in words.
-    #[must_use]
-    pub fn waits_for(&self) -> String {
-        format!(
-            "in the queue since {:?}, settling {:?}, connection {:?}, sent and not taken {} bytes, {:?}",
-            self.waits_since,
-            self.settling,
-            self.conn,
-            self.input.len(),
-            self.session
-        )
-    }
-}
+use crate::base::clock::{Us, ms};
+use crate::state::event::{Due, What};
+use crate::state::front::app::App;
+use crate::state::front::op::{Kind, Loss, Op, Told};
+use crate::state::front::proxy::Who;
+use crate::world::World;
 
 impl World {
     /// So many applications, shared out among the proxies, with pauses of up to `pause`.
-    pub fn start_apps(&mut self, count: usize, pause: Us) {
+    pub(crate) fn start_apps(&mut self, count: usize, pause: Us) {
         self.load = true;
         for i in 0..count {
             let app = self.add_app(i % self.front.proxies.len(), Some(pause));
@@ -113,7 +28,7 @@ impl World {
     }
 
     /// One more application.
-    pub fn add_app(&mut self, proxy: usize, pause: Option<Us>) -> usize {
+    pub(crate) fn add_app(&mut self, proxy: usize, pause: Option<Us>) -> usize {
         let app = self.new_app(proxy, pause);
         self.front.apps.push(app);
         self.front.apps.len() - 1
@@ -169,7 +84,7 @@ impl World {
     }
 
     /// Begins an operation. Gives its number.
-    pub fn app_begins(&mut self, app: usize, kind: Kind) -> usize {
+    pub(crate) fn app_begins(&mut self, app: usize, kind: Kind) -> usize {
         self.counts.operations += 1;
         let op = self.front.ops.len();
         let settings = &self.truth.settings;
@@ -274,7 +189,7 @@ impl World {
     }
 
     /// It cancels what it waits for (`Client::cancel`).
-    pub(super) fn app_cancels(&mut self, app: usize, number: u64) {
+    pub(crate) fn app_cancels(&mut self, app: usize, number: u64) {
         let a = &mut self.front.apps[app];
         if a.number != number || a.owed == 0 || a.closed {
             return;

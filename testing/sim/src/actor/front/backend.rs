@@ -5,47 +5,23 @@
 //! `ReadyForQuery`. A commit waits for its own disk and the standbys like any other of that
 //! server; while it does nothing more is read.
 
-use std::collections::{BTreeMap, VecDeque};
+use wire::back::Words;
+use wire::frame::cstr;
+use wire::front::{BindNames, Object, Parse};
+use wire::{back, front};
 
-use wire::back::{self, Transaction, Words};
-use wire::frame::{HEADER_BYTES, Header, cstr};
-use wire::front::{self, BindNames, Object, Parse};
-
-use crate::client::Fate;
-use crate::clock::ms;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::point::Point;
-use crate::server::{Process, Waiter};
-use crate::wal::Step;
-use crate::world::{What, World};
-
-use super::Due;
-use super::conn::Down;
-use super::language::{Failure, argument, split};
-
-/// How far a transaction is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Block {
-    #[default]
-    None,
-    Implicit,
-    Open,
-    Failed,
-}
-
-/// What goes on once a commit is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Commits {
-    #[default]
-    No,
-    /// The rest of a query.
-    Query,
-    /// The rest of a batch.
-    Batch,
-    /// The answer to a Sync.
-    Sync,
-}
+use super::sql::{argument, split};
+use crate::base::clock::ms;
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::{Process, Waiter};
+use crate::base::wal::Step;
+use crate::state::client::Fate;
+use crate::state::event::{Due, What};
+use crate::state::front::backend::{Backend, Block, Commits, Failure};
+use crate::state::front::conn::Down;
+use crate::world::World;
+use crate::world::point::Point;
 
 /// What a statement has come to.
 pub(super) enum Done {
@@ -53,66 +29,6 @@ pub(super) enum Done {
     Tag(&'static str),
     /// It ends a transaction that commits.
     Commits,
-}
-
-/// One process.
-#[derive(Debug, Default)]
-pub struct Backend {
-    /// Come in, and not looked at.
-    pub(super) input: Vec<u8>,
-    /// The other end is closed.
-    pub(super) hung_up: bool,
-    pub(super) block: Block,
-    /// The number of its transaction, and the write that it commits.
-    pub(super) xid: Option<(u64, u32)>,
-    pub(super) output: Vec<u8>,
-    statements: BTreeMap<Vec<u8>, String>,
-    portals: BTreeMap<Vec<u8>, String>,
-    skips: bool,
-    rest: VecDeque<String>,
-    tag: &'static str,
-    commits: Commits,
-    /// A cancel has come that nobody has looked at.
-    cancelled: bool,
-    /// What was just done for which faults may wait.
-    pub(super) point: Option<&'static str>,
-}
-
-impl Backend {
-    /// Whether it waits for a commit to be acknowledged.
-    pub(super) fn waits(&self) -> bool {
-        self.commits != Commits::No
-    }
-
-    fn fails(&mut self, why: &Failure) {
-        Words::error(why.0, &why.1).put(&mut self.output);
-        self.block =
-            if matches!(self.block, Block::Open | Block::Failed) { Block::Failed } else { Block::None };
-        self.xid = None;
-        self.portals.clear();
-        self.rest.clear();
-    }
-
-    fn state(&self) -> Transaction {
-        match self.block {
-            Block::None | Block::Implicit => Transaction::Idle,
-            Block::Open => Transaction::Open,
-            Block::Failed => Transaction::Failed,
-        }
-    }
-
-    pub(super) fn starts(&mut self) {
-        if self.block == Block::None {
-            self.block = Block::Implicit;
-        }
-    }
-
-    fn message(&mut self) -> Option<(u8, Vec<u8>)> {
-        let header = Header::read(&self.input).ok().flatten()?;
-        let body = header.body(&self.input)?.to_vec();
-        self.input.drain(..HEADER_BYTES + body.len());
-        Some((header.tag, body))
-    }
 }
 
 impl World {
@@ -350,7 +266,7 @@ impl World {
     }
 
     /// Everybody's wait at a server is cut short, as `pg_cancel_backend` does.
-    pub fn cancel_waits(&mut self, at: At) {
+    pub(crate) fn cancel_waits(&mut self, at: At) {
         let ids: Vec<u64> = self.front.conns.iter().filter(|(_, c)| c.at == at).map(|(id, _)| *id).collect();
         ids.into_iter().for_each(|id| self.cut_wait(id));
     }

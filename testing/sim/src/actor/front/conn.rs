@@ -3,17 +3,14 @@
 //! A server's process that ends with everything read sends a FIN behind all that it had
 //! said; with something unread, a reset. A host that loses its power sends nothing.
 
-use std::collections::VecDeque;
-
-use crate::clock::{Us, ms};
-use crate::network::At;
-use crate::world::{What, World};
 use route::session::Loss;
 use wire::frame::Header;
 
-use super::Due;
-use super::backend::Backend;
-use super::pool::Who;
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::state::event::{Due, What};
+use crate::state::front::conn::{Down, Up};
+use crate::world::World;
 
 /// Between two tries to get something over a link that is cut: TCP sends it again.
 const HELD: Us = ms(100);
@@ -21,101 +18,6 @@ const HELD: Us = ms(100);
 const USER_TIMEOUT: Us = ms(3000);
 /// A server does (its `tcp_keepalives_*`).
 const SERVER_PATIENCE: Us = ms(12_000);
-
-/// What goes from a proxy to a server.
-#[derive(Clone, Debug)]
-pub(super) enum Up {
-    Bytes(Vec<u8>),
-    /// The proxy has closed it.
-    Fin,
-}
-
-/// What goes back.
-#[derive(Clone, Debug)]
-pub(super) enum Down {
-    Bytes(Vec<u8>),
-    Fin,
-    Reset,
-}
-
-/// One connection, with both its ends.
-#[derive(Debug)]
-pub struct Conn {
-    /// Whose.
-    pub proxy: usize,
-    /// To which server.
-    pub at: At,
-    /// What the proxy knows of it.
-    pub known: route::Backend,
-    /// The process at the other end.
-    pub backend: Backend,
-    /// Who has it.
-    pub(super) user: Option<Who>,
-    /// It can be used.
-    pub(super) open: bool,
-    up: VecDeque<(Us, Up)>,
-    down: VecDeque<(Us, Down)>,
-    /// Come in at the proxy, and not used yet.
-    pub(super) came_in: Vec<u8>,
-    /// The server's end is gone.
-    pub ended: bool,
-    /// The proxy's is.
-    pub closed: bool,
-    dark_since: Option<Us>,
-    /// Questions for a transaction's number that were sent, and answers that came.
-    pub(super) numbers: (u32, u32),
-    /// Cancels under way.
-    pub(super) cancels: u32,
-}
-
-impl Conn {
-    /// One that is being opened.
-    pub(super) fn new(proxy: usize, at: At) -> Conn {
-        Conn {
-            proxy,
-            at,
-            known: route::Backend::new(0, std::collections::BTreeMap::new(), PREPARED_MAX),
-            backend: Backend::default(),
-            user: None,
-            open: false,
-            up: VecDeque::new(),
-            down: VecDeque::new(),
-            came_in: Vec::new(),
-            ended: false,
-            closed: false,
-            dark_since: None,
-            numbers: (0, 0),
-            cancels: 0,
-        }
-    }
-
-    pub(super) fn describe(&self, id: u64) -> String {
-        let word = |yes, word| if yes { word } else { "" };
-        format!(
-            "{id} to host {} of {:?}{}{}{}{}",
-            self.at,
-            self.user,
-            word(self.open, " open"),
-            word(self.ended, " ended"),
-            word(self.closed, " closed"),
-            word(self.backend.waits(), " committing"),
-        )
-    }
-
-    /// The proxy's end is gone without a word.
-    pub(super) fn vanish(&mut self) {
-        self.closed = true;
-        self.up.clear();
-        self.user = None;
-    }
-
-    fn is_ending(&self) -> bool {
-        self.down.iter().any(|(_, down)| matches!(down, Down::Fin | Down::Reset))
-    }
-}
-
-/// Few, so that some are put away.
-pub(super) const PREPARED_MAX: usize = 2;
 
 impl World {
     /// Whether bytes get through between a proxy and a server.

@@ -1,16 +1,14 @@
 //! Leases of proxies: asked for, given and held (`proxy::follow`, `agent::run`).
 
-use cluster::{Term, Time};
 use failover::Event;
 use failover::lease::{Lease, Ticket};
 use route::lease::{Given, RENEW};
 
-use crate::clock::{Us, us};
-use crate::law::Moment;
-use crate::network::At;
-use crate::world::{What, World};
-
-use super::Due;
+use crate::base::clock::{Us, us};
+use crate::base::network::At;
+use crate::state::event::{Due, What};
+use crate::state::history::Moment;
+use crate::world::World;
 
 impl World {
     /// A proxy that gives strict reads begins to ask for leases.
@@ -23,12 +21,6 @@ impl World {
 
     fn lease_in(&mut self, proxy: usize, delay: Us) {
         self.after(delay, What::Front(Box::new(Due::LeaseTick(proxy))));
-    }
-
-    /// What the clock of a proxy's host shows.
-    pub(crate) fn proxy_time(&self, proxy: usize) -> Time {
-        let p = &self.front.proxies[proxy];
-        p.home.map_or(p.clock, |home| self.hosts[home].clock).local(self.now)
     }
 
     pub(super) fn lease_tick(&mut self, proxy: usize) {
@@ -77,11 +69,5 @@ impl World {
         self.front.proxies[proxy].leases.given(given);
         self.mark("front: a lease was given");
         self.judge(&Moment::Leased { proxy });
-    }
-
-    /// The term of the lease that a proxy holds now, if it does.
-    pub(crate) fn leased(&self, proxy: usize) -> Option<Term> {
-        let lease = self.front.proxies[proxy].leases.lease();
-        lease.covers(lease.term, self.proxy_time(proxy)).then_some(Term(lease.term))
     }
 }

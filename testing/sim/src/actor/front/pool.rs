@@ -5,38 +5,19 @@ use cluster::report::ServerState;
 use route::session::Loss;
 use wire::back::Words;
 
-use crate::clock::{Us, ms};
-use crate::mutation::Env;
-use crate::network::At;
-use crate::server::Process;
-use crate::world::{What, World};
-
-use super::Due;
-use super::conn::{Conn, PREPARED_MAX};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::Process;
+use crate::state::event::{Due, What};
+use crate::state::front::conn::{Conn, PREPARED_MAX};
+use crate::state::front::proxy::{HOLD_LIMIT, Waiter, Who};
+use crate::world::World;
 
 /// Longest that connecting and logging in may take (`login::LOGIN_LIMIT`), in tries.
 const LOGIN_TRIES: u32 = 50;
 /// Between two of these.
 const LOGIN_AGAIN: Us = ms(100);
-/// Longest that anybody waits for a server (`hold.timeout_s`, shorter here).
-pub const HOLD_LIMIT: Us = ms(8000);
-
-/// Who has a connection, or waits for one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Who {
-    /// An application.
-    App(usize),
-    /// Who asks for the fate of what that one wanted.
-    Fate(usize),
-}
-
-/// Somebody who waits.
-#[derive(Clone, Copy, Debug)]
-pub struct Waiter {
-    pub(super) who: Who,
-    /// Since when.
-    pub since: Us,
-}
 
 impl World {
     /// Where writes go now, as that proxy knows.

@@ -12,59 +12,23 @@ use route::session::{Fate, Heard, Loss, Outcome, Step};
 use route::{Out, Rules, Shelf};
 use wire::frame::HEADER_BYTES;
 
-use crate::clock::{Clock, Us, ms};
-use crate::mutation::Env;
-use crate::network::At;
-use crate::world::{What, World};
-
-use super::Due;
-use super::conn::Up;
-use super::pool::{Waiter, Who};
-use super::settle::Settling;
-use super::told::Sends;
+use crate::base::clock::{Clock, Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::state::event::{Due, What};
+use crate::state::front::Front;
+use crate::state::front::app::{App, Settling};
+use crate::state::front::conn::Up;
+use crate::state::front::op::Sends;
+use crate::state::front::proxy::{Proxy, Who};
+use crate::world::World;
 
 /// How often queues are looked through and words grow older (`reactor::TICK`).
 const TICK: Us = ms(100);
 
-/// One proxy.
-#[derive(Debug)]
-pub struct Proxy {
-    /// Its name.
-    pub name: String,
-    /// The host that it runs on; nobody's if `None`.
-    pub home: Option<At>,
-    /// What it asks of its sessions.
-    pub rules: Rules,
-    /// Connections at most.
-    pub size: usize,
-    /// It gives strict reads, and asks for leases.
-    pub strict: bool,
-    /// What it was given.
-    pub(super) leases: Holder,
-    /// Its clock, where it is on no host of the cluster.
-    pub(super) clock: Clock,
-    /// It runs.
-    pub runs: bool,
-    /// Where it believes the servers to be.
-    pub merged: Merged,
-    /// It hears no agent.
-    pub deaf: bool,
-    /// How often its link to each server is cut.
-    pub cut: BTreeMap<At, u32>,
-    pub(super) words: BTreeMap<NodeId, (Routes, Us)>,
-    /// Pushes come in order.
-    pub(super) pushed: BTreeMap<At, Us>,
-    pub(super) idle: Vec<u64>,
-    /// Who waits, in order.
-    pub queue: VecDeque<Waiter>,
-    pub(super) opening: usize,
-    shelf: Shelf,
-    told_drained: bool,
-}
-
 impl World {
     /// One more proxy, on a host or by itself.
-    pub fn add_proxy(&mut self, name: &str, home: Option<At>, rules: Rules, size: usize) {
+    pub(crate) fn add_proxy(&mut self, name: &str, home: Option<At>, rules: Rules, size: usize) {
         let first = !self.front.is_there();
         self.front.proxies.push(Proxy {
             name: name.to_string(),
@@ -214,7 +178,7 @@ impl World {
 
     /// Whether nobody has a transaction on the leader; told to the agents while it hands over.
     pub(super) fn account(&mut self, proxy: usize) {
-        let busy = |a: &super::App| a.proxy == proxy && a.conn.is_some() && !a.session.is_between();
+        let busy = |a: &App| a.proxy == proxy && a.conn.is_some() && !a.session.is_between();
         if self.front.proxies[proxy].merged.handing_over && !self.front.apps.iter().any(busy) {
             self.say_drained(proxy, true);
         }
@@ -325,7 +289,7 @@ impl World {
 
     fn app_feed(&mut self, app: usize) -> Step {
         let mut out = Out::default();
-        let super::Front { apps, conns, proxies, .. } = &mut self.front;
+        let Front { apps, conns, proxies, .. } = &mut self.front;
         let a = &mut apps[app];
         let came_in = std::mem::take(&mut a.input);
         let known = a.conn.and_then(|id| conns.get_mut(&id)).map(|c| &mut c.known);
@@ -349,7 +313,7 @@ impl World {
 
     fn hear_server(&mut self, app: usize, id: u64) {
         let mut out = Out::default();
-        let super::Front { apps, conns, .. } = &mut self.front;
+        let Front { apps, conns, .. } = &mut self.front;
         let Some(conn) = conns.get_mut(&id) else { return };
         let came_in = std::mem::take(&mut conn.came_in);
         let (used, heard) = apps[app].session.back(&mut conn.known, &came_in, &mut out);

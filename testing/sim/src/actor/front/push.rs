@@ -7,11 +7,11 @@ use cluster::report::Report;
 use cluster::{Action, NodeId, Term};
 use route::routes::{Own, Routes, routes};
 
-use crate::clock::{Us, ms};
-use crate::network::At;
-use crate::world::{What, World};
-
-use super::Due;
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::state::event::{Due, What};
+use crate::state::front::proxy::Proxy;
+use crate::world::World;
 
 /// Between two words of an agent to which nothing has changed.
 const KEEP_ALIVE: Us = ms(250);
@@ -110,8 +110,7 @@ impl World {
             self.front.drained.retain(|(_, node), _| *node != at);
             self.publish(at, false);
         }
-        let reached =
-            |p: &super::Proxy| p.runs && !p.deaf && p.home.is_none_or(|home| self.network.both(at, home));
+        let reached = |p: &Proxy| p.runs && !p.deaf && p.home.is_none_or(|home| self.network.both(at, home));
         let drained = |i: usize| self.front.drained.get(&(i, at)) == Some(&term);
         let all = self.front.proxies.iter().enumerate().all(|(i, p)| !reached(p) || drained(i));
         !all && waited < DRAIN_LIMIT

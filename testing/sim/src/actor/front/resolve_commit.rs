@@ -1,38 +1,20 @@
 //! Finds out what became of a COMMIT whose answer was lost (`proxy::settle`, call for call).
 
-use route::routes::{self, RanIn};
+use route::routes;
 use route::session::{BARRIER, Fate};
 use wire::back;
 use wire::frame::{HEADER_BYTES, Header};
 
-use crate::clock::{Us, ms};
-use crate::mutation::Env;
-use crate::world::{What, World};
-
-use super::Due;
-use super::conn::Up;
-use super::pool::{HOLD_LIMIT, Who};
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::state::event::{Due, What};
+use crate::state::front::Front;
+use crate::state::front::conn::Up;
+use crate::state::front::proxy::Who;
+use crate::world::World;
 
 /// Between two looks, while the transaction is still under way (`settle::LOOK_AGAIN`).
 const LOOK_AGAIN: Us = ms(20);
-
-/// What is being found out.
-#[derive(Clone, Debug)]
-pub struct Settling {
-    ran_in: RanIn,
-    xid: u64,
-    end: Us,
-    /// The barrier is proven; now its status is asked for.
-    proven: bool,
-    failed: bool,
-    said: Option<String>,
-}
-
-impl Settling {
-    pub(super) fn new(ran_in: RanIn, xid: u64, now: Us) -> Settling {
-        Settling { ran_in, xid, end: now + HOLD_LIMIT, proven: false, failed: false, said: None }
-    }
-}
 
 impl World {
     /// Begins to ask, or asks again.
@@ -99,7 +81,7 @@ impl World {
     /// The leader has answered, or a part of it.
     pub(super) fn fate_hears(&mut self, app: usize, id: u64) {
         loop {
-            let super::Front { apps, conns, .. } = &mut self.front;
+            let Front { apps, conns, .. } = &mut self.front;
             let (Some(settling), Some(conn)) = (apps[app].settling.as_mut(), conns.get_mut(&id)) else {
                 return;
             };

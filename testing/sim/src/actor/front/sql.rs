@@ -5,14 +5,12 @@ use std::collections::VecDeque;
 use wire::back;
 use wire::frame::{int16, int32};
 
-use crate::network::At;
-use crate::wal::Step;
+use super::backend::Done;
+use crate::base::network::At;
+use crate::base::wal::Step;
+use crate::state::front::backend::{Backend, Block, Failure};
+use crate::state::front::conn::Conn;
 use crate::world::World;
-
-use super::backend::{Backend, Block, Done};
-
-/// SQLSTATE and words.
-pub(super) type Failure = (&'static str, String);
 
 /// The statements of one text.
 pub(super) fn split(text: &[u8]) -> VecDeque<String> {
@@ -102,7 +100,7 @@ impl World {
     /// `txid_status`.
     fn xact_status(&self, at: At, xid: u64) -> Result<&'static str, Failure> {
         let wal = &self.hosts[at].server.wal;
-        let open = |c: &super::Conn| c.at == at && !c.ended && c.backend.xid.is_some_and(|(x, _)| x == xid);
+        let open = |c: &Conn| c.at == at && !c.ended && c.backend.xid.is_some_and(|(x, _)| x == xid);
         let in_progress = self.front.conns.values().any(open);
         match wal.status(xid) {
             _ if in_progress => Ok("in progress"),

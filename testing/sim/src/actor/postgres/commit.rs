@@ -2,11 +2,12 @@
 
 use cluster::report::ServerState;
 
-use crate::clock::ms;
-use crate::law::Moment;
-use crate::network::At;
-use crate::server::{Process, Waiter};
-use crate::world::{What, World};
+use crate::base::clock::ms;
+use crate::base::network::At;
+use crate::base::server::{Process, Waiter};
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::world::World;
 
 impl World {
     /// A backend writes a record for `write` and begins to wait. False when the

@@ -2,13 +2,14 @@
 
 use cluster::report::ServerState;
 
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::mutation::Env;
-use crate::network::At;
-use crate::server::{Names, Process, Waiter};
-use crate::stream::READ_FIRST;
-use crate::world::{What, World};
+use super::stream::READ_FIRST;
+use crate::base::clock::{Us, ms};
+use crate::base::mutation::Env;
+use crate::base::network::At;
+use crate::base::server::{Names, Process, Waiter};
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::world::World;
 
 /// Longest that a busy machine keeps a postmaster from signalling all its children.
 const HELD_UP: Us = ms(120);

@@ -3,13 +3,15 @@
 use cluster::report::ServerState;
 use cluster::{Lsn, MemberId, Term};
 
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::network::At;
-use crate::point::Point;
-use crate::server::{Names, Process, Receiver};
-use crate::wal::{Record, SEGMENT, Wal};
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::base::server::{Process, Receiver};
+use crate::base::wal::{Record, SEGMENT, Wal};
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::state::stream::Stream;
+use crate::world::World;
+use crate::world::point::Point;
 
 /// `wal_retrieve_retry_interval`.
 pub const RETRY: Us = ms(100);
@@ -28,39 +30,6 @@ pub(crate) const READ_FIRST: Us = 1;
 /// A stopped process is looked at again after so long.
 const STOPPED: Us = ms(20);
 
-/// One connection.
-#[derive(Clone, Debug)]
-pub struct Stream {
-    /// Who sends.
-    pub up: At,
-    /// Who receives.
-    pub down: At,
-    /// Of which lives of the two servers.
-    pub lives: (u32, u32),
-    /// The term of the credential by which it came about.
-    pub term: Term,
-    /// Who acknowledges, as its `application_name` says.
-    pub member: MemberId,
-    /// Records sent.
-    pub sent: usize,
-    /// Something is on its way.
-    pub busy: bool,
-    /// Records that the receiver acknowledged, as the walsender knows.
-    pub flush: usize,
-    /// `synchronous_standby_names` as this walsender last read it.
-    pub names: Names,
-    /// It was signalled to read it again, and has not yet.
-    pub reload: bool,
-    /// It was signalled between its look at the settings and its reading of replies, and
-    /// stands still until then: what has come in is read under the old settings, and the
-    /// new ones before anything is sent (`WalSndLoop` in walsender.c).
-    pub still_until: Option<Us>,
-    /// When its last reply came in.
-    pub replied_at: Us,
-    /// When it came about.
-    pub since: Us,
-}
-
 impl World {
     /// The startup process of `down` asks for a walreceiver, or one tries to connect.
     pub(crate) fn try_receive(&mut self, down: At) {
@@ -72,7 +41,7 @@ impl World {
             return self.after(ms(50), What::Receive(down, self.hosts[down].server.life));
         }
         // C-5: no credential, no connection, whatever the process read before.
-        let admitted = s.credential == Some(term) || self.is(crate::mutation::Env::CredentialStays);
+        let admitted = s.credential == Some(term) || self.is(crate::base::mutation::Env::CredentialStays);
         let pause = match self.connect(down, up, term, admitted) {
             true => return,
             false if !self.network.connects(down, up) || !self.hosts[up].up => ms(2000),
@@ -411,7 +380,7 @@ impl World {
 
     /// How far a standby's log is behind what its leader says.
     #[must_use]
-    pub fn flushed(&self, at: At) -> Lsn {
+    pub(crate) fn flushed(&self, at: At) -> Lsn {
         Wal::lsn(self.hosts[at].server.wal.flushed)
     }
 }

@@ -5,17 +5,21 @@
 //! lost on the way or answered by silence though they were agreed, news that
 //! comes late, and nothing at all while a new leader of the group is chosen.
 
+mod coverage;
+mod raft;
+
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
 use cluster::{ClusterState, NodeId, Refused};
 use failover::Event;
 
-use crate::clock::{Us, ms};
-use crate::law::Moment;
-use crate::network::At;
-use crate::point::Point;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::state::event::What;
+use crate::state::history::Moment;
+use crate::world::World;
+use crate::world::point::Point;
 
 /// `agent::run::SUBMIT_LIMIT`.
 const SUBMIT_LIMIT: Us = ms(2000);
@@ -24,53 +28,10 @@ const READ_LIMIT: Us = ms(1000);
 /// A leader of the group that is gone is missed for up to so long.
 const GROUP_ELECTION: (Us, Us) = (ms(400), ms(1100));
 
-/// How the truth is reached.
-#[derive(Debug, Default)]
-pub struct Store {
-    known: Vec<Arc<ClusterState>>,
-    before: Vec<Arc<ClusterState>>,
-    /// Until when the group has no leader.
-    pub leaderless_until: Us,
-    /// Who leads the group.
-    pub leader: At,
-    /// Answers that are lost, per mille.
-    pub lost_replies: u64,
-    /// News that comes up to a second late, per mille.
-    pub late_news: u64,
-    /// Processes that act late on SIGHUP, per mille.
-    pub slow_reload: u64,
-    /// The group that ships, where the story has it.
-    pub group: Option<crate::raft::Group>,
-}
-
-impl Store {
-    /// What a node has on its own disk.
-    #[must_use]
-    pub fn known(&self, at: At) -> Arc<ClusterState> {
-        self.known.get(at).cloned().unwrap_or_default()
-    }
-
-    /// Sets what a node has on its own disk.
-    pub fn remember(&mut self, at: At, state: Arc<ClusterState>) {
-        if self.known.len() <= at {
-            self.known.resize(at + 1, Arc::default());
-        }
-        self.before.resize(self.known.len(), Arc::default());
-        self.before[at] = std::mem::replace(&mut self.known[at], state);
-    }
-
-    /// What a process that has just started knows: a member of a group does not know
-    /// of its last entries whether they are agreed until it hears from the others.
-    pub(crate) fn known_at_start(&self, at: At, sure: bool) -> Arc<ClusterState> {
-        let before = self.before.get(at).filter(|s| s.exists() && !sure);
-        before.cloned().unwrap_or_else(|| self.known(at))
-    }
-}
-
 impl World {
     /// Whether `at` reaches a majority of the store's voters.
     #[must_use]
-    pub fn reaches_store(&self, at: At) -> bool {
+    pub(crate) fn reaches_store(&self, at: At) -> bool {
         let mut seats = 0;
         let mut reached = 0;
         for (name, _) in self.truth.members.iter().filter(|(_, m)| m.votes()) {
@@ -150,7 +111,7 @@ impl World {
     ///
     /// # Errors
     /// The refusal.
-    pub fn ask(&mut self, by: &NodeId, change: Change) -> Result<(), Refused> {
+    pub(crate) fn ask(&mut self, by: &NodeId, change: Change) -> Result<(), Refused> {
         let at = self.places.get(by).copied();
         let wall = at.map_or(self.now / 1000, |at| self.hosts[at].clock.wall_ms(self.now));
         let command = Command { at_ms: wall, by: by.clone(), change };
@@ -160,7 +121,7 @@ impl World {
         // What would be refused now is refused now; the rest goes through the log.
         if let Err(refused) = self.truth.apply(&command) {
             let kind = kind_of(&command.change);
-            self.mark(&format!("apply: {kind} refused: {}", crate::cover::branch(&refused)));
+            self.mark(&format!("apply: {kind} refused: {}", crate::actor::store::coverage::branch(&refused)));
             return Err(refused);
         }
         self.raft_ask(&command);
@@ -175,7 +136,10 @@ impl World {
             Ok(next) => next,
             Err(refused) => {
                 self.note(at, || format!("refused: {refused}"));
-                self.mark(&format!("apply: {kind} refused: {}", crate::cover::branch(&refused)));
+                self.mark(&format!(
+                    "apply: {kind} refused: {}",
+                    crate::actor::store::coverage::branch(&refused)
+                ));
                 return Err(refused);
             }
         };

@@ -7,19 +7,21 @@
 
 mod work;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
 use cluster::seats::{Change as Voting, next_change};
 use cluster::{ClusterState, Term};
-use consensus::{HardState, Log, Machine, Message, ReadId, Snapshot, Tuning, Voters, Work};
+use consensus::{HardState, Log, Machine, Message, ReadId, Snapshot, Tuning, Voters};
 use failover::Event;
 
-use crate::clock::{Us, ms};
-use crate::network::At;
-use crate::rng::Rng;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::base::rng::Rng;
+use crate::state::event::What;
+use crate::state::raft::{Group, Reading, Seat, Waiting};
+use crate::world::World;
 
 /// `store::embedded::TICK`.
 const TICK: Us = ms(75);
@@ -36,68 +38,13 @@ const ASK_SEAT: Us = ms(500);
 /// Messages that wait for a member which stands still; more are dropped, as by a full queue.
 const INBOX_MAX: usize = 256;
 
-/// A submission on its way through the log.
-struct Waiting {
-    /// Whether the agent waits, and not an operator.
-    agent: bool,
-    bytes: Vec<u8>,
-    until: Us,
-    again: Us,
-}
-
-/// A linearizable read.
-struct Reading {
-    began: Us,
-    at: Option<u64>,
-    until: Us,
-    again: Us,
-}
-
-/// One host's member.
-#[derive(Default)]
-pub struct Seat {
-    /// Its number; 0 while it has none.
-    id: u64,
-    /// By which request it asks for one.
-    nonce: Option<u64>,
-    disk: Log,
-    machine: Option<Machine>,
-    life: u32,
-    busy: Option<Work>,
-    written: bool,
-    held_until: Us,
-    inbox: VecDeque<Message>,
-    applied: u64,
-    state: Arc<ClusterState>,
-    number: u64,
-    waiting: BTreeMap<u64, Waiting>,
-    reading: BTreeMap<u64, Reading>,
-    seats_at: Us,
-    fold: bool,
-}
-
-/// All of them.
-pub struct Group {
-    seats: Vec<Seat>,
-    /// The newest entry that anybody has applied, and all of them so far.
-    applied: u64,
-    log: BTreeMap<u64, Vec<u8>>,
-    seed: u64,
-}
-
-impl std::fmt::Debug for Group {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "a group of {} that has agreed on {}", self.seats.len(), self.applied)
-    }
-}
-
 fn bytes_of(state: &ClusterState) -> Vec<u8> {
     postcard::to_allocvec(state).unwrap_or_default()
 }
 
 impl World {
     /// From here on the store is a Raft group, which begins with what is agreed.
-    pub fn form_group(&mut self) {
+    pub(crate) fn form_group(&mut self) {
         let id = |w: &World, at: At| w.truth.members.get(&w.hosts[at].name).map_or(0, |m| m.raft_id);
         let ids: Vec<u64> = (0..self.hosts.len()).map(|at| id(self, at)).collect();
         let voters = ids.iter().copied().filter(|id| *id != 0).collect();

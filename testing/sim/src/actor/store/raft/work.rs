@@ -7,10 +7,11 @@ use consensus::{Committed, Machine, Message};
 use failover::Event;
 
 use super::{bytes_of, own};
-use crate::clock::{Us, ms};
-use crate::law::Broken;
-use crate::network::At;
-use crate::world::{What, World};
+use crate::base::clock::{Us, ms};
+use crate::base::network::At;
+use crate::state::event::What;
+use crate::state::history::Broken;
+use crate::world::World;
 
 /// `store::embedded::FOLD_ENTRIES` is more than a storm has.
 const FOLD_ENTRIES: usize = 60;

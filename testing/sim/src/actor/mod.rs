@@ -1,0 +1,12 @@
+//! The behaviour of each simulated component, as event handlers on `World`.
+//!
+//! Actors are peers: a handler may queue events or call another actor's handlers directly.
+
+pub mod action;
+pub mod agent;
+pub mod client;
+pub mod front;
+pub mod guard;
+pub mod operator;
+pub mod postgres;
+pub mod store;

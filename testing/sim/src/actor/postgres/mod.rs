@@ -1,0 +1,5 @@
+//! The behaviour of a PostgreSQL server: its processes, commits and streaming replication.
+
+pub mod commit;
+pub mod process;
+pub mod stream;

@@ -1,0 +1,6 @@
+//! Runs scenarios against a world, and shrinks those that fail.
+
+mod late_state;
+pub mod outage;
+pub mod runner;
+pub mod shrink;

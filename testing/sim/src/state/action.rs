@@ -1,0 +1,30 @@
+//! The progress of an action that an agent is executing.
+
+use cluster::Action;
+use cluster::report::Recruited;
+
+use crate::base::clock::Us;
+
+/// A deed under way.
+#[derive(Clone, Debug)]
+pub struct Deed {
+    /// What is done.
+    pub action: Action,
+    /// Which of the host's deeds this is.
+    pub number: u32,
+    /// The step that comes next.
+    pub step: u8,
+    /// When this step was first tried.
+    pub since: Us,
+    /// What earlier steps found out.
+    pub found: Found,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    pub count: usize,
+    pub next_xid: u64,
+    pub recruited: Option<Recruited>,
+    pub clean: bool,
+    pub read_at: Us,
+}

@@ -1,0 +1,95 @@
+//! The state of proxies, their applications and their server connections.
+
+pub mod app;
+pub mod backend;
+pub mod conn;
+pub mod op;
+pub mod proxy;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use cluster::Term;
+use cluster::report::Report;
+use route::routes::Routes;
+
+use self::app::App;
+use self::conn::Conn;
+use self::op::Op;
+use self::proxy::Proxy;
+use crate::base::clock::Us;
+use crate::base::network::At;
+use crate::base::rng::Rng;
+
+/// Everything before the servers.
+#[derive(Debug)]
+pub struct Front {
+    /// Chance.
+    pub rng: Rng,
+    /// Proxies.
+    pub proxies: Vec<Proxy>,
+    /// Applications.
+    pub apps: Vec<App>,
+    /// Connections from proxies to servers.
+    pub conns: BTreeMap<u64, Conn>,
+    /// All that applications wanted.
+    pub ops: Vec<Op>,
+    /// For which of these a write is.
+    pub op_of: BTreeMap<u32, usize>,
+    /// Those that a story named.
+    pub named: BTreeMap<String, usize>,
+    /// When everything that was wrong last ended.
+    pub calmed_at: Us,
+    pub next_conn: u64,
+    pub said: BTreeMap<At, Rc<Report>>,
+    pub told: BTreeMap<At, Routes>,
+    pub handing_over: BTreeMap<At, Term>,
+    pub drained: BTreeMap<(usize, At), Term>,
+}
+
+impl Front {
+    /// Nobody.
+    #[must_use]
+    pub fn new(seed: Option<u64>) -> Front {
+        Front {
+            rng: Rng::new(seed.unwrap_or(0) ^ 0xF207),
+            proxies: Vec::new(),
+            apps: Vec::new(),
+            conns: BTreeMap::new(),
+            ops: Vec::new(),
+            op_of: BTreeMap::new(),
+            named: BTreeMap::new(),
+            calmed_at: 0,
+            next_conn: 0,
+            said: BTreeMap::new(),
+            told: BTreeMap::new(),
+            handing_over: BTreeMap::new(),
+            drained: BTreeMap::new(),
+        }
+    }
+
+    /// What each proxy knows, and what it has; for who looks for a mistake.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let one = |(i, p): (usize, &Proxy)| {
+            let conns: Vec<String> =
+                self.conns.iter().filter(|(_, c)| c.proxy == i).map(|(id, c)| c.describe(*id)).collect();
+            let leader = p.merged.leader.as_ref().map(|l| l.name.to_string());
+            format!(
+                "  {}: term {} leader {leader:?} handing over {} waiting {:?} connections {}\n",
+                p.name,
+                p.merged.term,
+                p.merged.handing_over,
+                p.queue.len(),
+                conns.join(", ")
+            )
+        };
+        self.proxies.iter().enumerate().map(one).collect()
+    }
+
+    /// Whether there is any proxy.
+    #[must_use]
+    pub fn is_there(&self) -> bool {
+        !self.proxies.is_empty()
+    }
+}

@@ -1,0 +1,68 @@
+//! A proxy, with its routes and its queue for server connections.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use cluster::NodeId;
+use route::lease::Holder;
+use route::merge::Merged;
+use route::routes::Routes;
+use route::{Rules, Shelf};
+
+use crate::base::clock::{Clock, Us, ms};
+use crate::base::network::At;
+
+/// One proxy.
+#[derive(Debug)]
+pub struct Proxy {
+    /// Its name.
+    pub name: String,
+    /// The host that it runs on; nobody's if `None`.
+    pub home: Option<At>,
+    /// What it asks of its sessions.
+    pub rules: Rules,
+    /// Connections at most.
+    pub size: usize,
+    /// It gives strict reads, and asks for leases.
+    pub strict: bool,
+    /// What it was given.
+    pub leases: Holder,
+    /// Its clock, where it is on no host of the cluster.
+    pub clock: Clock,
+    /// It runs.
+    pub runs: bool,
+    /// Where it believes the servers to be.
+    pub merged: Merged,
+    /// It hears no agent.
+    pub deaf: bool,
+    /// How often its link to each server is cut.
+    pub cut: BTreeMap<At, u32>,
+    pub words: BTreeMap<NodeId, (Routes, Us)>,
+    /// Pushes come in order.
+    pub pushed: BTreeMap<At, Us>,
+    pub idle: Vec<u64>,
+    /// Who waits, in order.
+    pub queue: VecDeque<Waiter>,
+    pub opening: usize,
+    pub shelf: Shelf,
+    pub told_drained: bool,
+}
+
+/// Longest that anybody waits for a server (`hold.timeout_s`, shorter here).
+pub const HOLD_LIMIT: Us = ms(8000);
+
+/// Who has a connection, or waits for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Who {
+    /// An application.
+    App(usize),
+    /// Who asks for the fate of what that one wanted.
+    Fate(usize),
+}
+
+/// Somebody who waits.
+#[derive(Clone, Copy, Debug)]
+pub struct Waiter {
+    pub who: Who,
+    /// Since when.
+    pub since: Us,
+}

@@ -1,0 +1,159 @@
+//! What the invariants observe, remember and report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cluster::report::Recruited;
+use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Term, Timeline};
+
+use crate::base::clock::Us;
+use crate::base::network::At;
+use crate::base::wal::Record;
+
+/// A moment that a law may have something to say about.
+#[derive(Debug)]
+pub enum Moment {
+    /// Something happened.
+    Step,
+    /// A server tells a client that a write is committed.
+    Acked {
+        /// Where.
+        at: At,
+        /// Which.
+        write: u32,
+    },
+    /// The store agreed to a command; the world already holds the new state.
+    Agreed {
+        /// What was agreed before.
+        old: Arc<ClusterState>,
+        /// The command.
+        command: Command,
+    },
+    /// A server has become primary by a deed.
+    Promoted {
+        /// Which.
+        at: At,
+        /// In which term.
+        term: Term,
+    },
+    /// A standby begins to stream.
+    Attached {
+        /// From whom.
+        up: At,
+        /// Which.
+        down: At,
+    },
+    /// A walreceiver acknowledges.
+    AckSent {
+        /// Which.
+        at: At,
+        /// To a leader of this term.
+        term: Term,
+    },
+    /// An agent says that it is recruited.
+    Recruited {
+        /// Which.
+        at: At,
+        /// Its answer.
+        answer: Recruited,
+    },
+    /// A server has come up.
+    Started {
+        /// Which.
+        at: At,
+    },
+    /// A directory was made anew.
+    Rebuilt {
+        /// Which.
+        at: At,
+        /// From whose.
+        from: At,
+    },
+    /// An agent sends its report.
+    Spoke {
+        /// Whose.
+        at: At,
+        /// Whether it says that it misses the leader.
+        misses: bool,
+    },
+    /// A client reads.
+    Read {
+        /// Where.
+        at: At,
+    },
+    /// A proxy gives a server an application, or something of what it wants.
+    Sent {
+        /// Whose it is.
+        app: usize,
+        /// To which server.
+        to: At,
+        /// In which term it was taken from the pool.
+        term: Term,
+        /// What.
+        sends: crate::state::front::op::Sends,
+    },
+    /// A server has written the commit of an application's operation.
+    Committed {
+        /// Where.
+        at: At,
+        /// Which.
+        op: usize,
+    },
+    /// A proxy was given a lease.
+    Leased {
+        /// Which.
+        proxy: usize,
+    },
+    /// An application was told what became of its operation.
+    Told {
+        /// Which.
+        op: usize,
+    },
+    /// All faults are over and the cluster was given time.
+    Ended,
+}
+
+/// A law that was broken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broken {
+    /// Which.
+    pub law: &'static str,
+    /// By what.
+    pub what: String,
+}
+
+/// How a timeline came about: from which parent, where, in which term, on which host.
+pub type Birth = (Option<Timeline>, Lsn, Term, At);
+
+/// What laws remember.
+#[derive(Debug, Default)]
+pub struct Witnessed {
+    /// Acknowledged writes, in order.
+    pub acked: Vec<u32>,
+    /// The newest term whose leader acknowledged anything.
+    pub newest_acker: Term,
+    /// Every timeline that was opened by a deed.
+    pub births: BTreeMap<Timeline, Birth>,
+    /// Nodes that an operator declared dead, and in which term.
+    pub dead: BTreeMap<NodeId, Term>,
+    /// Lives whose disk was lost.
+    pub wiped: BTreeSet<MemberId>,
+    /// The last reply of each member in each term: how many records, and the last one.
+    pub replied: BTreeMap<(Term, MemberId), (usize, Record)>,
+    /// When failover by itself was last paused.
+    pub paused_at: Option<Us>,
+    /// When each term was opened.
+    pub opened: Vec<(Term, Us)>,
+    /// When a host was last without a guard that could act.
+    pub unguarded: BTreeMap<At, Us>,
+    /// How many terms had begun when all faults were over.
+    pub terms_at_heal: Option<u64>,
+}
+
+impl Witnessed {
+    /// Whether an operator declared `node` dead, after the term in which it leads or led.
+    #[must_use]
+    pub fn is_dead(&self, node: &NodeId, term: Term) -> bool {
+        self.dead.get(node).is_some_and(|at| *at > term)
+    }
+}

@@ -1,0 +1,12 @@
+//! The data of each simulated component, and the events that can be queued. Behaviour is in `actor`.
+
+pub mod action;
+pub mod client;
+pub mod event;
+pub mod front;
+pub mod history;
+pub mod host;
+pub mod raft;
+pub mod store;
+pub mod stream;
+pub mod trace;

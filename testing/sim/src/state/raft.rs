@@ -1,0 +1,64 @@
+//! The members of the Raft group, and their pending requests.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use cluster::ClusterState;
+use consensus::{Log, Machine, Message, Work};
+
+use crate::base::clock::Us;
+
+/// All of them.
+pub struct Group {
+    pub seats: Vec<Seat>,
+    /// The newest entry that anybody has applied, and all of them so far.
+    pub applied: u64,
+    pub log: BTreeMap<u64, Vec<u8>>,
+    pub seed: u64,
+}
+
+impl std::fmt::Debug for Group {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a group of {} that has agreed on {}", self.seats.len(), self.applied)
+    }
+}
+
+/// One host's member.
+#[derive(Default)]
+pub struct Seat {
+    /// Its number; 0 while it has none.
+    pub id: u64,
+    /// By which request it asks for one.
+    pub nonce: Option<u64>,
+    pub disk: Log,
+    pub machine: Option<Machine>,
+    pub life: u32,
+    pub busy: Option<Work>,
+    pub written: bool,
+    pub held_until: Us,
+    pub inbox: VecDeque<Message>,
+    pub applied: u64,
+    pub state: Arc<ClusterState>,
+    pub number: u64,
+    pub waiting: BTreeMap<u64, Waiting>,
+    pub reading: BTreeMap<u64, Reading>,
+    pub seats_at: Us,
+    pub fold: bool,
+}
+
+/// A submission on its way through the log.
+pub struct Waiting {
+    /// Whether the agent waits, and not an operator.
+    pub agent: bool,
+    pub bytes: Vec<u8>,
+    pub until: Us,
+    pub again: Us,
+}
+
+/// A linearizable read.
+pub struct Reading {
+    pub began: Us,
+    pub at: Option<u64>,
+    pub until: Us,
+    pub again: Us,
+}
