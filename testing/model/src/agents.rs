@@ -5,11 +5,11 @@
 //! not durable, on purpose, does it make a difference.
 
 use crate::bounds::Mutation;
+use crate::explorer::Explorer;
 use crate::log::Log;
-use crate::postgres::walsender;
-use crate::step::{Explorer, Step};
+use crate::step::Step;
 use crate::store::Standing;
-use crate::world::{Index, Report, Server, World};
+use crate::world::{Index, Report, Server, World, walsender};
 
 impl Explorer {
     /// All that the agent of `i`, or its death, may bring about next.

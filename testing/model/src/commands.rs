@@ -1,7 +1,8 @@
 //! What the store is asked: anything, by anybody, at any time, with any of the reports.
 
 use crate::bounds::Mutation;
-use crate::step::{Explorer, Step};
+use crate::explorer::Explorer;
+use crate::step::Step;
 use crate::store::{Ask, Standing};
 use crate::world::{Choice, Index, Report, Rule, Sent, Server, World};
 

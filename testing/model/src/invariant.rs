@@ -1,7 +1,7 @@
 //! What must hold in every state, named as in docs/protocol.md, section 5.
 
 use crate::bounds::NODES_MAX;
-use crate::step::Explorer;
+use crate::explorer::Explorer;
 use crate::store::Brief;
 use crate::world::{Choice, Index, Node, Report, Rule, Server, World};
 

@@ -6,19 +6,31 @@
 //! acknowledge, servers that die at any moment, and agents of which any may
 //! send any command at any time, with any of the reports that were ever made.
 //!
+//! [`search()`] takes an [`Explorer`], made from [`Bounds`] and an optional [`Mutation`], and reports the
+//! first [`Invariant`] that is violated. From the bottom up: `log`, `world` and `store` are the state;
+//! `explorer` holds what a search keeps; `agents`, `commands` and `postgres` generate the successors of a
+//! state; `invariant` checks each of them; `search` visits them breadth first.
+//!
 //! What is left out, and why nothing is lost by that: docs/model-check.md.
+
 #![forbid(unsafe_code)]
 
 mod agents;
-pub mod bounds;
+mod bounds;
 mod commands;
+mod explorer;
 mod fingerprint;
-pub mod law;
+mod invariant;
 mod log;
-mod normal;
+mod normalise;
 mod postgres;
-pub mod search;
-pub mod step;
+mod search;
+mod step;
 mod store;
 mod symmetry;
 mod world;
+
+pub use bounds::{Bounds, Mutation};
+pub use explorer::Explorer;
+pub use invariant::Law;
+pub use search::{Found, Limits, search};

@@ -4,9 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use model::bounds::{Bounds, Mutation};
-use model::search::{Limits, search};
-use model::step::Explorer;
+use model::{Bounds, Explorer, Limits, Mutation, search};
 
 /// Every order of steps of a small cluster, up to a bound, over the core that ships.
 #[derive(Parser)]

@@ -4,7 +4,8 @@
 //! `--plain` leaves out all but the first two, and must come to the same end.
 
 use crate::bounds::{Mutation, NODES_MAX};
-use crate::step::Explorer;
+use crate::explorer::Explorer;
+use crate::step::Step;
 use crate::store::Brief;
 use crate::world::{Index, Node, REPORTS_MAX, Report, Rule, Server, Walsender, World};
 
@@ -47,6 +48,11 @@ impl Explorer {
                 node.walsenders = Default::default();
             }
         }
+    }
+
+    pub(crate) fn push(&mut self, step: Step, mut world: World) {
+        self.normalise(&mut world);
+        self.found.push((step, world));
     }
 }
 

@@ -5,8 +5,8 @@
 //! *their* own copies (`SyncRepReleaseWaiters`).
 
 use crate::bounds::Mutation;
-use crate::log::Log;
-use crate::step::{Explorer, Step};
+use crate::explorer::Explorer;
+use crate::step::Step;
 use crate::world::{Index, Node, Rule, Server, Walsender, World};
 
 impl Node {
@@ -210,9 +210,4 @@ fn write_barrier(node: &mut Node) {
 /// As a walsender keeps it: where it does not name its standby it makes no difference.
 fn seen_by(rule: Rule, standby: Index) -> Rule {
     if rule.names(standby) { rule } else { Rule::default() }
-}
-
-/// A walsender that was just started for a standby with `log`.
-pub fn walsender(rule: Rule, log: Log) -> Walsender {
-    Walsender { up: true, sent: log.len(), flush: 0, rule }
 }

@@ -12,9 +12,10 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::{Duration, Instant};
 
+use crate::explorer::Explorer;
 use crate::fingerprint::fingerprint;
-use crate::law::Law;
-use crate::step::{Explorer, Step};
+use crate::invariant::Law;
+use crate::step::Step;
 use crate::world::World;
 
 /// Where to stop, whatever is left.
@@ -180,4 +181,16 @@ fn line(step: Step, world: &World, explorer: &Explorer) -> String {
     let acked = if acked.is_empty() { String::new() } else { format!("  acknowledged {}", acked.join(" ")) };
     let step = step.to_string();
     format!("term {}  {step:<62}  {}{acked}", brief.term, logs.join(" "))
+}
+
+impl Explorer {
+    /// All that can happen next.
+    pub(crate) fn explore(&mut self, world: &World) {
+        self.found.clear();
+        self.commands(world);
+        for i in 0..self.bounds.nodes {
+            self.agent(world, i);
+            self.serve(world, i);
+        }
+    }
 }

@@ -2,12 +2,8 @@
 
 use std::fmt;
 
-use crate::bounds::{Bounds, Mutation};
-use crate::log::Log;
-use crate::postgres::walsender;
-use crate::store::{Standing, Store};
-use crate::symmetry::Names;
-use crate::world::{Index, NODES, Rule, Server, Walsender, World};
+use crate::store::Standing;
+use crate::world::{Index, NODES, Rule};
 
 /// One thing that happens at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,60 +56,6 @@ pub enum Step {
     Reply(Index, Index, u8),
     /// The leader's agent ends a walsender: leader, standby.
     Terminate(Index, Index),
-}
-
-/// Bounds, store and the steps found last.
-pub struct Explorer {
-    /// How far.
-    pub bounds: Bounds,
-    /// The mistake to be made.
-    pub mutation: Option<Mutation>,
-    pub(crate) store: Store,
-    pub(crate) names: Names,
-    pub(crate) found: Vec<(Step, World)>,
-}
-
-impl Explorer {
-    /// Nothing explored yet.
-    #[must_use]
-    pub fn new(bounds: Bounds, mutation: Option<Mutation>) -> Explorer {
-        let (store, names) = (Store::new(&bounds, mutation), Names::new(bounds.nodes));
-        Explorer { bounds, mutation, store, names, found: Vec::new() }
-    }
-
-    /// n1 leads term 1, everybody streams and has its first record.
-    pub(crate) fn first(&self) -> World {
-        let mut world = World::default();
-        let log = Log::default().with(1, false);
-        let rule = self.store.all_but(0, self.bounds.acks);
-        for i in 0..self.bounds.nodes {
-            let node = &mut world.nodes[i as usize];
-            (node.log, node.promise, node.term) = (log, 1, 1);
-            if i == 0 {
-                (node.server, node.promoting, node.opening) = (Server::Primary, 1, 1);
-                (node.rule, node.sub) = (rule, 2);
-            } else {
-                (node.server, node.attached) = (Server::Following(0), 1);
-                world.nodes[0].walsenders[i as usize] = Walsender { flush: 1, ..walsender(rule, log) };
-            }
-        }
-        world
-    }
-
-    /// All that can happen next.
-    pub(crate) fn explore(&mut self, world: &World) {
-        self.found.clear();
-        self.commands(world);
-        for i in 0..self.bounds.nodes {
-            self.agent(world, i);
-            self.serve(world, i);
-        }
-    }
-
-    pub(crate) fn push(&mut self, step: Step, mut world: World) {
-        self.normalise(&mut world);
-        self.found.push((step, world));
-    }
 }
 
 fn name(index: Index) -> &'static str {

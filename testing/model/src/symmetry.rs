@@ -4,11 +4,10 @@
 //! the others, the least world stands for them all.
 
 use crate::bounds::NODES_MAX;
-use crate::step::Explorer;
 use crate::world::{Index, NODES, Rule, Server, World};
 
 /// Every way to name the standbys but the one they have.
-pub struct Names(Vec<[Index; NODES_MAX]>);
+pub struct Names(pub Vec<[Index; NODES_MAX]>);
 
 impl Names {
     /// For a cluster of `nodes`.
@@ -31,23 +30,8 @@ impl Names {
     }
 }
 
-impl Explorer {
-    /// The world that stands for `world` and all that differ from it in names only.
-    pub(crate) fn canonical(&mut self, world: &World) -> World {
-        let mut least = *world;
-        if self.bounds.plain {
-            return least;
-        }
-        for way in 0..self.names.0.len() {
-            let names = self.names.0[way];
-            let state = self.store.rename(world.state, way as u8, &names);
-            least = least.min(renamed(world, state, &names));
-        }
-        least
-    }
-}
-
-fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
+/// `world` with the agreed state `state`, and its nodes renamed.
+pub fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
     let mut out = World { state, ..*world };
     for (i, node) in world.nodes.iter().enumerate() {
         let mut it = *node;

@@ -197,3 +197,8 @@ impl Node {
             report;
     }
 }
+
+/// A walsender that was just started for a standby with `log`.
+pub fn walsender(rule: Rule, log: Log) -> Walsender {
+    Walsender { up: true, sent: log.len(), flush: 0, rule }
+}

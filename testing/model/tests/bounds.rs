@@ -5,10 +5,7 @@
 
 use std::time::Duration;
 
-use model::bounds::{Bounds, Mutation};
-use model::law::Law;
-use model::search::{Found, Limits, search};
-use model::step::Explorer;
+use model::{Bounds, Explorer, Found, Law, Limits, Mutation, search};
 
 /// Far beyond what any of these needs, so that a mistake in the model ends.
 const LIMITS: Limits = Limits { worlds: 3_000_000, time: Duration::from_secs(1_800) };

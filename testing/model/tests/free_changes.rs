@@ -5,10 +5,7 @@
 use std::time::Duration;
 
 use cluster::mutant::{Mutant, set};
-use model::bounds::Bounds;
-use model::law::Law;
-use model::search::{Limits, search};
-use model::step::Explorer;
+use model::{Bounds, Explorer, Law, Limits, search};
 
 #[test]
 fn c6_rules_that_change_in_any_steps_lose_a_write() {

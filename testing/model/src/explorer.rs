@@ -1,0 +1,61 @@
+//! What a search keeps between steps: the bounds, the store and the successors found last.
+
+use crate::bounds::{Bounds, Mutation};
+use crate::log::Log;
+use crate::step::Step;
+use crate::store::Store;
+use crate::symmetry::{Names, renamed};
+use crate::world::{Server, Walsender, World, walsender};
+
+/// Bounds, store and the steps found last.
+pub struct Explorer {
+    /// How far.
+    pub bounds: Bounds,
+    /// The mistake to be made.
+    pub mutation: Option<Mutation>,
+    pub(crate) store: Store,
+    pub(crate) names: Names,
+    pub(crate) found: Vec<(Step, World)>,
+}
+
+impl Explorer {
+    /// Nothing explored yet.
+    #[must_use]
+    pub fn new(bounds: Bounds, mutation: Option<Mutation>) -> Explorer {
+        let (store, names) = (Store::new(&bounds, mutation), Names::new(bounds.nodes));
+        Explorer { bounds, mutation, store, names, found: Vec::new() }
+    }
+
+    /// n1 leads term 1, everybody streams and has its first record.
+    pub(crate) fn first(&self) -> World {
+        let mut world = World::default();
+        let log = Log::default().with(1, false);
+        let rule = self.store.all_but(0, self.bounds.acks);
+        for i in 0..self.bounds.nodes {
+            let node = &mut world.nodes[i as usize];
+            (node.log, node.promise, node.term) = (log, 1, 1);
+            if i == 0 {
+                (node.server, node.promoting, node.opening) = (Server::Primary, 1, 1);
+                (node.rule, node.sub) = (rule, 2);
+            } else {
+                (node.server, node.attached) = (Server::Following(0), 1);
+                world.nodes[0].walsenders[i as usize] = Walsender { flush: 1, ..walsender(rule, log) };
+            }
+        }
+        world
+    }
+
+    /// The world that stands for `world` and all that differ from it in names only.
+    pub(crate) fn canonical(&mut self, world: &World) -> World {
+        let mut least = *world;
+        if self.bounds.plain {
+            return least;
+        }
+        for way in 0..self.names.0.len() {
+            let names = self.names.0[way];
+            let state = self.store.rename(world.state, way as u8, &names);
+            least = least.min(renamed(world, state, &names));
+        }
+        least
+    }
+}
