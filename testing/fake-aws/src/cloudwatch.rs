@@ -4,31 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use crate::world::World;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
+use crate::world::{Datum, World};
 
 /// Beyond it the oldest are forgotten.
 const STORED_MAX: usize = 500_000;
 const PUT_MAX: usize = 1000;
 const QUERIES_MAX: usize = 500;
 const PAGE_MAX: u64 = 100_800;
-
-/// One value of a metric.
-#[derive(Debug, Clone)]
-pub struct Datum {
-    /// Where it is stored.
-    pub region: String,
-    /// Such as `AWS/RDS`.
-    pub namespace: String,
-    /// Such as `ReplicaLag`.
-    pub name: String,
-    /// A query must name exactly these.
-    pub dimensions: BTreeMap<String, String>,
-    /// Seconds since 1970.
-    pub second: i64,
-    /// Always finite.
-    pub value: f64,
-}
 
 pub fn answer(world: &mut World, region: &str, action: &str, input: &Value) -> Result<Value> {
     match action {

@@ -1,14 +1,14 @@
 //! What can be broken and healed: one list for Rust and for `POST /fake/fault`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal::SIGQUIT;
 
-use crate::transitions::{self, Transition};
-use crate::world::{Cloud, Condition, Fleet, Key};
-use crate::{ACCOUNT, Error, Result};
+use crate::error::{Error, Result};
+use crate::transitions;
+use crate::transitions::Transition;
+use crate::world::{Cloud, Condition, Key};
 
 /// A fault or its healing. The first text names an instance, unless said otherwise.
 ///
@@ -70,18 +70,6 @@ pub enum Fault {
     Quota(usize),
     /// Whether clients must use TLS.
     ForceSsl(bool),
-}
-
-#[derive(Default)]
-pub struct ApiFaults {
-    throttled: u32,
-    denied: BTreeSet<String>,
-    down: BTreeSet<String>,
-    stale: Option<(Instant, Fleet)>,
-    pub silent: BTreeSet<String>,
-    pub ignored: BTreeSet<String>,
-    pub answers_lost: BTreeSet<String>,
-    pub page_size: Option<usize>,
 }
 
 impl Fault {
@@ -154,28 +142,4 @@ fn fail_over(cloud: &Arc<Cloud>, key: Key) -> Result<()> {
     cloud.edit(key, |instance| instance.condition.lost = true);
     transitions::begin(cloud, key, Transition::Failover { requested: false });
     Ok(())
-}
-
-impl ApiFaults {
-    pub fn admit(&mut self, service: &str, region: &str, action: &str) -> Result<()> {
-        if self.down.contains(region) {
-            return Err(Error::new(503, "ServiceUnavailable", "Service is unavailable. Try again later."));
-        }
-        if self.throttled > 0 {
-            self.throttled -= 1;
-            return Err(Error::new(400, "Throttling", "Rate exceeded"));
-        }
-        if self.denied.contains(action) {
-            let message = format!(
-                "User: arn:aws:iam::{ACCOUNT}:user/testing is not authorized to perform: {service}:{action} \
-                 because no identity-based policy allows the {service}:{action} action"
-            );
-            return Err(Error::new(403, "AccessDenied", message));
-        }
-        Ok(())
-    }
-
-    pub fn stale_fleet(&self) -> Option<&Fleet> {
-        self.stale.as_ref().filter(|(until, _)| Instant::now() < *until).map(|(_, fleet)| fleet)
-    }
 }

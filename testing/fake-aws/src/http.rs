@@ -13,9 +13,12 @@ use axum::{Json, Router};
 use ciborium::Value as Cbor;
 use serde_json::{Value, json};
 
+use crate::error::{Error, Result};
+use crate::fault::Fault;
+use crate::options::Timings;
 use crate::rds::xml::{element, text};
-use crate::world::Cloud;
-use crate::{Call, Error, Fault, Result, Timings, cloudwatch, rds, signature};
+use crate::world::{Call, Cloud};
+use crate::{cloudwatch, rds, signature};
 
 const REQUEST_ID: &str = "00000000-0000-4000-8000-000000000000";
 const NAMESPACE: &str = "http://rds.amazonaws.com/doc/2014-10-31/";

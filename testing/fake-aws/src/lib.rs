@@ -3,16 +3,18 @@
 //! It is as slow to tell and as quick to refuse as Amazon, so that a client which copes here has few
 //! surprises left. `docs/fake-aws.md` lists where it differs. It never leaves loopback.
 //!
+//! [`FakeAws`] runs it with the given [`Options`]; a [`Fault`] breaks or heals a part of it.
+//!
 //! ```text
 //! SDK ── http ── rds, cloudwatch ── world ── transitions ── server
-//! SQL ── door ───────────────────────────────────────────── server ── door::link ── its source
+//! SQL ── listener ───────────────────────────────────────── server ── listener::link ── its source
 //! ```
 
 mod cloudwatch;
-mod door;
 mod error;
 mod fault;
 mod http;
+mod listener;
 mod measure;
 mod options;
 mod rds;
@@ -25,13 +27,12 @@ mod world;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use cloudwatch::Datum;
+use world::Cloud;
+
 pub use error::{Error, Result};
 pub use fault::Fault;
 pub use options::{Options, Timings};
-pub use world::{Call, Truth};
-
-use world::Cloud;
+pub use world::{Call, Datum, Truth};
 
 /// The one account.
 pub const ACCOUNT: &str = "123456789012";

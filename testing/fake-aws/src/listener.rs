@@ -12,9 +12,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::{TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsAcceptor;
 
+use crate::error::{Error, Result};
 use crate::server::{LINK, SOCKET, SUPERUSER};
+use crate::signature;
 use crate::world::{Cloud, Fleet, Key, World};
-use crate::{Error, Result, signature};
 
 const CANCEL_REQUEST: [u8; 4] = 80_877_102_u32.to_be_bytes();
 const SSL_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::world::{Cloud, Key};
-use crate::{Datum, cloudwatch};
+use crate::cloudwatch;
+use crate::world::{Cloud, Datum, Key};
 
 const INTERVAL_MS_MIN: u64 = 50;
 

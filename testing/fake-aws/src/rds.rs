@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use crate::error::{Error, Result};
 use crate::world::Cloud;
-use crate::{Error, Result};
 
 const BACKUP_DAYS_MAX: u32 = 35;
 

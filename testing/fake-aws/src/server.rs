@@ -13,8 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
-use crate::world::Settings;
-use crate::{Error, Result};
+use crate::error::{Error, Result};
 
 pub const SUPERUSER: &str = "rdsadmin";
 /// The server's socket.
@@ -91,14 +90,14 @@ impl Server {
     }
 
     /// Makes and starts a primary. With `quorum`, commits wait for one standby.
-    pub async fn initialise(&self, settings: &Settings, password: &str, quorum: bool) -> Result<()> {
+    pub async fn initialise(&self, master: &str, database: &str, password: &str, quorum: bool) -> Result<()> {
         self.run("initdb", &["-N", "-U", SUPERUSER, "-Atrust", "-EUTF8", "--no-locale", "--wal-segsize=1"])
             .await?;
         let quorum = if quorum { "synchronous_standby_names = 'ANY 1 (*)'\n" } else { "" };
         fs::write(self.directory.join("data/postgresql.conf"), [CONFIGURATION, quorum].concat())?;
         fs::write(self.directory.join("data/pg_hba.conf"), ACCESS)?;
         self.start().await?;
-        let (Settings { master, database, .. }, password) = (settings, password.replace('\'', "''"));
+        let password = password.replace('\'', "''");
         self.sql(&format!(
             "SET log_min_error_statement = panic; CREATE ROLE rds_iam;
              CREATE ROLE rds_superuser IN ROLE pg_monitor, pg_signal_backend;

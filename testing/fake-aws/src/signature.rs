@@ -7,7 +7,8 @@ use hmac::{Hmac, Mac};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 
-use crate::{ACCESS_KEY_ID, Error, Result, SECRET_ACCESS_KEY};
+use crate::error::{Error, Result};
+use crate::{ACCESS_KEY_ID, SECRET_ACCESS_KEY};
 
 const TOKEN_SECONDS_MAX: i64 = 900;
 const SKEW_SECONDS_MAX: i64 = 300;

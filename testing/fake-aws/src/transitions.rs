@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT};
+use nix::sys::signal::Signal;
+use nix::sys::signal::Signal::{SIGINT, SIGQUIT};
 
-use crate::world::{Cloud, Cluster, Event, Key};
-use crate::{Result, Timings, door};
+use crate::error::Result;
+use crate::listener;
+use crate::options::Timings;
+use crate::world::{Cloud, Cluster, Event, Key, Settings};
 
 pub enum Transition {
     Create { password: String },
@@ -103,7 +106,8 @@ impl Run {
 
     async fn create(&self, password: &str) -> Result<()> {
         let instance = self.cloud.instance(self.key);
-        instance.server.initialise(&instance.settings, password, instance.cluster.is_some()).await?;
+        let Settings { master, database, .. } = &instance.settings;
+        instance.server.initialise(master, database, password, instance.cluster.is_some()).await?;
         self.stay("creating", |t| t.create_ms).await;
         up(&self.cloud, self.key).await?;
         self.event("creation", "DB instance created");
@@ -175,7 +179,7 @@ impl Run {
             self.event("configuration change", &format!("Finished applying {conversion}"));
         }
         if let Some(id) = &pending.id {
-            let endpoint = door::open(cloud, before.endpoint.port())?;
+            let endpoint = listener::open(cloud, before.endpoint.port())?;
             cloud.edit(*key, |instance| (instance.id, instance.endpoint) = (id.clone(), endpoint));
             self.event("notification", &format!("Renamed instance from {} to {id}", before.id));
         }
@@ -241,7 +245,7 @@ impl Run {
                 readers.push((rows[0][0].parse::<u64>().ok(), Some(key) == target, key));
             }
         }
-        let (.., next) = readers.into_iter().max().ok_or(crate::Error::internal("no reader is up"))?;
+        let (.., next) = readers.into_iter().max().ok_or(crate::error::Error::internal("no reader is up"))?;
         let writer = cloud.instance(next);
         let event = |what: &str| {
             let (region, id, at) = (region.clone(), id.clone(), jiff::Timestamp::now());

@@ -1,18 +1,19 @@
 //! All that the fake knows, under one lock that is never held across a wait.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use jiff::Timestamp;
 use serde::Serialize;
 
-use crate::fault::ApiFaults;
+use crate::error::{Error, Result};
+use crate::options::{Options, Timings};
 use crate::server::{Programs, Server};
-use crate::{ACCOUNT, Datum, Error, Options, Result, Timings, tls};
+use crate::{ACCOUNT, tls};
 
 pub const ROOT_FILE: &str = "root.pem";
 
@@ -340,4 +341,57 @@ impl Settings {
         let (region, letter) = self.zone.split_at(self.zone.len() - 1);
         self.secondary_zone = on.then(|| format!("{region}{}", if letter == "b" { 'a' } else { 'b' }));
     }
+}
+
+#[derive(Default)]
+pub struct ApiFaults {
+    pub throttled: u32,
+    pub denied: BTreeSet<String>,
+    pub down: BTreeSet<String>,
+    pub stale: Option<(Instant, Fleet)>,
+    pub silent: BTreeSet<String>,
+    pub ignored: BTreeSet<String>,
+    pub answers_lost: BTreeSet<String>,
+    pub page_size: Option<usize>,
+}
+
+impl ApiFaults {
+    pub fn admit(&mut self, service: &str, region: &str, action: &str) -> Result<()> {
+        if self.down.contains(region) {
+            return Err(Error::new(503, "ServiceUnavailable", "Service is unavailable. Try again later."));
+        }
+        if self.throttled > 0 {
+            self.throttled -= 1;
+            return Err(Error::new(400, "Throttling", "Rate exceeded"));
+        }
+        if self.denied.contains(action) {
+            let message = format!(
+                "User: arn:aws:iam::{ACCOUNT}:user/testing is not authorized to perform: {service}:{action} \
+                 because no identity-based policy allows the {service}:{action} action"
+            );
+            return Err(Error::new(403, "AccessDenied", message));
+        }
+        Ok(())
+    }
+
+    pub fn stale_fleet(&self) -> Option<&Fleet> {
+        self.stale.as_ref().filter(|(until, _)| Instant::now() < *until).map(|(_, fleet)| fleet)
+    }
+}
+
+/// One value of a metric.
+#[derive(Debug, Clone)]
+pub struct Datum {
+    /// Where it is stored.
+    pub region: String,
+    /// Such as `AWS/RDS`.
+    pub namespace: String,
+    /// Such as `ReplicaLag`.
+    pub name: String,
+    /// A query must name exactly these.
+    pub dimensions: BTreeMap<String, String>,
+    /// Seconds since 1970.
+    pub second: i64,
+    /// Always finite.
+    pub value: f64,
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::Request;
+use crate::error::{Error, Result};
 use crate::transitions::{Transition, begin, regroup};
 use crate::world::{Cloud, Instance, Key, Pending};
-use crate::{Error, Result};
 
 pub const OPERATIONAL: &[&str] = &["available", "storage-optimization"];
 const CHANGEABLE: &[&str] =

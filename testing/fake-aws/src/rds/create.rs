@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::Request;
+use crate::error::{Error, Result};
 use crate::server::{SUPERUSER, Server};
 use crate::transitions::{Transition, begin};
 use crate::world::{Cloud, Cluster, Fleet, Instance, Key, Settings, Volume};
-use crate::{ACCOUNT, DATABASE, Error, MASTER_PASSWORD, Result, door, measure};
+use crate::{ACCOUNT, DATABASE, MASTER_PASSWORD, listener, measure};
 
 const DEFAULT_GROUP: &str = "sg-default";
 
@@ -78,8 +79,8 @@ pub fn cluster(cloud: &Arc<Cloud>, request: &Request) -> Result<()> {
     let (settings, password) = fresh(cloud, request)?;
     let names = [1, 2, 3].map(|number| format!("{id}-instance-{number}"));
     check_room(cloud, &region, &names)?;
-    let endpoint = door::open(cloud, request.parsed("Port")?.unwrap_or(0))?;
-    let reader_endpoint = door::open(cloud, endpoint.port())?;
+    let endpoint = listener::open(cloud, request.parsed("Port")?.unwrap_or(0))?;
+    let reader_endpoint = listener::open(cloud, endpoint.port())?;
     let member = |(name, zone)| {
         add(cloud, request, name, Settings { zone: format!("{region}{zone}"), ..settings.clone() })
     };
@@ -228,7 +229,7 @@ fn add(cloud: &Arc<Cloud>, request: &Request, id: String, settings: Settings) ->
         id,
         region: request.region.clone(),
         created: jiff::Timestamp::now(),
-        endpoint: door::open(cloud, request.parsed("Port")?.unwrap_or(0))?,
+        endpoint: listener::open(cloud, request.parsed("Port")?.unwrap_or(0))?,
         server: Arc::new(Server::new(cloud.programs.clone(), cloud.directory.path().join(key.to_string()))?),
         status: "creating",
         source: None,
@@ -238,7 +239,7 @@ fn add(cloud: &Arc<Cloud>, request: &Request, id: String, settings: Settings) ->
         condition: Default::default(),
     };
     cloud.change().fleet.instances.push(instance);
-    door::link(cloud, key)?;
+    listener::link(cloud, key)?;
     tokio::spawn(measure::watch(cloud.clone(), key));
     Ok(key)
 }

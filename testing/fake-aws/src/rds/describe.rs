@@ -3,8 +3,8 @@
 use jiff::{SignedDuration, Timestamp};
 
 use super::{Request, xml};
+use crate::error::{Error, Result};
 use crate::world::{Cloud, World};
-use crate::{Error, Result};
 
 pub fn instances(cloud: &Cloud, request: &Request) -> Result<String> {
     let world = cloud.read();
