@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use api::status::MemberStatus;
 use api::verbs::{Ability, Notice};
 use api::{Client, ClientError, Status};
+use playground::Stage;
 use playground::fault::clock;
-use playground::stage::Stage;
 
-use super::error::DrillError;
-use super::plan::{Fault, Step};
+use crate::error::DrillError;
+use crate::plan::{Fault, Step};
 use crate::server::{Server, only};
 
 /// Between two looks.

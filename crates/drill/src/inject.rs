@@ -13,11 +13,11 @@ use std::time::Duration;
 use api::status::MemberStatus;
 use api::verbs::{Done, FaultBody, SwitchoverBody};
 use playground::fault::clock::Clock;
-use playground::stage::{HEALTHY_LIMIT, Stage, StageError};
+use playground::{HEALTHY_LIMIT, Stage, StageError};
 
-use super::cluster::{Cluster, Survey};
-use super::plan::{Fault, Step};
-use super::run::millis;
+use crate::cluster::{Cluster, Survey};
+use crate::plan::{Fault, Step};
+use crate::time::millis;
 
 /// How far a clock jumps, in seconds.
 const JUMP_S: i64 = 3600;

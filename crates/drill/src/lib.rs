@@ -1,12 +1,38 @@
-//! Load on a cluster, and proof that no acknowledged write was lost.
+//! Injects faults into a cluster under load, and proves that no acknowledged write was lost.
 //!
-//! [`load`] writes to a cluster and records the outcome of every commit; [`verdict`] checks that record against
-//! each member. [`rehearsal`] is `tanist drill`: it runs a plan of faults under that load and writes a report.
-//! [`app`] is an HTTP application for those who bring their own load generator.
+//! `tanist drill` runs a [`Plan`] against a [`Cluster`]. [`ready`] reports whatever can be wrong before anything
+//! is touched; [`play`] runs the load and the faults and returns an [`Outcome`], which [`report`] renders.
+//!
+//! ```text
+//!   plan ──▶ run ──▶ traffic, inject, monitor ──▶ outcome ──▶ report (HTML, JUnit, JSON lines)
+//! ```
+//! [`load`] and [`keys`] are the workloads of `tanist demo` and the tests; [`verdict`] checks the commits that
+//! `load` recorded against each member. [`app`] is an HTTP application for an external load generator.
 
 pub mod app;
+pub mod cluster;
+mod error;
+mod inject;
 pub mod keys;
 pub mod load;
-pub mod rehearsal;
+mod monitor;
+mod outcome;
+pub mod plan;
+pub mod report;
+pub mod run;
 pub mod server;
+pub mod suite;
+mod time;
+mod traffic;
 pub mod verdict;
+
+pub use crate::cluster::Cluster;
+pub use crate::error::DrillError;
+pub use crate::outcome::Outcome;
+pub use crate::plan::Plan;
+pub use crate::run::{Progress, play, ready};
+
+/// The paths by which the command line imports the items above.
+pub mod rehearsal {
+    pub use crate::{Cluster, DrillError, Outcome, Progress, cluster, plan, play, ready, report, run, suite};
+}

@@ -13,8 +13,8 @@ use api::{Client, ClientError};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 
-use super::cluster::{Cluster, LOOK};
-use super::run::millis;
+use crate::cluster::{Cluster, LOOK};
+use crate::time::millis;
 
 /// Between two notices.
 const EVERY: Duration = Duration::from_secs(1);

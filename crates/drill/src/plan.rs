@@ -10,7 +10,7 @@ use std::time::Duration;
 use api::verbs::Fault as GuardFault;
 use serde::{Deserialize, Serialize};
 
-use super::error::DrillError;
+use crate::error::DrillError;
 
 /// Most clients of one drill.
 pub const CLIENTS_MAX: u32 = 1000;

@@ -6,16 +6,17 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use api::history;
 use api::verbs::Notice;
 
-use super::assemble::{Raw, assemble, cpu_time};
-use super::cluster::{Cluster, LOOK, Survey};
-use super::error::DrillError;
-use super::judge::read_back;
-use super::outcome::{LeftOut, Outcome, Played};
-use super::plan::{Fault, Plan, Step};
-use super::strike::{clear_away, prepare, strike};
-use super::traffic::Load;
-use super::watch::{Watch, claim, keep_telling, tell_all};
-use super::way::Way;
+use crate::cluster::{Cluster, LOOK, Survey};
+use crate::error::DrillError;
+use crate::inject::{clear_away, prepare, strike};
+use crate::monitor::{Watch, claim, keep_telling, tell_all};
+use crate::outcome::assemble::{Raw, assemble, cpu_time};
+use crate::outcome::verify::read_back;
+use crate::outcome::{LeftOut, Outcome, Played};
+use crate::plan::{Fault, Plan, Step};
+use crate::time::millis;
+use crate::traffic::Load;
+use crate::traffic::transport::Way;
 
 /// Longest that a cluster may take to be whole after a fault.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
@@ -257,10 +258,6 @@ async fn go_on(load: &Load, plan: &Plan) {
         }
         tokio::time::sleep(LOOK).await;
     }
-}
-
-pub(super) fn millis(d: Duration) -> u64 {
-    u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn unix_ms() -> u64 {

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::error::DrillError;
-use super::plan::Plan;
+use crate::error::DrillError;
+use crate::plan::Plan;
 
 /// The whole suite's name.
 pub const DEFAULT: &str = "default";

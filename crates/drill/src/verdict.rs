@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use checker::law::{ack_durable, no_resurrect};
 use checker::{Fate, History};
-use playground::stage::Stage;
+use playground::Stage;
 
 use crate::load::read_back;
 

@@ -6,8 +6,8 @@ use cluster::command::Kind;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{PlannedNode, PlannedProxy};
+use crate::local_cluster::Stage;
 use crate::netns::INTERFACE;
-use crate::stage::Stage;
 
 /// The document of `playground up` and `status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -3,14 +3,19 @@
 //! [`layout::Options`] become a [`layout::Plan`] of ports and directories. A [`Stage`] creates the files of that
 //! plan, and starts and stops its processes, optionally in network namespaces ([`netns`]). [`fault`] breaks a
 //! running cluster through process IDs, links and files.
+//!
+//! Layers, from the bottom up: `error`; `netns` and `processes`; `layout`; `provision`; `local_cluster`; `document`
+//! and `fault`.
 
-pub mod document;
+mod document;
+mod error;
 pub mod fault;
 pub mod layout;
+mod local_cluster;
 pub mod netns;
 pub mod processes;
 mod provision;
-pub mod proxy;
-pub mod stage;
 
-pub use stage::{Stage, StageError};
+pub use document::{Document, NodeDocument, ProxyDocument};
+pub use error::{StageError, folder};
+pub use local_cluster::{HEALTHY_LIMIT, Stage};

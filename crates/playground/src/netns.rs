@@ -15,8 +15,7 @@ use std::process::Command;
 use cluster::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::{Plan, PlannedNode};
-use crate::stage::StageError;
+use crate::error::StageError;
 
 /// The interface of a node, in its namespace.
 pub const INTERFACE: &str = "eth0";
@@ -95,16 +94,22 @@ impl Network {
         format!("{}-{node}", self.bridge())
     }
 
-    /// A command that runs the cluster's program in a node's namespace.
+    /// A command that runs `binary` in the namespace of a node of the cluster in `dir`.
     ///
     /// # Errors
     /// `Network`, also when another cluster has taken this network meanwhile.
-    pub fn command(self, plan: &Plan, node: &PlannedNode) -> Result<Command, StageError> {
-        self.claim_again(&plan.dir)?;
-        self.join(node)?;
+    pub fn command(
+        self,
+        dir: &Path,
+        binary: &Path,
+        node: &NodeId,
+        address: &str,
+    ) -> Result<Command, StageError> {
+        self.claim_again(dir)?;
+        self.join(node, address)?;
         // 'ip netns exec' would hide the cgroups, without which a guard can't slow a disk.
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.netns(&node.name))).arg("--").arg(&plan.binary);
+        command.arg(format!("--net=/run/netns/{}", self.netns(node))).arg("--").arg(binary);
         Ok(command)
     }
 
@@ -121,8 +126,8 @@ impl Network {
     }
 
     /// A namespace for `node` with a cable to the bridge, unless it has one.
-    fn join(self, node: &PlannedNode) -> Result<(), StageError> {
-        let name = self.netns(&node.name);
+    fn join(self, node: &NodeId, address: &str) -> Result<(), StageError> {
+        let name = self.netns(node);
         if Path::new("/run/netns").join(&name).exists() {
             return Ok(());
         }
@@ -132,16 +137,16 @@ impl Network {
         let cable = ["link", "add", &name, "type", "veth", "peer", "name", INTERFACE, "netns", &name];
         ip(&cable)?;
         ip(&["link", "set", &name, "master", &self.bridge(), "up"])?;
-        ip(&["-n", &name, "addr", "add", &format!("{}/24", node.address), "dev", INTERFACE])?;
+        ip(&["-n", &name, "addr", "add", &format!("{address}/24"), "dev", INTERFACE])?;
         ip(&["-n", &name, "link", "set", "lo", "up"])?;
         ip(&["-n", &name, "link", "set", INTERFACE, "up"]).map(|_| ())
     }
 
     /// Takes bridge and namespaces away; what is gone already stays gone.
-    pub fn remove(self, nodes: &[PlannedNode]) {
+    pub fn remove<'a>(self, nodes: impl IntoIterator<Item = &'a NodeId>) {
         for node in nodes {
-            let _ = ip(&["link", "delete", &self.netns(&node.name)]);
-            let _ = ip(&["netns", "delete", &self.netns(&node.name)]);
+            let _ = ip(&["link", "delete", &self.netns(node)]);
+            let _ = ip(&["netns", "delete", &self.netns(node)]);
         }
         let _ = ip(&["link", "delete", &self.bridge()]);
     }

@@ -1,7 +1,8 @@
 //! What the nodes of a local cluster need before they start: certificates,
 //! passwords, a token, a configuration each, and a folder they can reach.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
+use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -13,31 +14,31 @@ use peers::certs::Authority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
-use crate::layout::{Options, PROXY, PlannedNode};
-use crate::stage::{Stage, StageError, folder};
+use crate::error::{StageError, folder};
+use crate::layout::{Options, PROXY, Plan, PlannedNode};
 
-impl Stage {
+impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
     pub(crate) fn furnish(&self, owner: RunAs) -> Result<(), StageError> {
         let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
         let ca = Authority::create("playground").map_err(|e| material(&e))?;
-        ca.save(&self.plan.dir).map_err(|e| material(&e))?;
+        ca.save(&self.dir).map_err(|e| material(&e))?;
         let proxy = NodeId::new(PROXY).map_err(|e| material(&e))?;
         let issued = ca.issue_to_proxy(&proxy).map_err(|e| material(&e))?;
-        issued.save_as(&self.plan.dir, "proxy").map_err(|e| material(&e))?;
+        issued.save_as(&self.dir, "proxy").map_err(|e| material(&e))?;
         let secrets = Secrets::generate().map_err(|e| material(&e))?;
         let token = Secrets::generate().map_err(|e| material(&e))?;
-        for node in &self.plan.nodes {
+        for node in &self.nodes {
             self.furnish_node(node, &ca, &secrets, owner)?;
-            write(&self.plan.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
+            write(&self.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
         }
-        if let Some(first) = self.plan.nodes.first() {
-            let file = self.plan.token_file();
-            symlink(self.plan.token_file_of(first), &file).map_err(folder(&file))?;
+        if let Some(first) = self.nodes.first() {
+            let file = self.token_file();
+            symlink(self.token_file_of(first), &file).map_err(folder(&file))?;
         }
-        if let Some(first) = self.plan.data_nodes().next() {
-            let home = postgres::NodeDir::new(self.plan.node_dir(first)).map_err(|e| material(&e))?;
-            let file = self.plan.superuser_file();
+        if let Some(first) = self.data_nodes().next() {
+            let home = postgres::NodeDir::new(self.node_dir(first)).map_err(|e| material(&e))?;
+            let file = self.superuser_file();
             symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(folder(&file))?;
         }
         self.furnish_proxy()
@@ -51,7 +52,7 @@ impl Stage {
         owner: RunAs,
     ) -> Result<(), StageError> {
         let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
-        let dir = self.plan.node_dir(node);
+        let dir = self.node_dir(node);
         let home = postgres::NodeDir::new(&dir).map_err(|e| material(&e))?;
         home.create(owner).map_err(|e| material(&e))?;
         secrets.store(&home.secrets(), owner).map_err(|e| material(&e))?;
@@ -62,7 +63,7 @@ impl Stage {
             // So that it can let others in, as on a host of its own.
             write(&dir.join("ca.key"), ca.key(), 0o600)?;
         }
-        let first = self.plan.nodes.first().is_some_and(|n| n.name == node.name);
+        let first = self.nodes.first().is_some_and(|n| n.name == node.name);
         if first {
             write(&dir.join("bootstrap"), "", 0o600)?;
         }
@@ -72,7 +73,7 @@ impl Stage {
     }
 
     fn host_config(&self, node: &PlannedNode, first: bool) -> HostConfig {
-        let dir = self.plan.node_dir(node);
+        let dir = self.node_dir(node);
         let at = |n: &PlannedNode, port: u16| format!("{}:{port}", n.address);
         let listed = |n: &PlannedNode| Listed {
             name: n.name.clone(),
@@ -81,9 +82,9 @@ impl Stage {
             api: at(n, n.api),
             postgres: if n.kind == Kind::Data { at(n, n.postgres) } else { String::new() },
         };
-        let others = || self.plan.nodes.iter().filter(|n| n.name != node.name);
+        let others = || self.nodes.iter().filter(|n| n.name != node.name);
         let server = Postgres {
-            bin_dir: self.plan.pg_bin.clone(),
+            bin_dir: self.pg_bin.clone(),
             port: node.postgres,
             listen: vec![node.address.clone()],
             socket_dir: None,
@@ -96,8 +97,8 @@ impl Stage {
             address: node.address.clone(),
             join: others().map(|n| at(n, n.peers)).collect(),
             bootstrap: first.then(|| dir.join("bootstrap")),
-            durability: self.plan.durability,
-            token_file: self.plan.token_file_of(node),
+            durability: self.durability,
+            token_file: self.token_file_of(node),
             allow_drills: true,
             zone: String::new(),
             priority: 0,
@@ -112,10 +113,29 @@ impl Stage {
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,
-            store: self.plan.store.clone(),
+            store: self.store.clone(),
             members: if first { others().map(listed).collect() } else { Vec::new() },
             data_dir: dir,
         }
+    }
+
+    /// Writes the proxy's configuration, if the cluster has one.
+    fn furnish_proxy(&self) -> Result<(), StageError> {
+        let Some(proxy) = self.proxy else { return Ok(()) };
+        let (cert, key) = self.proxy_files();
+        let agents: Vec<String> =
+            self.nodes.iter().map(|n| format!("\"{}:{}\"", n.address, n.peers)).collect();
+        let text = format!(
+            "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n\n\
+             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{}",
+            proxy.write,
+            proxy.read,
+            agents.join(", "),
+            self.dir.join("ca.crt"),
+            self.network.is_some(),
+            api::settings::proxy::recommended_sections(),
+        );
+        write(&self.dir.join("proxy.toml"), &text, 0o644)
     }
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use cluster::Durability;
-
 use playground::fault::link::Way;
 use playground::fault::process::Target;
 

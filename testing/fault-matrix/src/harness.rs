@@ -9,14 +9,16 @@ use api::Status;
 use api::status::MemberStatus;
 use api::verbs::{Done, SwitchoverBody, TagsBody};
 use cluster::Durability;
-use drill::keys::{self, Keys};
+use drill::keys;
+use drill::keys::Keys;
 use drill::load::{Load, Manner, prepare};
-use playground::fault::disk::{self, Disk};
-use playground::fault::process::{self, Target};
+use playground::fault::disk::Disk;
+use playground::fault::process::Target;
+use playground::fault::{disk, process};
 use playground::layout::{NODES, Options, PlannedNode};
-use playground::stage::{Stage, StageError, folder};
+use playground::{Stage, StageError, folder};
 
-use super::run::Asked;
+use crate::options::Asked;
 
 /// Longest that a cluster may take to be whole after its fault has ended.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(60);

@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use cluster::Durability;
-use playground::fault::clock::{self, Clock};
+use playground::StageError;
+use playground::fault::clock::Clock;
 use playground::fault::link::Way;
-use playground::fault::process::{self, Frozen, Target};
-use playground::fault::{disk, link, power};
+use playground::fault::process::{Frozen, Target};
+use playground::fault::{clock, disk, link, power, process};
 use playground::layout::PlannedNode;
-use playground::stage::StageError;
 use tokio::task::block_in_place;
 
-use super::cell::{Blow, Cell, Fault, Role};
-use super::scene::Scene;
+use crate::cell::{Blow, Cell, Fault, Role};
+use crate::harness::Scene;
 
 /// After so long a service manager starts a guard again that was killed.
 const RESTART: Duration = Duration::from_secs(1);

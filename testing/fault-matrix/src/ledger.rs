@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
+use std::fs;
+use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::Path;
 
 use cluster::Durability;
-use playground::stage::{StageError, folder};
+use playground::{StageError, folder};
 use serde::{Deserialize, Serialize};
 
-use super::cell::{Cell, all};
-use super::scene::HEAL_LIMIT;
+use crate::cell::{Cell, all};
+use crate::harness::HEAL_LIMIT;
 
 /// How a cell ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

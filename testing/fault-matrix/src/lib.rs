@@ -1,23 +1,27 @@
 //! The fault matrix: every process, link, disk and clock of a real cluster is
 //! broken in turn, under load, in each mode.
 //!
+//! [`run()`] runs the selected cells in order, and resumes where an earlier run stopped.
+//!
 //! ```text
-//!   cell.rs    what is broken, on whom, for how long: data, nothing else
-//!   scene.rs   the cluster that it happens to, its disks, its load
-//!   blow.rs    one cell's fault: begun, held, ended
-//!   judge.rs   what the clients were told, held against what the members hold
-//!   ledger.rs  one line for each cell that was run, and the table made of them
-//!   run.rs     all of that, in order, going on where an earlier run stopped
+//!   cell.rs     what is broken, on which node, for how long
+//!   options.rs  which cells to run, and where
+//!   harness.rs  the cluster under test, its disks and its load
+//!   inject.rs   begins, holds and ends the fault of one cell
+//!   verify.rs   compares what clients were told with what the members hold
+//!   ledger.rs   one result for each cell that was run, and the table of them
 //! ```
 //!
-//! Asserts what must never happen, and that it heals; reports times, and only
+//! Asserts what must never happen, and that the cluster heals; reports times, and only
 //! holds them to outer bounds.
 
-mod blow;
 pub mod cell;
-mod judge;
+mod harness;
+mod inject;
 pub mod ledger;
+mod options;
 mod run;
-mod scene;
+mod verify;
 
-pub use run::{Asked, run};
+pub use options::Asked;
+pub use run::run;

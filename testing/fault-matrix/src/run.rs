@@ -1,54 +1,23 @@
 //! The cells in order, from where an earlier run stopped.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use playground::layout::find_postgres;
-use playground::stage::{StageError, folder};
+use playground::{StageError, folder};
 use tokio::task::block_in_place;
 
-use super::blow;
-use super::cell::{Cell, all};
-use super::judge::judge;
-use super::ledger::{self, Line, Verdict};
-use super::scene::Scene;
+use crate::cell::Cell;
+use crate::harness::Scene;
+use crate::ledger::{Line, Verdict};
+use crate::options::Asked;
+use crate::verify::judge;
+use crate::{inject, ledger};
 
 /// Time away beyond that of the fault that no cell may take.
 const AWAY_LIMIT: Duration = Duration::from_secs(30);
-
-/// What is to be run.
-#[derive(Clone, Debug)]
-pub struct Asked {
-    /// Where clusters are made; each mode has a folder there.
-    pub dir: PathBuf,
-    /// Tanist's program; `None` is this one.
-    pub binary: Option<PathBuf>,
-    /// PostgreSQL's programs; `None` finds the newest.
-    pub pg_bin: Option<PathBuf>,
-    /// The lines of all runs.
-    pub state: PathBuf,
-    /// The table, if one is wanted.
-    pub table: Option<PathBuf>,
-    /// What the program was made of.
-    pub commit: String,
-    /// Only cells whose name holds one of these; all without any.
-    pub only: Vec<String>,
-    /// Those that have passed before, too.
-    pub again: bool,
-    /// No cell is begun after this.
-    pub time: Option<Duration>,
-}
-
-impl Asked {
-    /// The cells that are meant and not impossible.
-    #[must_use]
-    pub fn cells(&self) -> Vec<Cell> {
-        let meant = |c: &Cell| self.only.is_empty() || self.only.iter().any(|o| c.id().contains(o.as_str()));
-        all().into_iter().filter(|c| c.impossible().is_none()).filter(meant).collect()
-    }
-}
 
 /// Runs them; `tell` is told of each. Gives the lines of this run.
 ///
@@ -113,7 +82,7 @@ async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Li
         block_in_place(|| other.down())?;
     }
     let mut line = blank(asked, cell);
-    if let Some(why) = blow::missing(cell) {
+    if let Some(why) = inject::missing(cell) {
         line.verdict = Verdict::NotRun;
         line.wrong.push(why.into());
         return Ok(line);
@@ -138,13 +107,13 @@ async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Li
 
 async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), String> {
     let before = |e: StageError| format!("before the fault: {e}");
-    let aim = blow::aim(scene, cell).await.map_err(before)?;
+    let aim = inject::aim(scene, cell).await.map_err(before)?;
     if cell.needs_cascade() {
         scene.cascade_from(&aim.node).await.map_err(before)?;
     }
     let status = scene.wait_whole().await.map_err(before)?;
     let loads = scene.load().await.map_err(before)?;
-    let (struck, ended) = blow::strike(scene, cell, &aim).await?;
+    let (struck, ended) = inject::strike(scene, cell, &aim).await?;
     let healed = scene.wait_whole().await;
     let mut trouble = None;
     match &healed {

@@ -11,7 +11,7 @@ use cluster::policy::Timing;
 use drill::load::read_back_of;
 use drill::verdict::CATCH_UP_LIMIT;
 
-use super::scene::{Loads, Scene};
+use crate::harness::{Loads, Scene};
 
 /// In async a standby is never further behind than this while all is well.
 const BEHIND: Duration = Duration::from_secs(1);

@@ -9,14 +9,15 @@ use api::history::Entry;
 use checker::{Fate, History, gap};
 use nix::sys::resource::{UsageWho, getrusage};
 
-use super::cluster::Cluster;
-use super::figures::{errors, latency_of, slices};
-use super::judge::{Held, stale};
-use super::outcome::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Played};
-use super::plan::Plan;
-use super::run::millis;
-use super::traffic::{Kind, Request, writes};
+use super::statistics::{errors, latency_of, slices};
+use super::verify::{Held, stale};
+use super::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Played};
+use crate::cluster::Cluster;
+use crate::plan::Plan;
 use crate::server::without_password;
+use crate::time::millis;
+use crate::traffic::request::{Kind, Request};
+use crate::traffic::writes;
 
 /// What is shown before and behind a gap at least.
 const AROUND_MS: f64 = 400.0;

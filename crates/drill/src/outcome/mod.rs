@@ -1,15 +1,19 @@
 //! What a drill came to: the document that `--json` prints, and of which the
 //! report is made. Every figure in either is here.
 
+pub mod assemble;
+pub mod statistics;
+pub mod verify;
+
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::figures::{Latency, Slice};
-use super::judge::{Held, Stale};
-use super::plan::{Plan, Step};
-use super::traffic::Request;
-use super::watch::Look;
+use crate::monitor::Look;
+use crate::outcome::statistics::{Latency, Slice};
+use crate::outcome::verify::{Held, Stale};
+use crate::plan::{Plan, Step};
+use crate::traffic::request::Request;
 
 /// The document.
 #[derive(Clone, Debug, Default, Serialize)]

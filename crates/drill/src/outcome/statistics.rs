@@ -6,8 +6,8 @@ use std::time::Duration;
 use checker::Fate;
 use serde::Serialize;
 
-use super::run::millis;
-use super::traffic::{Kind, Request};
+use crate::time::millis;
+use crate::traffic::request::{Kind, Request};
 
 /// Slices of a drill's time, at most.
 pub const SLICES: u32 = 240;

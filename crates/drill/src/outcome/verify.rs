@@ -8,11 +8,12 @@ use checker::law::{ack_durable, no_resurrect};
 use checker::{Fate, History};
 use serde::Serialize;
 
-use super::cluster::{Cluster, LOOK};
-use super::run::millis;
-use super::traffic::{Kind, Request, writes};
-use super::way::words;
+use crate::cluster::{Cluster, LOOK};
 use crate::server::Server;
+use crate::time::millis;
+use crate::traffic::request::{Kind, Request};
+use crate::traffic::transport::words;
+use crate::traffic::writes;
 use crate::verdict::CATCH_UP_LIMIT;
 
 /// A client's row: whose and which.

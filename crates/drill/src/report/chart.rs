@@ -6,8 +6,8 @@
 use std::fmt::Write;
 
 use super::{escape, number, span};
-use crate::rehearsal::figures::{Latency, Slice};
-use crate::rehearsal::outcome::Outcome;
+use crate::outcome::Outcome;
+use crate::outcome::statistics::{Latency, Slice};
 
 /// The whole drawing.
 const WIDTH: f64 = 1120.0;

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use super::{number, span};
-use crate::rehearsal::outcome::{CloseUp, Played};
+use crate::outcome::{CloseUp, Played};
 
 const WIDTH: f64 = 540.0;
 const HEIGHT: f64 = 118.0;

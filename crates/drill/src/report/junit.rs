@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::{escape, number};
-use crate::rehearsal::outcome::Outcome;
+use crate::outcome::Outcome;
 
 /// The document.
 #[must_use]

@@ -10,7 +10,7 @@ mod page;
 use std::fs::OpenOptions;
 use std::path::Path;
 
-use super::error::DrillError;
+use crate::error::DrillError;
 
 pub use junit::junit;
 pub use operations::operations;
@@ -91,8 +91,8 @@ fn number(n: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rehearsal::judge::Held;
-    use crate::rehearsal::outcome::{Event, LeftOut, Outcome, Played};
+    use crate::outcome::verify::Held;
+    use crate::outcome::{Event, LeftOut, Outcome, Played};
 
     #[test]
     fn figures_read_well() {

@@ -3,8 +3,8 @@
 use checker::Fate;
 use serde_json::json;
 
-use crate::rehearsal::Outcome;
-use crate::rehearsal::traffic::{Kind, Request};
+use crate::outcome::Outcome;
+use crate::traffic::request::{Kind, Request};
 
 /// In the order of their ends. Times are microseconds since the load began; docs/drill.md has the fields.
 #[must_use]

@@ -6,9 +6,9 @@ use std::fmt::Write;
 use super::chart::ribbon;
 use super::close_up::close_up;
 use super::{count, escape, number, span};
-use crate::rehearsal::figures::Latency;
-use crate::rehearsal::outcome::{Event, Outcome};
-use crate::rehearsal::plan::{Limits, Traffic};
+use crate::outcome::statistics::Latency;
+use crate::outcome::{Event, Outcome};
+use crate::plan::{Limits, Traffic};
 
 const STYLE: &str = include_str!("style.css");
 /// Events of the cluster that are told at most: a plan of a hundred steps has thousands.

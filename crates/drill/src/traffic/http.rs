@@ -11,7 +11,7 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use super::way::SILENT;
+use super::request::SILENT;
 use crate::app::KEY_HEADER;
 
 /// Longest answer that is read.

@@ -4,6 +4,10 @@
 //! far its own rows have come. The table forbids nothing, so that a write which
 //! is done twice shows. What has no answer is never tried again.
 
+mod http;
+pub mod request;
+pub mod transport;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,48 +15,14 @@ use std::time::{Duration, Instant};
 use checker::{Fate, History, Operation, gap};
 use tokio::task::JoinHandle;
 
-use super::plan::Traffic;
-use super::way::{Line, SILENT, Way};
+use crate::plan::Traffic;
+use crate::traffic::request::{Kind, REQUEST_LIMIT, Request, SILENT};
+use crate::traffic::transport::{Line, Way};
 
-/// Longest that one request may hang before its fate is unknown.
-pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 /// Before a client that could not connect tries again.
 const AGAIN: Duration = Duration::from_millis(50);
 /// Longest that a client which waits for its turn takes to see that the load is over.
 const STOP_SEEN: Duration = Duration::from_millis(500);
-
-/// One request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request {
-    /// Whose.
-    pub client: u32,
-    /// What it was.
-    pub kind: Kind,
-    /// When it was sent, since the load began.
-    pub sent: Duration,
-    /// When its fate was known.
-    pub ended: Duration,
-    /// Its fate.
-    pub fate: Fate,
-    /// What the error was: an SQLSTATE, or `H-` and an HTTP status.
-    pub code: [u8; 5],
-}
-
-/// What was asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// The client's row of this number.
-    Write(u64),
-    /// How far its rows are: the last that was acknowledged, and the last that was seen.
-    Read {
-        /// Acknowledged before it asked.
-        known: u64,
-        /// In the answer.
-        seen: u64,
-    },
-    /// To be let in.
-    Connect,
-}
 
 /// Clients at work.
 pub struct Load {

@@ -7,15 +7,14 @@ use checker::Fate;
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
-use super::cluster::Cluster;
-use super::http::{self, Site};
-use super::traffic::{Kind, REQUEST_LIMIT};
+use super::http;
+use super::http::Site;
+use super::request::{Kind, REQUEST_LIMIT, SILENT};
 use crate::app::TABLE;
+use crate::cluster::Cluster;
 use crate::load::fate_of;
 use crate::server::Server;
 
-/// No answer at all, where PostgreSQL would have given an SQLSTATE.
-pub const SILENT: [u8; 5] = *b"08006";
 /// A client that is neither let in nor refused for so long has an error.
 const LET_IN_LIMIT: Duration = Duration::from_secs(10);
 /// Who was refused knows it sooner.

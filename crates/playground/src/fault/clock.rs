@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::stage::{StageError, folder};
+use crate::error::{StageError, folder};
 
 /// The wall clock of one node.
 #[derive(Clone, Debug)]

@@ -6,14 +6,15 @@
 //! A shut down one (FS_IOC_SHUTDOWN without flushing the log) has forgotten all
 //! that was not synced when it is mounted again, as after a power cut.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
+use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::stage::{StageError, folder};
+use crate::error::{StageError, folder};
 
 /// Room on one, in bytes; the file takes only what is used.
 const ROOM_BYTES: u64 = 2 << 30;

@@ -7,8 +7,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use crate::error::StageError;
 use crate::layout::PlannedNode;
-use crate::stage::{Stage, StageError};
+use crate::local_cluster::Stage;
 
 /// The table that holds our rules and nothing else.
 const TABLE: &str = "tanist_faults";

@@ -11,8 +11,9 @@ pub mod process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::error::StageError;
 use crate::layout::PlannedNode;
-use crate::stage::{Stage, StageError};
+use crate::local_cluster::Stage;
 
 fn send(pid: Option<i32>, signal: Signal) -> bool {
     pid.is_some_and(|pid| kill(Pid::from_raw(pid), signal).is_ok())
@@ -25,11 +26,7 @@ pub fn kill_postmaster(stage: &Stage, node: &PlannedNode) -> bool {
 
 /// Every process of a node at once, as when its host is lost.
 pub fn kill_node(stage: &Stage, node: &PlannedNode) {
-    let pids = stage.pids(node);
-    let tree = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
-    for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
-        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-    }
+    stage.kill(node);
 }
 
 /// Stops the agent where it stands (SIGSTOP).

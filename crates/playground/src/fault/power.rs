@@ -2,8 +2,10 @@
 //! was not synced is gone.
 
 use super::disk::Disk;
-use super::process::{self, Target};
-use crate::stage::{Stage, StageError};
+use super::process;
+use super::process::Target;
+use crate::error::StageError;
+use crate::local_cluster::Stage;
 
 /// Kills everything, and has the disks forget what was not synced.
 ///

@@ -1,6 +1,9 @@
 //! A local cluster: made, started, looked at, stopped.
 
-use std::fs::{self, OpenOptions};
+mod proxy;
+
+use std::fs;
+use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,6 +16,7 @@ use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
 use postgres::RunAs;
 
+use crate::error::{StageError, folder};
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running};
@@ -30,92 +34,11 @@ pub const NODES_MAX: u16 = 7;
 /// Is in the folder of a cluster that is being made, until it can be opened.
 const UNFINISHED: &str = "unfinished";
 
-/// Why a local cluster could not be had.
-#[derive(Debug, thiserror::Error)]
-pub enum StageError {
-    /// No PostgreSQL.
-    #[error(
-        "TAN0701: no PostgreSQL was found in the usual places. Install it ('make demo' does), or say where it is with --pg-bin DIR"
-    )]
-    NoPostgres,
-    /// A wrong number.
-    #[error("TAN0702: a local cluster has 1 to 7 nodes, not {0}")]
-    Nodes(u16),
-    /// The file system.
-    #[error("TAN0703: the folder '{path}' can't be used: {why}. Name another with --dir DIR")]
-    Folder {
-        /// Which.
-        path: String,
-        /// Why.
-        why: String,
-    },
-    /// No such cluster here.
-    #[error("TAN0704: there is no local cluster in '{0}'. 'tanist playground up --dir DIR' makes one")]
-    None(String),
-    /// It did not become whole.
-    #[error(
-        "TAN0705: the cluster was not whole after {waited:?}: {why}. Its logs are in {dir}/NODE/tanist.log"
-    )]
-    Unhealthy {
-        /// How long.
-        waited: Duration,
-        /// What was missing.
-        why: String,
-        /// Where.
-        dir: String,
-    },
-    /// Certificates, passwords.
-    #[error("TAN0706: what the nodes need could not be made: {0}")]
-    Material(String),
-    /// No network of its own for each node.
-    #[error(
-        "TAN0712: the nodes can't be put into network namespaces of their own: {0}. Run it as root with iproute2 installed, or leave --isolate away"
-    )]
-    Network(String),
-    /// No disk of its own for a node.
-    #[error(
-        "TAN0717: a disk for one node alone could not be made or broken: {0}. It takes root, mkfs.ext4, mount and fsfreeze"
-    )]
-    Disk(String),
-    /// Nobody there to keep its state.
-    #[error("TAN0719: {0}. Nothing was written; start that etcd, or name another with --store etcd=URL")]
-    Etcd(String),
-    /// Somebody else's folder.
-    #[error(
-        "TAN0713: the folder '{0}' is not empty and holds no local cluster. Nothing was written; name an empty or a new one with --dir DIR"
-    )]
-    NotEmpty(String),
-    /// A port that somebody listens on, or that is none.
-    #[error(
-        "TAN0714: a port can't be had: {0}. Nothing was written; name others with --base-port, 0 takes free ones"
-    )]
-    Port(String),
-    /// It is there, and is not what was asked for.
-    #[error(
-        "TAN0715: the local cluster in '{dir}' is another than was asked for: {how}. Nothing was started; leave the flag away to start it as it is, or make another with --dir DIR"
-    )]
-    Differs {
-        /// Which.
-        dir: String,
-        /// In what.
-        how: String,
-    },
-    /// No such node.
-    #[error("TAN0707: there is no node '{0}' in this local cluster")]
-    NoNode(String),
-}
-
 /// A local cluster.
 #[derive(Clone, Debug)]
 pub struct Stage {
     /// What it is made of.
     pub plan: Plan,
-}
-
-/// Wraps an I/O error with the path that it concerns.
-pub fn folder(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
-    let path = path.display().to_string();
-    move |e| StageError::Folder { path, why: e.to_string() }
 }
 
 /// A folder that holds something else is left alone: `down --wipe` removes all of it.
@@ -204,7 +127,7 @@ impl Stage {
         let unfinished = dir.join(UNFINISHED).exists();
         let network = dir.canonicalize().ok().and_then(|dir| Network::of(&dir));
         if let Some(network) = network {
-            network.remove(&[]);
+            network.remove([]);
         }
         if unfinished && wipe {
             fs::remove_dir_all(&dir).map_err(folder(&dir))?;
@@ -271,7 +194,7 @@ impl Stage {
         let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
         let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
         let stage = Stage { plan };
-        stage.furnish(owner)?;
+        stage.plan.furnish(owner)?;
         stage.sync()?;
         let text = serde_json::to_string_pretty(&stage.plan).unwrap_or_default();
         write(&stage.plan.dir.join("stage.json"), &text, 0o644)?;
@@ -313,7 +236,7 @@ impl Stage {
             OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(folder(&path))?;
         let log_again = log.try_clone().map_err(folder(&path))?;
         let mut command = match self.plan.network {
-            Some(network) => network.command(&self.plan, node)?,
+            Some(network) => network.command(&self.plan.dir, &self.plan.binary, &node.name, &node.address)?,
             None => Command::new(&self.plan.binary),
         };
         command.envs(environment.iter().cloned());
@@ -341,7 +264,7 @@ impl Stage {
     fn stop_with(&self, node: &PlannedNode, signal: Signal, limit: Duration) {
         let Some(guard) = self.pids(node).guard else {
             // Whatever a guard that died has left.
-            return crate::fault::kill_node(self, node);
+            return self.kill(node);
         };
         let pid = nix::unistd::Pid::from_raw(guard);
         let _ = nix::sys::signal::kill(pid, signal);
@@ -349,7 +272,16 @@ impl Stage {
         while self.pids(node).guard.is_some() && began.elapsed() < limit {
             std::thread::sleep(Duration::from_millis(20));
         }
-        crate::fault::kill_node(self, node);
+        self.kill(node);
+    }
+
+    /// Kills every process of a node with SIGKILL.
+    pub(crate) fn kill(&self, node: &PlannedNode) {
+        let pids = self.pids(node);
+        let tree = guard::tree::pids(&self.plan.node_dir(node).join("pgdata"));
+        for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL);
+        }
     }
 
     /// Stops everything; with `wipe` nothing is left.
@@ -359,7 +291,7 @@ impl Stage {
     pub fn down(&self, wipe: bool) -> Result<(), StageError> {
         self.stop_all();
         if let Some(network) = self.plan.network {
-            network.remove(&self.plan.nodes);
+            network.remove(self.plan.nodes.iter().map(|node| &node.name));
         }
         if wipe {
             fs::remove_dir_all(&self.plan.dir).map_err(folder(&self.plan.dir))?;

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::Stage;
+use crate::error::{StageError, folder};
 use crate::layout::PlannedProxy;
 use crate::processes::running;
-use crate::provision::write;
-use crate::stage::{Stage, StageError, folder};
 
 /// Longest that the proxy may take to listen.
 const LISTEN_LIMIT: Duration = Duration::from_secs(15);
@@ -23,25 +23,6 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(20);
 
 impl Stage {
-    /// Writes the proxy's configuration, if the cluster has one.
-    pub(crate) fn furnish_proxy(&self) -> Result<(), StageError> {
-        let Some(proxy) = self.plan.proxy else { return Ok(()) };
-        let (cert, key) = self.plan.proxy_files();
-        let agents: Vec<String> =
-            self.plan.nodes.iter().map(|n| format!("\"{}:{}\"", n.address, n.peers)).collect();
-        let text = format!(
-            "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n\n\
-             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{}",
-            proxy.write,
-            proxy.read,
-            agents.join(", "),
-            self.plan.dir.join("ca.crt"),
-            self.plan.network.is_some(),
-            api::settings::proxy::recommended_sections(),
-        );
-        write(&self.plan.dir.join("proxy.toml"), &text, 0o644)
-    }
-
     /// Starts the proxy, unless it runs or there is none, and waits until it listens.
     ///
     /// # Errors

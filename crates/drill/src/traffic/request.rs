@@ -1,0 +1,44 @@
+//! One request of the load, and its outcome.
+
+use std::time::Duration;
+
+use checker::Fate;
+
+/// Longest that one request may hang before its fate is unknown.
+pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
+
+/// One request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// Whose.
+    pub client: u32,
+    /// What it was.
+    pub kind: Kind,
+    /// When it was sent, since the load began.
+    pub sent: Duration,
+    /// When its fate was known.
+    pub ended: Duration,
+    /// Its fate.
+    pub fate: Fate,
+    /// What the error was: an SQLSTATE, or `H-` and an HTTP status.
+    pub code: [u8; 5],
+}
+
+/// What was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The client's row of this number.
+    Write(u64),
+    /// How far its rows are: the last that was acknowledged, and the last that was seen.
+    Read {
+        /// Acknowledged before it asked.
+        known: u64,
+        /// In the answer.
+        seen: u64,
+    },
+    /// To be let in.
+    Connect,
+}
+
+/// No answer at all, where PostgreSQL would have given an SQLSTATE.
+pub const SILENT: [u8; 5] = *b"08006";
