@@ -78,8 +78,6 @@ pub struct Waiter {
 pub struct Receiver {
     /// Of which stream.
     pub stream: u64,
-    /// Told to end by SIGTERM, which a stopped one does not hear.
-    pub ending: bool,
 }
 
 /// A server and its directory.

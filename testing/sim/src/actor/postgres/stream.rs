@@ -99,7 +99,7 @@ impl World {
         }
         s.wal.lineage = theirs;
         s.wal.torn &= !(writes || longer > have);
-        s.receiver = Some(Receiver { stream: id, ending: false });
+        s.receiver = Some(Receiver { stream: id });
         (s.heard_at, s.backlog.redo) = (self.now, 0);
         self.hosts[up].server.senders.insert(member.clone(), id);
         let stream = Stream {
@@ -376,11 +376,5 @@ impl World {
         for id in received {
             self.hang_up(id);
         }
-    }
-
-    /// How far a standby's log is behind what its leader says.
-    #[must_use]
-    pub(crate) fn flushed(&self, at: At) -> Lsn {
-        Wal::lsn(self.hosts[at].server.wal.flushed)
     }
 }
