@@ -26,7 +26,7 @@ const JUMP_S: i64 = 3600;
 ///
 /// # Errors
 /// Why it was not made.
-pub async fn strike(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
+pub async fn inject(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Result<String, String> {
     let Some(fault) = step.fault.by_guard() else {
         return match &cluster.stage {
             Some(stage) if step.fault == Fault::JumpClock => jump(stage, node, step.lasts()),

@@ -26,7 +26,7 @@ const APPENDERS: u32 = 2;
 /// Lists at a time, and how many values each gets before the next is begun.
 const LISTS: u32 = 2;
 const LIST_LENGTH: u64 = 40;
-/// Between two deeds of one client.
+/// Between two actions of one client.
 const PAUSE: Duration = Duration::from_millis(40);
 /// Longest that a client waits for an answer before it connects anew.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -82,14 +82,15 @@ impl Keys {
         }
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Seen::default())));
         let next = Arc::new(AtomicU64::new(1));
-        let hand = || Hand { server: server.clone(), stop: stop.clone(), seen: seen.clone(), began };
+        let key_client =
+            || KeyClient { server: server.clone(), stop: stop.clone(), seen: seen.clone(), began };
         let mut tasks = Vec::new();
         for key in first..first + REGISTERS {
-            tasks.push(tokio::spawn(hand().write(key)));
-            tasks.push(tokio::spawn(hand().read(key)));
+            tasks.push(tokio::spawn(key_client().write(key)));
+            tasks.push(tokio::spawn(key_client().read(key)));
         }
         for _ in 0..APPENDERS {
-            tasks.push(tokio::spawn(hand().append(first, next.clone())));
+            tasks.push(tokio::spawn(key_client().append(first, next.clone())));
         }
         Ok(Keys { stop, seen, tasks, first })
     }
@@ -115,7 +116,7 @@ impl Keys {
 }
 
 /// One client.
-struct Hand {
+struct KeyClient {
     server: Server,
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
@@ -140,7 +141,7 @@ impl Answer {
     }
 }
 
-impl Hand {
+impl KeyClient {
     async fn write(self, key: u32) {
         let (mut line, mut value) = (None, 0);
         while !self.stop.load(Ordering::Relaxed) {
@@ -164,7 +165,7 @@ impl Hand {
             );
             let a = self.ask(&mut line, &sql).await;
             let (timeline, value) = (a.timeline(), a.row().and_then(|r| number(r, "value")));
-            // Without its row it was given a value that nobody wrote, which the law finds.
+            // Without its row it was given a value that nobody wrote, which the invariant finds.
             let deed = Deed::Read(if a.fate == Fate::Acknowledged { value.or(Some(u64::MAX)) } else { None });
             self.note(Touch { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
         }

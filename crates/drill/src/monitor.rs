@@ -23,7 +23,7 @@ const HEARD: Duration = Duration::from_millis(900);
 
 /// Who led, and whether writes were taken, from a moment on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Look {
+pub struct Sample {
     /// Milliseconds since the load began.
     pub at_ms: u64,
     /// The term.
@@ -33,24 +33,24 @@ pub struct Look {
 }
 
 /// A drill that is seen, and sees.
-pub struct Watch {
+pub struct Monitor {
     notice: Arc<Mutex<Notice>>,
-    looks: Arc<Mutex<Vec<Look>>>,
+    looks: Arc<Mutex<Vec<Sample>>>,
     client: Client,
     tasks: Vec<JoinHandle<()>>,
 }
 
 /// Whatever becomes of the drill, nobody says that it runs when it does not.
-impl Drop for Watch {
+impl Drop for Monitor {
     fn drop(&mut self) {
         self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl Watch {
+impl Monitor {
     /// Begins, for a load that began at `began`.
     #[must_use]
-    pub fn begin(cluster: &Cluster, notice: Notice, began: Instant) -> Watch {
+    pub fn begin(cluster: &Cluster, notice: Notice, began: Instant) -> Monitor {
         let (notice, looks) = (Arc::new(Mutex::new(notice)), Arc::new(Mutex::new(Vec::new())));
         // One that stands still holds up nobody else's.
         let mut tasks: Vec<JoinHandle<()>> = Vec::new();
@@ -58,7 +58,7 @@ impl Watch {
             tasks.push(tokio::spawn(herald(one, notice.clone())));
         }
         tasks.push(tokio::spawn(look(cluster.clone(), looks.clone(), began)));
-        Watch { notice, looks, client: cluster.client.clone(), tasks }
+        Monitor { notice, looks, client: cluster.client.clone(), tasks }
     }
 
     /// What is done now.
@@ -68,7 +68,7 @@ impl Watch {
     }
 
     /// Says how it ended, and what was seen.
-    pub async fn end(self, verdict: &str) -> Vec<Look> {
+    pub async fn end(self, verdict: &str) -> Vec<Sample> {
         self.tasks.iter().for_each(JoinHandle::abort);
         let mut notice = self.notice.lock().unwrap_or_else(PoisonError::into_inner).clone();
         notice.verdict = Some(verdict.to_string());
@@ -132,16 +132,16 @@ async fn herald(client: Client, notice: Arc<Mutex<Notice>>) {
     }
 }
 
-async fn look(cluster: Cluster, looks: Arc<Mutex<Vec<Look>>>, began: Instant) {
+async fn look(cluster: Cluster, looks: Arc<Mutex<Vec<Sample>>>, began: Instant) {
     loop {
         if let Ok(status) = cluster.status().await {
             let at_ms = millis(began.elapsed());
             let mut looks = looks.lock().unwrap_or_else(PoisonError::into_inner);
-            let same = |l: &Look| (l.term, &l.leader) == (status.term, &status.leader);
+            let same = |l: &Sample| (l.term, &l.leader) == (status.term, &status.leader);
             // One that is cut off may answer first, with an older term.
             let older = looks.last().is_some_and(|l| l.term > status.term);
             if !older && !looks.last().is_some_and(same) {
-                looks.push(Look { at_ms, term: status.term, leader: status.leader });
+                looks.push(Sample { at_ms, term: status.term, leader: status.leader });
             }
         }
         tokio::time::sleep(LOOK).await;

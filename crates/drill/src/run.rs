@@ -8,15 +8,15 @@ use api::verbs::Notice;
 
 use crate::cluster::{Cluster, LOOK, Survey};
 use crate::error::DrillError;
-use crate::inject::{clear_away, prepare, strike};
-use crate::monitor::{Watch, claim, keep_telling, tell_all};
-use crate::outcome::assemble::{Raw, assemble, cpu_time};
+use crate::inject::{clear_away, inject, prepare};
+use crate::monitor::{Monitor, claim, keep_telling, tell_all};
+use crate::outcome::assemble::{Recording, assemble, cpu_time};
 use crate::outcome::verify::read_back;
 use crate::outcome::{LeftOut, Outcome, Played};
 use crate::plan::{Fault, Plan, Step};
 use crate::time::millis;
 use crate::traffic::Load;
-use crate::traffic::transport::Way;
+use crate::traffic::transport::Transport;
 
 /// Longest that a cluster may take to be whole after a fault.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(90);
@@ -85,8 +85,8 @@ pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<
 pub async fn leave(cluster: &Cluster, table: &str) -> bool {
     let notice = Notice { verdict: Some("broken off".to_string()), ..Notice::default() };
     tell_all(&cluster.client, &notice).await;
-    let Ok(way) = Way::to(cluster, table.to_string()) else { return false };
-    tokio::time::timeout(LEAVE_LIMIT, way.clear_away()).await.unwrap_or(false)
+    let Ok(transport) = Transport::to(cluster, table.to_string()) else { return false };
+    tokio::time::timeout(LEAVE_LIMIT, transport.clear_away()).await.unwrap_or(false)
 }
 
 /// Plays it. `again` is the command that does so once more.
@@ -95,16 +95,16 @@ pub async fn leave(cluster: &Cluster, table: &str) -> bool {
 /// When the load can't begin. What goes wrong later is in the outcome.
 pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Result<Outcome, DrillError> {
     let Stand { cluster, survey, plan, mut left_out, table } = stand;
-    let way = Way::to(&cluster, table).map_err(DrillError::NoWrites)?;
-    let (notice, postgres) = take_stage(&cluster, &plan, &way).await?;
+    let transport = Transport::to(&cluster, table).map_err(DrillError::NoWrites)?;
+    let (notice, postgres) = take_stage(&cluster, &plan, &transport).await?;
     let began_cpu = cpu_time();
-    let load = Load::start(&way, &plan.load);
+    let load = Load::start(&transport, &plan.load);
     let began_ms = unix_ms();
     let of = notice.of;
-    let watch = Watch::begin(&cluster, Notice { began_ms, ..notice }, load.began);
+    let monitor = Monitor::begin(&cluster, Notice { began_ms, ..notice }, load.began);
     if let Err(why) = flows(&load).await {
-        watch.end("broken off").await;
-        way.clear_away().await;
+        monitor.end("broken off").await;
+        transport.clear_away().await;
         return Err(why);
     }
     ramp_up(&load, &plan, tell).await;
@@ -116,7 +116,7 @@ pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Resu
             continue;
         }
         tokio::time::sleep(Duration::from_secs_f64(step.calm_s)).await;
-        watch.step(i, &step.title());
+        monitor.step(i, &step.title());
         match take(&cluster, &survey, step, &load, &format!("{i}/{of}"), tell).await {
             Ok(one) => {
                 healed = one.whole_ms.is_some();
@@ -135,30 +135,34 @@ pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Resu
     let requests = load.finish().await;
     let cpu = cpu_time().saturating_sub(began_cpu);
     let now = cluster.status().await.unwrap_or_else(|_| survey.status.clone());
-    let members = read_back(&cluster, &now, &way.rows(), &requests).await;
-    way.clear_away().await;
+    let members = read_back(&cluster, &now, &transport.rows(), &requests).await;
+    transport.clear_away().await;
     tell(&Progress::Ends(format!(
         "{} of {}",
         members.iter().filter(|m| m.unread.is_none()).count(),
         members.len()
     )));
     let events = history::since(&cluster.client, 0).await.unwrap_or_default();
-    let raw = Raw { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
-    let mut outcome = assemble(&cluster, &now, plan, raw, played, left_out);
+    let recording = Recording { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
+    let mut outcome = assemble(&cluster, &now, plan, recording, played, left_out);
     outcome.again = again;
-    outcome.terms = watch.end(outcome.verdict).await;
+    outcome.terms = monitor.end(outcome.verdict).await;
     outcome.terms.retain(|look| look.at_ms <= outcome.took_ms);
     Ok(outcome)
 }
 
 /// Keeps other drills out, then makes the table. Gives what the agents were told, and the server's version.
-async fn take_stage(cluster: &Cluster, plan: &Plan, way: &Way) -> Result<(Notice, String), DrillError> {
+async fn take_stage(
+    cluster: &Cluster,
+    plan: &Plan,
+    transport: &Transport,
+) -> Result<(Notice, String), DrillError> {
     let (of, began_ms) = (u32::try_from(plan.steps.len()).unwrap_or(u32::MAX), unix_ms());
     let notice = Notice { plan: plan.name.clone(), step: "load".into(), at: 0, of, began_ms, verdict: None };
     claim(&cluster.client, &notice).await?;
     // It may wait for a standby for longer than a claim lasts.
     let prepared = tokio::select! {
-        prepared = way.prepare() => prepared,
+        prepared = transport.prepare() => prepared,
         never = keep_telling(&cluster.client, &notice) => match never {},
     };
     match prepared {
@@ -184,7 +188,7 @@ async fn take(
     let (at, what) = (load.began.elapsed(), step.fault.words(&node.name));
     tell(&Progress::Begins(at, format!("{place} {what}")));
     let made = match prepare(cluster, before, step, &node).await {
-        Ok(()) => strike(cluster, step, &node).await,
+        Ok(()) => inject(cluster, step, &node).await,
         Err(why) => Err(why),
     };
     if made.is_err() {

@@ -34,7 +34,7 @@ impl Findings {
         self.lost.iter().map(|(_, n)| n).sum()
     }
 
-    /// Whether every law held.
+    /// Whether every invariant held.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.lost_total() == 0 && self.resurrected.iter().all(|(_, n)| *n == 0)

@@ -79,7 +79,7 @@ pub enum StageError {
 }
 
 /// Wraps an I/O error with the path that it concerns.
-pub fn folder(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
+pub fn dir_error(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
     let path = path.display().to_string();
     move |e| StageError::Folder { path, why: e.to_string() }
 }

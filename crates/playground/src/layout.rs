@@ -206,8 +206,8 @@ impl Plan {
 #[must_use]
 pub fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let folder = dir.file_name().unwrap_or_default().to_string_lossy();
-    let prefix = format!("{}/{folder}-{:x}", store.prefix, since.as_micros());
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let prefix = format!("{}/{name}-{:x}", store.prefix, since.as_micros());
     (store.kind == store_config::Kind::Etcd).then(|| Store { prefix, ..store.clone() })
 }
 

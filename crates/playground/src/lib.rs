@@ -17,5 +17,5 @@ pub mod processes;
 mod provision;
 
 pub use document::{Document, NodeDocument, ProxyDocument};
-pub use error::{StageError, folder};
+pub use error::{StageError, dir_error};
 pub use local_cluster::{HEALTHY_LIMIT, Stage};

@@ -53,7 +53,7 @@ impl Network {
             let network = Network { number };
             // Making a bridge of a name that exists fails, so this is a claim.
             match ip(&["link", "add", &network.bridge(), "type", "bridge"]) {
-                Ok(_) => return network.dress(dir).map(|()| network),
+                Ok(_) => return network.configure(dir).map(|()| network),
                 Err(why) if why.to_string().contains("File exists") => last = why,
                 Err(why) => return Err(why),
             }
@@ -71,7 +71,7 @@ impl Network {
         name.strip_prefix("tanist")?.parse().ok().map(|number| Network { number })
     }
 
-    fn dress(self, dir: &Path) -> Result<(), StageError> {
+    fn configure(self, dir: &Path) -> Result<(), StageError> {
         let bridge = self.bridge();
         ip(&["link", "set", &bridge, "alias", &dir.display().to_string()])?;
         ip(&["addr", "add", &format!("10.87.{}.254/24", self.number), "dev", &bridge])?;
@@ -118,7 +118,7 @@ impl Network {
         let bridge = self.bridge();
         let Ok(shown) = ip(&["link", "show", "dev", &bridge]) else {
             ip(&["link", "add", &bridge, "type", "bridge"])?;
-            return self.dress(dir);
+            return self.configure(dir);
         };
         let ours = shown.contains(&format!("alias {}", dir.display()));
         let taken = || StageError::Network(format!("'{bridge}' belongs to another cluster now"));

@@ -14,12 +14,12 @@ use peers::certs::Authority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
-use crate::error::{StageError, folder};
+use crate::error::{StageError, dir_error};
 use crate::layout::{Options, PROXY, Plan, PlannedNode};
 
 impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
-    pub(crate) fn furnish(&self, owner: RunAs) -> Result<(), StageError> {
+    pub(crate) fn provision(&self, owner: RunAs) -> Result<(), StageError> {
         let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
         let ca = Authority::create("playground").map_err(|e| material(&e))?;
         ca.save(&self.dir).map_err(|e| material(&e))?;
@@ -29,22 +29,22 @@ impl Plan {
         let secrets = Secrets::generate().map_err(|e| material(&e))?;
         let token = Secrets::generate().map_err(|e| material(&e))?;
         for node in &self.nodes {
-            self.furnish_node(node, &ca, &secrets, owner)?;
+            self.provision_node(node, &ca, &secrets, owner)?;
             write(&self.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
         }
         if let Some(first) = self.nodes.first() {
             let file = self.token_file();
-            symlink(self.token_file_of(first), &file).map_err(folder(&file))?;
+            symlink(self.token_file_of(first), &file).map_err(dir_error(&file))?;
         }
         if let Some(first) = self.data_nodes().next() {
             let home = postgres::NodeDir::new(self.node_dir(first)).map_err(|e| material(&e))?;
             let file = self.superuser_file();
-            symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(folder(&file))?;
+            symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(dir_error(&file))?;
         }
-        self.furnish_proxy()
+        self.provision_proxy()
     }
 
-    fn furnish_node(
+    fn provision_node(
         &self,
         node: &PlannedNode,
         ca: &Authority,
@@ -120,7 +120,7 @@ impl Plan {
     }
 
     /// Writes the proxy's configuration, if the cluster has one.
-    fn furnish_proxy(&self) -> Result<(), StageError> {
+    fn provision_proxy(&self) -> Result<(), StageError> {
         let Some(proxy) = self.proxy else { return Ok(()) };
         let (cert, key) = self.proxy_files();
         let agents: Vec<String> =
@@ -146,18 +146,18 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), StageError
         .truncate(true)
         .mode(mode)
         .open(path)
-        .map_err(folder(path))?;
-    file.write_all(text.as_bytes()).map_err(folder(path))
+        .map_err(dir_error(path))?;
+    file.write_all(text.as_bytes()).map_err(dir_error(path))
 }
 
 /// A folder that the server's user can reach: the one asked for, or one under
 /// the system's temporary storage that survives, with a pointer left behind.
 pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
-    fs::create_dir_all(asked).map_err(folder(asked))?;
-    let asked = asked.canonicalize().map_err(folder(asked))?;
+    fs::create_dir_all(asked).map_err(dir_error(asked))?;
+    let asked = asked.canonicalize().map_err(dir_error(asked))?;
     let open = |p: &Path| fs::metadata(p).is_ok_and(|m| m.permissions().mode() & 0o001 != 0);
     let root = nix::unistd::geteuid().is_root();
-    fs::set_permissions(&asked, fs::Permissions::from_mode(0o755)).map_err(folder(&asked))?;
+    fs::set_permissions(&asked, fs::Permissions::from_mode(0o755)).map_err(dir_error(&asked))?;
     let long = asked.as_os_str().len() > 70;
     if !long && (!root || asked.ancestors().all(open)) {
         return Ok(asked);
@@ -168,8 +168,8 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
         .iter()
         .fold(5381, |h: u32, b| h.wrapping_mul(33) ^ u32::from(*b));
     let dir = PathBuf::from(format!("/var/tmp/tanist-{tag:08x}"));
-    fs::create_dir_all(&dir).map_err(folder(&dir))?;
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).map_err(folder(&dir))?;
+    fs::create_dir_all(&dir).map_err(dir_error(&dir))?;
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).map_err(dir_error(&dir))?;
     write(&asked.join("moved-to"), &dir.display().to_string(), 0o644)?;
     Ok(dir)
 }
@@ -177,13 +177,13 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
 /// The program to run, copied to where the cluster is, so that a rebuild does
 /// not change what runs.
 pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<PathBuf, StageError> {
-    let own = || std::env::current_exe().map_err(folder(dir));
+    let own = || std::env::current_exe().map_err(dir_error(dir));
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");
-    fs::copy(&from, &to).map_err(folder(&to))?;
+    fs::copy(&from, &to).map_err(dir_error(&to))?;
     // Now, or the kernel writes it out when it likes, before the fsyncs of a running cluster.
-    fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(folder(&to))?;
-    fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(folder(&to))?;
+    fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(dir_error(&to))?;
+    fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(dir_error(&to))?;
     let _ = owner;
     Ok(to)
 }

@@ -32,7 +32,7 @@ use world::Cloud;
 pub use error::{Error, Result};
 pub use fault::Fault;
 pub use options::{Options, Timings};
-pub use world::{Call, Datum, Truth};
+pub use world::{Call, Datum, InstanceState};
 
 /// The one account.
 pub const ACCOUNT: &str = "123456789012";

@@ -28,7 +28,7 @@ const POLL: Duration = Duration::from_millis(200);
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-struct Door {
+struct Listener {
     cloud: Arc<Cloud>,
     address: SocketAddr,
     tls: TlsAcceptor,
@@ -44,11 +44,11 @@ pub fn open(cloud: &Arc<Cloud>, port: u16) -> Result<SocketAddr> {
     let reservation = bind(([127, high, low, last], port).into())?;
     let address = reservation.local_addr()?;
     let tls = cloud.root.acceptor(address.ip()).map_err(Error::internal)?;
-    let door = Arc::new(Door { cloud: cloud.clone(), address, tls });
+    let endpoint = Arc::new(Listener { cloud: cloud.clone(), address, tls });
     tokio::spawn(async move {
         let _reservation = reservation;
         loop {
-            if let Err(error) = door.listen().await {
+            if let Err(error) = endpoint.listen().await {
                 eprintln!("fake-aws: {address}: {error}");
                 tokio::time::sleep(POLL).await;
             }
@@ -86,8 +86,8 @@ fn bind(address: SocketAddr) -> Result<TcpSocket> {
     Ok(socket)
 }
 
-impl Door {
-    /// The instance behind the door, unless a connection would be refused.
+impl Listener {
+    /// The instance behind the listener, unless a connection would be refused.
     fn target(&self, fleet: &Fleet) -> Option<Key> {
         let leads_to = |key: Key| {
             let shared = fleet[key].cluster.map(|cluster| &fleet.clusters[cluster]);

@@ -39,7 +39,7 @@ wal_sender_timeout = 30s
 password_encryption = 'scram-sha-256'
 ";
 
-/// The door turns the superuser away, and asks whomever else the server trusts for an IAM token.
+/// The listener turns the superuser away, and asks whomever else the server trusts for an IAM token.
 const ACCESS: &str = "local all,replication rdsadmin trust
 local all +rds_iam trust
 local all all scram-sha-256

@@ -56,7 +56,7 @@ pub async fn regroup(cloud: Arc<Cloud>, key: Key, groups: Vec<String>) {
 pub async fn up(cloud: &Cloud, key: Key) -> Result<()> {
     cloud.instance(key).server.start().await?;
     cloud.edit(key, |instance| instance.condition.running = true);
-    // The door listens before anybody is told.
+    // The listener listens before anybody is told.
     tokio::task::yield_now().await;
     Ok(())
 }

@@ -36,7 +36,7 @@ pub struct Call {
 
 /// What is true of an instance.
 #[derive(Debug, Clone, Serialize)]
-pub struct Truth {
+pub struct InstanceState {
     /// Its identifier now.
     pub id: String,
     /// Its ARN now.
@@ -294,13 +294,13 @@ impl Fleet {
         }
     }
 
-    pub fn truths(&self) -> Vec<Truth> {
+    pub fn truths(&self) -> Vec<InstanceState> {
         self.keys().map(|key| self.truth(key)).collect()
     }
 
-    pub fn truth(&self, key: Key) -> Truth {
+    pub fn truth(&self, key: Key) -> InstanceState {
         let instance = &self[key];
-        Truth {
+        InstanceState {
             id: instance.id.clone(),
             arn: instance.arn(),
             status: self.status(key).into(),

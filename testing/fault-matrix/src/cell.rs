@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster::Durability;
-use playground::fault::link::Way;
+use playground::fault::link::Direction;
 use playground::fault::process::Target;
 
 /// How long a link is cut, a disk full or hung, and a clock wrong.
@@ -32,7 +32,7 @@ pub enum Role {
 
 /// What is done to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Blow {
+pub enum ProcessFault {
     /// SIGKILL.
     Kill,
     /// SIGSTOP, and SIGCONT after so many seconds.
@@ -43,13 +43,13 @@ pub enum Blow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// A process.
-    Process(Target, Blow),
+    Process(Target, ProcessFault),
     /// All links of a node, also with clients.
     CutOff,
     /// The link to one other node.
     CutFromOne,
     /// The links to all other nodes, one way.
-    CutOneWay(Way),
+    CutOneWay(Direction),
     /// The port of its PostgreSQL, for all other nodes; agents reach each other.
     PortClosed,
     /// No room on a disk.
@@ -93,12 +93,12 @@ const TARGETS: [Target; 9] = [
 #[must_use]
 pub fn all() -> Vec<Cell> {
     let mut faults = vec![Fault::CutOff, Fault::CutFromOne];
-    faults.extend([Fault::CutOneWay(Way::In), Fault::CutOneWay(Way::Out), Fault::PortClosed]);
+    faults.extend([Fault::CutOneWay(Direction::In), Fault::CutOneWay(Direction::Out), Fault::PortClosed]);
     faults.extend([Fault::DiskFull, Fault::DiskHung, Fault::DiskHungUnheard]);
     faults.extend([Fault::Clock(JUMP), Fault::Clock(-JUMP)]);
     for target in TARGETS {
-        faults.push(Fault::Process(target, Blow::Kill));
-        faults.extend(STOPS.map(|s| Fault::Process(target, Blow::Stop(s))));
+        faults.push(Fault::Process(target, ProcessFault::Kill));
+        faults.extend(STOPS.map(|s| Fault::Process(target, ProcessFault::Stop(s))));
     }
     let mut cells = Vec::new();
     for mode in [Durability::Quorum, Durability::Async] {
@@ -153,13 +153,15 @@ impl Fault {
     #[must_use]
     pub fn word(&self) -> String {
         match self {
-            Fault::Process(target, Blow::Kill) => format!("{}/kill", target.word()),
-            Fault::Process(target, Blow::Stop(seconds)) => format!("{}/stop-{seconds}", target.word()),
+            Fault::Process(target, ProcessFault::Kill) => format!("{}/kill", target.word()),
+            Fault::Process(target, ProcessFault::Stop(seconds)) => {
+                format!("{}/stop-{seconds}", target.word())
+            }
             Fault::CutOff => "link/full".into(),
             Fault::CutFromOne => "link/partial".into(),
-            Fault::CutOneWay(Way::In) => "link/one-way-in".into(),
-            Fault::CutOneWay(Way::Out) => "link/one-way-out".into(),
-            Fault::CutOneWay(Way::Both) => "link/both-ways".into(),
+            Fault::CutOneWay(Direction::In) => "link/one-way-in".into(),
+            Fault::CutOneWay(Direction::Out) => "link/one-way-out".into(),
+            Fault::CutOneWay(Direction::Both) => "link/both-ways".into(),
             Fault::PortClosed => "link/port".into(),
             Fault::DiskFull => "disk/full".into(),
             Fault::DiskHung => "disk/hung".into(),
@@ -174,8 +176,8 @@ impl Fault {
     #[must_use]
     pub fn lasts(&self) -> Duration {
         match self {
-            Fault::Process(_, Blow::Kill) | Fault::Power => Duration::ZERO,
-            Fault::Process(_, Blow::Stop(seconds)) => Duration::from_secs(*seconds),
+            Fault::Process(_, ProcessFault::Kill) | Fault::Power => Duration::ZERO,
+            Fault::Process(_, ProcessFault::Stop(seconds)) => Duration::from_secs(*seconds),
             Fault::CutOff | Fault::CutFromOne | Fault::CutOneWay(_) | Fault::PortClosed => CUT,
             Fault::DiskFull => FULL,
             Fault::DiskHung | Fault::DiskHungUnheard => HUNG,

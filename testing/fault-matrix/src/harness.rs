@@ -16,7 +16,7 @@ use playground::fault::disk::Disk;
 use playground::fault::process::Target;
 use playground::fault::{disk, process};
 use playground::layout::{NODES, Options, PlannedNode};
-use playground::{Stage, StageError, folder};
+use playground::{Stage, StageError, dir_error};
 
 use crate::options::Asked;
 
@@ -40,7 +40,7 @@ const SWITCHOVER_TRIES: u32 = 5;
 const LOOK: Duration = Duration::from_millis(100);
 
 /// A cluster in a mode.
-pub struct Scene {
+pub struct Harness {
     /// It.
     pub stage: Stage,
     /// Its nodes' disks, in order.
@@ -61,17 +61,17 @@ pub struct Loads {
     pub keys: Keys,
 }
 
-impl Scene {
+impl Harness {
     /// A new one, after what an earlier run left is gone.
     ///
     /// # Errors
     /// Any `StageError`.
-    pub async fn up(asked: &Asked, mode: Durability) -> Result<Scene, StageError> {
+    pub async fn up(asked: &Asked, mode: Durability) -> Result<Harness, StageError> {
         let dir = home(asked, mode);
         clear_away(&dir)?;
         let images = images(&dir);
-        fs::create_dir_all(&images).map_err(folder(&images))?;
-        fs::create_dir_all(&dir).map_err(folder(&dir))?;
+        fs::create_dir_all(&images).map_err(dir_error(&images))?;
+        fs::create_dir_all(&dir).map_err(dir_error(&dir))?;
         disk::share(&dir)?;
         let disk = |i: u16| Disk::make(&images.join(format!("n{i}.img")), &dir.join(format!("n{i}")));
         let disks = (1..=NODES).map(disk).collect::<Result<Vec<_>, _>>()?;
@@ -87,12 +87,12 @@ impl Scene {
             store: None,
         };
         let stage = Stage::up(&options).await?;
-        let scene = Scene { stage, disks, mode, cells: 0, cascaded: None };
-        let url = scene.url();
-        let unhealthy = |why: String| scene.unhealthy(why);
+        let harness = Harness { stage, disks, mode, cells: 0, cascaded: None };
+        let url = harness.url();
+        let unhealthy = |why: String| harness.unhealthy(why);
         prepare(&url).await.map_err(unhealthy)?;
         keys::prepare(&url).await.map_err(unhealthy)?;
-        Ok(scene)
+        Ok(harness)
     }
 
     /// Where clients write.
@@ -263,7 +263,7 @@ fn clear_away(dir: &Path) -> Result<(), StageError> {
     disk::clear_away(dir);
     for gone in [dir.to_path_buf(), images(dir)] {
         if gone.exists() {
-            fs::remove_dir_all(&gone).map_err(folder(&gone))?;
+            fs::remove_dir_all(&gone).map_err(dir_error(&gone))?;
         }
     }
     Ok(())

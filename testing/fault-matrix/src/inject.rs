@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use cluster::Durability;
 use playground::StageError;
 use playground::fault::clock::Clock;
-use playground::fault::link::Way;
+use playground::fault::link::Direction;
 use playground::fault::process::{Frozen, Target};
 use playground::fault::{clock, disk, link, power, process};
 use playground::layout::PlannedNode;
 use tokio::task::block_in_place;
 
-use crate::cell::{Blow, Cell, Fault, Role};
-use crate::harness::Scene;
+use crate::cell::{Cell, Fault, ProcessFault, Role};
+use crate::harness::Harness;
 
 /// After so long a service manager starts a guard again that was killed.
 const RESTART: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const LOG: &str =
 const LOG_LIMIT: Duration = Duration::from_secs(4);
 
 /// Whom it hits, and what was made ready for it.
-pub struct Aim {
+pub struct Victim {
     /// The node; of no meaning where all are hit.
     pub node: PlannedNode,
     others: Vec<PlannedNode>,
@@ -33,7 +33,7 @@ pub struct Aim {
 
 /// What holds while a fault lasts; it ends when this is dropped.
 #[allow(dead_code)] // held, not read
-enum Held {
+enum ActiveFault {
     Still(Frozen),
     Cut(link::Cut),
     Full(disk::Full),
@@ -47,50 +47,50 @@ enum Held {
 ///
 /// # Errors
 /// Any `StageError`.
-pub async fn aim(scene: &Scene, cell: &Cell) -> Result<Aim, StageError> {
+pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, StageError> {
     let mut ready = None;
     if let Fault::Clock(_) = cell.fault {
-        let (_, standbys) = scene.roles().await?;
+        let (_, standbys) = harness.roles().await?;
         let node = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
-        let file = scene.stage.plan.dir.join(format!("{}.clock", node.name));
+        let file = harness.stage.plan.dir.join(format!("{}.clock", node.name));
         let clock = Clock::new(&file)?;
-        block_in_place(|| scene.stage.stop(&node));
-        scene.stage.start_with(&node, &clock.environment())?;
+        block_in_place(|| harness.stage.stop(&node));
+        harness.stage.start_with(&node, &clock.environment())?;
         if cell.role == Role::Leader {
-            scene.hand_over_to(&node).await?;
+            harness.hand_over_to(&node).await?;
         }
         ready = Some((clock, node));
     }
-    let (leader, standbys) = scene.roles().await?;
+    let (leader, standbys) = harness.roles().await?;
     let first = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
     let by_role = if cell.role == Role::Standby { first } else { leader.clone() };
     let (clock, node) = ready.map_or((None, by_role), |(clock, node)| (Some(clock), node));
-    let all = scene.stage.plan.data_nodes();
+    let all = harness.stage.plan.data_nodes();
     let others = all.filter(|n| n.name != node.name).cloned().collect();
-    Ok(Aim { node, others, leader, clock })
+    Ok(Victim { node, others, leader, clock })
 }
 
 /// Begins the fault, holds it, ends it. Gives when it began and when it had ended.
 ///
 /// # Errors
 /// What kept it from being made, in words.
-pub async fn strike(scene: &Scene, cell: &Cell, aim: &Aim) -> Result<(Instant, Instant), String> {
+pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(Instant, Instant), String> {
     let words = |e: StageError| e.to_string();
     // A client of the standby's, for the cell that ends one; the load has none there.
     let session = match (cell.fault, cell.role) {
-        (Fault::Process(Target::Backend, _), Role::Standby) => reader(scene, &aim.node).await,
+        (Fault::Process(Target::Backend, _), Role::Standby) => reader(harness, &victim.node).await,
         _ => None,
     };
     let began = Instant::now();
-    let held = block_in_place(|| begin(scene, cell, aim))?;
+    let active = block_in_place(|| begin(harness, cell, victim))?;
     if cell.fault == Fault::DiskFull {
-        write_log(scene, &aim.leader).await;
+        write_log(harness, &victim.leader).await;
     }
     tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
-    block_in_place(|| drop(held));
+    block_in_place(|| drop(active));
     match cell.fault {
-        Fault::CutOff => playground::fault::heal(&scene.stage, &aim.node).map_err(words)?,
-        Fault::Clock(_) => aim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
+        Fault::CutOff => playground::fault::heal(&harness.stage, &victim.node).map_err(words)?,
+        Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
         Fault::Process(..)
         | Fault::CutFromOne
         | Fault::CutOneWay(_)
@@ -104,55 +104,59 @@ pub async fn strike(scene: &Scene, cell: &Cell, aim: &Aim) -> Result<(Instant, I
     drop(session);
     if let Fault::Process(Target::Guard | Target::Node, _) | Fault::Power = cell.fault {
         tokio::time::sleep(RESTART).await;
-        for node in &scene.stage.plan.nodes {
-            block_in_place(|| scene.stage.start(node)).map_err(words)?;
+        for node in &harness.stage.plan.nodes {
+            block_in_place(|| harness.stage.start(node)).map_err(words)?;
         }
     }
     Ok((began, ended))
 }
 
-fn begin(scene: &Scene, cell: &Cell, aim: &Aim) -> Result<Held, String> {
-    let (stage, node) = (&scene.stage, &aim.node);
+fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault, String> {
+    let (stage, node) = (&harness.stage, &victim.node);
     let words = |e: StageError| e.to_string();
     let disk = || {
         let at = stage.plan.node_dir(node);
-        scene.disks.iter().find(|d| d.at() == at).ok_or("the node has no disk of its own".to_string())
+        harness.disks.iter().find(|d| d.at() == at).ok_or("the node has no disk of its own".to_string())
     };
-    let cut = |others: &[PlannedNode], way| link::cut(stage, node, others, way).map(Held::Cut).map_err(words);
+    let cut = |others: &[PlannedNode], direction| {
+        link::cut(stage, node, others, direction).map(ActiveFault::Cut).map_err(words)
+    };
     match cell.fault {
-        Fault::Process(target, blow) => {
+        Fault::Process(target, kind) => {
             let pids = process::find(stage, node, target);
             if pids.is_empty() {
                 return Err(format!("{} has no {}", node.name, target.word()));
             }
-            match blow {
-                Blow::Kill => {
+            match kind {
+                ProcessFault::Kill => {
                     process::end(&pids);
-                    Ok(Held::Nothing)
+                    Ok(ActiveFault::Nothing)
                 }
-                Blow::Stop(_) => Ok(Held::Still(process::freeze(&pids))),
+                ProcessFault::Stop(_) => Ok(ActiveFault::Still(process::freeze(&pids))),
             }
         }
-        Fault::CutOff => playground::fault::cut(stage, node).map(|()| Held::Nothing).map_err(words),
-        Fault::CutFromOne => cut(&aim.one_other(cell), Way::Both),
-        Fault::CutOneWay(way) => cut(&aim.others, way),
-        Fault::PortClosed => link::close_port(stage, node, &aim.others).map(Held::Cut).map_err(words),
-        Fault::DiskFull => disk()?.fill().map(Held::Full).map_err(words),
-        Fault::DiskHung => disk()?.hang().map(Held::Hung).map_err(words),
+        Fault::CutOff => playground::fault::cut(stage, node).map(|()| ActiveFault::Nothing).map_err(words),
+        Fault::CutFromOne => cut(&victim.one_other(cell), Direction::Both),
+        Fault::CutOneWay(direction) => cut(&victim.others, direction),
+        Fault::PortClosed => {
+            link::close_port(stage, node, &victim.others).map(ActiveFault::Cut).map_err(words)
+        }
+        Fault::DiskFull => disk()?.fill().map(ActiveFault::Full).map_err(words),
+        Fault::DiskHung => disk()?.hang().map(ActiveFault::Hung).map_err(words),
         Fault::DiskHungUnheard => {
             let hung = disk()?.hang().map_err(words)?;
-            let cut = link::cut(stage, node, &aim.others, Way::In).map_err(words)?;
-            Ok(Held::HungUnheard(hung, cut))
+            let cut = link::cut(stage, node, &victim.others, Direction::In).map_err(words)?;
+            Ok(ActiveFault::HungUnheard(hung, cut))
         }
         Fault::Clock(seconds) => {
-            let clock = aim.clock.as_ref().ok_or("no clock was made ready".to_string())?;
-            clock.set(seconds).map(|()| Held::Nothing).map_err(words)
+            let clock = victim.clock.as_ref().ok_or("no clock was made ready".to_string())?;
+            clock.set(seconds).map(|()| ActiveFault::Nothing).map_err(words)
         }
-        Fault::Power => power::lose(stage, &scene.disks).map(|()| Held::Nothing).map_err(words),
+        Fault::Power => power::lose(stage, &harness.disks).map(|()| ActiveFault::Nothing).map_err(words),
     }
 }
 
-impl Aim {
+impl Victim {
     /// A leader is cut from a standby, and a standby from the other standby.
     fn one_other(&self, cell: &Cell) -> Vec<PlannedNode> {
         let leads = |n: &&PlannedNode| n.name == self.leader.name;
@@ -162,13 +166,13 @@ impl Aim {
 }
 
 /// An idle session on a standby.
-async fn reader(scene: &Scene, node: &PlannedNode) -> Option<tokio_postgres::Client> {
-    drill::server::Server::new(&scene.stage.url_of(node)).ok()?.connect().await
+async fn reader(harness: &Harness, node: &PlannedNode) -> Option<tokio_postgres::Client> {
+    drill::server::Server::new(&harness.stage.url_of(node)).ok()?.connect().await
 }
 
 /// Much log, so that a full disk is full for it. A server that ends of it does not answer.
-async fn write_log(scene: &Scene, leader: &PlannedNode) {
-    if let Some(client) = reader(scene, leader).await {
+async fn write_log(harness: &Harness, leader: &PlannedNode) {
+    if let Some(client) = reader(harness, leader).await {
         let _ = tokio::time::timeout(LOG_LIMIT, client.batch_execute(LOG)).await;
     }
 }

@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use cluster::Durability;
-use playground::{StageError, folder};
+use playground::{StageError, dir_error};
 use serde::{Deserialize, Serialize};
 
 use crate::cell::{Cell, all};
@@ -29,7 +29,7 @@ pub enum Verdict {
 
 /// One run of one cell.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Line {
+pub struct CellResult {
     /// Its name.
     pub cell: String,
     /// How it ended.
@@ -62,35 +62,35 @@ pub struct Line {
 ///
 /// # Errors
 /// `Folder`, when the file can't be read or is none of ours.
-pub fn read(path: &Path) -> Result<BTreeMap<String, Line>, StageError> {
+pub fn read(path: &Path) -> Result<BTreeMap<String, CellResult>, StageError> {
     if !path.exists() {
         return Ok(BTreeMap::new());
     }
-    let text = fs::read_to_string(path).map_err(folder(path))?;
+    let text = fs::read_to_string(path).map_err(dir_error(path))?;
     let lines = text.lines().filter(|l| !l.trim().is_empty());
-    let parsed = lines.map(|l| serde_json::from_str::<Line>(l).map(|line| (line.cell.clone(), line)));
-    parsed.collect::<Result<_, _>>().map_err(|e| folder(path)(e.into()))
+    let parsed = lines.map(|l| serde_json::from_str::<CellResult>(l).map(|line| (line.cell.clone(), line)));
+    parsed.collect::<Result<_, _>>().map_err(|e| dir_error(path)(e.into()))
 }
 
 /// Adds a line.
 ///
 /// # Errors
 /// `Folder`.
-pub fn add(path: &Path, line: &Line) -> Result<(), StageError> {
-    let text = serde_json::to_string(line).map_err(|e| folder(path)(e.into()))?;
-    let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(folder(path))?;
-    file.write_all((text + "\n").as_bytes()).map_err(folder(path))
+pub fn add(path: &Path, line: &CellResult) -> Result<(), StageError> {
+    let text = serde_json::to_string(line).map_err(|e| dir_error(path)(e.into()))?;
+    let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(dir_error(path))?;
+    file.write_all((text + "\n").as_bytes()).map_err(dir_error(path))
 }
 
 /// Writes the table.
 ///
 /// # Errors
 /// `Folder`.
-pub fn write_table(path: &Path, lines: &BTreeMap<String, Line>) -> Result<(), StageError> {
-    fs::write(path, table(lines)).map_err(folder(path))
+pub fn write_table(path: &Path, lines: &BTreeMap<String, CellResult>) -> Result<(), StageError> {
+    fs::write(path, table(lines)).map_err(dir_error(path))
 }
 
-fn table(lines: &BTreeMap<String, Line>) -> String {
+fn table(lines: &BTreeMap<String, CellResult>) -> String {
     let cells: Vec<Cell> = all().into_iter().collect();
     let count = |v| cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == v).count();
     let never = cells.iter().filter(|c| c.impossible().is_some()).count();
@@ -130,7 +130,7 @@ fn table(lines: &BTreeMap<String, Line>) -> String {
     out
 }
 
-fn row(cell: &Cell, line: Option<&Line>) -> String {
+fn row(cell: &Cell, line: Option<&CellResult>) -> String {
     let id = cell.id();
     let mut words = id.splitn(3, '/').skip(1);
     let (role, fault) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
@@ -157,7 +157,7 @@ fn row(cell: &Cell, line: Option<&Line>) -> String {
 }
 
 /// What was wrong, cell by cell.
-fn failures(cells: &[Cell], lines: &BTreeMap<String, Line>) -> String {
+fn failures(cells: &[Cell], lines: &BTreeMap<String, CellResult>) -> String {
     let failed = cells.iter().filter_map(|c| lines.get(&c.id())).filter(|l| l.verdict == Verdict::Fail);
     let told: Vec<String> = failed.map(|l| format!("- {}: {}\n", l.cell, l.wrong.join("; "))).collect();
     if told.is_empty() { String::new() } else { format!("## What failed\n\n{}", told.concat()) }
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_cell_that_was_run_again_counts_once_and_one_that_was_not_says_so() {
-        let line = |verdict, commit: &str| Line {
+        let line = |verdict, commit: &str| CellResult {
             cell: "quorum/leader/postmaster/kill".into(),
             verdict,
             wrong: ["2 acknowledged rows lost".into()].into(),

@@ -6,14 +6,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use playground::layout::find_postgres;
-use playground::{StageError, folder};
+use playground::{StageError, dir_error};
 use tokio::task::block_in_place;
 
 use crate::cell::Cell;
-use crate::harness::Scene;
-use crate::ledger::{Line, Verdict};
+use crate::harness::Harness;
+use crate::ledger::{CellResult, Verdict};
 use crate::options::Asked;
-use crate::verify::judge;
+use crate::verify::verify;
 use crate::{inject, ledger};
 
 /// Time away beyond that of the fault that no cell may take.
@@ -23,10 +23,10 @@ const AWAY_LIMIT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// Any `StageError` that leaves nothing to go on with.
-pub async fn run(asked: &Asked, tell: impl Fn(&str)) -> Result<Vec<Line>, StageError> {
+pub async fn run(asked: &Asked, tell: impl Fn(&str)) -> Result<Vec<CellResult>, StageError> {
     let began = Instant::now();
-    fs::create_dir_all(&asked.dir).map_err(folder(&asked.dir))?;
-    let mut scene: Option<Scene> = None;
+    fs::create_dir_all(&asked.dir).map_err(dir_error(&asked.dir))?;
+    let mut harness: Option<Harness> = None;
     let mut lines = Vec::new();
     for cell in asked.cells() {
         let known = ledger::read(&asked.state)?;
@@ -37,16 +37,16 @@ pub async fn run(asked: &Asked, tell: impl Fn(&str)) -> Result<Vec<Line>, StageE
         if asked.time.is_some_and(|t| began.elapsed() + cell.fault.lasts() > t) {
             break;
         }
-        let line = one(asked, &mut scene, &cell).await?;
+        let line = one(asked, &mut harness, &cell).await?;
         tell(&words(&line));
         ledger::add(&asked.state, &line)?;
         if let Some(path) = &asked.table {
             ledger::write_table(path, &ledger::read(&asked.state)?)?;
         }
         if line.verdict == Verdict::Fail {
-            keep_logs(asked, scene.as_ref(), &cell);
+            keep_logs(asked, harness.as_ref(), &cell);
             // The next cell begins with a cluster that nothing is wrong with.
-            if let Some(broken) = scene.take() {
+            if let Some(broken) = harness.take() {
                 block_in_place(|| broken.down())?;
             }
         }
@@ -55,13 +55,13 @@ pub async fn run(asked: &Asked, tell: impl Fn(&str)) -> Result<Vec<Line>, StageE
     if let Some(path) = &asked.table {
         ledger::write_table(path, &ledger::read(&asked.state)?)?;
     }
-    if let Some(scene) = scene {
-        block_in_place(|| scene.down())?;
+    if let Some(harness) = harness {
+        block_in_place(|| harness.down())?;
     }
     Ok(lines)
 }
 
-fn words(line: &Line) -> String {
+fn words(line: &CellResult) -> String {
     let verdict = match line.verdict {
         Verdict::Pass => "pass",
         Verdict::Fail => "FAIL",
@@ -75,9 +75,9 @@ fn words(line: &Line) -> String {
 }
 
 /// One cell, on the cluster that there is if it has the right mode.
-async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Line, StageError> {
-    if scene.as_ref().is_some_and(|s| s.mode != cell.mode)
-        && let Some(other) = scene.take()
+async fn one(asked: &Asked, harness: &mut Option<Harness>, cell: &Cell) -> Result<CellResult, StageError> {
+    if harness.as_ref().is_some_and(|s| s.mode != cell.mode)
+        && let Some(other) = harness.take()
     {
         block_in_place(|| other.down())?;
     }
@@ -87,9 +87,9 @@ async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Li
         line.wrong.push(why.into());
         return Ok(line);
     }
-    let mut ready = match scene.take() {
+    let mut ready = match harness.take() {
         Some(ready) => ready,
-        None => Scene::up(asked, cell.mode).await?,
+        None => Harness::up(asked, cell.mode).await?,
     };
     if let Err(why) = played(&mut ready, cell, &mut line).await {
         line.wrong.push(why);
@@ -101,32 +101,32 @@ async fn one(asked: &Asked, scene: &mut Option<Scene>, cell: &Cell) -> Result<Li
     let home = format!("{}/", asked.dir.display());
     line.wrong.iter_mut().for_each(|why| *why = why.replace(&home, ""));
     line.verdict = if line.wrong.is_empty() { Verdict::Pass } else { Verdict::Fail };
-    *scene = Some(ready);
+    *harness = Some(ready);
     Ok(line)
 }
 
-async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), String> {
+async fn played(harness: &mut Harness, cell: &Cell, line: &mut CellResult) -> Result<(), String> {
     let before = |e: StageError| format!("before the fault: {e}");
-    let aim = inject::aim(scene, cell).await.map_err(before)?;
+    let victim = inject::victim(harness, cell).await.map_err(before)?;
     if cell.needs_cascade() {
-        scene.cascade_from(&aim.node).await.map_err(before)?;
+        harness.cascade_from(&victim.node).await.map_err(before)?;
     }
-    let status = scene.wait_whole().await.map_err(before)?;
-    let loads = scene.load().await.map_err(before)?;
-    let (struck, ended) = inject::strike(scene, cell, &aim).await?;
-    let healed = scene.wait_whole().await;
+    let status = harness.wait_whole().await.map_err(before)?;
+    let loads = harness.load().await.map_err(before)?;
+    let (struck, ended) = inject::inject(harness, cell, &victim).await?;
+    let healed = harness.wait_whole().await;
     let mut trouble = None;
     match &healed {
         Ok(_) => line.healed_ms = millis(ended.elapsed()),
         Err(why) => trouble = Some(why.to_string()),
     }
     if trouble.is_none() {
-        trouble = scene.wait_until_writes_flow(&loads).await.err().map(|e| e.to_string());
+        trouble = harness.wait_until_writes_flow(&loads).await.err().map(|e| e.to_string());
     }
-    let (now, told) = told(scene, status.revision, status.term).await;
+    let (now, told) = told(harness, status.revision, status.term).await;
     line.terms = now.saturating_sub(status.term);
     line.history = told;
-    let found = judge(scene, loads, struck, &line.history).await;
+    let found = verify(harness, loads, struck, &line.history).await;
     line.wrong.extend(trouble);
     let found = found?;
     line.away_ms = millis(found.away);
@@ -135,18 +135,18 @@ async fn played(scene: &mut Scene, cell: &Cell, line: &mut Line) -> Result<(), S
     line.deeds = found.deeds;
     line.lost = found.lost;
     line.wrong.extend(found.wrong);
-    scene.end_cascade().await.map_err(|e| format!("after the fault: {e}"))
+    harness.end_cascade().await.map_err(|e| format!("after the fault: {e}"))
 }
 
 /// The term now, and what happened since `revision`.
-async fn told(scene: &Scene, revision: u64, term: u64) -> (u64, Vec<String>) {
-    let events = api::history::since(&scene.stage.client(), revision).await.unwrap_or_default();
+async fn told(harness: &Harness, revision: u64, term: u64) -> (u64, Vec<String>) {
+    let events = api::history::since(&harness.stage.client(), revision).await.unwrap_or_default();
     let last = events.last().map_or(term, |e| e.term);
     (last, events.iter().map(|e| format!("term {} {}: {}", e.term, e.by, e.what)).collect())
 }
 
-fn blank(asked: &Asked, cell: &Cell) -> Line {
-    Line {
+fn blank(asked: &Asked, cell: &Cell) -> CellResult {
+    CellResult {
         cell: cell.id(),
         verdict: Verdict::Fail,
         wrong: Vec::new(),
@@ -171,12 +171,12 @@ fn version(asked: &Asked) -> Option<String> {
 }
 
 /// Copies the logs of a cell that failed, for whoever looks into it.
-fn keep_logs(asked: &Asked, scene: Option<&Scene>, cell: &Cell) {
-    let Some(scene) = scene else { return };
+fn keep_logs(asked: &Asked, harness: Option<&Harness>, cell: &Cell) {
+    let Some(harness) = harness else { return };
     let to = asked.dir.join("failed").join(cell.id().replace('/', "-"));
     let _ = fs::create_dir_all(&to);
-    for node in &scene.stage.plan.nodes {
-        let dir = scene.stage.plan.node_dir(node);
+    for node in &harness.stage.plan.nodes {
+        let dir = harness.stage.plan.node_dir(node);
         copy(&dir.join("tanist.log"), &to.join(format!("{}.log", node.name)));
         let logs = fs::read_dir(dir.join("log")).into_iter().flatten().flatten();
         for entry in logs {

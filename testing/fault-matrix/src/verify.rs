@@ -11,7 +11,7 @@ use cluster::policy::Timing;
 use drill::load::read_back_of;
 use drill::verdict::CATCH_UP_LIMIT;
 
-use crate::harness::{Loads, Scene};
+use crate::harness::{Harness, Loads};
 
 /// In async a standby is never further behind than this while all is well.
 const BEHIND: Duration = Duration::from_secs(1);
@@ -42,21 +42,21 @@ pub struct Findings {
 ///
 /// # Errors
 /// When a member can't be read.
-pub async fn judge(
-    scene: &Scene,
+pub async fn verify(
+    harness: &Harness,
     loads: Loads,
     struck: Instant,
     told: &[String],
 ) -> Result<Findings, String> {
     let from = struck.saturating_duration_since(loads.rows.began());
     let to = loads.rows.elapsed();
-    let url = scene.url();
+    let url = harness.url();
     let (rows, keys) = tokio::join!(loads.rows.finish(), loads.keys.finish(&url));
     let (seen, lists) = keys?;
-    let held = read_back_of(&url, scene.clients()).await?;
+    let active = read_back_of(&url, harness.clients()).await?;
     let mut wrong = Vec::new();
-    wrong.extend(members_differ(scene, &rows, &held).await?);
-    let back = no_resurrect::resurrected(&rows, &held).len();
+    wrong.extend(members_differ(harness, &rows, &active).await?);
+    let back = no_resurrect::resurrected(&rows, &active).len();
     tell(&mut wrong, back, "refused writes that are there");
     let answers: Vec<Answer> = seen
         .touches
@@ -70,10 +70,10 @@ pub async fn judge(
         }))
         .collect();
     tell(&mut wrong, outlived(&answers).len(), "acknowledgements by a server that had been replaced");
-    let lost = ack_durable::lost(&rows, &held);
+    let lost = ack_durable::lost(&rows, &active);
     let lost_appends = append::lost(&seen.appends, &lists);
     let ends = lost.iter().map(|o| o.ended).chain(lost_appends.iter().map(|a| a.ended));
-    if scene.mode == Durability::Async {
+    if harness.mode == Durability::Async {
         wrong.extend(beyond_the_bound(&ends.collect::<Vec<_>>(), from, told));
     } else {
         tell(&mut wrong, lost.len(), "acknowledged rows lost");
@@ -99,21 +99,21 @@ fn tell(wrong: &mut Vec<String>, count: usize, what: &str) {
 
 /// Every member comes to hold what the leader holds, and nothing else.
 async fn members_differ(
-    scene: &Scene,
+    harness: &Harness,
     rows: &History,
-    held: &BTreeSet<(u32, u64)>,
+    active: &BTreeSet<(u32, u64)>,
 ) -> Result<Vec<String>, String> {
     let mut wrong = Vec::new();
-    for node in scene.stage.plan.data_nodes() {
-        let (url, began) = (scene.stage.url_of(node), Instant::now());
+    for node in harness.stage.plan.data_nodes() {
+        let (url, began) = (harness.stage.url_of(node), Instant::now());
         loop {
             let late = began.elapsed() > CATCH_UP_LIMIT;
-            match read_back_of(&url, scene.clients()).await {
-                Ok(own) if own == *held => break,
+            match read_back_of(&url, harness.clients()).await {
+                Ok(own) if own == *active => break,
                 Ok(own) if late => {
                     let lacks = rows.with(Fate::Acknowledged).map(Operation::key);
-                    let lacks = lacks.filter(|k| held.contains(k) && !own.contains(k)).count();
-                    let more = own.difference(held).count();
+                    let lacks = lacks.filter(|k| active.contains(k) && !own.contains(k)).count();
+                    let more = own.difference(active).count();
                     wrong.push(format!(
                         "{} lacks {lacks} acknowledged rows and has {more} of its own",
                         node.name

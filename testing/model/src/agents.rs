@@ -26,8 +26,9 @@ impl Explorer {
 
     /// C2: promise, cut (C-22, C-4: or kill and resign), position, and only then the report.
     fn recruit(&mut self, world: &World, i: Index) {
-        let brief = self.store.brief(world.state);
-        let (term, revoking, open, elected) = (brief.term, brief.revoking, brief.open, brief.last_elected(i));
+        let summary = self.store.summary(world.state);
+        let (term, revoking, open, elected) =
+            (summary.term, summary.revoking, summary.open, summary.last_elected(i));
         let node = world.nodes[i as usize];
         if matches!(node.server, Server::Following(_)) && node.promise > node.term {
             let mut next = *world;
@@ -58,11 +59,11 @@ impl Explorer {
 
     /// C-4: the server is dead, then the vow, then the word.
     fn resign(&mut self, world: &World, i: Index) {
-        let brief = self.store.brief(world.state);
-        let elected = brief.last_elected(i);
+        let summary = self.store.summary(world.state);
+        let elected = summary.last_elected(i);
         let acts = matches!(world.nodes[i as usize].server, Server::Promoting | Server::Primary);
         // Else nobody asks for its word.
-        let counts = brief.rules.iter().any(|r| r.leader == i);
+        let counts = summary.rules.iter().any(|r| r.leader == i);
         if world.nodes[i as usize].resigned >= elected || !(acts || counts) {
             return;
         }
@@ -97,9 +98,9 @@ impl Explorer {
 
     /// C5, in two steps: what was validated takes effect later.
     fn promote(&mut self, world: &World, i: Index) {
-        let brief = self.store.brief(world.state);
-        let (term, elected) = (brief.term, brief.leader == i && !brief.revoking && !brief.open);
-        let own: Vec<_> = brief.own_rules().copied().collect();
+        let summary = self.store.summary(world.state);
+        let (term, elected) = (summary.term, summary.leader == i && !summary.revoking && !summary.open);
+        let own: Vec<_> = summary.own_rules().copied().collect();
         let mut next = *world;
         let it = &mut next.nodes[i as usize];
         let idle = it.server == Server::Idle && it.promise == term && it.promoting < term;
@@ -149,7 +150,7 @@ impl Explorer {
         let it = world.nodes[i as usize];
         let acts = matches!(it.server, Server::Promoting | Server::Primary);
         let unasked = self.mutation == Some(Mutation::RebuildUnasked);
-        let cloned = unasked || self.store.brief(world.state).standing[i as usize] == Standing::Clone;
+        let cloned = unasked || self.store.summary(world.state).standing[i as usize] == Standing::Clone;
         if world.rebuilds < self.bounds.rebuilds && !acts && it.asked == 0 {
             let mut next = World { rebuilds: world.rebuilds + 1, ..*world };
             next.nodes[i as usize].asked = 1 + it.attached;

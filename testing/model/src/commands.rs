@@ -9,8 +9,8 @@ use crate::world::{Choice, Index, Report, Rule, Sent, Server, World};
 impl Explorer {
     /// Every command that would be accepted now.
     pub fn commands(&mut self, world: &World) {
-        let brief = self.store.brief(world.state);
-        let (term, revoking, leader) = (brief.term, brief.revoking, brief.leader);
+        let summary = self.store.summary(world.state);
+        let (term, revoking, leader) = (summary.term, summary.revoking, summary.leader);
         if term < self.bounds.terms
             && let Some(state) = self.store.apply(world.state, Ask::Begin)
         {
@@ -50,8 +50,8 @@ impl Explorer {
         for rule in self.all_rules(by) {
             let Some(state) = self.store.apply(world.state, Ask::RuleBegin { by, rule }) else { continue };
             let mut next = World { state, changes: world.changes + 1, ..*world };
-            let newest = self.store.brief(state).own_rules().last().copied();
-            let (term, node) = (self.store.brief(state).term, &mut next.nodes[by as usize]);
+            let newest = self.store.summary(state).own_rules().last().copied();
+            let (term, node) = (self.store.summary(state).term, &mut next.nodes[by as usize]);
             let acts = matches!(node.server, Server::Primary | Server::Promoting) && node.term == term;
             if let Some(newest) = newest.filter(|_| acts) {
                 (node.agreed, node.agreed_sub) = (newest.rule, newest.sub);
@@ -69,14 +69,14 @@ impl Explorer {
 
     /// What a member says of its own standing; that it is to be made anew may be heard much later.
     fn standing(&mut self, world: &World, i: Index) {
-        let (brief, it) = (self.store.brief(world.state), world.nodes[i as usize]);
-        let leader = &world.nodes[brief.leader as usize];
-        let streams = it.server == Server::Following(brief.leader) && it.term == brief.term;
-        let named = brief.rules.iter().any(|r| r.rule.names(i));
-        let opened = it.log.last_term() == brief.term;
+        let (summary, it) = (self.store.summary(world.state), world.nodes[i as usize]);
+        let leader = &world.nodes[summary.leader as usize];
+        let streams = it.server == Server::Following(summary.leader) && it.term == summary.term;
+        let named = summary.rules.iter().any(|r| r.rule.names(i));
+        let opened = it.log.last_term() == summary.term;
         let early = self.mutation == Some(Mutation::BelievedEarly);
         let caught_up = streams && ((opened && (!named || it.log == leader.log)) || early);
-        let (to, attached) = match brief.standing[i as usize] {
+        let (to, attached) = match summary.standing[i as usize] {
             Standing::Clone if streams => (Standing::Catchup, it.attached),
             Standing::Catchup if caught_up => (Standing::Voter, it.attached),
             Standing::Voter | Standing::Catchup if it.asked > 0 && !it.rebuilding => {

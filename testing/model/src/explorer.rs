@@ -4,7 +4,7 @@ use crate::bounds::{Bounds, Mutation};
 use crate::log::Log;
 use crate::step::Step;
 use crate::store::Store;
-use crate::symmetry::{Names, renamed};
+use crate::symmetry::{Permutations, renamed};
 use crate::world::{Server, Walsender, World, walsender};
 
 /// Bounds, store and the steps found last.
@@ -14,7 +14,7 @@ pub struct Explorer {
     /// The mistake to be made.
     pub mutation: Option<Mutation>,
     pub(crate) store: Store,
-    pub(crate) names: Names,
+    pub(crate) names: Permutations,
     pub(crate) found: Vec<(Step, World)>,
 }
 
@@ -22,7 +22,7 @@ impl Explorer {
     /// Nothing explored yet.
     #[must_use]
     pub fn new(bounds: Bounds, mutation: Option<Mutation>) -> Explorer {
-        let (store, names) = (Store::new(&bounds, mutation), Names::new(bounds.nodes));
+        let (store, names) = (Store::new(&bounds, mutation), Permutations::new(bounds.nodes));
         Explorer { bounds, mutation, store, names, found: Vec::new() }
     }
 

@@ -32,5 +32,5 @@ mod world;
 
 pub use bounds::{Bounds, Mutation};
 pub use explorer::Explorer;
-pub use invariant::Law;
+pub use invariant::Invariant;
 pub use search::{Found, Limits, search};

@@ -39,11 +39,11 @@ fn main() -> ExitCode {
             eprintln!("depth {depth}: {level} worlds, {all} in all");
         }
     });
-    if let Some((law, trace)) = &found.violation {
+    if let Some((invariant, trace)) = &found.violation {
         for (i, line) in trace.iter().enumerate() {
             println!("{:>3}  {line}", i + 1);
         }
-        println!("BROKEN: {law:?}");
+        println!("BROKEN: {invariant:?}");
     }
     let left = if found.complete { "complete" } else { "NOT complete" };
     let end = if found.violation.is_some() { "stopped at a violation" } else { left };

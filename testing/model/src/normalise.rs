@@ -1,32 +1,32 @@
 //! Sets to zero what can make no difference any more, so that worlds meet.
 //!
-//! Each rule here says why no later step and no law can tell the difference.
+//! Each rule here says why no later step and no invariant can tell the difference.
 //! `--plain` leaves out all but the first two, and must come to the same end.
 
 use crate::bounds::{Mutation, NODES_MAX};
 use crate::explorer::Explorer;
 use crate::step::Step;
-use crate::store::Brief;
+use crate::store::Summary;
 use crate::world::{Index, Node, REPORTS_MAX, Report, Rule, Server, Walsender, World};
 
 impl Explorer {
     /// Makes worlds that can't be told apart equal.
     pub(crate) fn normalise(&self, world: &mut World) {
-        let brief = self.store.brief(world.state);
+        let summary = self.store.summary(world.state);
         ended(world);
-        tidy_reports(world, brief);
+        tidy_reports(world, summary);
         if self.bounds.plain {
             return;
         }
         let forgets = self.mutation == Some(Mutation::PromiseNotDurable);
         let live: Vec<u8> = world.nodes.iter().filter(|n| acts(n)).map(|n| n.term).collect();
         for i in 0..NODES_MAX {
-            let alone = !forgets && is_alone(world, i, brief);
+            let alone = !forgets && is_alone(world, i, summary);
             let node = &mut world.nodes[i];
-            old_vows(node, i as Index, brief);
+            old_vows(node, i as Index, summary);
             if !forgets {
                 // It is compared with the terms of those to whom it might attach, and with the current one.
-                if node.promise < brief.term && live.iter().all(|term| *term >= node.promise) {
+                if node.promise < summary.term && live.iter().all(|term| *term >= node.promise) {
                     node.promise = 0;
                 }
                 // Read only by those who ask to be made anew.
@@ -35,11 +35,11 @@ impl Explorer {
                 }
             }
             // Its opening is over, or comes too late.
-            if node.leads().is_some_and(|term| term < brief.term || brief.open) {
+            if node.leads().is_some_and(|term| term < summary.term || summary.open) {
                 node.opening = 0;
             }
             // The store would refuse what it could prove.
-            if node.term < brief.term {
+            if node.term < summary.term {
                 (node.sub, node.agreed_sub) = (0, 0);
             }
             if alone {
@@ -81,14 +81,14 @@ fn ended(world: &mut World) {
 
 /// A promise counts for the current term while it recruits, or for the next one; that a leader
 /// resigned counts while a rule of its own is active; and who said a thing twice said it once.
-fn tidy_reports(world: &mut World, brief: &Brief) {
+fn tidy_reports(world: &mut World, summary: &Summary) {
     for (i, node) in world.nodes.iter_mut().enumerate() {
         for report in &mut node.reports {
-            if !brief.rules.iter().any(|r| r.leader == i as Index && r.term <= report.resigned) {
+            if !summary.rules.iter().any(|r| r.leader == i as Index && r.term <= report.resigned) {
                 report.resigned = 0;
             }
-            let ahead = report.promise > brief.term;
-            if !(ahead || brief.revoking && report.promise == brief.term) {
+            let ahead = report.promise > summary.term;
+            if !(ahead || summary.revoking && report.promise == summary.term) {
                 report.promise = 0;
             }
             if (report.promise, report.resigned) == (0, 0) {
@@ -107,21 +107,21 @@ fn tidy_reports(world: &mut World, brief: &Brief) {
 
 /// A promotion is compared with the current term only. A resignation counts for the newest term
 /// that the node was elected in, and only while a rule of its own is active.
-fn old_vows(node: &mut Node, i: Index, brief: &Brief) {
-    if node.promoting < brief.term {
+fn old_vows(node: &mut Node, i: Index, summary: &Summary) {
+    if node.promoting < summary.term {
         node.promoting = 0;
     }
-    let led = brief.rules.iter().any(|r| r.leader == i);
-    if !led || node.resigned < brief.last_elected(i) {
+    let led = summary.rules.iter().any(|r| r.leader == i);
+    if !led || node.resigned < summary.last_elected(i) {
         node.resigned = 0;
     }
 }
 
 /// A deposed leader to whom nobody can attach any more, and to whom no reply is on its way that
 /// could release another write: what its walsenders do is of no consequence.
-fn is_alone(world: &World, i: usize, brief: &Brief) -> bool {
+fn is_alone(world: &World, i: usize, summary: &Summary) -> bool {
     let node = &world.nodes[i];
-    let Some(term) = node.leads().filter(|term| *term < brief.term) else { return false };
+    let Some(term) = node.leads().filter(|term| *term < summary.term) else { return false };
     let may_come = |(j, other): (usize, &Node)| {
         let exists = other.log.len() > 0 || other.rebuilding;
         j != i && exists && (other.promise <= term || other.server == Server::Following(i as Index))

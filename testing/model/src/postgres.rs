@@ -72,14 +72,14 @@ impl Node {
 impl World {
     /// What a leader's agent proves it says at once: to say it later is to have it on its way for longer.
     pub fn prove(&mut self, leader: Index, explorer: &Explorer) {
-        let brief = explorer.store.brief(self.state);
+        let summary = explorer.store.summary(self.state);
         let node = &mut self.nodes[leader as usize];
-        if node.server != Server::Primary || node.term != brief.term {
+        if node.server != Server::Primary || node.term != summary.term {
             return;
         }
         node.settle(explorer.mutation);
         let (changed, opened) = node.proven(explorer.mutation);
-        if opened && !brief.open {
+        if opened && !summary.open {
             (self.sent.opened, self.sent.switch) = (node.sub, node.opening - 1);
         }
         if changed {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::explorer::Explorer;
 use crate::fingerprint::fingerprint;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::step::Step;
 use crate::world::World;
 
@@ -42,8 +42,8 @@ pub struct Found {
     pub time: Duration,
     /// Nothing is left within the bounds.
     pub complete: bool,
-    /// The law that was broken, and the way there, one line a step.
-    pub violation: Option<(Law, Vec<String>)>,
+    /// The invariant that was broken, and the way there, one line a step.
+    pub violation: Option<(Invariant, Vec<String>)>,
 }
 
 /// A fingerprint is its own hash.
@@ -79,7 +79,7 @@ impl Level {
     }
 }
 
-/// Every world within the bounds, or until a law is broken or a limit reached.
+/// Every world within the bounds, or until an invariant is broken or a limit reached.
 /// `progress` hears of each depth: its number, its worlds, all worlds so far.
 pub fn search(
     explorer: &mut Explorer,
@@ -135,8 +135,8 @@ fn deeper(
                 continue;
             }
             met.insert(mark, from);
-            if let Some(law) = explorer.broken(&canonical) {
-                found.violation = Some((law, trace(explorer, met, mark)));
+            if let Some(invariant) = explorer.broken(&canonical) {
+                found.violation = Some((invariant, trace(explorer, met, mark)));
                 found.depth += 1;
                 return next;
             }
@@ -171,7 +171,7 @@ fn trace(explorer: &mut Explorer, met: &Met, last: u64) -> Vec<String> {
 }
 
 fn line(step: Step, world: &World, explorer: &Explorer) -> String {
-    let brief = explorer.store.brief(world.state);
+    let summary = explorer.store.summary(world.state);
     let logs: Vec<String> =
         world.nodes.iter().take(explorer.bounds.nodes.into()).map(|n| format!("[{}]", n.log)).collect();
     let acked: Vec<String> = (world.acked.iter().enumerate())
@@ -180,7 +180,7 @@ fn line(step: Step, world: &World, explorer: &Explorer) -> String {
         .collect();
     let acked = if acked.is_empty() { String::new() } else { format!("  acknowledged {}", acked.join(" ")) };
     let step = step.to_string();
-    format!("term {}  {step:<62}  {}{acked}", brief.term, logs.join(" "))
+    format!("term {}  {step:<62}  {}{acked}", summary.term, logs.join(" "))
 }
 
 impl Explorer {

@@ -101,7 +101,7 @@ pub struct ActiveRule {
 
 /// What a world needs to know of an agreed state all the time.
 #[derive(Clone, Debug)]
-pub struct Brief {
+pub struct Summary {
     /// The current term.
     pub term: u8,
     /// Nobody is elected in it yet.
@@ -120,7 +120,7 @@ pub struct Brief {
     pub timelines_differ: bool,
 }
 
-impl Brief {
+impl Summary {
     /// The newest term that `node` was elected in; 0 if none.
     pub fn last_elected(&self, node: Index) -> u8 {
         (0..TERMS_MAX as u8).rev().find(|t| self.elected[*t as usize] == Some(node)).unwrap_or(0)
@@ -138,7 +138,7 @@ pub struct Store {
     lsn_only: bool,
     relaxed: bool,
     states: Vec<ClusterState>,
-    briefs: Vec<Brief>,
+    briefs: Vec<Summary>,
     numbers: HashMap<Vec<u8>, u32>,
     answers: HashMap<(u32, Ask), Option<u32>, Quick>,
     renamed: HashMap<(u32, u8), u32, Quick>,
@@ -165,7 +165,7 @@ impl Store {
     }
 
     /// The short form of a state.
-    pub fn brief(&self, state: u32) -> &Brief {
+    pub fn summary(&self, state: u32) -> &Summary {
         &self.briefs[state as usize]
     }
 
@@ -235,7 +235,7 @@ impl Store {
             return *known;
         }
         let number = u32::try_from(self.states.len()).expect("fewer agreed states than worlds");
-        self.briefs.push(brief(&state));
+        self.briefs.push(summary(&state));
         self.states.push(state);
         self.numbers.insert(bytes, number);
         number
@@ -384,7 +384,7 @@ fn clear(state: &mut ClusterState) {
     }
 }
 
-fn brief(s: &ClusterState) -> Brief {
+fn summary(s: &ClusterState) -> Summary {
     let mut elected = [None; TERMS_MAX];
     for e in &s.elections {
         elected[e.term.0 as usize] = Some(index_of(&e.leader));
@@ -397,7 +397,7 @@ fn brief(s: &ClusterState) -> Brief {
     });
     let mut timelines: Vec<u32> = s.elections.iter().map(|e| e.tli.0).collect();
     timelines.dedup();
-    Brief {
+    Summary {
         term: s.ctl.term.0 as u8,
         revoking: s.ctl.phase == Phase::Revoking,
         open: s.ctl.phase == Phase::Open,

@@ -7,11 +7,11 @@ use crate::bounds::NODES_MAX;
 use crate::world::{Index, NODES, Rule, Server, World};
 
 /// Every way to name the standbys but the one they have.
-pub struct Names(pub Vec<[Index; NODES_MAX]>);
+pub struct Permutations(pub Vec<[Index; NODES_MAX]>);
 
-impl Names {
+impl Permutations {
     /// For a cluster of `nodes`.
-    pub fn new(nodes: u8) -> Names {
+    pub fn new(nodes: u8) -> Permutations {
         let mut all = vec![vec![0 as Index]];
         for i in 1..NODES.len() as Index {
             // Each place where the next one can stand; those that there are not keep theirs.
@@ -26,7 +26,7 @@ impl Names {
             all = grown.collect();
         }
         let rows = all.into_iter().map(|row| [row[0], row[1], row[2], row[3]]);
-        Names(rows.filter(|row| *row != [0, 1, 2, 3]).collect())
+        Permutations(rows.filter(|row| *row != [0, 1, 2, 3]).collect())
     }
 }
 

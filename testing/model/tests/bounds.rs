@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use model::{Bounds, Explorer, Found, Law, Limits, Mutation, search};
+use model::{Bounds, Explorer, Found, Invariant, Limits, Mutation, search};
 
 /// Far beyond what any of these needs, so that a mistake in the model ends.
 const LIMITS: Limits = Limits { worlds: 3_000_000, time: Duration::from_secs(1_800) };
@@ -38,10 +38,10 @@ fn holds(bounds: Bounds) -> Found {
     found
 }
 
-fn breaks(mutation: Mutation, law: Law, bounds: Bounds) {
+fn breaks(mutation: Mutation, invariant: Invariant, bounds: Bounds) {
     let found = run(bounds, Some(mutation));
     let (broken, trace) = found.violation.unwrap_or_else(|| panic!("{mutation:?} is not found"));
-    assert_eq!(broken, law, "{mutation:?}:\n{}", trace.join("\n"));
+    assert_eq!(broken, invariant, "{mutation:?}:\n{}", trace.join("\n"));
     assert!(trace.len() > 1 && trace.len() == found.depth, "{mutation:?}: {} lines", trace.len());
 }
 
@@ -88,67 +88,67 @@ fn what_is_left_out_of_a_world_makes_no_difference() {
 
 #[test]
 fn a_position_read_before_the_cut_loses_a_write() {
-    breaks(Mutation::ReportBeforeCut, Law::AckDurable, LEAST);
+    breaks(Mutation::ReportBeforeCut, Invariant::AckDurable, LEAST);
 }
 
 #[test]
 fn a_promise_that_is_forgotten_loses_a_write() {
-    breaks(Mutation::PromiseNotDurable, Law::AckDurable, Bounds { crashes: 1, ..LEAST });
+    breaks(Mutation::PromiseNotDurable, Invariant::AckDurable, Bounds { crashes: 1, ..LEAST });
 }
 
 #[test]
 fn a_resignation_before_the_kill_loses_a_write() {
-    breaks(Mutation::ResignBeforeKill, Law::AckDurable, LEAST);
+    breaks(Mutation::ResignBeforeKill, Invariant::AckDurable, LEAST);
 }
 
 #[test]
 fn c4_a_server_that_promotes_after_its_report_loses_a_write() {
-    breaks(Mutation::PromotingSurvives, Law::AckDurable, Bounds { terms: 3, ..LEAST });
+    breaks(Mutation::PromotingSurvives, Invariant::AckDurable, Bounds { terms: 3, ..LEAST });
 }
 
 #[test]
 fn c4_a_promotion_that_is_forgotten_is_made_again() {
-    breaks(Mutation::PromotesTwice, Law::TermLeader, Bounds { crashes: 1, ..LEAST });
+    breaks(Mutation::PromotesTwice, Invariant::TermLeader, Bounds { crashes: 1, ..LEAST });
 }
 
 #[test]
 fn c1_lsns_compared_without_terms_lose_a_write() {
-    breaks(Mutation::LsnOnly, Law::AckDurable, Bounds { terms: 3, writes: 3, ..LEAST });
+    breaks(Mutation::LsnOnly, Invariant::AckDurable, Bounds { terms: 3, writes: 3, ..LEAST });
 }
 
 #[test]
 fn c6_a_change_without_its_data_barrier_loses_a_write() {
-    breaks(Mutation::NoDataBarrier, Law::AckDurable, Bounds { changes: 1, ..LEAST });
+    breaks(Mutation::NoDataBarrier, Invariant::AckDurable, Bounds { changes: 1, ..LEAST });
 }
 
 #[test]
 fn c6_a_data_barrier_taken_before_the_config_barrier_loses_a_write() {
-    breaks(Mutation::EarlyDataBarrier, Law::AckDurable, Bounds { changes: 1, ..LEAST });
+    breaks(Mutation::EarlyDataBarrier, Invariant::AckDurable, Bounds { changes: 1, ..LEAST });
 }
 
 #[test]
 fn c6_a_change_without_its_config_barrier_leaves_a_dropped_rule_in_force() {
-    breaks(Mutation::NoConfigBarrier, Law::Intersect, Bounds { changes: 1, ..LEAST });
+    breaks(Mutation::NoConfigBarrier, Invariant::Intersect, Bounds { changes: 1, ..LEAST });
 }
 
 #[test]
 fn c9_leaving_the_leader_alone_without_the_checkpointer_lets_commits_wait_for_nobody() {
     let bounds = Bounds { nodes: 2, changes: 2, relaxed: true, ..LEAST };
-    breaks(Mutation::NoCheckpointerProof, Law::Intersect, bounds);
+    breaks(Mutation::NoCheckpointerProof, Invariant::Intersect, bounds);
 }
 
 #[test]
 fn an_opening_without_its_barrier_loses_a_write() {
     let bounds = Bounds { terms: 3, any_opening: true, ..LEAST };
-    breaks(Mutation::OpenedWithoutBarrier, Law::AckDurable, bounds);
+    breaks(Mutation::OpenedWithoutBarrier, Invariant::AckDurable, bounds);
 }
 
 #[test]
 fn c10_a_copy_made_without_asking_loses_a_write() {
-    breaks(Mutation::RebuildUnasked, Law::AckDurable, Bounds { terms: 3, rebuilds: 1, ..LEAST });
+    breaks(Mutation::RebuildUnasked, Invariant::AckDurable, Bounds { terms: 3, rebuilds: 1, ..LEAST });
 }
 
 #[test]
 fn c10_a_copy_that_is_believed_early_loses_a_write() {
-    breaks(Mutation::BelievedEarly, Law::AckDurable, Bounds { terms: 3, rebuilds: 1, ..LEAST });
+    breaks(Mutation::BelievedEarly, Invariant::AckDurable, Bounds { terms: 3, rebuilds: 1, ..LEAST });
 }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use cluster::mutant::{Mutant, set};
-use model::{Bounds, Explorer, Law, Limits, search};
+use model::{Bounds, Explorer, Invariant, Limits, search};
 
 #[test]
 fn c6_rules_that_change_in_any_steps_lose_a_write() {
@@ -28,6 +28,6 @@ fn c6_rules_that_change_in_any_steps_lose_a_write() {
     let well = run();
     assert!(well.complete && well.violation.is_none(), "{:?}", well.violation);
     set(Some(Mutant::AnyStep));
-    let (law, trace) = run().violation.expect("it is found");
-    assert_eq!(law, Law::AckDurable, "{}", trace.join("\n"));
+    let (invariant, trace) = run().violation.expect("it is found");
+    assert_eq!(invariant, Invariant::AckDurable, "{}", trace.join("\n"));
 }

@@ -18,20 +18,20 @@ usage: sim --seeds A..B [--mutation NAME] [--stop-at-first] [--threads N] [--mar
        sim --story FILE [--mutation NAME]      tells a story with its trace
        sim --list-mutations";
 
-struct Wanted {
+struct Options {
     seeds: std::ops::Range<u64>,
     replay: Option<u64>,
-    story: Option<String>,
+    scenario: Option<String>,
     mutation: Option<Mutation>,
     first: bool,
     threads: usize,
     marks: bool,
-    stories: Option<String>,
+    scenarios: Option<String>,
     reached: Option<String>,
     front: bool,
 }
 
-impl Wanted {
+impl Options {
     fn storm(&self, seed: u64) -> String {
         if self.front { generate_with_proxies(seed) } else { generate(seed) }
     }
@@ -48,24 +48,24 @@ fn main() -> ExitCode {
             eprintln!("{why}\n{USAGE}");
             ExitCode::from(2)
         }
-        Ok(w) => match (&w.story, w.replay) {
-            (Some(path), _) => tell_file(path, w.mutation),
+        Ok(w) => match (&w.scenario, w.replay) {
+            (Some(path), _) => run_file(path, w.mutation),
             (None, Some(seed)) => replay(seed, &w),
             (None, None) => run_seeds(&w),
         },
     }
 }
 
-fn wanted(words: &[String]) -> Result<Wanted, String> {
-    let mut w = Wanted {
+fn wanted(words: &[String]) -> Result<Options, String> {
+    let mut w = Options {
         seeds: 1..601,
         replay: None,
-        story: None,
+        scenario: None,
         mutation: None,
         first: false,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
         marks: false,
-        stories: None,
+        scenarios: None,
         reached: None,
         front: false,
     };
@@ -84,12 +84,12 @@ fn wanted(words: &[String]) -> Result<Wanted, String> {
                 w.mutation = Some(found);
             }
             "--replay" => w.replay = Some(value()?.parse().map_err(|_| "--replay SEED")?),
-            "--story" => w.story = Some(value()?.clone()),
+            "--story" => w.scenario = Some(value()?.clone()),
             "--threads" => w.threads = value()?.parse().map_err(|_| "--threads N")?,
             "--stop-at-first" => w.first = true,
             "--marks" => w.marks = true,
             "--front" => w.front = true,
-            "--stories" => w.stories = Some(value()?.clone()),
+            "--stories" => w.scenarios = Some(value()?.clone()),
             "--reached" => w.reached = Some(value()?.clone()),
             other => return Err(format!("'{other}' is not known")),
         }
@@ -97,7 +97,7 @@ fn wanted(words: &[String]) -> Result<Wanted, String> {
     Ok(w)
 }
 
-fn tell_file(path: &str, mutation: Option<Mutation>) -> ExitCode {
+fn run_file(path: &str, mutation: Option<Mutation>) -> ExitCode {
     let Ok(text) = std::fs::read_to_string(path) else {
         eprintln!("{path} can't be read");
         return ExitCode::from(2);
@@ -113,15 +113,15 @@ fn tell_file(path: &str, mutation: Option<Mutation>) -> ExitCode {
     }
 }
 
-fn replay(seed: u64, w: &Wanted) -> ExitCode {
-    let (story, mutation) = (w.storm(seed), w.mutation);
-    let (world, outcome) = run(&story, mutation, true);
+fn replay(seed: u64, w: &Options) -> ExitCode {
+    let (scenario, mutation) = (w.storm(seed), w.mutation);
+    let (world, outcome) = run(&scenario, mutation, true);
     print!("{}", world.trace.text());
     let Err(failure) = outcome else {
         println!("seed {seed} holds, digest {:016x}", world.trace.digest());
         return ExitCode::SUCCESS;
     };
-    println!("{}\nshrunk:\n{}", failure.text, shrink(&story, mutation));
+    println!("{}\nshrunk:\n{}", failure.text, shrink(&scenario, mutation));
     ExitCode::FAILURE
 }
 
@@ -154,16 +154,16 @@ impl Tally {
         self.lost_in_async += lost_in_async;
         self.simulated_us += world.now;
         if let Err(failure) = outcome {
-            let lawless = failure.law.is_some();
-            self.violations += u64::from(lawless);
-            self.liveness += u64::from(!lawless);
+            let violated = failure.invariant.is_some();
+            self.violations += u64::from(violated);
+            self.liveness += u64::from(!violated);
             self.failed.push(seed);
         }
         self.marks.extend(world.marks.iter().cloned());
     }
 }
 
-fn run_seeds(w: &Wanted) -> ExitCode {
+fn run_seeds(w: &Options) -> ExitCode {
     let began = Instant::now();
     let next = AtomicU64::new(w.seeds.start);
     let tally = Mutex::new(Tally::default());
@@ -174,7 +174,7 @@ fn run_seeds(w: &Wanted) -> ExitCode {
     });
     let mut t = tally.into_inner().unwrap_or_default();
     t.failed.sort_unstable();
-    let well = tell_stories(w, &mut t.marks) & all_reached(w, &t.marks);
+    let well = run_scenarios(w, &mut t.marks) & all_reached(w, &t.marks);
     if w.marks {
         t.marks.iter().for_each(|m| println!("mark {m}"));
     }
@@ -182,9 +182,9 @@ fn run_seeds(w: &Wanted) -> ExitCode {
     if well && t.violations + t.liveness == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Whether all stories hold; what they reach counts.
-fn tell_stories(w: &Wanted, marks: &mut BTreeSet<String>) -> bool {
-    let files = w.stories.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|e| e.path());
+/// Whether all scenarios hold; what they reach counts.
+fn run_scenarios(w: &Options, marks: &mut BTreeSet<String>) -> bool {
+    let files = w.scenarios.iter().flat_map(std::fs::read_dir).flatten().flatten().map(|e| e.path());
     let mut well = true;
     for path in files.filter(|p| p.extension().is_some_and(|x| x == "story")) {
         let (world, outcome) = run(&std::fs::read_to_string(&path).unwrap_or_default(), w.mutation, false);
@@ -199,7 +199,7 @@ fn tell_stories(w: &Wanted, marks: &mut BTreeSet<String>) -> bool {
 
 /// Whether everything was reached that has to be: a storm that does not get there proves
 /// nothing about it.
-fn all_reached(w: &Wanted, marks: &BTreeSet<String>) -> bool {
+fn all_reached(w: &Options, marks: &BTreeSet<String>) -> bool {
     let Some(file) = &w.reached else { return true };
     let Ok(text) = std::fs::read_to_string(file) else {
         eprintln!("{file} can't be read");
@@ -211,14 +211,14 @@ fn all_reached(w: &Wanted, marks: &BTreeSet<String>) -> bool {
     missing.is_empty()
 }
 
-fn work(w: &Wanted, next: &AtomicU64, tally: &Mutex<Tally>) {
+fn work(w: &Options, next: &AtomicU64, tally: &Mutex<Tally>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= w.seeds.end {
             return;
         }
-        let story = w.storm(seed);
-        let (world, outcome) = run(&story, w.mutation, false);
+        let scenario = w.storm(seed);
+        let (world, outcome) = run(&scenario, w.mutation, false);
         let Ok(mut tally) = tally.lock() else { return };
         tally.add(seed, &world, &outcome);
         if let Err(failure) = outcome {
@@ -240,7 +240,7 @@ fn median(all: &mut [u64]) -> u64 {
     all.get(all.len() / 2).copied().unwrap_or(0)
 }
 
-fn summary(t: &mut Tally, seconds: f64, w: &Wanted) {
+fn summary(t: &mut Tally, seconds: f64, w: &Options) {
     println!(
         "{{\"seeds\": {}, \"first_seed\": {}, \"mutation\": {}, \"simulated_hours\": {:.2}, \"median_faults\": {}, \
          \"median_terms\": {}, \"median_rule_changes\": {}, \"median_operations\": {}, \"events\": {}, \

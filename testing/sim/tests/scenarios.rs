@@ -1,4 +1,4 @@
-//! Every story under `scenarios/` holds, with no law broken on the way.
+//! Every scenario under `scenarios/` holds, with no invariant broken on the way.
 
 use std::path::Path;
 

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use sim::mutation::{self, Mutation};
 use sim::{generate, generate_with_proxies, run, shrink};
 
-/// Each mistake with what breaks a law, or does not heal, by it.
+/// Each mistake with what breaks an invariant, or does not heal, by it.
 const CAUGHT: &str = include_str!("caught.txt");
 
 static ALONE: Mutex<()> = Mutex::new(());
@@ -18,13 +18,13 @@ fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Each line: the mistake, and what catches it: a seed, `front:` and one of a storm with proxies, or a story.
+/// Each line: the mistake, and what catches it: a seed, `front:` and one of a storm with proxies, or a scenario.
 fn caught() -> Vec<(&'static str, &'static str)> {
     let lines = CAUGHT.lines().filter(|l| !l.starts_with('#'));
     lines.filter_map(|l| l.split_once(' ')).collect()
 }
 
-fn told_by(what: &str) -> String {
+fn scenario_of(what: &str) -> String {
     if let Some(seed) = what.strip_prefix("front:").and_then(|seed| seed.parse().ok()) {
         return generate_with_proxies(seed);
     }
@@ -43,11 +43,11 @@ fn every_mistake_is_caught_by_the_seed_that_is_pinned_for_it() {
     let mut wrong = Vec::new();
     for (name, what) in caught() {
         let mistake = mutation::named(name).unwrap_or_else(|| panic!("there is no mistake '{name}'"));
-        let story = told_by(what);
-        if run(&story, Some(mistake), false).1.is_ok() {
+        let scenario = scenario_of(what);
+        if run(&scenario, Some(mistake), false).1.is_ok() {
             wrong.push(format!("{name} goes unnoticed by {what}"));
         }
-        if let Err(failure) = run(&story, None, false).1 {
+        if let Err(failure) = run(&scenario, None, false).1 {
             wrong.push(format!("{what} fails without {name}: {}", failure.text));
         }
     }
@@ -75,10 +75,10 @@ fn storms_with_proxies_hold_and_everybody_is_served() {
 #[test]
 fn the_same_seed_gives_the_same_trace_byte_by_byte() {
     let _alone = alone();
-    for (seed, story) in
+    for (seed, scenario) in
         [3, 17, 4711].into_iter().flat_map(|s| [(s, generate(s)), (s, generate_with_proxies(s))])
     {
-        let (one, other) = (run(&story, None, true).0, run(&story, None, true).0);
+        let (one, other) = (run(&scenario, None, true).0, run(&scenario, None, true).0);
         assert_eq!(one.trace.text(), other.trace.text(), "seed {seed}");
         assert_eq!(one.trace.digest(), other.trace.digest(), "seed {seed}");
         assert!(one.trace.text().lines().count() > 50, "a trace tells what happened");
@@ -90,7 +90,7 @@ fn a_storm_that_fails_is_cut_down_to_a_story_that_still_does() {
     let _alone = alone();
     let (name, what) = caught()[0];
     let mistake = mutation::named(name);
-    let whole = told_by(what);
+    let whole = scenario_of(what);
     let short = shrink(&whole, mistake);
     assert!(short.lines().count() < whole.lines().count(), "{short}");
     assert!(run(&short, mistake, false).1.is_err(), "{short}");

@@ -1,5 +1,5 @@
 //! Makes the outcome of what was noted: gaps and errors of each step, what the
-//! laws and limits say, and where it all happened.
+//! invariants and limits say, and where it all happened.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use checker::{Fate, History, gap};
 use nix::sys::resource::{UsageWho, getrusage};
 
 use super::statistics::{errors, latency_of, slices};
-use super::verify::{Held, stale};
+use super::verify::{MemberFindings, stale};
 use super::{CloseUp, Environment, Errors, Event, LeftOut, Outcome, Overhead, Played};
 use crate::cluster::Cluster;
 use crate::plan::Plan;
@@ -28,7 +28,7 @@ const AWAY_MEANS: u32 = 10;
 const SECOND: f64 = 1000.0;
 
 /// What was noted while the plan was played.
-pub struct Raw {
+pub struct Recording {
     /// When the load began, Unix milliseconds.
     pub began_ms: u64,
     /// For how long it ran.
@@ -38,7 +38,7 @@ pub struct Raw {
     /// What clients were told, in the order of its end.
     pub requests: Vec<Request>,
     /// What members hold.
-    pub members: Vec<Held>,
+    pub members: Vec<MemberFindings>,
     /// What the cluster says happened.
     pub events: Vec<Entry>,
     /// Version of the server.
@@ -66,13 +66,13 @@ pub fn assemble(
     cluster: &Cluster,
     status: &Status,
     plan: Plan,
-    raw: Raw,
+    recording: Recording,
     mut steps: Vec<Played>,
     mut left_out: Vec<LeftOut>,
 ) -> Outcome {
-    let close_ups = measure(&mut steps, &raw);
-    let count = |fate| raw.requests.iter().filter(|r| r.fate == fate).count() as u64;
-    let history = writes(&raw.requests);
+    let close_ups = measure(&mut steps, &recording);
+    let count = |fate| recording.requests.iter().filter(|r| r.fate == fate).count() as u64;
+    let history = writes(&recording.requests);
     let mut gaps_ms = BTreeMap::new();
     for step in &steps {
         // A plan may break one thing twice.
@@ -81,41 +81,41 @@ pub fn assemble(
         gaps_ms.insert(name, step.gap_ms);
     }
     if steps.is_empty() {
-        gaps_ms.insert("load".to_string(), gap_of_load(&history, raw.took));
+        gaps_ms.insert("load".to_string(), gap_of_load(&history, recording.took));
     }
     let undone: Vec<String> =
-        raw.undone.iter().map(|u| format!("{} was not done: {}", u.name, u.why)).collect();
-    left_out.extend(raw.undone.iter().cloned());
-    let earlier = i64::try_from(raw.began_ms).unwrap_or(i64::MAX);
+        recording.undone.iter().map(|u| format!("{} was not done: {}", u.name, u.why)).collect();
+    left_out.extend(recording.undone.iter().cloned());
+    let earlier = i64::try_from(recording.began_ms).unwrap_or(i64::MAX);
     let event = |e: &Entry| {
         let at_ms = i64::try_from(e.at_ms).unwrap_or(i64::MAX) - earlier;
         Event { at_ms, term: e.term, by: e.by.clone(), what: e.what.clone() }
     };
     let mut outcome = Outcome {
         acknowledged: history.with(Fate::Acknowledged).count() as u64,
-        lost: raw.members.iter().map(|m| m.lost as u64).max().unwrap_or(0),
+        lost: recording.members.iter().map(|m| m.lost as u64).max().unwrap_or(0),
         gaps_ms,
         errors: Errors {
             unknown: count(Fate::Unknown),
             failed: count(Fate::Failed),
-            by_code: errors(&raw.requests),
+            by_code: errors(&recording.requests),
         },
-        healed: raw.healed,
-        began_ms: raw.began_ms,
-        took_ms: millis(raw.took),
+        healed: recording.healed,
+        began_ms: recording.began_ms,
+        took_ms: millis(recording.took),
         steps,
         left_out,
         answered: count(Fate::Acknowledged),
-        write_latency: latency_of(&raw.requests, |k| matches!(k, Kind::Write(_))),
-        read_latency: latency_of(&raw.requests, |k| matches!(k, Kind::Read { .. })),
-        stale: stale(&raw.requests),
-        environment: environment(cluster, status, &raw.postgres),
-        overhead: overhead(&raw),
-        events: raw.events.iter().map(event).filter(|e| e.at_ms >= 0).collect(),
-        away: away(&raw.requests, raw.took),
-        slices: slices(&raw.requests, raw.took),
-        members: raw.members,
-        requests: raw.requests,
+        write_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Write(_))),
+        read_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Read { .. })),
+        stale: stale(&recording.requests),
+        environment: environment(cluster, status, &recording.postgres),
+        overhead: overhead(&recording),
+        events: recording.events.iter().map(event).filter(|e| e.at_ms >= 0).collect(),
+        away: away(&recording.requests, recording.took),
+        slices: slices(&recording.requests, recording.took),
+        members: recording.members,
+        requests: recording.requests,
         plan,
         close_ups,
         ..Outcome::default()
@@ -133,9 +133,9 @@ fn gap_of_load(history: &History, took: Duration) -> u64 {
 }
 
 /// Each step's gap and errors, until the next began; and what is drawn of it.
-fn measure(steps: &mut [Played], raw: &Raw) -> Vec<CloseUp> {
-    let history = writes(&raw.requests);
-    let ends: Vec<u64> = steps.iter().skip(1).map(|s| s.at_ms).chain([millis(raw.took)]).collect();
+fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
+    let history = writes(&recording.requests);
+    let ends: Vec<u64> = steps.iter().skip(1).map(|s| s.at_ms).chain([millis(recording.took)]).collect();
     let mut close_ups = Vec::new();
     for (step, end) in steps.iter_mut().zip(ends) {
         let (from, to) = (Duration::from_millis(step.at_ms), Duration::from_millis(end));
@@ -143,9 +143,9 @@ fn measure(steps: &mut [Played], raw: &Raw) -> Vec<CloseUp> {
         step.gap_at_ms = millis(begin);
         step.gap_ms = millis(until.saturating_sub(begin));
         let within = |r: &&Request| r.ended >= from && r.ended < to;
-        let bad = raw.requests.iter().filter(within).filter(|r| r.fate != Fate::Acknowledged);
+        let bad = recording.requests.iter().filter(within).filter(|r| r.fate != Fate::Acknowledged);
         step.errors = bad.count() as u64;
-        close_ups.push(close_up(&raw.requests, from, (begin, until)));
+        close_ups.push(close_up(&recording.requests, from, (begin, until)));
     }
     close_ups
 }
@@ -227,8 +227,8 @@ fn misses(o: &Outcome) -> Vec<String> {
     all
 }
 
-fn overhead(raw: &Raw) -> Overhead {
-    let share = raw.cpu.as_secs_f64() / raw.took.as_secs_f64().max(0.001);
+fn overhead(recording: &Recording) -> Overhead {
+    let share = recording.cpu.as_secs_f64() / recording.took.as_secs_f64().max(0.001);
     let memory = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |u| u.max_rss());
     Overhead {
         cpu_share: (share * 1000.0).round() / 1000.0,
@@ -285,7 +285,7 @@ mod tests {
         o.plan.limits.max_gap_s = Some(1.0);
         o.plan.limits.max_errors = Some(0);
         (o.lost, o.errors.unknown) = (2, 1);
-        o.members.push(Held { member: "n2".into(), duplicated: 1, ..Held::default() });
+        o.members.push(MemberFindings { member: "n2".into(), duplicated: 1, ..MemberFindings::default() });
         let all = misses(&o).join("\n");
         for wanted in
             ["2 acknowledged", "n2 holds 1 writes twice", "away for 1.50 s; 1 s", "1 requests ended"]

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::monitor::Look;
+use crate::monitor::Sample;
 use crate::outcome::statistics::{Latency, Slice};
-use crate::outcome::verify::{Held, Stale};
+use crate::outcome::verify::{MemberFindings, Stale};
 use crate::plan::{Plan, Step};
 use crate::traffic::request::Request;
 
@@ -20,7 +20,7 @@ use crate::traffic::request::Request;
 pub struct Outcome {
     /// `pass` or `fail`.
     pub verdict: &'static str,
-    /// Limits that were not met, and laws that were broken, in words.
+    /// Limits that were not met, and invariants that were broken, in words.
     pub misses: Vec<String>,
     /// Acknowledged writes.
     pub acknowledged: u64,
@@ -47,7 +47,7 @@ pub struct Outcome {
     /// Of reads.
     pub read_latency: Latency,
     /// What each member held in the end.
-    pub members: Vec<Held>,
+    pub members: Vec<MemberFindings>,
     /// How old what reads showed was.
     pub stale: Stale,
     /// What was played.
@@ -59,7 +59,7 @@ pub struct Outcome {
     /// The command that does it again.
     pub again: String,
     /// Who led, from when on.
-    pub terms: Vec<Look>,
+    pub terms: Vec<Sample>,
     /// What the cluster says happened, and why.
     pub events: Vec<Event>,
     /// When no write was acknowledged for longer than the load explains: from and to, milliseconds since it began.

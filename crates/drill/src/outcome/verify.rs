@@ -21,7 +21,7 @@ type Key = (u32, u64);
 
 /// What a member holds, and how that differs from what clients were told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Held {
+pub struct MemberFindings {
     /// Whose.
     pub member: String,
     /// Rows of this drill.
@@ -38,8 +38,8 @@ pub struct Held {
     pub unread: Option<String>,
 }
 
-impl Held {
-    /// Whether every law held here.
+impl MemberFindings {
+    /// Whether every invariant held here.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.unread.is_none() && self.lost + self.duplicated + self.reordered + self.resurrected == 0
@@ -58,7 +58,12 @@ pub struct Stale {
 }
 
 /// Reads every member back by `ask`, giving each time to catch up.
-pub async fn read_back(cluster: &Cluster, status: &Status, ask: &str, requests: &[Request]) -> Vec<Held> {
+pub async fn read_back(
+    cluster: &Cluster,
+    status: &Status,
+    ask: &str,
+    requests: &[Request],
+) -> Vec<MemberFindings> {
     let history = writes(requests);
     let mut all = Vec::new();
     for member in status.members.iter().filter(|m| !m.role.ends_with("witness")) {
@@ -67,11 +72,11 @@ pub async fn read_back(cluster: &Cluster, status: &Status, ask: &str, requests: 
             let late = began.elapsed() > CATCH_UP_LIMIT;
             match rows(&url, ask).await.map(|rows| compare(&history, &rows)) {
                 Ok(held) if held.lost == 0 || late => break held,
-                Err(why) if late => break Held { unread: Some(why), ..Held::default() },
+                Err(why) if late => break MemberFindings { unread: Some(why), ..MemberFindings::default() },
                 Ok(_) | Err(_) => tokio::time::sleep(LOOK).await,
             }
         };
-        all.push(Held { member: member.name.clone(), ..held });
+        all.push(MemberFindings { member: member.name.clone(), ..held });
     }
     all
 }
@@ -86,7 +91,7 @@ async fn rows(url: &str, ask: &str) -> Result<Vec<Key>, String> {
     Ok(rows.iter().filter_map(key).collect())
 }
 
-fn compare(history: &History, rows: &[Key]) -> Held {
+fn compare(history: &History, rows: &[Key]) -> MemberFindings {
     let held: BTreeSet<Key> = rows.iter().copied().collect();
     let mut last: BTreeMap<u32, u64> = BTreeMap::new();
     let mut reordered = 0;
@@ -95,13 +100,13 @@ fn compare(history: &History, rows: &[Key]) -> Held {
         reordered += usize::from(*seq < *newest);
         *newest = (*newest).max(*seq);
     }
-    Held {
+    MemberFindings {
         rows: rows.len(),
         lost: ack_durable::lost(history, &held).len(),
         duplicated: rows.len() - held.len(),
         reordered,
         resurrected: no_resurrect::resurrected(history, &held).len(),
-        ..Held::default()
+        ..MemberFindings::default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The verdict for pipelines that read JUnit: each step and each law a case.
+//! The verdict for pipelines that read JUnit: each step and each invariant a case.
 
 use std::fmt::Write;
 

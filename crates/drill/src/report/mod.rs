@@ -91,7 +91,7 @@ fn number(n: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outcome::verify::Held;
+    use crate::outcome::verify::MemberFindings;
     use crate::outcome::{Event, LeftOut, Outcome, Played};
 
     #[test]
@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_member_that_was_not_read_back_is_no_proof() {
-        let mut outcome = Outcome { acknowledged: 10, members: vec![Held::default()], ..Outcome::default() };
+        let mut outcome =
+            Outcome { acknowledged: 10, members: vec![MemberFindings::default()], ..Outcome::default() };
         assert!(page(&outcome).contains("each read back on every member"));
         outcome.members[0].unread = Some("it is away".into());
         let html = page(&outcome);

@@ -19,42 +19,42 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
 /// Where an application listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Site {
+pub struct Endpoint {
     /// `host:port`.
     host: String,
 }
 
 /// One connection to it.
-pub struct Line {
+pub struct Connection {
     host: String,
     sender: SendRequest<Full<Bytes>>,
 }
 
-impl Site {
+impl Endpoint {
     /// The site at `http://host:port`, also with the `/api` that `tanist app` prints.
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn new(url: &str) -> Result<Site, String> {
+    pub fn new(url: &str) -> Result<Endpoint, String> {
         let host = url.strip_prefix("http://").map(|h| h.trim_end_matches('/')).unwrap_or_default();
         let host = host.strip_suffix("/api").unwrap_or(host);
         api::host_config::check_address(host)
             .map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
-        Ok(Site { host: host.to_string() })
+        Ok(Endpoint { host: host.to_string() })
     }
 
     /// Connects; `None` if nobody listens.
-    pub async fn connect(&self) -> Option<Line> {
+    pub async fn connect(&self) -> Option<Connection> {
         let stream = TcpStream::connect(&self.host).await.ok()?;
         let _ = stream.set_nodelay(true);
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         // Its error is the one that the next request gets.
         tokio::spawn(async move { drop(connection.await) });
-        Some(Line { host: self.host.clone(), sender })
+        Some(Connection { host: self.host.clone(), sender })
     }
 }
 
-impl Line {
+impl Connection {
     /// Writes under `key`.
     pub async fn write(&mut self, key: &str) -> (Fate, [u8; 5]) {
         self.ask(Method::POST, "/api", key).await
@@ -100,10 +100,10 @@ mod tests {
     #[test]
     fn a_site_is_a_host_and_a_port() {
         for right in ["http://127.0.0.1:8090", "http://127.0.0.1:8090/", "http://127.0.0.1:8090/api"] {
-            assert_eq!(Site::new(right), Ok(Site { host: "127.0.0.1:8090".to_string() }), "{right}");
+            assert_eq!(Endpoint::new(right), Ok(Endpoint { host: "127.0.0.1:8090".to_string() }), "{right}");
         }
         for wrong in ["", "127.0.0.1:8090", "https://a:1", "http://a", "http://a:1/x"] {
-            assert!(Site::new(wrong).is_err(), "{wrong}");
+            assert!(Endpoint::new(wrong).is_err(), "{wrong}");
         }
         assert_eq!(&code_of(StatusCode::SERVICE_UNAVAILABLE), b"H-503");
     }

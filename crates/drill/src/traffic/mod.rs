@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::plan::Traffic;
 use crate::traffic::request::{Kind, REQUEST_LIMIT, Request, SILENT};
-use crate::traffic::transport::{Line, Way};
+use crate::traffic::transport::{Connection, Transport};
 
 /// Before a client that could not connect tries again.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -39,29 +39,30 @@ pub struct Load {
 impl Load {
     /// Starts the clients.
     #[must_use]
-    pub fn start(way: &Way, manner: &Traffic) -> Load {
+    pub fn start(transport: &Transport, traffic: &Traffic) -> Load {
         let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
-        let every = if manner.rate == 0 { 0.0 } else { f64::from(manner.clients) / f64::from(manner.rate) };
-        for number in 0..manner.clients {
+        let every =
+            if traffic.rate == 0 { 0.0 } else { f64::from(traffic.clients) / f64::from(traffic.rate) };
+        for number in 0..traffic.clients {
             let book = Arc::new(Mutex::new(Vec::new()));
             books.push(book.clone());
-            let late = manner.ramp_s * f64::from(number) / f64::from(manner.clients);
-            let asker = Asker {
+            let late = traffic.ramp_s * f64::from(number) / f64::from(traffic.clients);
+            let requester = Requester {
                 number,
-                way: way.clone(),
+                transport: transport.clone(),
                 // Evenly, not all at once.
-                first: Duration::from_secs_f64(late + every * f64::from(number) / f64::from(manner.clients)),
+                first: Duration::from_secs_f64(late + every * f64::from(number) / f64::from(traffic.clients)),
                 every: Duration::from_secs_f64(every),
-                read_share: manner.read_share,
+                read_share: traffic.read_share,
                 stop: stop.clone(),
                 answered: answered.clone(),
                 book,
                 began,
             };
-            tasks.push(tokio::spawn(asker.run()));
+            tasks.push(tokio::spawn(requester.run()));
         }
-        let whole = began + Duration::from_secs_f64(manner.ramp_s + every);
+        let whole = began + Duration::from_secs_f64(traffic.ramp_s + every);
         Load { stop, answered, books, tasks, began, whole }
     }
 
@@ -108,9 +109,9 @@ pub fn writes(requests: &[Request]) -> History {
     History { operations: requests.iter().filter_map(write).collect() }
 }
 
-struct Asker {
+struct Requester {
     number: u32,
-    way: Way,
+    transport: Transport,
     first: Duration,
     every: Duration,
     read_share: f64,
@@ -120,9 +121,9 @@ struct Asker {
     began: Instant,
 }
 
-impl Asker {
+impl Requester {
     async fn run(self) {
-        let (mut writing, mut reading): (Option<Line>, Option<Line>) = (None, None);
+        let (mut writing, mut reading): (Option<Connection>, Option<Connection>) = (None, None);
         let (mut seq, mut known, mut share) = (0, 0, 0.0);
         let mut next = self.began + self.first;
         while !self.stop.load(Ordering::Relaxed) {
@@ -135,28 +136,28 @@ impl Asker {
             next = (next + self.every).max(Instant::now());
             share += self.read_share;
             let reads = share >= 1.0;
-            let line = if reads { &mut reading } else { &mut writing };
+            let connection = if reads { &mut reading } else { &mut writing };
             let sent = self.began.elapsed();
-            if line.is_none() {
-                *line = self.way.enter(reads).await;
+            if connection.is_none() {
+                *connection = self.transport.enter(reads).await;
             }
-            let Some(open) = line else {
+            let Some(open) = connection else {
                 self.note(Kind::Connect, sent, Fate::Failed, SILENT);
                 tokio::time::sleep(AGAIN).await;
                 continue;
             };
             let (kind, fate, code) = if reads {
                 share -= 1.0;
-                self.way.read(open, self.number, known).await
+                self.transport.read(open, self.number, known).await
             } else {
                 seq += 1;
-                self.way.write(open, self.number, seq).await
+                self.transport.write(open, self.number, seq).await
             };
             self.note(kind, sent, fate, code);
             match (fate, kind) {
                 (Fate::Acknowledged, Kind::Write(seq)) => known = seq,
                 (Fate::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
-                (Fate::Failed | Fate::Unknown, _) => *line = None,
+                (Fate::Failed | Fate::Unknown, _) => *connection = None,
             }
         }
     }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use super::http;
-use super::http::Site;
+use super::http::Endpoint;
 use super::request::{Kind, REQUEST_LIMIT, SILENT};
 use crate::app::TABLE;
 use crate::cluster::Cluster;
@@ -26,34 +26,34 @@ const SEEN: u32 = 6;
 
 /// The way of one drill, whose rows nobody else's are mistaken for.
 #[derive(Clone)]
-pub struct Way {
+pub struct Transport {
     writer: Server,
     reader: Server,
     /// Its table, or what its keys in the application's table begin with.
     name: String,
-    site: Option<Site>,
+    endpoint: Option<Endpoint>,
 }
 
 /// One connection.
-pub enum Line {
+pub enum Connection {
     /// To a server, or a proxy.
     Sql(Client),
     /// To an application.
-    Http(http::Line),
+    Http(http::Connection),
 }
 
-impl Way {
+impl Transport {
     /// The way to `cluster`, under a name that no other drill has.
     ///
     /// # Errors
     /// What is wrong with a URL.
-    pub fn to(cluster: &Cluster, name: String) -> Result<Way, String> {
-        let site = cluster.http.as_deref().map(Site::new).transpose()?;
-        Ok(Way {
+    pub fn to(cluster: &Cluster, name: String) -> Result<Transport, String> {
+        let endpoint = cluster.http.as_deref().map(Endpoint::new).transpose()?;
+        Ok(Transport {
             writer: Server::new(&cluster.write_url)?,
             reader: Server::new(&cluster.read_url)?,
             name,
-            site,
+            endpoint,
         })
     }
 
@@ -63,8 +63,8 @@ impl Way {
     /// PostgreSQL's own words, or that the application writes elsewhere.
     pub async fn prepare(&self) -> Result<String, String> {
         let client = self.writer.reach(REQUEST_LIMIT).await?;
-        match &self.site {
-            Some(site) => self.try_out(site, &client).await?,
+        match &self.endpoint {
+            Some(endpoint) => self.try_out(endpoint, &client).await?,
             None => {
                 let made = self.make_table(&client).await;
                 if made.is_err() {
@@ -96,10 +96,10 @@ impl Way {
     }
 
     /// One write through the application must be in this cluster: else the drill would judge another.
-    async fn try_out(&self, site: &Site, client: &Client) -> Result<(), String> {
+    async fn try_out(&self, endpoint: &Endpoint, client: &Client) -> Result<(), String> {
         let key = self.key(0, 0);
-        let mut line = site.connect().await.ok_or("no application listens there")?;
-        let answered = timeout(REQUEST_LIMIT, line.write(&key)).await;
+        let mut connection = endpoint.connect().await.ok_or("no application listens there")?;
+        let answered = timeout(REQUEST_LIMIT, connection.write(&key)).await;
         if !matches!(answered, Ok((Fate::Acknowledged, _))) {
             return Err("the application did not take a write: POST /api with an Idempotency-Key".to_string());
         }
@@ -117,7 +117,7 @@ impl Way {
     #[must_use]
     pub fn rows(&self) -> String {
         let name = &self.name;
-        match self.site {
+        match self.endpoint {
             Some(_) => format!(
                 "SELECT split_part(key, '-', 2)::int, split_part(key, '-', 3)::bigint FROM {TABLE} \
                  WHERE starts_with(key, '{name}-') AND key <> '{}' ORDER BY id",
@@ -130,7 +130,7 @@ impl Way {
     /// Takes away what the load has written; whether it is gone.
     pub async fn clear_away(&self) -> bool {
         let name = &self.name;
-        let clear = match self.site {
+        let clear = match self.endpoint {
             Some(_) => format!("DELETE FROM {TABLE} WHERE starts_with(key, '{name}-')"),
             None => format!("DROP TABLE IF EXISTS {name}"),
         };
@@ -140,51 +140,51 @@ impl Way {
 
     /// A connection for one who reads, or writes. A refusal is an answer; silence is none yet, as a proxy may hold
     /// whoever comes.
-    pub async fn enter(&self, reads: bool) -> Option<Line> {
-        if let Some(site) = &self.site {
-            return timeout(LET_IN_LIMIT, site.connect()).await.ok().flatten().map(Line::Http);
+    pub async fn enter(&self, reads: bool) -> Option<Connection> {
+        if let Some(endpoint) = &self.endpoint {
+            return timeout(LET_IN_LIMIT, endpoint.connect()).await.ok().flatten().map(Connection::Http);
         }
         let (server, began) = (if reads { &self.reader } else { &self.writer }, Instant::now());
         loop {
             let asked = Instant::now();
             let client = server.connect().await;
             if client.is_some() || asked.elapsed() < SILENCE || began.elapsed() > LET_IN_LIMIT {
-                return client.map(Line::Sql);
+                return client.map(Connection::Sql);
             }
         }
     }
 
     /// Writes row `seq` of a client.
-    pub async fn write(&self, line: &mut Line, client: u32, seq: u64) -> (Kind, Fate, [u8; 5]) {
-        let (fate, code) = match line {
-            Line::Http(line) => {
-                let asked = timeout(REQUEST_LIMIT, line.write(&self.key(client, seq))).await;
+    pub async fn write(&self, connection: &mut Connection, client: u32, seq: u64) -> (Kind, Fate, [u8; 5]) {
+        let (fate, code) = match connection {
+            Connection::Http(connection) => {
+                let asked = timeout(REQUEST_LIMIT, connection.write(&self.key(client, seq))).await;
                 asked.unwrap_or((Fate::Unknown, SILENT))
             }
-            Line::Sql(line) => {
+            Connection::Sql(connection) => {
                 let insert = format!("INSERT INTO {} (client, seq) VALUES ({client}, {seq})", self.name);
-                judged(&timeout(REQUEST_LIMIT, line.batch_execute(&insert)).await)
+                judged(&timeout(REQUEST_LIMIT, connection.batch_execute(&insert)).await)
             }
         };
         (Kind::Write(seq), fate, code)
     }
 
     /// Asks how far a client's rows are, of which `known` was acknowledged.
-    pub async fn read(&self, line: &mut Line, client: u32, known: u64) -> (Kind, Fate, [u8; 5]) {
-        let (seen, fate, code) = match line {
-            Line::Http(line) => {
-                let asked = timeout(REQUEST_LIMIT, line.find(&self.key(client, known))).await;
+    pub async fn read(&self, connection: &mut Connection, client: u32, known: u64) -> (Kind, Fate, [u8; 5]) {
+        let (seen, fate, code) = match connection {
+            Connection::Http(connection) => {
+                let asked = timeout(REQUEST_LIMIT, connection.find(&self.key(client, known))).await;
                 let (found, fate, code) = asked.unwrap_or((false, Fate::Unknown, SILENT));
                 (if found { known } else { known.saturating_sub(1) }, fate, code)
             }
-            Line::Sql(line) => self.newest(line, client).await,
+            Connection::Sql(connection) => self.newest(connection, client).await,
         };
         (Kind::Read { known, seen }, fate, code)
     }
 
-    async fn newest(&self, line: &Client, client: u32) -> (u64, Fate, [u8; 5]) {
+    async fn newest(&self, connection: &Client, client: u32) -> (u64, Fate, [u8; 5]) {
         let ask = format!("SELECT coalesce(max(seq), 0) FROM {} WHERE client = {client}", self.name);
-        let done = timeout(REQUEST_LIMIT, line.simple_query(&ask)).await;
+        let done = timeout(REQUEST_LIMIT, connection.simple_query(&ask)).await;
         let (fate, code) = judged(&done);
         let rows = done.ok().and_then(Result::ok).unwrap_or_default();
         let first = rows.iter().find_map(|m| match m {

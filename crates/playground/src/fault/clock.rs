@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::error::{StageError, folder};
+use crate::error::{StageError, dir_error};
 
 /// The wall clock of one node.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Clock {
     /// # Errors
     /// `Folder`.
     pub fn set(&self, seconds: i64) -> Result<(), StageError> {
-        fs::write(&self.file, format!("{seconds:+}s\n")).map_err(folder(&self.file))
+        fs::write(&self.file, format!("{seconds:+}s\n")).map_err(dir_error(&self.file))
     }
 
     /// What a program must be started with to go by it; nothing without the library.

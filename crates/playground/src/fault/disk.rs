@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::error::{StageError, folder};
+use crate::error::{StageError, dir_error};
 
 /// Room on one, in bytes; the file takes only what is used.
 const ROOM_BYTES: u64 = 2 << 30;
@@ -51,9 +51,9 @@ impl Disk {
     /// # Errors
     /// `Disk`, `Folder`.
     pub fn make(image: &Path, at: &Path) -> Result<Disk, StageError> {
-        fs::create_dir_all(at).map_err(folder(at))?;
-        let file = File::create(image).map_err(folder(image))?;
-        file.set_len(ROOM_BYTES).map_err(folder(image))?;
+        fs::create_dir_all(at).map_err(dir_error(at))?;
+        let file = File::create(image).map_err(dir_error(image))?;
+        file.set_len(ROOM_BYTES).map_err(dir_error(image))?;
         // No blocks kept back for root, who is the one that fills it.
         run("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "lazy_itable_init=1,nodiscard", &text(image)])?;
         let disk = Disk { image: image.to_path_buf(), at: at.to_path_buf() };
@@ -78,7 +78,7 @@ impl Disk {
     /// `Folder`.
     pub fn fill(&self) -> Result<Full, StageError> {
         let path = self.at.join(FILLER);
-        let file = OpenOptions::new().create(true).append(true).open(&path).map_err(folder(&path))?;
+        let file = OpenOptions::new().create(true).append(true).open(&path).map_err(dir_error(&path))?;
         let full = Full(path);
         let mut end = 0;
         for step in [64 << 20, 1 << 20, 4096] {

@@ -16,7 +16,7 @@ const TABLE: &str = "tanist_faults";
 
 /// Which packets of a node are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum Direction {
     /// Those that come.
     In,
     /// Those that go.
@@ -33,15 +33,20 @@ pub struct Cut(String);
 ///
 /// # Errors
 /// `Network`.
-pub fn cut(stage: &Stage, node: &PlannedNode, others: &[PlannedNode], way: Way) -> Result<Cut, StageError> {
+pub fn cut(
+    stage: &Stage,
+    node: &PlannedNode,
+    others: &[PlannedNode],
+    direction: Direction,
+) -> Result<Cut, StageError> {
     let addresses = addresses(others);
     let mut rules = String::new();
-    if way != Way::Out {
+    if direction != Direction::Out {
         rules += &format!(
             "chain come {{ type filter hook input priority 0; ip saddr {{ {addresses} }} drop; }}\n"
         );
     }
-    if way != Way::In {
+    if direction != Direction::In {
         rules +=
             &format!("chain go {{ type filter hook output priority 0; ip daddr {{ {addresses} }} drop; }}\n");
     }
@@ -67,8 +72,8 @@ fn addresses(others: &[PlannedNode]) -> String {
 fn apply(stage: &Stage, node: &PlannedNode, chains: &str) -> Result<Cut, StageError> {
     let none = || StageError::Network("this cluster was made without --isolate".to_string());
     let netns = stage.plan.network.ok_or_else(none)?.netns(&node.name);
-    let anew = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
-    nft(&netns, &format!("{anew}table ip {TABLE} {{\n{chains}}}\n"))?;
+    let reset = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
+    nft(&netns, &format!("{reset}table ip {TABLE} {{\n{chains}}}\n"))?;
     Ok(Cut(netns))
 }
 

@@ -16,7 +16,7 @@ use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
 use postgres::RunAs;
 
-use crate::error::{StageError, folder};
+use crate::error::{StageError, dir_error};
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running};
@@ -130,7 +130,7 @@ impl Stage {
             network.remove([]);
         }
         if unfinished && wipe {
-            fs::remove_dir_all(&dir).map_err(folder(&dir))?;
+            fs::remove_dir_all(&dir).map_err(dir_error(&dir))?;
         }
         Ok(unfinished || network.is_some())
     }
@@ -194,12 +194,12 @@ impl Stage {
         let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
         let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
         let stage = Stage { plan };
-        stage.plan.furnish(owner)?;
+        stage.plan.provision(owner)?;
         stage.sync()?;
         let text = serde_json::to_string_pretty(&stage.plan).unwrap_or_default();
         write(&stage.plan.dir.join("stage.json"), &text, 0o644)?;
         let unfinished = stage.plan.dir.join(UNFINISHED);
-        fs::remove_file(&unfinished).map_err(folder(&unfinished))?;
+        fs::remove_file(&unfinished).map_err(dir_error(&unfinished))?;
         Ok(stage)
     }
 
@@ -208,8 +208,8 @@ impl Stage {
     fn sync(&self) -> Result<(), StageError> {
         for node in &self.plan.nodes {
             let dir = self.plan.node_dir(node);
-            let open = fs::File::open(&dir).map_err(folder(&dir))?;
-            nix::unistd::syncfs(open).map_err(|e| folder(&dir)(e.into()))?;
+            let open = fs::File::open(&dir).map_err(dir_error(&dir))?;
+            nix::unistd::syncfs(open).map_err(|e| dir_error(&dir)(e.into()))?;
         }
         Ok(())
     }
@@ -233,8 +233,8 @@ impl Stage {
         let dir = self.plan.node_dir(node);
         let path = dir.join("tanist.log");
         let log =
-            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(folder(&path))?;
-        let log_again = log.try_clone().map_err(folder(&path))?;
+            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(dir_error(&path))?;
+        let log_again = log.try_clone().map_err(dir_error(&path))?;
         let mut command = match self.plan.network {
             Some(network) => network.command(&self.plan.dir, &self.plan.binary, &node.name, &node.address)?,
             None => Command::new(&self.plan.binary),
@@ -242,7 +242,7 @@ impl Stage {
         command.envs(environment.iter().cloned());
         command.arg("run").arg("--config").arg(dir.join("tanist.toml"));
         command.stdin(Stdio::null()).stdout(log_again).stderr(log).process_group(0).current_dir("/");
-        let child = command.spawn().map_err(folder(&self.plan.binary))?;
+        let child = command.spawn().map_err(dir_error(&self.plan.binary))?;
         write(&dir.join("guard.pid"), &child.id().to_string(), 0o644)
     }
 
@@ -294,7 +294,7 @@ impl Stage {
             network.remove(self.plan.nodes.iter().map(|node| &node.name));
         }
         if wipe {
-            fs::remove_dir_all(&self.plan.dir).map_err(folder(&self.plan.dir))?;
+            fs::remove_dir_all(&self.plan.dir).map_err(dir_error(&self.plan.dir))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::Stage;
-use crate::error::{StageError, folder};
+use crate::error::{StageError, dir_error};
 use crate::layout::PlannedProxy;
 use crate::processes::running;
 
@@ -31,11 +31,11 @@ impl Stage {
         let Some(proxy) = self.plan.proxy.filter(|_| self.proxy_pid().is_none()) else { return Ok(()) };
         let path = self.plan.dir.join("proxy.log");
         let log =
-            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(folder(&path))?;
+            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(dir_error(&path))?;
         let mut command = Command::new(&self.plan.binary);
         command.arg("proxy").arg("--config").arg(self.plan.dir.join("proxy.toml"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0).current_dir("/");
-        command.spawn().map_err(folder(&self.plan.binary))?;
+        command.spawn().map_err(dir_error(&self.plan.binary))?;
         let began = Instant::now();
         while !listens(proxy) {
             if began.elapsed() > LISTEN_LIMIT {

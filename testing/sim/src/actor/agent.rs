@@ -20,7 +20,7 @@ use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::Process;
 use crate::base::wal::Wal;
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::state::host::Host;
 use crate::world::World;
@@ -59,7 +59,7 @@ impl World {
             self.tell(at, life, Event::State(known));
         }
         self.probe_in(at, ms(20));
-        self.after(ms(5), What::Learn(at));
+        self.after(ms(5), SimEvent::Learn(at));
         self.turn_in(at, Duration::from_millis(30));
         self.guard_in(at, ms(50));
     }
@@ -69,7 +69,7 @@ impl World {
         let host = &self.hosts[at];
         if host.agent.life == life && !host.agent.runs && host.up {
             if !host.guards() {
-                return self.after(ms(50), What::AgentStarts(at, life));
+                return self.after(ms(50), SimEvent::AgentStarts(at, life));
             }
             let now = self.hosts[at].clock.local(self.now);
             if self.is(Env::VowsForgotten) {
@@ -88,11 +88,11 @@ impl World {
             return;
         }
         host.agent.runs = false;
-        host.agent.deed = None;
+        host.agent.running = None;
         host.agent.inbox.clear();
         let life = host.agent.life;
         let pause = self.span(ms(60), AGENT_STARTS + ms(50));
-        self.after(pause, What::AgentStarts(at, life));
+        self.after(pause, SimEvent::AgentStarts(at, life));
     }
 
     /// Something for the agent's process: now, or when it runs again.
@@ -123,10 +123,10 @@ impl World {
         if self.hosts[at].is_awake() {
             self.turn_in(at, Duration::ZERO);
             self.again(at);
-            let (life, deed) =
-                (self.hosts[at].agent.life, self.hosts[at].agent.deed.as_ref().map(|d| d.number));
-            if let Some(number) = deed {
-                self.after(0, What::Deed(at, life, number));
+            let (life, running) =
+                (self.hosts[at].agent.life, self.hosts[at].agent.running.as_ref().map(|d| d.number));
+            if let Some(number) = running {
+                self.after(0, SimEvent::ActionStep(at, life, number));
             }
         }
     }
@@ -148,7 +148,7 @@ impl World {
     fn turn_in(&mut self, at: At, delay: Duration) {
         self.hosts[at].agent.turn += 1;
         let turn = self.hosts[at].agent.turn;
-        self.after(us(delay), What::Turn(at, turn));
+        self.after(us(delay), SimEvent::Turn(at, turn));
     }
 
     /// One turn of the loop (`Agent::run`).
@@ -222,8 +222,8 @@ impl World {
         let (stalled, life) = (host.disk.stalled_until, host.agent.life);
         if stalled > self.now {
             host.agent.stopped = true;
-            let over = crate::state::event::Over::AgentGoesOn(at, life);
-            self.at(stalled, What::Over(self.calms, Box::new(over)));
+            let over = crate::state::event::FaultEnd::AgentGoesOn(at, life);
+            self.at(stalled, SimEvent::FaultEnd(self.calms, Box::new(over)));
         }
         self.tell(at, life, Event::Vows(vows));
     }
@@ -279,7 +279,7 @@ impl World {
         if answers && self.network.connects(at, up) {
             let delay = self.network.delay(&mut self.rng) + self.network.delay(&mut self.rng);
             let life = self.hosts[at].agent.life;
-            self.after(delay, What::Alive(at, life));
+            self.after(delay, SimEvent::Alive(at, life));
         }
     }
 
@@ -304,7 +304,7 @@ impl World {
         let from = if self.is(Env::LeaseFromReply) { self.now } else { began };
         let started = self.hosts[at].clock.local(from);
         self.hosts[at].agent.reading = true;
-        self.after(READ, What::Read(at, life, 0, Term(0)));
+        self.after(READ, SimEvent::Read(at, life, 0, Term(0)));
         self.tell(at, life, Event::StoreRead(started, term));
     }
 
@@ -313,7 +313,7 @@ impl World {
         let now = self.hosts[at].clock.local(self.now);
         self.hosts[at].agent.spoke = now;
         let Some(report) = self.hosts[at].agent.controller.next_report(now) else { return };
-        self.judge(&Moment::Spoke { at, misses: report.misses.is_some() });
+        self.check_invariants(&Moment::Spoke { at, misses: report.misses.is_some() });
         let report = Rc::new(report);
         self.remember_said(at, &report);
         for to in 0..self.hosts.len() {
@@ -321,7 +321,7 @@ impl World {
                 continue;
             }
             for delay in self.network.word(at, to, &mut self.rng).into_iter().flatten() {
-                self.after(delay, What::Word(to, report.clone()));
+                self.after(delay, SimEvent::Word(to, report.clone()));
             }
         }
     }
@@ -334,7 +334,7 @@ impl World {
     fn probe_in(&mut self, at: At, delay: Us) {
         self.hosts[at].agent.probe += 1;
         let probe = self.hosts[at].agent.probe;
-        self.after(delay, What::Probe(at, probe));
+        self.after(delay, SimEvent::Probe(at, probe));
     }
 
     /// `watchers::probe`.
@@ -438,7 +438,7 @@ impl World {
     }
 
     /// Takes up the seat that is agreed for it, durably.
-    pub(crate) fn adopt_seat(&mut self, at: At, state: &Arc<cluster::ClusterState>) {
+    pub(crate) fn adopt_membership(&mut self, at: At, state: &Arc<cluster::ClusterState>) {
         let host = &mut self.hosts[at];
         let Some(id) = state.member_id(&host.name).filter(|id| id.incarnation > 0) else { return };
         // What a member begins with may be from before its present life.

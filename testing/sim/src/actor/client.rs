@@ -8,13 +8,13 @@ use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::Process;
-use crate::state::client::{Client, Fate, Write};
-use crate::state::event::What;
+use crate::state::client::{Client, Write, WriteOutcome};
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::world::World;
 
 /// Longest that a client waits for an answer.
-const PATIENCE: Us = ms(3000);
+const TIMEOUT: Us = ms(3000);
 
 impl World {
     /// A client's next operation.
@@ -32,20 +32,20 @@ impl World {
             // As a driver with several hosts: it tries the next one.
             self.clients[client].target = self.rng.below(self.hosts.len() as u64) as At;
             let pause = self.rng.range(ms(5), ms(60));
-            return self.after(pause, What::Client(client));
+            return self.after(pause, SimEvent::Client(client));
         }
         if self.rng.chance(150) {
-            self.judge(&Moment::Read { at: target });
+            self.check_invariants(&Moment::Read { at: target });
             return self.next_operation(client);
         }
         let write = self.new_write();
         if !self.execute(target, write, client) {
-            self.writes[write as usize].fate = Fate::Failed;
+            self.writes[write as usize].fate = WriteOutcome::Failed;
             return self.next_operation(client);
         }
         self.clients[client].waits = Some(write);
         let number = self.clients[client].number;
-        self.after(PATIENCE, What::Patience(client, number));
+        self.after(TIMEOUT, SimEvent::ClientTimeout(client, number));
     }
 
     /// A write that nobody has done yet.
@@ -57,7 +57,7 @@ impl World {
     fn next_operation(&mut self, client: usize) {
         let most = self.clients[client].pause;
         let pause = ms(1) + self.rng.below(most);
-        self.after(pause, What::Client(client));
+        self.after(pause, SimEvent::Client(client));
     }
 
     /// The server has said that the write is committed. A client on its host
@@ -66,8 +66,8 @@ impl World {
         let now = self.now;
         let w = &mut self.writes[write as usize];
         w.acked_at = now;
-        if w.fate == Fate::Open || w.fate == Fate::Ambiguous {
-            w.fate = Fate::Acked;
+        if w.fate == WriteOutcome::Open || w.fate == WriteOutcome::Ambiguous {
+            w.fate = WriteOutcome::Acked;
         }
         self.note(None, || format!("w{write} is acknowledged"));
         if self.clients.get(client).is_some_and(|c| c.waits == Some(write)) {
@@ -77,7 +77,7 @@ impl World {
     }
 
     /// A client has waited for too long: it does not know.
-    pub(crate) fn lose_patience(&mut self, client: usize, number: u64) {
+    pub(crate) fn time_out(&mut self, client: usize, number: u64) {
         if self.clients[client].number == number && self.clients[client].waits.is_some() {
             self.disconnect(client);
         }
@@ -87,8 +87,8 @@ impl World {
         let Some(write) = self.clients[client].waits.take() else { return };
         let guesses = self.is(Env::FateGuessed);
         let w = &mut self.writes[write as usize];
-        if w.fate == Fate::Open {
-            w.fate = if guesses { Fate::Failed } else { Fate::Ambiguous };
+        if w.fate == WriteOutcome::Open {
+            w.fate = if guesses { WriteOutcome::Failed } else { WriteOutcome::Ambiguous };
         }
         if self.load {
             self.clients[client].target = self.rng.below(self.hosts.len() as u64) as At;
@@ -112,7 +112,7 @@ impl World {
             let target = self.rng.below(self.hosts.len() as u64) as At;
             self.clients.push(Client { target, waits: None, number: 0, pause });
             let first = self.rng.below(pause);
-            self.after(first, What::Client(self.clients.len() - 1));
+            self.after(first, SimEvent::Client(self.clients.len() - 1));
         }
     }
 }

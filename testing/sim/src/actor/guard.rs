@@ -8,7 +8,7 @@ use cluster::Time;
 use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::world::World;
 
 /// The guard's deadline is moved on this often.
@@ -50,7 +50,7 @@ impl World {
         }
         if let Some(until) = host.agent.until {
             let (due, life) = (host.clock.moment(until), host.agent.life);
-            self.at(due, What::SecondHand(at, life));
+            self.at(due, SimEvent::SecondHand(at, life));
         }
     }
 
@@ -69,7 +69,7 @@ impl World {
     pub(crate) fn guard_in(&mut self, at: At, delay: Us) {
         self.hosts[at].guard.timer += 1;
         let timer = self.hosts[at].guard.timer;
-        self.after(delay, What::Guard(at, timer));
+        self.after(delay, SimEvent::Guard(at, timer));
     }
 
     /// The guard kills a silent agent, and a server whose deadline has passed.

@@ -11,7 +11,7 @@ use failover::forecast;
 use failover::forecast::{Asked, Order, Scene};
 
 use crate::base::network::At;
-use crate::base::syntax::Line;
+use crate::base::syntax::ScenarioLine;
 use crate::world::World;
 
 /// More members than a cluster may have.
@@ -25,7 +25,7 @@ type Foreseen = Result<Change, (&'static str, String)>;
 /// # Errors
 /// What is wrong with the line, or that nobody reaches the store. A refusal is
 /// kept in the world.
-pub fn ask(world: &mut World, line: &Line) -> Result<(), String> {
+pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let plain = ["losing", "", "durability", "acks", "restart", "zones"];
     let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
     let named = names.then(|| line.node(1)).transpose()?;
@@ -139,7 +139,7 @@ fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
 }
 
 /// `restart [n1 n2] [leader-first] [anyway]`.
-fn restart(world: &mut World, at: At, line: &Line) -> Foreseen {
+fn restart(world: &mut World, at: At, line: &ScenarioLine) -> Foreseen {
     let says = |word: &str| line.words.iter().any(|w| w == word);
     let nodes = line.words.iter().skip(1).filter(|w| !["leader-first", "anyway"].contains(&w.as_str()));
     let nodes = nodes.filter_map(|n| NodeId::new(n).ok()).collect();
@@ -150,7 +150,7 @@ fn restart(world: &mut World, at: At, line: &Line) -> Foreseen {
     turns.map(|t| t.change).map_err(|e| (e.code(), e.to_string()))
 }
 
-fn failover(world: &mut World, at: At, line: &Line, to: Option<NodeId>) -> Result<Foreseen, String> {
+fn failover(world: &mut World, at: At, line: &ScenarioLine, to: Option<NodeId>) -> Result<Foreseen, String> {
     let names = line.after("losing").unwrap_or("").split(',').filter(|n| !n.is_empty());
     let leader = world.truth.ctl.leader.as_ref().map_or("", |l| l.node.as_str());
     let dead: Result<BTreeSet<NodeId>, _> =
@@ -196,7 +196,7 @@ pub fn join(world: &mut World, name: &NodeId) -> Result<(), String> {
     let nonce = world.truth.revision + 1;
     if world.store.group.is_some() {
         let at = world.place(name)?;
-        world.raft_want_seat(at, nonce);
+        world.raft_want_join(at, nonce);
         return Ok(());
     }
     let addresses = cluster::command::Addresses::default();

@@ -1,4 +1,4 @@
-//! Deliberate mistakes, each of which some law or the bound on healing must catch.
+//! Deliberate mistakes, each of which some invariant or the bound on healing must catch.
 //!
 //! Those of the core are switches in `cluster::mutant`, which do not exist in what
 //! ships. Those of the shells are made here, in the model of what executor, guard

@@ -72,7 +72,7 @@ impl Network {
     }
 
     /// Takes back one cut.
-    pub fn mend(&mut self, a: At, b: At) {
+    pub fn restore(&mut self, a: At, b: At) {
         let cuts = &mut self.cut[a * self.size + b];
         *cuts = cuts.saturating_sub(1);
     }

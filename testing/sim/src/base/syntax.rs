@@ -1,4 +1,4 @@
-//! Stories as text: one deed or expectation a line, `#` begins a comment.
+//! Scenarios as text: one action or expectation a line, `#` begins a comment.
 //!
 //! ```text
 //! seed 7                                  chance plays a part from here on, this one; before the cluster
@@ -12,7 +12,7 @@
 //! load 6 60ms                             so many clients write and read, with pauses up to that
 //! write w1 | write w1 on n1               a client writes; without 'on', to the open leader, and waits
 //! try w1                                  the same, without waiting, if there is an open leader
-//! when promote:6 n2 kill it               the fault comes when n2's deed is about to do that step
+//! when promote:6 n2 kill it               the fault comes when n2's action is about to do that step
 //! switchover [n2] | failover [n2] [losing n1,n3] | pause | resume | reinit n2 | remove n2 | add n4
 //! durability quorum | durability quorum-relaxed | durability async | acks 2
 //! restart [n1 n2] [leader-first] [anyway] | maintenance n2 on | maintenance n2 off | reload
@@ -29,26 +29,26 @@
 //! expect refused TAN0118 | expect refused "words" | expect accepted | expect said "words" | expect history "words"
 //! expect restarted within 20s             no server is still to be restarted
 //! rehearse kill leader within 9s          an outage that lasts, of a whole cluster: after that time it serves again
-//! end                                     clients stop, and the laws look at what is left
+//! end                                     clients stop, and the invariants look at what is left
 //! ```
 //! Proxies and applications have words of their own (`fault/front.rs`).
 //! Faults are the words of `fault`, one kind a file there; any of them, as
-//! `kill n1 postmaster` or `cut n1 > n2 for 2s`, is a line of a story.
+//! `kill n1 postmaster` or `cut n1 > n2 for 2s`, is a line of a scenario.
 
 use std::time::Duration;
 
 use cluster::NodeId;
 
-/// One line of a story.
+/// One line of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct ScenarioLine {
     /// Where it stands.
     pub number: usize,
     /// Its words.
     pub words: Vec<String>,
 }
 
-impl Line {
+impl ScenarioLine {
     /// The word at `i`, or an empty one.
     #[must_use]
     pub fn word(&self, i: usize) -> &str {
@@ -94,11 +94,11 @@ pub fn span(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Splits a story into lines of words; a quoted phrase is one word.
+/// Splits a scenario into lines of words; a quoted phrase is one word.
 #[must_use]
-pub fn parse(text: &str) -> Vec<Line> {
+pub fn parse(text: &str) -> Vec<ScenarioLine> {
     let lines = text.lines().enumerate().map(|(i, l)| (i + 1, l.split('#').next().unwrap_or("")));
-    let full = lines.map(|(number, l)| Line { number, words: split(l) });
+    let full = lines.map(|(number, l)| ScenarioLine { number, words: split(l) });
     full.filter(|l| !l.words.is_empty()).collect()
 }
 

@@ -1,7 +1,7 @@
 //! A log: records of one length, each the only one of its number.
 //!
 //! Two logs that have the same record at the same place have the same past, as
-//! long as nobody copies what does not belong: that is law I11's to find.
+//! long as nobody copies what does not belong: that is invariant I11's to find.
 
 use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};

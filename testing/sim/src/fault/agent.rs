@@ -1,14 +1,14 @@
 //! An agent dies or stands still: `crash n1 agent`, `freeze n1 agent for 700ms`.
 
 use super::{Fault, host_at, last, lasts, span_text};
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "agent",
     verbs: &["crash", "freeze"],
-    draw: |rng, scene| {
-        let node = scene.any(rng);
+    draw: |rng, topology| {
+        let node = topology.any(rng);
         if rng.chance(400) {
             return Some(format!("crash {node} agent"));
         }
@@ -23,7 +23,7 @@ pub(super) const FAULT: Fault = Fault {
             }
             world.hosts[at].agent.stopped = true;
             if let Some(span) = lasts(line)? {
-                last(world, span, Over::Agent(at));
+                last(world, span, FaultEnd::Agent(at));
             }
             Ok(())
         })

@@ -8,6 +8,6 @@ use super::{Fault, host_at};
 pub(super) const FAULT: Fault = Fault {
     name: "backend",
     verbs: &["disconnect"],
-    draw: |rng, scene| Some(format!("disconnect {}", scene.node(rng))),
+    draw: |rng, topology| Some(format!("disconnect {}", topology.node(rng))),
     act: |world, line| Some(host_at(world, line, 1).map(|at| world.close_sessions(at))),
 };

@@ -7,9 +7,9 @@ use crate::base::syntax::span;
 pub(super) const FAULT: Fault = Fault {
     name: "clock",
     verbs: &["jump"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let sign = if rng.chance(500) { '+' } else { '-' };
-        Some(format!("jump {} {sign}{}ms", scene.any(rng), rng.range(50, 3_600_000)))
+        Some(format!("jump {} {sign}{}ms", topology.any(rng), rng.range(50, 3_600_000)))
     },
     act: |world, line| {
         Some((|| {

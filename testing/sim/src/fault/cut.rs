@@ -3,20 +3,20 @@
 use super::{Fault, host_at, last, lasts, span_text};
 use crate::base::clock::Us;
 use crate::base::network::At;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "cut",
     verbs: &["cut", "split", "mute", "deafen", "heal"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let ends =
             if rng.chance(500) { format!(" for {}", span_text(rng, 100, 6000)) } else { String::new() };
         match rng.below(6) {
-            0 => Some(format!("cut {}{ends}", scene.any(rng))),
-            1 | 2 => scene.two(rng).map(|(a, b)| format!("cut {a} > {b}{ends}")),
-            3 => scene.two(rng).map(|(a, b)| format!("cut {a} {b}{ends}")),
-            4 => scene.two(rng).map(|(a, b)| format!("split {a} {b}{ends}")),
+            0 => Some(format!("cut {}{ends}", topology.any(rng))),
+            1 | 2 => topology.two(rng).map(|(a, b)| format!("cut {a} > {b}{ends}")),
+            3 => topology.two(rng).map(|(a, b)| format!("cut {a} {b}{ends}")),
+            4 => topology.two(rng).map(|(a, b)| format!("split {a} {b}{ends}")),
             _ => Some("heal".to_string()),
         }
     },
@@ -62,7 +62,7 @@ fn cut(world: &mut World, ways: &[(At, At)], span: Option<Us>) {
     for (from, to) in ways {
         world.network.cut(*from, *to);
         if let Some(span) = span {
-            last(world, span, Over::Link(*from, *to));
+            last(world, span, FaultEnd::Link(*from, *to));
         }
     }
 }

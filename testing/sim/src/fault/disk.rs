@@ -3,13 +3,13 @@
 
 use super::{Fault, host_at, last, lasts, span_text};
 use crate::base::clock::ms;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 
 pub(super) const FAULT: Fault = Fault {
     name: "disk",
     verbs: &["stall", "fill", "spoil"],
-    draw: |rng, scene| {
-        let node = scene.node(rng);
+    draw: |rng, topology| {
+        let node = topology.node(rng);
         Some(match rng.below(4) {
             0 | 1 => format!("stall {node} for {}", span_text(rng, 100, 6000)),
             2 => format!("fill {node} for {}", span_text(rng, 500, 6000)),
@@ -25,7 +25,7 @@ pub(super) const FAULT: Fault = Fault {
                 "stall" => world.hosts[at].disk.stall(now, span),
                 "fill" => {
                     world.hosts[at].disk.full = true;
-                    last(world, span, Over::Room(at));
+                    last(world, span, FaultEnd::Room(at));
                 }
                 _ => {
                     world.kill_server(at);

@@ -2,13 +2,13 @@
 
 use super::{Fault, host_at, last};
 use crate::base::clock::ms;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "flap",
     verbs: &["flap"],
-    draw: |rng, scene| scene.two(rng).map(|(a, b)| format!("flap {a} {b} {}", rng.range(2, 10))),
+    draw: |rng, topology| topology.two(rng).map(|(a, b)| format!("flap {a} {b} {}", rng.range(2, 10))),
     act: |world, line| {
         Some((|| {
             let (a, b) = (host_at(world, line, 1)?, host_at(world, line, 2)?);
@@ -21,16 +21,16 @@ pub(super) const FAULT: Fault = Fault {
 
 /// Cut, mended, cut, and mended in the end.
 pub(super) fn beat(world: &mut World, a: usize, b: usize, left: u32) {
-    if left == 0 || world.witnessed.terms_at_heal.is_some() {
+    if left == 0 || world.observed.terms_at_heal.is_some() {
         return;
     }
     if left.is_multiple_of(2) {
         world.network.cut(a, b);
         world.network.cut(b, a);
     } else {
-        world.network.mend(a, b);
-        world.network.mend(b, a);
+        world.network.restore(a, b);
+        world.network.restore(b, a);
     }
     let span = world.span(ms(30), ms(800));
-    last(world, span, Over::Flap(a, b, left - 1));
+    last(world, span, FaultEnd::Flap(a, b, left - 1));
 }

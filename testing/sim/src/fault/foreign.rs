@@ -19,7 +19,7 @@ pub(super) const FAULT: Fault = Fault {
             world.hosts[at].server.initdb(FOREIGN, id);
             world.hosts[at].ghost.acked = None;
             if let Some(member) = world.hosts[at].vows.member.clone() {
-                world.witnessed.wiped.insert(member);
+                world.observed.wiped.insert(member);
             }
             Ok(())
         })())

@@ -2,7 +2,7 @@
 
 use super::{Fault, host_at, last, lasts, span_text};
 use crate::base::server::Process;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 
 const PROCESSES: [(&str, Process); 6] = [
     ("postmaster", Process::Postmaster),
@@ -16,9 +16,9 @@ const PROCESSES: [(&str, Process); 6] = [
 pub(super) const FAULT: Fault = Fault {
     name: "freeze",
     verbs: &["freeze"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let (what, _) = rng.of(&PROCESSES);
-        Some(format!("freeze {} {what} for {}", scene.node(rng), span_text(rng, 100, 8000)))
+        Some(format!("freeze {} {what} for {}", topology.node(rng), span_text(rng, 100, 8000)))
     },
     act: |world, line| {
         let (_, process) = PROCESSES.iter().find(|(name, _)| *name == line.word(2))?;
@@ -31,7 +31,7 @@ pub(super) const FAULT: Fault = Fault {
             world.again(at);
             if let Some(span) = lasts(line)? {
                 let life = world.hosts[at].server.life;
-                last(world, span, Over::Processes(at, life));
+                last(world, span, FaultEnd::Processes(at, life));
             }
             Ok(())
         })())

@@ -1,4 +1,4 @@
-//! The front in the words of stories.
+//! The front in the words of scenarios.
 //!
 //! ```text
 //! proxy p1 [on w] [settle none|commits] [strict]  a proxy, by itself or on a host; settles everything if nothing else is said
@@ -21,18 +21,18 @@ use route::Rules;
 
 use crate::base::clock::{Us, us};
 use crate::base::network::At;
-use crate::base::syntax::Line;
+use crate::base::syntax::ScenarioLine;
 use crate::base::wal::Record;
-use crate::state::event::{Over, What};
+use crate::state::event::{FaultEnd, SimEvent};
 use crate::state::front::app::App;
-use crate::state::front::op::{Kind, Told};
+use crate::state::front::op::{Kind, OpResult};
 use crate::world::World;
 
 /// Connections of each proxy: fewer than it has applications.
 const SIZE: usize = 3;
 
 /// Does what a line says; `None` if it is about something else.
-pub fn act(world: &mut World, line: &Line) -> Option<Result<(), String>> {
+pub fn act(world: &mut World, line: &ScenarioLine) -> Option<Result<(), String>> {
     Some(match line.word(0) {
         "proxy" => proxy(world, line),
         "apps" => apps(world, line),
@@ -49,7 +49,7 @@ pub fn act(world: &mut World, line: &Line) -> Option<Result<(), String>> {
     })
 }
 
-fn proxy(world: &mut World, line: &Line) -> Result<(), String> {
+fn proxy(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let home = line.after("on").map(NodeId::new).transpose().map_err(|e| e.to_string())?;
     let home = home.map(|home| world.place(&home)).transpose()?;
     let settles = line.after("settle").unwrap_or("all");
@@ -66,7 +66,7 @@ fn proxy(world: &mut World, line: &Line) -> Result<(), String> {
     Ok(())
 }
 
-fn apps(world: &mut World, line: &Line) -> Result<(), String> {
+fn apps(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let count = line.word(1).parse().map_err(|_| "apps COUNT PAUSE")?;
     let pause = us(crate::base::syntax::span(line.word(2))?);
     if !world.front.is_there() {
@@ -76,7 +76,7 @@ fn apps(world: &mut World, line: &Line) -> Result<(), String> {
     Ok(())
 }
 
-fn via(world: &mut World, line: &Line) -> Result<(), String> {
+fn via(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let proxy = proxy_at(world, line.word(1))?;
     let kind = match line.word(3) {
         "single" => Kind::Single,
@@ -93,23 +93,23 @@ fn via(world: &mut World, line: &Line) -> Result<(), String> {
     Ok(())
 }
 
-fn cut(world: &mut World, line: &Line) -> Result<(), String> {
+fn cut(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let (proxy, at) = (proxy_at(world, line.word(1))?, server(world, line, 2)?);
     *world.front.proxies[proxy].cut.entry(at).or_default() += 1;
-    last(world, line.span("for")?.map(us), Over::ProxyLink(proxy, at));
+    last(world, line.span("for")?.map(us), FaultEnd::ProxyLink(proxy, at));
     Ok(())
 }
 
-fn deafen(world: &mut World, line: &Line) -> Result<(), String> {
+fn deafen(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let proxy = proxy_at(world, line.word(1))?;
     world.front.proxies[proxy].deaf = true;
-    last(world, line.span("for")?.map(us), Over::ProxyHears(proxy));
+    last(world, line.span("for")?.map(us), FaultEnd::ProxyHears(proxy));
     Ok(())
 }
 
-fn last(world: &mut World, span: Option<Us>, over: Over) {
+fn last(world: &mut World, span: Option<Us>, over: FaultEnd) {
     if let Some(span) = span {
-        world.after(span, What::Over(world.calms, Box::new(over)));
+        world.after(span, SimEvent::FaultEnd(world.calms, Box::new(over)));
     }
 }
 
@@ -117,7 +117,7 @@ fn proxy_at(world: &World, name: &str) -> Result<usize, String> {
     world.front.proxies.iter().position(|p| p.name == name).ok_or(format!("there is no proxy {name}"))
 }
 
-fn server(world: &World, line: &Line, i: usize) -> Result<At, String> {
+fn server(world: &World, line: &ScenarioLine, i: usize) -> Result<At, String> {
     let leader = world.truth.ctl.leader.as_ref().filter(|_| line.word(i) == crate::actor::operator::LEADER);
     match leader {
         Some(leader) => world.place(&leader.node),
@@ -133,16 +133,16 @@ type Check = Box<dyn Fn(&World) -> bool>;
 
 /// What an `expect` line asks of the front; `None` if it is about something else.
 #[must_use]
-pub fn condition(line: &Line) -> Option<Check> {
+pub fn condition(line: &ScenarioLine) -> Option<Check> {
     let (name, what) = (line.word(2).to_string(), line.word(3).to_string());
     Some(match line.word(1) {
         "told" => Box::new(move |w| {
             let told = named(w, &name).ok().and_then(|op| w.front.ops[op].told.clone());
             match told.map(|(told, _)| told) {
-                Some(Told::Done) => what == "done",
-                Some(Told::Failed(code)) => code == what,
-                Some(Told::Closed) => what == "closed",
-                Some(Told::Lost) => what == "lost",
+                Some(OpResult::Done) => what == "done",
+                Some(OpResult::Failed(code)) => code == what,
+                Some(OpResult::Closed) => what == "closed",
+                Some(OpResult::Lost) => what == "lost",
                 None => false,
             }
         }),

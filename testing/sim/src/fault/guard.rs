@@ -3,16 +3,16 @@
 
 use super::{Fault, host_at, last, lasts, span_text};
 use crate::base::clock::ms;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "guard",
     verbs: &["crash", "freeze"],
-    draw: |rng, scene| {
-        let node = scene.any(rng);
+    draw: |rng, topology| {
+        let node = topology.any(rng);
         // Where a guard stands still only its agent fences, which async rests on (C-27).
-        if (scene.asynchronous && !scene.still_guards) || rng.chance(500) {
+        if (topology.asynchronous && !topology.still_guards) || rng.chance(500) {
             return Some(format!("crash {node} guard"));
         }
         Some(format!("freeze {node} guard for {}", span_text(rng, 100, 5000)))
@@ -21,7 +21,7 @@ pub(super) const FAULT: Fault = Fault {
         (line.word(2) == "guard").then(|| {
             let at = host_at(world, line, 1)?;
             let now = world.now;
-            world.witnessed.unguarded.insert(at, now);
+            world.observed.unguarded.insert(at, now);
             if line.word(0) == "crash" {
                 // PR_SET_PDEATHSIG: the postmaster ends at once, the agent finds its guard gone.
                 world.kill_server(at);
@@ -32,12 +32,12 @@ pub(super) const FAULT: Fault = Fault {
                 host.lose_processes();
                 let life = host.agent.life;
                 let pause = world.span(ms(200), ms(2000));
-                last(world, pause, Over::Restart(at, life));
+                last(world, pause, FaultEnd::Restart(at, life));
                 return Ok(());
             }
             world.hosts[at].guard.stopped = true;
             if let Some(span) = lasts(line)? {
-                last(world, span, Over::Guard(at));
+                last(world, span, FaultEnd::Guard(at));
             }
             Ok(())
         })
@@ -58,7 +58,7 @@ pub(super) fn thaw(world: &mut World, at: usize) {
         return;
     }
     let now = world.now;
-    world.witnessed.unguarded.insert(at, now);
+    world.observed.unguarded.insert(at, now);
     let host = &mut world.hosts[at];
     host.guard.stopped = false;
     // It was held up itself: what it has not heard meanwhile means nothing.

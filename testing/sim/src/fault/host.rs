@@ -3,14 +3,14 @@
 //! What PostgreSQL had written and not flushed is gone, or some of it.
 
 use super::{Fault, host_at, last, lasts, span_text};
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "host",
     verbs: &["kill", "start"],
-    draw: |rng, scene| {
-        let node = scene.any(rng);
+    draw: |rng, topology| {
+        let node = topology.any(rng);
         Some(match rng.below(5) {
             0 => format!("kill {node}"),
             1 => format!("start {node}"),
@@ -29,7 +29,7 @@ pub(super) const FAULT: Fault = Fault {
             }
             off(world, at);
             if let Some(span) = lasts(line)? {
-                last(world, span, Over::Power(at));
+                last(world, span, FaultEnd::Power(at));
             }
             Ok(())
         })())

@@ -10,7 +10,7 @@ use cluster::{ClusterState, Lsn, MemberId, NodeId, Rule, Settings, Term, Timelin
 
 use crate::actor::operator::CROWD;
 use crate::base::rng::Rng;
-use crate::state::history::Broken;
+use crate::state::history::Violation;
 use crate::world::World;
 
 /// Asks for all of it.
@@ -76,13 +76,13 @@ pub(crate) fn before_the_claim(world: &mut World, claimer: &NodeId) {
 
 pub(super) fn refused(world: &mut World, by: &NodeId, change: Change) {
     let text = format!("{change:?}");
-    if world.ask(by, change).is_ok() && world.broken.is_none() {
-        world.broken = Some(Broken { law: "nonsense", what: format!("{by} was given {text}") });
+    if world.ask(by, change).is_ok() && world.violation.is_none() {
+        world.violation = Some(Violation { invariant: "nonsense", what: format!("{by} was given {text}") });
     }
 }
 
 /// Who asks, where it matters, and for what.
-type Asked = (Option<NodeId>, Change);
+type Request = (Option<NodeId>, Change);
 
 fn nobody() -> NodeId {
     NodeId::new("nobody").expect("a name")
@@ -92,7 +92,7 @@ fn leader_or_nobody(s: &ClusterState) -> NodeId {
     s.ctl.leader.as_ref().map_or_else(nobody, |l| l.node.clone())
 }
 
-fn elections(s: &ClusterState, all: &mut Vec<Asked>) {
+fn elections(s: &ClusterState, all: &mut Vec<Request>) {
     let Some(leader) = s.ctl.leader.clone() else { return };
     let stale = MemberId::new(leader.node.clone(), leader.incarnation + 7);
     let ballot = |leader: MemberId, tli| Ballot {
@@ -117,7 +117,7 @@ fn elections(s: &ClusterState, all: &mut Vec<Asked>) {
 }
 
 /// What an elected leader would say, each time with one thing wrong.
-fn openings(s: &ClusterState, all: &mut Vec<Asked>) {
+fn openings(s: &ClusterState, all: &mut Vec<Request>) {
     let (Some(leader), Some(e)) = (s.ctl.leader.clone(), s.elections.last()) else { return };
     let own = s.own_rules().last().map_or(0, |r| r.sub);
     let opened = |sysid, timeline, switch_lsn, sub| Change::Opened {
@@ -142,7 +142,7 @@ fn openings(s: &ClusterState, all: &mut Vec<Asked>) {
     }
 }
 
-fn triggers(s: &ClusterState, node: &NodeId, all: &mut Vec<Asked>) {
+fn triggers(s: &ClusterState, node: &NodeId, all: &mut Vec<Request>) {
     let term = s.ctl.term.next();
     let mut operator = |to: Option<NodeId>, accept_loss: BTreeSet<NodeId>| {
         all.push((None, Change::BeginTerm { term, trigger: Trigger::Operator { to, accept_loss } }));
@@ -163,7 +163,7 @@ fn triggers(s: &ClusterState, node: &NodeId, all: &mut Vec<Asked>) {
     ));
 }
 
-fn members(s: &ClusterState, all: &mut Vec<Asked>) {
+fn members(s: &ClusterState, all: &mut Vec<Request>) {
     let stale = MemberId::new(nobody(), 1);
     let join = |node| Change::Join { node, addresses: Addresses::default(), nonce: 77 };
     let state = MemberState::Catchup;

@@ -5,7 +5,7 @@ use super::{Fault, host_at};
 pub(super) const FAULT: Fault = Fault {
     name: "loss",
     verbs: &["lose"],
-    draw: |rng, scene| scene.two(rng).map(|(a, b)| format!("lose {a} {b} {}", rng.range(1, 40))),
+    draw: |rng, topology| topology.two(rng).map(|(a, b)| format!("lose {a} {b} {}", rng.range(1, 40))),
     act: |world, line| {
         Some((|| {
             let (a, b) = (host_at(world, line, 1)?, host_at(world, line, 2)?);

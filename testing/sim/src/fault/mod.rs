@@ -1,4 +1,4 @@
-//! What can go wrong, one kind a file, each in the words of stories.
+//! What can go wrong, one kind a file, each in the words of scenarios.
 //!
 //! A kind draws lines for a storm and does what a line says. What lasts ends by
 //! itself (`for 2s`) or with `calm`, which ends everything.
@@ -35,8 +35,8 @@ use crate::actor::operator::LEADER;
 use crate::base::clock::{Us, us};
 use crate::base::network::At;
 use crate::base::rng::Rng;
-use crate::base::syntax::Line;
-use crate::state::event::{Over, What};
+use crate::base::syntax::ScenarioLine;
+use crate::state::event::{FaultEnd, SimEvent};
 use crate::world::World;
 
 /// A kind of fault.
@@ -46,14 +46,14 @@ pub struct Fault {
     /// The words a line of its begins with.
     pub verbs: &'static [&'static str],
     /// A line for a storm, if it has one for that scene.
-    pub draw: fn(&mut Rng, &Scene) -> Option<String>,
+    pub draw: fn(&mut Rng, &Topology) -> Option<String>,
     /// Does what a line says. `None`: the line is another kind's.
-    pub act: fn(&mut World, &Line) -> Option<Result<(), String>>,
+    pub act: fn(&mut World, &ScenarioLine) -> Option<Result<(), String>>,
 }
 
 /// What a storm knows when it draws.
 #[derive(Clone, Debug)]
-pub struct Scene {
+pub struct Topology {
     /// Nodes with a database.
     pub data: Vec<String>,
     /// Everybody.
@@ -74,7 +74,7 @@ pub struct Scene {
     pub wiped: Option<String>,
 }
 
-impl Scene {
+impl Topology {
     pub(crate) fn node<'a>(&'a self, rng: &mut Rng) -> &'a str {
         if rng.chance(350) { LEADER } else { rng.of(self.data.as_slice()).as_str() }
     }
@@ -121,7 +121,7 @@ pub const FAULTS: [Fault; 24] = [
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn act(world: &mut World, line: &Line) -> Result<(), String> {
+pub fn act(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
     let verb = line.word(0);
     for fault in FAULTS.iter().chain([&slow::FAULT]).filter(|f| f.verbs.contains(&verb)) {
         if let Some(done) = (fault.act)(world, line) {
@@ -143,54 +143,54 @@ pub fn act(world: &mut World, line: &Line) -> Result<(), String> {
 }
 
 /// A lasting fault ends.
-pub(crate) fn end(world: &mut World, calms: u32, over: Over) {
+pub(crate) fn end(world: &mut World, calms: u32, over: FaultEnd) {
     // Whose process died still needs the next one.
-    if calms < world.calms && !matches!(over, Over::Restart(..) | Over::AgentGoesOn(..)) {
+    if calms < world.calms && !matches!(over, FaultEnd::Restart(..) | FaultEnd::AgentGoesOn(..)) {
         return;
     }
     world.note(None, || format!("ends {over:?}"));
     match over {
-        Over::AgentGoesOn(at, life) => {
+        FaultEnd::AgentGoesOn(at, life) => {
             if world.hosts[at].agent.life == life {
                 world.hosts[at].agent.stopped = false;
                 world.thaw_agent(at);
             }
         }
-        Over::Agent(at) => agent::thaw(world, at),
-        Over::Processes(at, life) => {
+        FaultEnd::Agent(at) => agent::thaw(world, at),
+        FaultEnd::Processes(at, life) => {
             if world.hosts[at].server.life == life {
                 world.thaw_processes(at);
             }
         }
-        Over::Guard(at) => guard::thaw(world, at),
-        Over::Power(at) => host::on(world, at),
-        Over::Host(at) => pause_host::resume(world, at),
-        Over::Link(a, b) => world.network.mend(a, b),
-        Over::Port(from, at) => world.network.open(from, at),
-        Over::Flap(a, b, left) => flap::beat(world, a, b, left),
-        Over::Restart(at, life) => guard::restart(world, at, life),
-        Over::Rogue(number) => drop(rogue::go(world, number)),
-        Over::Room(at) => world.hosts[at].disk.full = false,
-        Over::ProxyLink(proxy, at) => world.mend_proxy_link(proxy, at),
-        Over::ProxyHears(proxy) => world.front.proxies[proxy].deaf = false,
+        FaultEnd::Guard(at) => guard::thaw(world, at),
+        FaultEnd::Power(at) => host::on(world, at),
+        FaultEnd::Host(at) => pause_host::resume(world, at),
+        FaultEnd::Link(a, b) => world.network.restore(a, b),
+        FaultEnd::Port(from, at) => world.network.open(from, at),
+        FaultEnd::Flap(a, b, left) => flap::beat(world, a, b, left),
+        FaultEnd::Restart(at, life) => guard::restart(world, at, life),
+        FaultEnd::Rogue(number) => drop(rogue::go(world, number)),
+        FaultEnd::Room(at) => world.hosts[at].disk.full = false,
+        FaultEnd::ProxyLink(proxy, at) => world.restore_proxy_link(proxy, at),
+        FaultEnd::ProxyHears(proxy) => world.front.proxies[proxy].deaf = false,
     }
 }
 
 /// The host named at `i` of a line.
-fn host_at(world: &World, line: &Line, i: usize) -> Result<At, String> {
+fn host_at(world: &World, line: &ScenarioLine, i: usize) -> Result<At, String> {
     let node = line.node(i)?;
     let leader = world.truth.ctl.leader.as_ref().filter(|_| node.as_str() == LEADER);
     world.place(leader.map_or(&node, |l| &l.node))
 }
 
 /// How long a line says that it lasts.
-fn lasts(line: &Line) -> Result<Option<Us>, String> {
+fn lasts(line: &ScenarioLine) -> Result<Option<Us>, String> {
     Ok(line.span("for")?.map(us))
 }
 
-fn last(world: &mut World, span: Us, over: Over) {
+fn last(world: &mut World, span: Us, over: FaultEnd) {
     let calms = world.calms;
-    world.after(span, What::Over(calms, Box::new(over)));
+    world.after(span, SimEvent::FaultEnd(calms, Box::new(over)));
 }
 
 /// A span for a storm's line.

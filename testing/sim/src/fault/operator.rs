@@ -1,6 +1,6 @@
 //! Operators ask for things at the worst moments, and take no for an answer.
 
-use super::{Fault, Scene};
+use super::{Fault, Topology};
 use crate::base::rng::Rng;
 
 pub(super) const FAULT: Fault = Fault {
@@ -8,7 +8,8 @@ pub(super) const FAULT: Fault = Fault {
     verbs: &["maybe"],
     draw,
     act: |world, line| {
-        let asked = crate::base::syntax::Line { number: line.number, words: line.words[1..].to_vec() };
+        let asked =
+            crate::base::syntax::ScenarioLine { number: line.number, words: line.words[1..].to_vec() };
         let _ = crate::actor::operator::ask(world, &asked);
         Some(Ok(()))
     },
@@ -17,14 +18,14 @@ pub(super) const FAULT: Fault = Fault {
 /// A member like any other.
 pub(crate) const NOTHING: &str = "no_sync=false no_failover=false no_vote=false upstream=";
 
-fn draw(rng: &mut Rng, scene: &Scene) -> Option<String> {
-    let node = rng.of(scene.data.as_slice()).clone();
+fn draw(rng: &mut Rng, topology: &Topology) -> Option<String> {
+    let node = rng.of(topology.data.as_slice()).clone();
     Some(match rng.below(30) {
-        2 | 14 if scene.losses => {
-            let other = rng.of(scene.data.as_slice());
+        2 | 14 if topology.losses => {
+            let other = rng.of(topology.data.as_slice());
             let names = if *other == node { node } else { format!("{node},{other}") };
             // What is dead cannot speak, and of the living somebody is not heard.
-            let cut = format!("cut {} for 4s\nwait 700ms\n", rng.of(scene.data.as_slice()));
+            let cut = format!("cut {} for 4s\nwait 700ms\n", rng.of(topology.data.as_slice()));
             format!("{}maybe failover losing {names}", if rng.chance(500) { &cut } else { "" })
         }
         0..=2 => "maybe switchover".to_string(),
@@ -34,7 +35,7 @@ fn draw(rng: &mut Rng, scene: &Scene) -> Option<String> {
         8 | 9 => format!("maybe reinit {node}"),
         10 => "maybe pause".to_string(),
         11 | 12 => "maybe resume".to_string(),
-        13 if !scene.asynchronous => format!("maybe acks {}", rng.range(1, 2)),
+        13 if !topology.asynchronous => format!("maybe acks {}", rng.range(1, 2)),
         15 => format!("maybe remove {node}"),
         16 => format!("maybe add {node}"),
         17 => "maybe cancel".to_string(),
@@ -45,7 +46,7 @@ fn draw(rng: &mut Rng, scene: &Scene) -> Option<String> {
         22 | 23 => format!("maybe maintenance {node} off"),
         24 => format!("maybe tag {node} {}", rng.of(&["no_sync", "no_failover", "no_vote"])),
         25 | 26 => format!("maybe tag {node} {}", NOTHING),
-        27 | 28 => format!("maybe tag {node} upstream={}", rng.of(scene.data.as_slice())),
+        27 | 28 => format!("maybe tag {node} upstream={}", rng.of(topology.data.as_slice())),
         _ => "maybe switchover".to_string(),
     })
 }

@@ -1,16 +1,16 @@
 //! A virtual machine is paused: everything on it stands still: `pause-host n1 for 4s`.
 
 use super::{Fault, host_at, last, lasts, span_text};
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "pause-host",
     verbs: &["pause-host"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         // Longer than T it is not covered in async (C-27).
-        let most = if scene.asynchronous { 600 } else { 7000 };
-        Some(format!("pause-host {} for {}", scene.any(rng), span_text(rng, 100, most)))
+        let most = if topology.asynchronous { 600 } else { 7000 };
+        Some(format!("pause-host {} for {}", topology.any(rng), span_text(rng, 100, most)))
     },
     act: |world, line| {
         Some((|| {
@@ -19,10 +19,10 @@ pub(super) const FAULT: Fault = Fault {
                 return Ok(());
             }
             let now = world.now;
-            world.witnessed.unguarded.insert(at, now);
+            world.observed.unguarded.insert(at, now);
             world.hosts[at].paused = true;
             if let Some(span) = lasts(line)? {
-                last(world, span, Over::Host(at));
+                last(world, span, FaultEnd::Host(at));
             }
             Ok(())
         })())
@@ -36,7 +36,7 @@ pub(super) fn resume(world: &mut World, at: usize) {
     }
     world.hosts[at].paused = false;
     let now = world.now;
-    world.witnessed.unguarded.insert(at, now);
+    world.observed.unguarded.insert(at, now);
     let timer = world.hosts[at].guard.timer;
     world.guard(at, timer);
     if world.hosts[at].server.runs() {

@@ -10,7 +10,7 @@ const DEADLY: [&str; 3] = ["startup", "checkpointer", "backend"];
 pub(super) const FAULT: Fault = Fault {
     name: "process",
     verbs: &["kill"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let what = rng.of(&[
             "postmaster",
             "postmaster",
@@ -20,7 +20,7 @@ pub(super) const FAULT: Fault = Fault {
             "walsender",
             "walreceiver",
         ]);
-        Some(format!("kill {} {what}", scene.node(rng)))
+        Some(format!("kill {} {what}", topology.node(rng)))
     },
     act: |world, line| {
         let what = line.word(2).to_string();

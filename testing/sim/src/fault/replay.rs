@@ -7,9 +7,9 @@ use cluster::report::ServerState;
 pub(super) const FAULT: Fault = Fault {
     name: "replay",
     verbs: &["pause-replay", "resume-replay"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let verb = if rng.chance(600) { "pause-replay" } else { "resume-replay" };
-        Some(format!("{verb} {}", scene.node(rng)))
+        Some(format!("{verb} {}", topology.node(rng)))
     },
     act: |world, line| {
         Some((|| {

@@ -29,7 +29,7 @@ pub(super) const FAULT: Fault = Fault {
             host.server = copy;
             host.ghost.acked = None;
             host.stamp.replaced = host.up;
-            world.witnessed.wiped.extend(host.vows.member.clone());
+            world.observed.wiped.extend(host.vows.member.clone());
             Ok(())
         })())
     },

@@ -1,6 +1,6 @@
 //! Any agent may send any command at any time: `rogue 12345` sends one that is
 //! made by chance from what an agent truthfully knows. Whatever it is, `apply`
-//! must keep the laws.
+//! must keep the invariants.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::actor::operator::{fresh, join};
 use crate::base::clock::us;
 use crate::base::network::At;
 use crate::base::rng::Rng;
-use crate::state::event::Over;
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -32,7 +32,7 @@ pub(super) const FAULT: Fault = Fault {
             }
             if let Some(after) = line.span("after")? {
                 let number = line.word(1).parse().map_err(|_| "rogue NUMBER")?;
-                last(world, us(after), Over::Rogue(number));
+                last(world, us(after), FaultEnd::Rogue(number));
                 return Ok(());
             }
             go(world, line.word(1).parse().map_err(|_| "rogue NUMBER")?)

@@ -6,7 +6,7 @@
 
 use core::fmt::Write as _;
 
-use super::{Fault, Scene, host_at};
+use super::{Fault, Topology, host_at};
 use crate::base::clock::us;
 use crate::base::rng::Rng;
 use crate::base::syntax::span;
@@ -36,17 +36,17 @@ const STORMS: u64 = 40;
 const LONGEST_S: u64 = 130;
 
 /// The end of some storms. It has a chance of its own, so that the rest of each storm stays as it is.
-pub(crate) fn epilogue(text: &mut String, seed: u64, scene: &Scene, everybody: &str) {
+pub(crate) fn epilogue(text: &mut String, seed: u64, topology: &Topology, everybody: &str) {
     let mut rng = Rng::new(seed ^ 0x5107);
     if !rng.chance(STORMS) {
         return;
     }
-    for node in &scene.data {
+    for node in &topology.data {
         for work in ["replay", "checkpoint", "copy"] {
             let _ = writeln!(text, "slow {node} {work} {}s", rng.range(6, LONGEST_S));
         }
     }
-    let power_loss: String = scene.all.iter().map(|node| format!("kill {node} for 2s\n")).collect();
+    let power_loss: String = topology.all.iter().map(|node| format!("kill {node} for 2s\n")).collect();
     let events = ["kill leader postmaster\n", "kill leader for 9s\n", "maybe switchover\n", &power_loss];
     let meanwhile = if rng.chance(500) { "crash leader agent\n" } else { "" };
     let _ = write!(text, "{}wait 12s\n{meanwhile}", rng.of(&events));

@@ -7,8 +7,8 @@ use super::{Fault, host_at};
 pub(super) const FAULT: Fault = Fault {
     name: "tear",
     verbs: &["tear", "break-off"],
-    draw: |rng, scene| {
-        let node = scene.node(rng);
+    draw: |rng, topology| {
+        let node = topology.node(rng);
         let kill = if rng.chance(500) { "" } else { "\nkill leader postmaster" };
         Some(format!("break-off {node}{kill}"))
     },

@@ -8,7 +8,7 @@ use cluster::{Term, Timeline};
 pub(super) const FAULT: Fault = Fault {
     name: "user-promote",
     verbs: &["promote"],
-    draw: |_, scene| scene.promoted.as_ref().map(|node| format!("promote {node}")),
+    draw: |_, topology| topology.promoted.as_ref().map(|node| format!("promote {node}")),
     act: |world, line| {
         Some((|| {
             let at = host_at(world, line, 1)?;

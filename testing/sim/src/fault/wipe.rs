@@ -8,7 +8,7 @@ use crate::world::World;
 pub(super) const FAULT: Fault = Fault {
     name: "wipe",
     verbs: &["wipe", "lose-disk"],
-    draw: |_, scene| scene.wiped.as_ref().map(|node| format!("lose-disk {node}")),
+    draw: |_, topology| topology.wiped.as_ref().map(|node| format!("lose-disk {node}")),
     act: |world, line| {
         Some((|| {
             let name = line.node(1)?;
@@ -19,7 +19,7 @@ pub(super) const FAULT: Fault = Fault {
                 return Ok(());
             }
             if let Some(member) = world.hosts[at].vows.member.clone() {
-                world.witnessed.wiped.insert(member);
+                world.observed.wiped.insert(member);
             }
             world.kill_server(at);
             fresh(world, &name, kind);

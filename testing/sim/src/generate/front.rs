@@ -10,7 +10,7 @@ use crate::base::rng::Rng;
 /// From the end of all faults until every application was told that a write is done.
 pub const FRONTED_WITHIN: &str = "60s";
 
-/// The story of that seed.
+/// The scenario of that seed.
 #[must_use]
 pub fn generate_with_proxies(seed: u64) -> String {
     let mut rng = Rng::new(seed ^ 0xF207_7E57);

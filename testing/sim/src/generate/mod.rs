@@ -1,4 +1,4 @@
-//! A story made by chance from one seed: a cluster, a weather, a past, clients,
+//! A scenario made by chance from one seed: a cluster, a weather, a past, clients,
 //! and faults, of which each seed leaves whole kinds out (swarm testing, Groce and
 //! others 2012). Then all faults end, and the cluster must heal and serve.
 
@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use crate::base::rng::Rng;
 use crate::fault::operator::NOTHING;
-use crate::fault::{FAULTS, Fault, Scene};
+use crate::fault::{FAULTS, Fault, Topology};
 use crate::scenario::outage;
 
 /// From the end of all faults until writes are acknowledged again.
@@ -21,7 +21,7 @@ const RAFT: u64 = 300;
 /// Kinds of faults that a storm places itself.
 const NOT_DRAWN: [&str; 2] = ["calm", "restore"];
 /// Outages at the end of a storm.
-const REHEARSALS: usize = 2;
+const OUTAGES: usize = 2;
 
 const CLUSTERS: [(&str, &[&str], &[&str]); 10] = [
     ("cluster n1 n2 witness w wal durability quorum", &["n1", "n2"], &["w"]),
@@ -36,7 +36,7 @@ const CLUSTERS: [(&str, &[&str], &[&str]); 10] = [
     ("cluster n1 n2 witness w durability async", &["n1", "n2"], &["w"]),
 ];
 
-/// Moments at which faults are armed: steps of deeds, and commands just agreed.
+/// Moments at which faults are armed: steps of actions, and commands just agreed.
 pub const POINTS: [&str; 44] = [
     "begin-term",
     "elect",
@@ -101,14 +101,14 @@ const SPECIALS: &[&str] = &[
     "change-rule:1 any freeze it walsender for 2s",
 ];
 
-/// The story of that seed.
+/// The scenario of that seed.
 #[must_use]
 pub fn generate(seed: u64) -> String {
     let mut rng = Rng::new(seed ^ 0x5EED);
     let (head, data, witnesses) = CLUSTERS[rng.below(CLUSTERS.len() as u64) as usize];
     let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect::<Vec<_>>();
     let asynchronous = head.contains("async");
-    let mut scene = Scene {
+    let mut topology = Topology {
         data: owned(data),
         all: owned(data).into_iter().chain(owned(witnesses)).collect(),
         asynchronous,
@@ -119,14 +119,14 @@ pub fn generate(seed: u64) -> String {
         wiped: None,
     };
     // One disk of three may be lost, unless an operator gives up others.
-    if !asynchronous && data.len() > 2 && !scene.losses && rng.chance(350) {
-        scene.wiped = Some((*rng.of(data)).to_string());
-        scene.promoted = None;
+    if !asynchronous && data.len() > 2 && !topology.losses && rng.chance(350) {
+        topology.wiped = Some((*rng.of(data)).to_string());
+        topology.promoted = None;
     }
-    let mut changes = Changes::of(seed, head, scene.wiped.is_some());
+    let mut changes = Changes::of(seed, head, topology.wiped.is_some());
     if changes.any() {
         // Where a leader may be alone a user promotes nobody.
-        scene.promoted = None;
+        topology.promoted = None;
     }
     let mut text = format!("seed {seed}\n{head}\n");
     // Not drawn from the same chance, so that a seed is the same storm with either.
@@ -139,67 +139,67 @@ pub fn generate(seed: u64) -> String {
     // With one disk lost, nobody else gives a copy up.
     let kinds: Vec<&Fault> = kinds
         .into_iter()
-        .filter(|f| scene.wiped.is_none() || !["operator", "rogue"].contains(&f.name))
+        .filter(|f| topology.wiped.is_none() || !["operator", "rogue"].contains(&f.name))
         .collect();
     // Where a guard may stand still its agent does not.
     let kinds: Vec<&Fault> = kinds
         .into_iter()
-        .filter(|f| !scene.still_guards || !["agent", "pause-host", "disk"].contains(&f.name))
+        .filter(|f| !topology.still_guards || !["agent", "pause-host", "disk"].contains(&f.name))
         .collect();
     let steps = rng.range(18, 34);
     let longest = *rng.of(&[500, 1200, 2000]);
     for _ in 0..steps {
         if rng.chance(250) {
-            arm(&mut text, &mut rng, &scene, &kinds);
+            arm(&mut text, &mut rng, &topology, &kinds);
         } else {
-            let line = draw(&mut rng, &scene, &kinds);
+            let line = draw(&mut rng, &topology, &kinds);
             let _ = writeln!(text, "{line}");
         }
         let _ = writeln!(text, "wait {}ms", rng.range(20, longest));
         changes.now_and_then(&mut text);
     }
     changes.take_back(&mut text);
-    with_ending(with_restores(text, seed, &scene), seed, &mut rng, &scene)
+    with_ending(with_restores(text, seed, &topology), seed, &mut rng, &topology)
 }
 
 /// All faults end, and the cluster must heal, serve and come through further outages.
-fn with_ending(mut text: String, seed: u64, rng: &mut Rng, scene: &Scene) -> String {
+fn with_ending(mut text: String, seed: u64, rng: &mut Rng, topology: &Topology) -> String {
     // Everybody is a member like any other again: here, and once more when there is a store that takes it.
     let back = |n: &String| format!("maybe maintenance {n} off\nmaybe tag {n} {NOTHING}\n");
-    let back: String = scene.data.iter().map(back).collect();
-    let everybody = if scene.asynchronous { "nobody" } else { "all" };
+    let back: String = topology.data.iter().map(back).collect();
+    let everybody = if topology.asynchronous { "nobody" } else { "all" };
     let _ = write!(
         text,
         "calm\nwait 2s\nmaybe resume\nmaybe cancel\n{back}expect serving within {SERVE_WITHIN}\nmaybe resume\n{back}\
          expect rule {everybody} within {WHOLE_WITHIN}\nexpect serving within {SERVE_WITHIN}\n"
     );
-    rehearsals(&mut text, rng, scene, everybody);
-    crate::fault::slow::epilogue(&mut text, seed, scene, everybody);
+    outages(&mut text, rng, topology, everybody);
+    crate::fault::slow::epilogue(&mut text, seed, topology, everybody);
     let _ = write!(text, "expect serving within {SERVE_WITHIN}\nwait 4s\nend\n");
     text
 }
 
 /// In half of the storms that may lose a disk, that disk is restored from snapshots instead.
-fn with_restores(text: String, seed: u64, scene: &Scene) -> String {
+fn with_restores(text: String, seed: u64, topology: &Topology) -> String {
     // A generator of its own, so that the other storms do not depend on it.
     let mut rng = Rng::new(seed ^ 0x5AA9);
-    let Some(node) = scene.wiped.as_ref().filter(|_| rng.chance(500)) else { return text };
-    let mut story = String::new();
+    let Some(node) = topology.wiped.as_ref().filter(|_| rng.chance(500)) else { return text };
+    let mut scenario = String::new();
     for line in text.replace("lose-disk", "roll-back").lines() {
-        let _ = writeln!(story, "{line}");
+        let _ = writeln!(scenario, "{line}");
         if line.starts_with("load") || (line.starts_with("wait") && rng.chance(100)) {
-            let _ = writeln!(story, "snapshot {node}");
+            let _ = writeln!(scenario, "snapshot {node}");
         } else if line.starts_with("wait") && rng.chance(300) {
-            let _ = writeln!(story, "roll-back {node}");
+            let _ = writeln!(scenario, "roll-back {node}");
         }
     }
-    story
+    scenario
 }
 
 /// Then one thing at a time goes wrong, and stays so: that must not take long.
-fn rehearsals(text: &mut String, rng: &mut Rng, scene: &Scene, everybody: &str) {
-    for _ in 0..REHEARSALS {
-        let rehearsal = outage::draw(rng, &scene.all, &scene.data, scene.asynchronous);
+fn outages(text: &mut String, rng: &mut Rng, topology: &Topology, everybody: &str) {
+    for _ in 0..OUTAGES {
+        let rehearsal = outage::draw(rng, &topology.all, &topology.data, topology.asynchronous);
         let _ = write!(
             text,
             "wait 3s\n{rehearsal}\ncalm\nexpect serving within {SERVE_WITHIN}\n\
@@ -290,7 +290,7 @@ const ENDS_A_TERM: [&str; 6] = [
     "kill leader checkpointer",
 ];
 
-fn draw(rng: &mut Rng, scene: &Scene, kinds: &[&Fault]) -> String {
+fn draw(rng: &mut Rng, topology: &Topology, kinds: &[&Fault]) -> String {
     if rng.chance(170) {
         return (*rng.of(&ENDS_A_TERM)).to_string();
     }
@@ -298,18 +298,18 @@ fn draw(rng: &mut Rng, scene: &Scene, kinds: &[&Fault]) -> String {
         if kinds.is_empty() {
             break;
         }
-        if let Some(line) = (rng.of(kinds).draw)(rng, scene) {
+        if let Some(line) = (rng.of(kinds).draw)(rng, topology) {
             return line;
         }
     }
-    format!("kill {} postmaster", scene.node(rng))
+    format!("kill {} postmaster", topology.node(rng))
 }
 
 /// Something at a point: mostly to whoever is there.
-fn arm(text: &mut String, rng: &mut Rng, scene: &Scene, kinds: &[&Fault]) {
+fn arm(text: &mut String, rng: &mut Rng, topology: &Topology, kinds: &[&Fault]) {
     let point = rng.of(&POINTS);
-    let most = if scene.asynchronous { 500 } else { 3000 };
-    if scene.wiped.is_none() && !scene.still_guards && rng.chance(150) {
+    let most = if topology.asynchronous { 500 } else { 3000 };
+    if topology.wiped.is_none() && !topology.still_guards && rng.chance(150) {
         let special = rng.of(SPECIALS);
         let number = rng.below(1_000_000);
         let special = special
@@ -318,39 +318,39 @@ fn arm(text: &mut String, rng: &mut Rng, scene: &Scene, kinds: &[&Fault]) {
         let _ = writeln!(text, "when {special}");
         return;
     }
-    if scene.losses && scene.data.len() > 2 && rng.chance(120) {
+    if topology.losses && topology.data.len() > 2 && rng.chance(120) {
         // One has less than another, who is not heard when an operator gives the leader up.
-        let (less, more) = (rng.of(scene.data.as_slice()), rng.of(scene.data.as_slice()));
+        let (less, more) = (rng.of(topology.data.as_slice()), rng.of(topology.data.as_slice()));
         let _ = writeln!(
             text,
             "cut {less} leader for 3s\nwait 900ms\ncut {more} for 4s\nmaybe failover losing leader"
         );
         return;
     }
-    if scene.asynchronous && rng.chance(200) {
+    if topology.asynchronous && rng.chance(200) {
         // News of the next term does not get to a leader whose last read of the store is answered.
         text.push_str("when begin-term any mute leader for 7s\nmaybe failover\n");
         return;
     }
-    if scene.asynchronous && rng.chance(150) {
+    if topology.asynchronous && rng.chance(150) {
         // A guard that has just begun, and a server that is promoted and cut off.
         text.push_str("when promote:7 any cut it for 7s\ncrash leader guard\n");
         return;
     }
-    if scene.both && rng.chance(200) {
+    if topology.both && rng.chance(200) {
         // The rule is one acknowledgement fewer for a while.
-        let _ = writeln!(text, "cut {} leader for 4s\nwait 9s", rng.of(scene.data.as_slice()));
+        let _ = writeln!(text, "cut {} leader for 4s\nwait 9s", rng.of(topology.data.as_slice()));
         return;
     }
     let line = match rng.below(8) {
-        0..=6 if scene.still_guards => "kill it".to_string(),
+        0..=6 if topology.still_guards => "kill it".to_string(),
         0 | 1 => "kill it".to_string(),
         2 => "crash it agent".to_string(),
         3 => format!("freeze it agent for {}ms", rng.range(100, 2500)),
         4 => "kill it postmaster".to_string(),
         5 => format!("cut it for {}ms", rng.range(100, 3000)),
         6 => format!("pause-host it for {}ms", rng.range(50, most)),
-        _ => draw(rng, scene, kinds),
+        _ => draw(rng, topology, kinds),
     };
     // A witness has no server whose processes could be killed.
     let _ = writeln!(text, "when {point} any {line}");

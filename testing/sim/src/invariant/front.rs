@@ -10,7 +10,7 @@ use cluster::command::Change;
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
 use crate::base::wal::Record;
-use crate::state::front::op::{Kind, Op, Sends, Told, UNKNOWN};
+use crate::state::front::op::{Kind, Op, OpResult, Sends, UNKNOWN};
 use crate::state::history::Moment;
 use crate::world::World;
 
@@ -31,7 +31,7 @@ fn op_name(world: &World, op: usize) -> String {
 
 /// F1 Done: what an application was told is done has committed somewhere. That it stays is I1's.
 pub(super) fn done(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Told { op } = moment else { return None };
+    let Moment::OpResult { op } = moment else { return None };
     let o = &world.front.ops[*op];
     if !o.is_done() || o.kind == Kind::Read {
         return None;
@@ -57,9 +57,9 @@ pub(super) fn refused(world: &World, moment: &Moment) -> Option<String> {
 /// F3 Unknown: 'whether it did is not known' is said only of what was under way when its server was lost, and
 /// where neither its number nor what became of that could be had.
 pub(super) fn unknown(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Told { op } = moment else { return None };
+    let Moment::OpResult { op } = moment else { return None };
     let o = &world.front.ops[*op];
-    if !matches!(&o.told, Some((Told::Failed(code), _)) if code == UNKNOWN) {
+    if !matches!(&o.told, Some((OpResult::Failed(code), _)) if code == UNKNOWN) {
         return None;
     }
     let rules = world.front.proxies[world.front.apps[o.app].proxy].rules;
@@ -123,12 +123,12 @@ pub(super) fn sent(world: &World, moment: &Moment) -> Option<String> {
 
 /// F6 Stays: no session is closed, and nobody is told what no statement of its own can cause.
 pub(super) fn stays(world: &World, moment: &Moment) -> Option<String> {
-    let Moment::Told { op } = moment else { return None };
+    let Moment::OpResult { op } = moment else { return None };
     let told = &world.front.ops[*op].told.as_ref()?.0;
     let fair = match told {
-        Told::Done | Told::Lost => true,
-        Told::Failed(code) => CODES.contains(&code.as_str()) || code == "53100",
-        Told::Closed => false,
+        OpResult::Done | OpResult::Lost => true,
+        OpResult::Failed(code) => CODES.contains(&code.as_str()) || code == "53100",
+        OpResult::Closed => false,
     };
     (!fair).then(|| format!("{} was told {told:?}", op_name(world, *op)))
 }

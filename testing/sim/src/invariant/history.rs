@@ -1,4 +1,4 @@
-//! What laws remember of what they saw.
+//! What invariants remember of what they saw.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::state::history::Moment;
 use crate::world::World;
 
 impl World {
-    /// Takes a moment into memory, after every law has looked at it.
+    /// Takes a moment into memory, after every invariant has looked at it.
     pub(crate) fn remember(&mut self, moment: &Moment) {
         match moment {
             Moment::Acked { at, write } => self.remember_ack(*at, *write),
@@ -18,19 +18,19 @@ impl World {
                 let lineage = &self.hosts[*at].server.wal.lineage;
                 let last = lineage.ancestors.last();
                 let birth = (last.map(|b| b.timeline), last.map_or(Lsn::ZERO, |b| b.end), *term, *at);
-                self.witnessed.births.insert(lineage.timeline, birth);
+                self.observed.births.insert(lineage.timeline, birth);
             }
             Moment::Agreed { command, .. } => match &command.change {
                 Change::Opened { term, .. } => {
                     let now = self.now;
-                    self.witnessed.opened.push((*term, now));
+                    self.observed.opened.push((*term, now));
                     self.lease_all();
                     self.forget_lost(*term);
                 }
                 Change::RuleEnd { .. } => self.lease_all(),
-                Change::Pause => self.witnessed.paused_at = Some(self.now),
+                Change::Pause => self.observed.paused_at = Some(self.now),
                 Change::BeginTerm { term, trigger: Trigger::Operator { accept_loss, .. } } => {
-                    self.witnessed.dead.extend(accept_loss.iter().map(|n| (n.clone(), *term)));
+                    self.observed.dead.extend(accept_loss.iter().map(|n| (n.clone(), *term)));
                     self.forget_unreachable(accept_loss.iter());
                 }
                 _ => {}
@@ -48,10 +48,10 @@ impl World {
         w.leased = self.truth.rules.iter().any(leased)
             || self.truth.settings.durability == cluster::Durability::Async;
         // C-18: whoever was declared dead and still runs may acknowledge to nobody's good.
-        w.forfeited |= self.witnessed.is_dead(name, term);
-        self.witnessed.acked.push(write);
-        if !self.witnessed.is_dead(name, term) {
-            self.witnessed.newest_acker = self.witnessed.newest_acker.max(term);
+        w.forfeited |= self.observed.is_dead(name, term);
+        self.observed.acked.push(write);
+        if !self.observed.is_dead(name, term) {
+            self.observed.newest_acker = self.observed.newest_acker.max(term);
         }
     }
 
@@ -62,7 +62,7 @@ impl World {
         if newest.is_none() {
             return;
         }
-        for write in &self.witnessed.acked {
+        for write in &self.observed.acked {
             self.writes[*write as usize].leased = true;
         }
     }
@@ -74,7 +74,7 @@ impl World {
         let before = members.filter(|(_, m)| m.state == MemberState::WrittenOff);
         let before = before.filter_map(|(n, _)| self.places.get(n).copied());
         let dead: BTreeSet<At> = dead.filter_map(|n| self.places.get(n).copied()).chain(before).collect();
-        for write in self.witnessed.acked.clone() {
+        for write in self.observed.acked.clone() {
             let (count, id) = self.writes[write as usize].place;
             let has = |at: At| self.hosts[at].server.wal.records.get(count - 1).is_some_and(|r| r.id == id);
             let left = (0..self.hosts.len()).any(|at| !dead.contains(&at) && has(at));
@@ -89,7 +89,7 @@ impl World {
             return;
         };
         let Some(at) = self.places.get(&leader).copied() else { return };
-        for write in self.witnessed.acked.clone() {
+        for write in self.observed.acked.clone() {
             let w = &self.writes[write as usize];
             let kept =
                 self.hosts[at].server.wal.records.get(w.place.0 - 1).is_some_and(|r| r.id == w.place.1);

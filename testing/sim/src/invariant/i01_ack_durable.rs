@@ -18,7 +18,7 @@ use crate::base::network::At;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     match moment {
         Moment::Acked { at, write } => is_unbacked(world, *at, *write),
         Moment::Agreed { old, command } => match &command.change {
@@ -42,12 +42,12 @@ fn is_unbacked(world: &World, at: At, write: u32) -> Option<String> {
         let wal = other.filter(|h| h.vows.member.as_ref() == Some(*m)).map(|h| &h.server.wal);
         let flushed = wal.filter(|w| w.flushed >= count).and_then(|w| w.records.get(count.wrapping_sub(1)));
         // A disk that was lost since had it.
-        flushed.is_some_and(|r| r.id == id) || world.witnessed.wiped.contains(*m)
+        flushed.is_some_and(|r| r.id == id) || world.observed.wiped.contains(*m)
     };
     let own = |r: &&ActiveRule| r.term == term && r.leader.node == host.name;
     let mut rules = world.truth.rules.iter().filter(own).peekable();
-    // Whether a leader of whom no rule is left may acknowledge is law I2's.
-    let bound = rules.peek().is_some() && !world.witnessed.is_dead(&host.name, term);
+    // Whether a leader of whom no rule is left may acknowledge is invariant I2's.
+    let bound = rules.peek().is_some() && !world.observed.is_dead(&host.name, term);
     let backed = rules.any(|r| r.rule.is_acked_by(r.rule.standbys().iter().filter(has)));
     (bound && !backed).then(|| {
         format!(
@@ -61,7 +61,7 @@ fn is_unbacked(world: &World, at: At, write: u32) -> Option<String> {
 fn uncovered(world: &World, leader: &cluster::NodeId) -> Option<String> {
     let at = *world.places.get(leader)?;
     let term = world.hosts[at].ghost.leads;
-    let acked = world.witnessed.acked.iter().copied();
+    let acked = world.observed.acked.iter().copied();
     let own =
         acked.filter(|w| world.writes[*w as usize].on == Some(at) && world.writes[*w as usize].term == term);
     let last = own
@@ -88,7 +88,7 @@ fn elected_behind(world: &World, old: &ClusterState, elected: &MemberId) -> Opti
 /// An operator has declared dead whoever of the rule has it (C-18).
 fn is_given_up(world: &World, rule: &ActiveRule, count: usize, id: u32) -> bool {
     let mut named = rule.rule.standbys().iter().chain([&rule.leader]);
-    let dead = |m: &MemberId| world.witnessed.is_dead(&m.node, rule.term);
+    let dead = |m: &MemberId| world.observed.is_dead(&m.node, rule.term);
     let has = |m: &MemberId| {
         let host = world.places.get(&m.node).map(|at| &world.hosts[*at]);
         host.is_some_and(|h| h.server.wal.records.get(count - 1).is_some_and(|r| r.id == id))
@@ -101,7 +101,7 @@ fn is_given_up(world: &World, rule: &ActiveRule, count: usize, id: u32) -> bool 
 fn releasable(world: &World, rule: &ActiveRule) -> Option<(usize, u32)> {
     let own = world.truth.elections.iter().find(|e| e.term == rule.term)?.tli;
     let replies = rule.rule.standbys().iter();
-    let replies = replies.filter_map(|m| world.witnessed.replied.get(&(rule.term, m.clone())));
+    let replies = replies.filter_map(|m| world.observed.replied.get(&(rule.term, m.clone())));
     let mut replies: Vec<_> =
         replies.filter(|(_, r)| r.timeline == own).map(|(count, r)| (*count, r.id)).collect();
     replies.sort_unstable_by(|a, b| b.cmp(a));
@@ -119,7 +119,7 @@ fn lacks(world: &World, moment: &Moment) -> Option<String> {
         _ => return None,
     };
     let at = *world.places.get(leader)?;
-    let lost = world.witnessed.acked.iter().copied().find(|w| is_lost(world, at, *w))?;
+    let lost = world.observed.acked.iter().copied().find(|w| is_lost(world, at, *w))?;
     let w = &world.writes[lost as usize];
     Some(format!(
         "w{lost}, acknowledged by {} in term {}, is not on {leader}, which leads term {}",

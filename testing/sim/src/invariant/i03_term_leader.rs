@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     match moment {
         Moment::Promoted { at, term } => {
             let host = &world.hosts[*at];

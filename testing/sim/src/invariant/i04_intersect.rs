@@ -8,7 +8,7 @@ use crate::state::history::Moment;
 use crate::state::stream::Stream;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Step = moment else { return None };
     let term = world.truth.ctl.term;
     let leader = world.truth.ctl.leader.as_ref()?;

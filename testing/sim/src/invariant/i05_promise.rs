@@ -6,7 +6,7 @@
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::AckSent { at, term } = moment else { return None };
     let host = &world.hosts[*at];
     (host.ghost.reported > *term).then(|| {

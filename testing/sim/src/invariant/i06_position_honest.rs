@@ -7,7 +7,7 @@ use crate::base::wal::Wal;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Recruited { at, answer } = moment else { return None };
     let host = &world.hosts[*at];
     let position = answer.position?;

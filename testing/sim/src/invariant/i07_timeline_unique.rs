@@ -9,7 +9,7 @@ use cluster::Lsn;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Promoted { at, term } = moment else { return None };
     let lineage = &world.hosts[*at].server.wal.lineage;
     let last = lineage.ancestors.last();
@@ -23,6 +23,6 @@ pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
             reserved.unwrap_or_default()
         ));
     }
-    let before = world.witnessed.births.get(&lineage.timeline).filter(|b| **b != now)?;
+    let before = world.observed.births.get(&lineage.timeline).filter(|b| **b != now)?;
     Some(format!("timeline {} was opened twice: {before:?} and {now:?}", lineage.timeline))
 }

@@ -10,7 +10,7 @@ use crate::base::wal::Wal;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Agreed { old, command } = moment else { return None };
     let Change::Opened { term, switch_lsn, sub, .. } = &command.change else { return None };
     let rule = &old.rules.iter().find(|r| r.sub == *sub)?.rule;
@@ -22,7 +22,7 @@ pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
         let host = &world.hosts[*at];
         let held = host.server.wal.records.get(first).is_some_and(|r| r.id == record.id);
         // A disk that was lost since had it.
-        (held && host.vows.member.as_ref() == Some(*m)) || world.witnessed.wiped.contains(*m)
+        (held && host.vows.member.as_ref() == Some(*m)) || world.observed.wiped.contains(*m)
     };
     let reached = rule.is_acked_by(rule.standbys().iter().filter(has));
     (!reached).then(|| format!("{} opened term {term} before its first record reached {rule}", command.by))

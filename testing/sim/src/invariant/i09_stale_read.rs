@@ -12,15 +12,15 @@ use crate::world::World;
 /// 0.4 s late, clocks drift.
 const SLACK: Us = ms(2500);
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Read { at } = moment else { return None };
     let host = &world.hosts[*at];
     let term = host.ghost.leads;
-    let (later, opened) = world.witnessed.opened.iter().find(|(t, _)| *t > term)?;
+    let (later, opened) = world.observed.opened.iter().find(|(t, _)| *t > term)?;
     let deadline = ms(world.truth.settings.timing.guard_deadline_ms) + SLACK;
-    let since = world.witnessed.unguarded.get(at).map_or(*opened, |t| (*t).max(*opened));
+    let since = world.observed.unguarded.get(at).map_or(*opened, |t| (*t).max(*opened));
     let stale =
-        world.now > since + deadline && !world.witnessed.is_dead(&host.name, term) && !host.server.by_user;
+        world.now > since + deadline && !world.observed.is_dead(&host.name, term) && !host.server.by_user;
     stale.then(|| {
         format!(
             "{} of term {term} answers a read {} ms after term {later} was opened",

@@ -11,7 +11,7 @@ use cluster::{ClusterState, Durability};
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     if let Moment::Agreed { old, .. } = moment {
         return alone_in_quorum(world, old);
     }
@@ -22,7 +22,7 @@ pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
             return Some(format!("{} is down, and would be started read-write", host.name));
         }
         let empty = s.runs() && s.state != ServerState::Starting && s.names_live.is_empty();
-        if !empty || world.witnessed.is_dead(&host.name, host.ghost.leads) {
+        if !empty || world.observed.is_dead(&host.name, host.ghost.leads) {
             return None;
         }
         let agreed = |r: &cluster::ActiveRule| r.leader.node == host.name && r.rule.is_leader_only();

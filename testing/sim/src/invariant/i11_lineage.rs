@@ -6,7 +6,7 @@
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let (from, to, how) = match moment {
         Moment::Attached { up, down } => (*up, *down, "streams from"),
         Moment::Rebuilt { at, from } => (*from, *at, "was rebuilt from"),

@@ -9,11 +9,11 @@
 use std::collections::BTreeSet;
 
 use crate::base::wal::{Record, Wal};
-use crate::state::client::Fate;
+use crate::state::client::WriteOutcome;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Ended = moment else { return None };
     let at = *world.places.get(&world.truth.ctl.leader.as_ref()?.node)?;
     let wal = &world.hosts[at].server.wal;
@@ -21,7 +21,7 @@ pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
     let committed: BTreeSet<u32> = wal.records.iter().filter_map(Record::commits).collect();
     let by_xid: Vec<bool> = by_xid.into_iter().map(|w| committed.contains(&w)).collect();
     world.writes.iter().enumerate().find_map(|(n, w)| {
-        let asked = w.fate == Fate::Ambiguous && w.on.is_some();
+        let asked = w.fate == WriteOutcome::Ambiguous && w.on.is_some();
         let verdict = if asked { verdict(world, wal, w.ran_in, w.xid, &by_xid)? } else { return None };
         let kept = wal.records.get(w.place.0 - 1).is_some_and(|r| r.id == w.place.1);
         (verdict != kept).then(|| {

@@ -24,7 +24,7 @@ pub const TERMS_TO_HEAL_MAX: u64 = 8;
 /// By then a leader that reaches the store knows of a pause.
 const NEWS: Us = ms(5000);
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     match moment {
         Moment::Agreed { old, command } if !world.rogue => needless(world, old, command),
         Moment::Spoke { at, misses: true } => {
@@ -38,7 +38,7 @@ pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
 }
 
 fn endless(world: &World) -> Option<String> {
-    let begun = world.truth.ctl.term.0.saturating_sub(world.witnessed.terms_at_heal?);
+    let begun = world.truth.ctl.term.0.saturating_sub(world.observed.terms_at_heal?);
     (begun > TERMS_TO_HEAL_MAX).then(|| format!("{begun} terms began after all faults were over"))
 }
 
@@ -63,7 +63,7 @@ fn needless(world: &World, old: &ClusterState, command: &Command) -> Option<Stri
             let first = dropped.next().filter(|_| quorum)?;
             // A leader may not have heard of it yet.
             let asked = world.places.get(&command.by).map_or(0, |at| world.hosts[*at].ghost.rule_asked);
-            let known = world.witnessed.paused_at.is_some_and(|at| asked > at + NEWS);
+            let known = world.observed.paused_at.is_some_and(|at| asked > at + NEWS);
             if old.ctl.paused && known {
                 return Some(format!("{first} is dropped while that is paused"));
             }

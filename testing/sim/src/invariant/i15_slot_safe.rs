@@ -8,7 +8,7 @@
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     let Moment::Step = moment else { return None };
     world.streams.values().find_map(|s| {
         let (up, down) = (&world.hosts[s.up], &world.hosts[s.down]);

@@ -10,7 +10,7 @@ use cluster::command::Change;
 use crate::state::history::Moment;
 use crate::world::World;
 
-pub(super) fn judge(world: &World, moment: &Moment) -> Option<String> {
+pub(super) fn check(world: &World, moment: &Moment) -> Option<String> {
     match moment {
         Moment::Leased { proxy } => outlived(world, *proxy),
         Moment::Agreed { old, command } => {
@@ -30,7 +30,7 @@ fn outlived(world: &World, proxy: usize) -> Option<String> {
     let later = world.truth.elections.last().filter(|e| e.term > term)?;
     let leader = world.truth.elections.iter().find(|e| e.term == term).map(|e| &e.leader)?;
     let host = &world.hosts[*world.places.get(&leader.node)?];
-    let dead = host.vows.resigned >= term || world.witnessed.is_dead(&host.name, term);
+    let dead = host.vows.resigned >= term || world.observed.is_dead(&host.name, term);
     (!dead && !declared(world, term)).then(|| {
         format!(
             "{} may give reads of term {term}, whose leader {leader} has not resigned, and {} is elected in term {}",
@@ -41,5 +41,5 @@ fn outlived(world: &World, proxy: usize) -> Option<String> {
 
 /// Whether an operator has declared anybody dead since.
 fn declared(world: &World, term: Term) -> bool {
-    world.witnessed.dead.values().any(|at| *at > term)
+    world.observed.dead.values().any(|at| *at > term)
 }

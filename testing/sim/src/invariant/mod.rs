@@ -1,7 +1,7 @@
-//! The laws: I1 to I15 of docs/protocol.md, one file each, and F1 to F8 for those who
+//! The invariants: I1 to I15 of docs/protocol.md, one file each, and F1 to F8 for those who
 //! come through a proxy, looked at in every moment of a world.
 //!
-//! A law sees what really happened, not what agents believe. It never looks into
+//! An invariant sees what really happened, not what agents believe. It never looks into
 //! the thinking code's own checks: a mistake there must show in the world.
 
 mod front;
@@ -23,28 +23,28 @@ mod i14_progress;
 mod i15_slot_safe;
 mod lease;
 
-use crate::state::history::{Broken, Moment};
+use crate::state::history::{Moment, Violation};
 use crate::world::World;
 
-type Judge = fn(&World, &Moment) -> Option<String>;
+type Check = fn(&World, &Moment) -> Option<String>;
 
-/// Every law, by the name that docs/protocol.md gives it.
-const LAWS: [(&str, Judge); 23] = [
-    ("I1 AckDurable", i01_ack_durable::judge),
-    ("I2 OneAcker", i02_one_acker::judge),
-    ("I3 TermLeader", i03_term_leader::judge),
-    ("I4 Intersect", i04_intersect::judge),
-    ("I5 Promise", i05_promise::judge),
-    ("I6 PosHonest", i06_position_honest::judge),
-    ("I7 TliUnique", i07_timeline_unique::judge),
-    ("I8 OpenBarrier", i08_open_barrier::judge),
-    ("I9 StrictRead", i09_stale_read::judge),
-    ("I10 NeverEmpty", i10_never_empty::judge),
-    ("I11 Lineage", i11_lineage::judge),
-    ("I12 NoResurrect", i12_no_resurrection::judge),
-    ("I13 Resolve", i13_resolve::judge),
-    ("I14 Progress", i14_progress::judge),
-    ("I15 SlotSafe", i15_slot_safe::judge),
+/// Every invariant, by the name that docs/protocol.md gives it.
+const INVARIANTS: [(&str, Check); 23] = [
+    ("I1 AckDurable", i01_ack_durable::check),
+    ("I2 OneAcker", i02_one_acker::check),
+    ("I3 TermLeader", i03_term_leader::check),
+    ("I4 Intersect", i04_intersect::check),
+    ("I5 Promise", i05_promise::check),
+    ("I6 PosHonest", i06_position_honest::check),
+    ("I7 TliUnique", i07_timeline_unique::check),
+    ("I8 OpenBarrier", i08_open_barrier::check),
+    ("I9 StrictRead", i09_stale_read::check),
+    ("I10 NeverEmpty", i10_never_empty::check),
+    ("I11 Lineage", i11_lineage::check),
+    ("I12 NoResurrect", i12_no_resurrection::check),
+    ("I13 Resolve", i13_resolve::check),
+    ("I14 Progress", i14_progress::check),
+    ("I15 SlotSafe", i15_slot_safe::check),
     ("F1 Done", front::done),
     ("F2 Refused", front::refused),
     ("F3 Unknown", front::unknown),
@@ -52,15 +52,16 @@ const LAWS: [(&str, Judge); 23] = [
     ("F5 Sent", front::sent),
     ("F6 Stays", front::stays),
     ("F7 Held", front::held),
-    ("F8 Lease", lease::judge),
+    ("F8 Lease", lease::check),
 ];
 
 impl World {
-    /// A moment that laws look at.
-    pub(crate) fn judge(&mut self, moment: &Moment) {
-        if self.broken.is_none() {
-            self.broken =
-                LAWS.iter().find_map(|(law, judge)| judge(self, moment).map(|what| Broken { law, what }));
+    /// A moment that invariants look at.
+    pub(crate) fn check_invariants(&mut self, moment: &Moment) {
+        if self.violation.is_none() {
+            self.violation = INVARIANTS
+                .iter()
+                .find_map(|(invariant, check)| check(self, moment).map(|what| Violation { invariant, what }));
             self.remember(moment);
         }
     }

@@ -15,15 +15,15 @@ use failover::rules::next_towards;
 use crate::actor::operator::join;
 use crate::base::network::At;
 use crate::base::server::Names;
-use crate::base::syntax::Line;
-use crate::state::event::What;
+use crate::base::syntax::ScenarioLine;
+use crate::state::event::SimEvent;
 use crate::world::World;
 
 /// Makes the state that `late TERMS [tail] [changing | revoking | elected]` names.
 ///
 /// # Errors
 /// That the line is wrong, or the store refused a step.
-pub fn begin(world: &mut World, settings: &Settings, line: &Line) -> Result<(), String> {
+pub fn begin(world: &mut World, settings: &Settings, line: &ScenarioLine) -> Result<(), String> {
     let terms: u64 = line.word(1).parse().map_err(|_| "late TERMS")?;
     let has = |word: &str| line.words.iter().any(|w| w == word);
     let mut late = Late { world, leader: 0, term: Term(1) };
@@ -122,7 +122,7 @@ impl Late<'_> {
         host.vows.promise = term;
         host.vows.promoting = Some(Promoting { term, next_xid });
         host.vows.sysid = 7;
-        self.world.judge(&crate::state::history::Moment::Promoted { at, term });
+        self.world.check_invariants(&crate::state::history::Moment::Promoted { at, term });
         self.world.hosts[at].ghost.promoted.push(term);
         self.world.hosts[at].ghost.leads = term;
         // Its standbys have the beginning of its timeline.
@@ -330,7 +330,7 @@ impl Late<'_> {
             self.world.hosts[at].agent.revision = truth.revision;
             self.world.start_agent(at);
             let life = self.world.hosts[at].server.life;
-            self.world.after(1000, What::Receive(at, life));
+            self.world.after(1000, SimEvent::Receive(at, life));
         }
         self.world.counts = crate::world::Counts::default();
     }

@@ -13,7 +13,7 @@ use cluster::{Durability, NodeId, Reason};
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
 use crate::base::rng::Rng;
-use crate::base::syntax::Line;
+use crate::base::syntax::ScenarioLine;
 use crate::world::World;
 
 /// From the fault on until writes are acknowledged, in seconds, in quorum and in async: what
@@ -51,7 +51,7 @@ const SEEN: Us = ms(1500);
 ///
 /// # Errors
 /// That no word does.
-fn about(world: &World, line: &Line) -> Result<At, String> {
+fn about(world: &World, line: &ScenarioLine) -> Result<At, String> {
     let node = line.words.iter().find_map(|w| match w.as_str() {
         crate::actor::operator::LEADER => world.truth.ctl.leader.as_ref().map(|l| l.node.clone()),
         name => NodeId::new(name).ok().filter(|n| world.places.contains_key(n)),
@@ -63,9 +63,9 @@ fn about(world: &World, line: &Line) -> Result<At, String> {
 ///
 /// # Errors
 /// What is wrong with the line.
-pub fn begin(world: &mut World, line: &Line) -> Result<bool, String> {
+pub fn begin(world: &mut World, line: &ScenarioLine) -> Result<bool, String> {
     let words = line.words.iter().skip(1).take_while(|w| *w != "within").cloned().collect();
-    let line = Line { number: line.number, words };
+    let line = ScenarioLine { number: line.number, words };
     let at = about(world, &line)?;
     let taken_out = |m: &Member| m.state == MemberState::Removed;
     let there = world.truth.members.get(&world.hosts[at].name).is_some_and(|m| !taken_out(m));
@@ -89,7 +89,7 @@ pub fn begin(world: &mut World, line: &Line) -> Result<bool, String> {
 
 /// Whether what the rehearsal wants has come.
 #[must_use]
-pub fn is_well(world: &World, line: &Line) -> bool {
+pub fn is_well(world: &World, line: &ScenarioLine) -> bool {
     let asked = line.word(1) == "switchover";
     let Some((_, leader)) = world.open_leader() else { return false };
     let planned = || about(world, line).is_ok_and(|at| at == leader) && was_handed_over(world);
@@ -125,7 +125,7 @@ fn is_whole(world: &World) -> bool {
 }
 
 /// Whether the cluster can go on in what the line says.
-fn can_bear(world: &World, line: &Line, at: At) -> bool {
+fn can_bear(world: &World, line: &ScenarioLine, at: At) -> bool {
     match (line.word(0), line.word(2)) {
         ("switchover", _) => true,
         // One link: both ends are there, a third agent hears them, and in quorum a third copy

@@ -1,4 +1,4 @@
-//! Tells a story to a world and checks what it expects.
+//! Tells a scenario to a world and checks what it expects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,27 +13,27 @@ use crate::base::clock::{Clock, ms, us};
 use crate::base::disk::Disk;
 use crate::base::mutation::Mutation;
 use crate::base::network::Weather;
-use crate::base::syntax::{Line, parse, span};
+use crate::base::syntax::{ScenarioLine, parse, span};
 use crate::fault;
-use crate::state::client::Fate;
+use crate::state::client::WriteOutcome;
 use crate::state::history::Moment;
 use crate::state::host::Host;
 use crate::world::point::Armed;
 use crate::world::{RECENT, World};
 
-/// Longest that anything is waited for in a story that says nothing else.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Longest that anything is waited for in a scenario that says nothing else.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a story failed.
+/// How a scenario failed.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// The law that was broken; none if the story expected something that did not come.
-    pub law: Option<&'static str>,
+    /// The invariant that was broken; none if the scenario expected something that did not come.
+    pub invariant: Option<&'static str>,
     /// In words: the line, what was found, the cluster's history.
     pub text: String,
 }
 
-/// Tells the whole story.
+/// Tells the whole scenario.
 ///
 /// # Errors
 /// The line that did not hold, what was found instead, and the cluster's history.
@@ -42,7 +42,7 @@ pub fn check(text: &str) -> Result<World, String> {
     outcome.map(|()| world).map_err(|f| f.text)
 }
 
-/// Tells a story with a deliberate mistake, if one is named, and keeps its trace,
+/// Tells a scenario with a deliberate mistake, if one is named, and keeps its trace,
 /// if that is wanted. Gives the trace, and the world or how it failed.
 pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result<(), Failure>) {
     let lines = parse(text);
@@ -53,26 +53,28 @@ pub fn run(text: &str, mutation: Option<Mutation>, keep: bool) -> (World, Result
     if keep {
         world.trace.keep();
     }
-    let mut teller = Teller { world, settings: Settings::default(), tagged: BTreeSet::new(), raft: false };
+    let mut interpreter =
+        Interpreter { world, settings: Settings::default(), tagged: BTreeSet::new(), raft: false };
     for line in &lines {
-        let told = teller.line(line);
-        let broken = teller.world.broken.clone();
-        if let Some(broken) = broken {
-            let (law, what) = (broken.law, format!("law broken: {}: {}", broken.law, broken.what));
-            let at = teller.world.now;
-            teller.world.trace.line(at, "-", &format!("LAW {what}"));
-            let text = teller.complain(line, &what);
-            return (teller.world, Err(Failure { law: Some(law), text }));
+        let told = interpreter.line(line);
+        let violation = interpreter.world.violation.clone();
+        if let Some(violation) = violation {
+            let (invariant, what) =
+                (violation.invariant, format!("law broken: {}: {}", violation.invariant, violation.what));
+            let at = interpreter.world.now;
+            interpreter.world.trace.line(at, "-", &format!("LAW {what}"));
+            let text = interpreter.complain(line, &what);
+            return (interpreter.world, Err(Failure { invariant: Some(invariant), text }));
         }
         if let Err(why) = told {
-            let text = teller.complain(line, &why);
-            return (teller.world, Err(Failure { law: None, text }));
+            let text = interpreter.complain(line, &why);
+            return (interpreter.world, Err(Failure { invariant: None, text }));
         }
     }
-    (teller.world, Ok(()))
+    (interpreter.world, Ok(()))
 }
 
-struct Teller {
+struct Interpreter {
     world: World,
     settings: Settings,
     /// Who is tagged `no_failover`.
@@ -81,8 +83,8 @@ struct Teller {
     raft: bool,
 }
 
-impl Teller {
-    fn complain(&self, line: &Line, why: &str) -> String {
+impl Interpreter {
+    fn complain(&self, line: &ScenarioLine, why: &str) -> String {
         use std::fmt::Write as _;
         let w = &self.world;
         let mut out = format!("line {}: {}\n  {why}\n", line.number, line.words.join(" "));
@@ -114,7 +116,7 @@ impl Teller {
                 s.receiver.is_some(),
                 n.vows.promise,
                 n.vows.resigned,
-                n.agent.deed.as_ref().map(|d| (&d.action, d.step)),
+                n.agent.running.as_ref().map(|d| (&d.action, d.step)),
                 n.agent.controller.waiting(),
                 w.truth.members.get(&n.name).map(|m| (&m.state, m.reinit, m.leaving)),
             );
@@ -124,7 +126,7 @@ impl Teller {
         out
     }
 
-    fn line(&mut self, line: &Line) -> Result<(), String> {
+    fn line(&mut self, line: &ScenarioLine) -> Result<(), String> {
         match line.word(0) {
             "seed" => Ok(()),
             "cluster" => self.cluster(line),
@@ -164,7 +166,7 @@ impl Teller {
         }
     }
 
-    fn cluster(&mut self, line: &Line) -> Result<(), String> {
+    fn cluster(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let mut words = line.words.iter().skip(1).peekable();
         while let Some(word) = words.next() {
             match word.as_str() {
@@ -204,7 +206,7 @@ impl Teller {
         }
     }
 
-    fn weather(&mut self, line: &Line) -> Result<(), String> {
+    fn weather(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let number = |key: &str| line.after(key).and_then(|w| w.parse().ok()).unwrap_or(0);
         self.world.network.weather = Weather {
             delay: us(span(line.word(1))?),
@@ -216,7 +218,7 @@ impl Teller {
         Ok(())
     }
 
-    fn store(&mut self, line: &Line) -> Result<(), String> {
+    fn store(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let number = |key: &str| line.after(key).and_then(|w| w.parse().ok()).unwrap_or(0);
         self.raft = line.words.iter().any(|w| w == "raft");
         let store = &mut self.world.store;
@@ -232,21 +234,21 @@ impl Teller {
         }
     }
 
-    fn load(&mut self, line: &Line) -> Result<(), String> {
+    fn load(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let count = line.word(1).parse().map_err(|_| "load CLIENTS PAUSE")?;
         self.world.start_load(count, us(span(line.word(2))?));
         Ok(())
     }
 
-    fn arm(&mut self, line: &Line) -> Result<(), String> {
+    fn arm(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let (point, on) = (line.word(1).to_string(), line.word(2));
         let on = if on == "any" { None } else { Some(self.world.place(&line.node(2)?)?) };
-        let line = Line { number: line.number, words: line.words[3..].to_vec() };
+        let line = ScenarioLine { number: line.number, words: line.words[3..].to_vec() };
         self.world.armed.push(Armed { point, on, line, inject: fault::act });
         Ok(())
     }
 
-    fn lead(&mut self, line: &Line) -> Result<(), String> {
+    fn lead(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let leader = line.node(1)?;
         let register = |n: &Host| {
             let tags = Tags { no_failover: self.tagged.contains(&n.name), ..Tags::default() };
@@ -273,13 +275,13 @@ impl Teller {
         fault::invalid_commands::before_opening(&mut self.world, &leader);
         let data = self.world.hosts.iter().filter(|n| n.kind.keeps_wal()).count() - 1;
         let expected = if self.settings.durability == Durability::Async { 0 } else { data };
-        self.until(PATIENCE, "the cluster to be whole", |w| {
+        self.until(TIMEOUT, "the cluster to be whole", |w| {
             let whole = w.truth.members.values().all(|m| m.state == MemberState::Voter);
             whole && w.open_leader().is_some() && rule_size(w) == Some(expected)
         })
     }
 
-    fn write(&mut self, line: &Line) -> Result<(), String> {
+    fn write(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let name = line.word(1).to_string();
         let named = line.after("on").map(NodeId::new).transpose().map_err(|e| e.to_string())?;
         let waits = named.is_none();
@@ -289,8 +291,8 @@ impl Teller {
         };
         let write = self.named(&name, at);
         if waits {
-            return self.until(PATIENCE, "the write to be acknowledged", |w| {
-                w.writes[write as usize].fate == Fate::Acked
+            return self.until(TIMEOUT, "the write to be acknowledged", |w| {
+                w.writes[write as usize].fate == WriteOutcome::Acked
             });
         }
         Ok(())
@@ -300,7 +302,7 @@ impl Teller {
         let write = self.world.new_write();
         self.world.named.insert(name.to_string(), write);
         if !self.world.execute(at, write, usize::MAX) {
-            self.world.writes[write as usize].fate = Fate::Failed;
+            self.world.writes[write as usize].fate = WriteOutcome::Failed;
         }
         write
     }
@@ -317,7 +319,7 @@ impl Teller {
         if self.world.run_while(end, done) { Ok(()) } else { Err(format!("waited {span:?} for {what}")) }
     }
 
-    fn expect(&mut self, line: &Line) -> Result<(), String> {
+    fn expect(&mut self, line: &ScenarioLine) -> Result<(), String> {
         let within = line.span("within")?.unwrap_or(Duration::ZERO);
         let held = line.span("for")?;
         let what = line.words[1..].join(" ");
@@ -333,7 +335,7 @@ impl Teller {
     }
 
     /// The outage lasts for the whole time, and when it is over somebody serves.
-    fn rehearse(&mut self, line: &Line) -> Result<(), String> {
+    fn rehearse(&mut self, line: &ScenarioLine) -> Result<(), String> {
         if !outage::begin(&mut self.world, line)? {
             return Ok(());
         }
@@ -341,13 +343,13 @@ impl Teller {
         self.until(RECENT, "writes to be taken", |w| outage::is_well(w, line))
     }
 
-    /// No more writes; what is on its way settles, and the laws look at the rest.
+    /// No more writes; what is on its way settles, and the invariants look at the rest.
     fn end(&mut self) -> Result<(), String> {
         self.world.load = false;
         let term = self.world.truth.ctl.term;
         self.world.run_for(Duration::from_secs(3));
-        self.world.judge(&Moment::Ended);
-        if self.world.broken.is_none() && self.world.truth.ctl.term != term {
+        self.world.check_invariants(&Moment::Ended);
+        if self.world.violation.is_none() && self.world.truth.ctl.term != term {
             return Err(format!("term {} ended with nothing wrong", term));
         }
         Ok(())
@@ -366,14 +368,14 @@ fn rule_size(w: &World) -> Option<usize> {
     w.truth.newest_rule().filter(|_| stable).map(|r| r.rule.standbys().len())
 }
 
-fn fate(w: &World, name: &str) -> Option<Fate> {
+fn fate(w: &World, name: &str) -> Option<WriteOutcome> {
     w.named.get(name).map(|x| w.writes[*x as usize].fate)
 }
 
 type Check = Box<dyn Fn(&World) -> bool>;
 
 /// What an `expect` line asks of the world.
-fn condition(line: &Line) -> Result<Check, String> {
+fn condition(line: &ScenarioLine) -> Result<Check, String> {
     let word = line.word(2).to_string();
     if let Some(check) = crate::fault::front::condition(line) {
         return Ok(check);
@@ -385,8 +387,8 @@ fn condition(line: &Line) -> Result<Check, String> {
             let write = w.named.get(&word);
             w.open_leader().zip(write).is_some_and(|((_, at), write)| w.hosts[at].server.wal.holds(*write))
         }),
-        "acked" => Box::new(move |w| fate(w, &word) == Some(Fate::Acked)),
-        "unacked" => Box::new(move |w| fate(w, &word).is_some_and(|f| f != Fate::Acked)),
+        "acked" => Box::new(move |w| fate(w, &word) == Some(WriteOutcome::Acked)),
+        "unacked" => Box::new(move |w| fate(w, &word).is_some_and(|f| f != WriteOutcome::Acked)),
         "serving" => Box::new(|w| w.is_serving() && says_so(w)),
         "rule" => rule_is(line),
         "voter" => {
@@ -421,7 +423,7 @@ fn condition(line: &Line) -> Result<Check, String> {
     })
 }
 
-fn leads(line: &Line) -> Result<Check, String> {
+fn leads(line: &ScenarioLine) -> Result<Check, String> {
     let term: Option<u64> =
         line.after("term").map(|t| t.parse().map_err(|_| "a term is a number")).transpose()?;
     let names: Vec<String> =
@@ -441,7 +443,7 @@ fn leads(line: &Line) -> Result<Check, String> {
     }))
 }
 
-fn rule_is(line: &Line) -> Check {
+fn rule_is(line: &ScenarioLine) -> Check {
     let rest = line.words.iter().skip(2).take_while(|w| *w != "within" && *w != "for");
     let wanted: BTreeSet<String> = rest.filter(|w| *w != "nobody").cloned().collect();
     Box::new(move |w| {

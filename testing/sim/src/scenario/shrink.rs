@@ -1,22 +1,23 @@
-//! Cuts a story that fails down to what makes it fail.
+//! Cuts a scenario that fails down to what makes it fail.
 
 use super::runner::run;
 use crate::base::mutation::Mutation;
 
-/// Most stories that are told on the way.
+/// Most scenarios that are told on the way.
 pub const TRIES_MAX: usize = 400;
 
-/// A shorter story that breaks the same law, or as it was told: lines are left out,
+/// A shorter scenario that breaks the same invariant, or as it was told: lines are left out,
 /// many at first and then one by one, as long as it goes on failing (delta debugging,
 /// Zeller and Hildebrandt 2002).
 #[must_use]
-pub fn shrink(story: &str, mutation: Option<Mutation>) -> String {
-    let law = match run(story, mutation, false).1 {
-        Ok(()) => return story.to_string(),
-        Err(failure) => failure.law,
+pub fn shrink(scenario: &str, mutation: Option<Mutation>) -> String {
+    let invariant = match run(scenario, mutation, false).1 {
+        Ok(()) => return scenario.to_string(),
+        Err(failure) => failure.invariant,
     };
-    let fails = |lines: &[&str]| run(&lines.join("\n"), mutation, false).1.is_err_and(|f| f.law == law);
-    let mut lines: Vec<&str> = story.lines().collect();
+    let fails =
+        |lines: &[&str]| run(&lines.join("\n"), mutation, false).1.is_err_and(|f| f.invariant == invariant);
+    let mut lines: Vec<&str> = scenario.lines().collect();
     let mut tries = 0;
     let mut chunk = lines.len() / 2;
     while chunk > 0 && tries < TRIES_MAX {

@@ -5,12 +5,12 @@ use cluster::report::Recruited;
 
 use crate::base::clock::Us;
 
-/// A deed under way.
+/// An action under way.
 #[derive(Clone, Debug)]
-pub struct Deed {
+pub struct RunningAction {
     /// What is done.
     pub action: Action,
-    /// Which of the host's deeds this is.
+    /// Which of the host's actions this is.
     pub number: u32,
     /// The step that comes next.
     pub step: u8,

@@ -7,7 +7,7 @@ use crate::base::network::At;
 
 /// What a client knows of its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteOutcome {
     /// No answer yet.
     Open,
     /// It is committed.
@@ -22,7 +22,7 @@ pub enum Fate {
 #[derive(Clone, Copy, Debug)]
 pub struct Write {
     /// What its client was told.
-    pub fate: Fate,
+    pub fate: WriteOutcome,
     /// Where it was executed.
     pub on: Option<At>,
     /// In which term the server that acknowledged it was promoted.
@@ -44,7 +44,7 @@ pub struct Write {
 impl Write {
     pub fn new() -> Write {
         Write {
-            fate: Fate::Open,
+            fate: WriteOutcome::Open,
             on: None,
             term: Term(0),
             ran_in: Term(0),

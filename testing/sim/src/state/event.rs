@@ -15,7 +15,7 @@ use crate::base::wal::Record;
 
 /// Something that is due.
 #[derive(Debug)]
-pub enum What {
+pub enum SimEvent {
     /// An agent's word reaches another agent.
     Word(At, Rc<Report>),
     /// An agent's loop wakes up.
@@ -30,8 +30,8 @@ pub enum What {
     SecondHand(At, u32),
     /// A guard starts an agent.
     AgentStarts(At, u32),
-    /// A deed goes on.
-    Deed(At, u32, u32),
+    /// An action goes on.
+    ActionStep(At, u32, u32),
     /// Something for the agent's process of that life.
     Tell(At, u32, Box<Event>),
     /// News of the store reaches a node.
@@ -91,7 +91,7 @@ pub enum What {
     /// A client does its next operation.
     Client(usize),
     /// A client has waited long enough.
-    Patience(usize, u64),
+    ClientTimeout(usize, u64),
     /// A member of the store's group looks at its clock.
     RaftTick(At, u32),
     /// Something from one member of the group to another.
@@ -105,14 +105,14 @@ pub enum What {
     /// An agent reads from the group.
     RaftRead(At, u32),
     /// Something before the servers.
-    Front(Box<crate::state::event::Due>),
+    Front(Box<crate::state::event::FrontEvent>),
     /// A fault that lasts, begun after so many calms, is over.
-    Over(u32, Box<crate::state::event::Over>),
+    FaultEnd(u32, Box<crate::state::event::FaultEnd>),
 }
 
 /// What is due at the front.
 #[derive(Debug)]
-pub enum Due {
+pub enum FrontEvent {
     /// An agent says again where clients may go.
     KeepAlive(At),
     /// It reaches that proxy.
@@ -149,7 +149,7 @@ pub enum Due {
 
 /// A fault that lasts, and ends.
 #[derive(Clone, Debug)]
-pub enum Over {
+pub enum FaultEnd {
     /// The agent waited for its disk and goes on.
     AgentGoesOn(At, u32),
     /// A stopped agent is continued.

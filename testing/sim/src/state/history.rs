@@ -10,7 +10,7 @@ use crate::base::clock::Us;
 use crate::base::network::At;
 use crate::base::wal::Record;
 
-/// A moment that a law may have something to say about.
+/// A moment that an invariant may have something to say about.
 #[derive(Debug)]
 pub enum Moment {
     /// Something happened.
@@ -29,7 +29,7 @@ pub enum Moment {
         /// The command.
         command: Command,
     },
-    /// A server has become primary by a deed.
+    /// A server has become primary by an action.
     Promoted {
         /// Which.
         at: At,
@@ -105,7 +105,7 @@ pub enum Moment {
         proxy: usize,
     },
     /// An application was told what became of its operation.
-    Told {
+    OpResult {
         /// Which.
         op: usize,
     },
@@ -113,11 +113,11 @@ pub enum Moment {
     Ended,
 }
 
-/// A law that was broken.
+/// An invariant that was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// Which.
-    pub law: &'static str,
+    pub invariant: &'static str,
     /// By what.
     pub what: String,
 }
@@ -125,14 +125,14 @@ pub struct Broken {
 /// How a timeline came about: from which parent, where, in which term, on which host.
 pub type Birth = (Option<Timeline>, Lsn, Term, At);
 
-/// What laws remember.
+/// What invariants remember.
 #[derive(Debug, Default)]
-pub struct Witnessed {
+pub struct Observations {
     /// Acknowledged writes, in order.
     pub acked: Vec<u32>,
     /// The newest term whose leader acknowledged anything.
     pub newest_acker: Term,
-    /// Every timeline that was opened by a deed.
+    /// Every timeline that was opened by an action.
     pub births: BTreeMap<Timeline, Birth>,
     /// Nodes that an operator declared dead, and in which term.
     pub dead: BTreeMap<NodeId, Term>,
@@ -150,7 +150,7 @@ pub struct Witnessed {
     pub terms_at_heal: Option<u64>,
 }
 
-impl Witnessed {
+impl Observations {
     /// Whether an operator declared `node` dead, after the term in which it leads or led.
     #[must_use]
     pub fn is_dead(&self, node: &NodeId, term: Term) -> bool {

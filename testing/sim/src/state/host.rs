@@ -9,7 +9,7 @@ use cluster::{NodeId, Term, Time, Vows};
 use failover::facts::Facts;
 use failover::{Controller, Event};
 
-use super::action::Deed;
+use super::action::RunningAction;
 use crate::base::clock::Clock;
 use crate::base::disk::Disk;
 use crate::base::server::Server;
@@ -27,8 +27,8 @@ pub struct Agent {
     pub stopped: bool,
     /// What came in while it was stopped.
     pub inbox: VecDeque<Event>,
-    /// The deed under way.
-    pub deed: Option<Deed>,
+    /// The action under way.
+    pub running: Option<RunningAction>,
     /// When its loop last turned, by the host's clock.
     pub turned: Time,
     /// How long it meant to wait then.
@@ -79,7 +79,7 @@ pub struct Guard {
     pub timer: u64,
 }
 
-/// What really happened on a host, for the laws alone.
+/// What really happened on a host, for the invariants alone.
 #[derive(Clone, Debug, Default)]
 pub struct Ghost {
     /// The last record that it acknowledged to a leader: its place and its number.
@@ -136,7 +136,7 @@ pub struct Host {
     pub snapshot: Option<Server>,
     /// What shows a restore.
     pub stamp: Stamp,
-    /// For the laws.
+    /// For the invariants.
     pub ghost: Ghost,
 }
 
@@ -152,7 +152,7 @@ impl Host {
             runs: true,
             stopped: false,
             inbox: VecDeque::new(),
-            deed: None,
+            running: None,
             turned: Time::default(),
             tick: Duration::ZERO,
             spoke: Time::default(),
@@ -188,7 +188,7 @@ impl Host {
     pub fn restart_agent(&mut self, now: Time) {
         let a = &mut self.agent;
         a.begin_life(&self.name, self.kind, a.life + 1, self.vows.clone());
-        a.deed = None;
+        a.running = None;
         a.inbox.clear();
         a.revision = 0;
         (a.runs, a.stopped, a.reading, a.until) = (true, false, false, None);
@@ -202,7 +202,7 @@ impl Host {
     /// Agent and guard are gone, with all that they knew and had in hand.
     pub fn lose_processes(&mut self) {
         self.agent.runs = false;
-        self.agent.deed = None;
+        self.agent.running = None;
         self.agent.inbox.clear();
         self.agent.life += 1;
         self.guard.deadline = None;

@@ -10,7 +10,7 @@ use crate::base::clock::Us;
 
 /// All of them.
 pub struct Group {
-    pub seats: Vec<Seat>,
+    pub peers: Vec<RaftPeer>,
     /// The newest entry that anybody has applied, and all of them so far.
     pub applied: u64,
     pub log: BTreeMap<u64, Vec<u8>>,
@@ -19,13 +19,13 @@ pub struct Group {
 
 impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "a group of {} that has agreed on {}", self.seats.len(), self.applied)
+        write!(f, "a group of {} that has agreed on {}", self.peers.len(), self.applied)
     }
 }
 
 /// One host's member.
 #[derive(Default)]
-pub struct Seat {
+pub struct RaftPeer {
     /// Its number; 0 while it has none.
     pub id: u64,
     /// By which request it asks for one.
@@ -40,14 +40,14 @@ pub struct Seat {
     pub applied: u64,
     pub state: Arc<ClusterState>,
     pub number: u64,
-    pub waiting: BTreeMap<u64, Waiting>,
-    pub reading: BTreeMap<u64, Reading>,
-    pub seats_at: Us,
+    pub waiting: BTreeMap<u64, PendingCommand>,
+    pub reading: BTreeMap<u64, PendingRead>,
+    pub voters_at: Us,
     pub fold: bool,
 }
 
 /// A submission on its way through the log.
-pub struct Waiting {
+pub struct PendingCommand {
     /// Whether the agent waits, and not an operator.
     pub agent: bool,
     pub bytes: Vec<u8>,
@@ -56,7 +56,7 @@ pub struct Waiting {
 }
 
 /// A linearizable read.
-pub struct Reading {
+pub struct PendingRead {
     pub began: Us,
     pub at: Option<u64>,
     pub until: Us,

@@ -22,7 +22,7 @@ pub struct Store {
     pub late_news: u64,
     /// Processes that act late on SIGHUP, per mille.
     pub slow_reload: u64,
-    /// The group that ships, where the story has it.
+    /// The group that ships, where the scenario has it.
     pub group: Option<crate::state::raft::Group>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::event::What;
+use super::event::SimEvent;
 use crate::base::clock::Us;
 
 /// How to read a trace.
@@ -43,16 +43,16 @@ impl Trace {
     }
 
     /// Counts an event into the digest (FNV-1a over moment and kind).
-    pub fn count(&mut self, now: Us, what: &What) {
+    pub fn count(&mut self, now: Us, what: &SimEvent) {
         let kind = match what {
-            What::Word(at, _) => 1 + (*at as u64) * 64,
-            What::Turn(at, _) => 2 + (*at as u64) * 64,
-            What::Probe(at, _) => 3 + (*at as u64) * 64,
-            What::Commit(at, ..) => 4 + (*at as u64) * 64,
-            What::Deed(at, ..) => 5 + (*at as u64) * 64,
-            What::Chunk { id, .. } => 6 + id * 64,
-            What::Reply { id, .. } => 7 + id * 64,
-            What::Client(c) => 8 + (*c as u64) * 64,
+            SimEvent::Word(at, _) => 1 + (*at as u64) * 64,
+            SimEvent::Turn(at, _) => 2 + (*at as u64) * 64,
+            SimEvent::Probe(at, _) => 3 + (*at as u64) * 64,
+            SimEvent::Commit(at, ..) => 4 + (*at as u64) * 64,
+            SimEvent::ActionStep(at, ..) => 5 + (*at as u64) * 64,
+            SimEvent::Chunk { id, .. } => 6 + id * 64,
+            SimEvent::Reply { id, .. } => 7 + id * 64,
+            SimEvent::Client(c) => 8 + (*c as u64) * 64,
             _ => 9,
         };
         self.digest = (self.digest ^ now).wrapping_mul(0x0000_0100_0000_01B3);

@@ -19,9 +19,9 @@ use crate::base::mutation::{Env, Mutation};
 use crate::base::network::{At, Network, Weather};
 use crate::base::rng::Rng;
 use crate::state::client::{Client, Write};
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::state::front::Front;
-use crate::state::history::{Broken, Witnessed};
+use crate::state::history::{Observations, Violation};
 use crate::state::host::Host;
 use crate::state::store::Store;
 use crate::state::stream::Stream;
@@ -34,7 +34,7 @@ pub const RECENT: Duration = Duration::from_secs(1);
 struct Item {
     at: Us,
     number: u64,
-    what: What,
+    what: SimEvent,
 }
 
 impl PartialEq for Item {
@@ -96,12 +96,12 @@ pub struct World {
     pub(crate) streams: BTreeMap<u64, Stream>,
     pub(crate) next_stream: u64,
     pub(crate) next_record: u32,
-    pub(crate) next_deed: u32,
+    pub(crate) next_action: u32,
     /// Those who write and read.
     pub(crate) clients: Vec<Client>,
     /// Every write, by its number.
     pub(crate) writes: Vec<Write>,
-    /// Writes that a story named.
+    /// Writes that a scenario named.
     pub(crate) named: BTreeMap<String, u32>,
     /// Faults that wait for a moment.
     pub(crate) armed: Vec<Armed>,
@@ -111,10 +111,10 @@ pub struct World {
     pub(crate) refused: Option<(&'static str, String)>,
     /// What the last verb that was not refused was said to come to.
     pub(crate) said: String,
-    /// The law that was broken, if one was.
-    pub(crate) broken: Option<Broken>,
-    /// What laws remember.
-    pub(crate) witnessed: Witnessed,
+    /// The invariant that was broken, if one was.
+    pub(crate) violation: Option<Violation>,
+    /// What invariants remember.
+    pub(crate) observed: Observations,
     /// The deliberate mistake that is made.
     pub(crate) mutation: Option<Mutation>,
     /// What happened, for people.
@@ -149,7 +149,7 @@ impl World {
             streams: BTreeMap::new(),
             next_stream: 0,
             next_record: 0,
-            next_deed: 0,
+            next_action: 0,
             clients: Vec::new(),
             writes: Vec::new(),
             named: BTreeMap::new(),
@@ -157,8 +157,8 @@ impl World {
             calms: 0,
             refused: None,
             said: String::new(),
-            broken: None,
-            witnessed: Witnessed::default(),
+            violation: None,
+            observed: Observations::default(),
             mutation: None,
             trace: Trace::default(),
             marks: BTreeSet::new(),
@@ -170,13 +170,13 @@ impl World {
     }
 
     /// Puts something on the queue for `at`.
-    pub(crate) fn at(&mut self, at: Us, what: What) {
+    pub(crate) fn at(&mut self, at: Us, what: SimEvent) {
         self.number += 1;
         self.queue.push(Item { at: at.max(self.now), number: self.number, what });
     }
 
     /// Puts something on the queue for `delay` from now.
-    pub(crate) fn after(&mut self, delay: Us, what: What) {
+    pub(crate) fn after(&mut self, delay: Us, what: SimEvent) {
         self.at(self.now.saturating_add(delay), what);
     }
 
@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Takes the next event off the queue and moves the clock to it.
-    pub(crate) fn advance(&mut self) -> Option<What> {
+    pub(crate) fn advance(&mut self) -> Option<SimEvent> {
         let item = self.queue.pop()?;
         self.now = item.at;
         self.counts.events += 1;
@@ -236,7 +236,7 @@ impl World {
     /// Whether the open leader has acknowledged a write within [`RECENT`].
     #[must_use]
     pub(crate) fn is_serving(&self) -> bool {
-        let last = self.witnessed.acked.last().map(|x| &self.writes[*x as usize]);
+        let last = self.observed.acked.last().map(|x| &self.writes[*x as usize]);
         let recent = last.is_some_and(|x| x.acked_at + us(RECENT) > self.now);
         recent && self.open_leader().is_some_and(|(term, _)| last.is_some_and(|x| x.term == term))
     }

@@ -1,16 +1,16 @@
-//! Faults between any two lines of a deed or a change: `when promote:6 n2 kill n2`.
+//! Faults between any two lines of an action or a change: `when promote:6 n2 kill n2`.
 //!
-//! A point is a step of a deed that is about to be done, or a kind of command
+//! A point is a step of an action that is about to be done, or a kind of command
 //! that was just agreed. What is armed there is done once, at the first that comes.
 
 use super::World;
 use crate::base::network::At;
-use crate::base::syntax::Line;
+use crate::base::syntax::ScenarioLine;
 
-/// A moment in the life of a deed or of the store.
+/// A moment in the life of an action or of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// The kind of deed or of command.
+    /// The kind of action or of command.
     pub what: &'static str,
     /// Which step is about to be done; 0 for a command.
     pub step: u8,
@@ -24,9 +24,9 @@ pub struct Armed {
     /// On whose host; nobody's in particular if `None`.
     pub on: Option<At>,
     /// What is done then; the word `it` stands for the host at which it happened.
-    pub line: Line,
+    pub line: ScenarioLine,
     /// Injects the fault that `line` describes.
-    pub inject: fn(&mut World, &Line) -> Result<(), String>,
+    pub inject: fn(&mut World, &ScenarioLine) -> Result<(), String>,
 }
 
 /// Something has come to a point.

@@ -125,7 +125,7 @@ impl World {
         (s.names, s.upstream, s.credential) = (Names::Placeholder, None, None);
         s.signal_file = true;
         self.hosts[at].ghost.acked = None;
-        self.judge(&Moment::Rebuilt { at, from: up });
+        self.check_invariants(&Moment::Rebuilt { at, from: up });
     }
 
     /// The rest of the holder's log, if ours is its beginning; then where that ends.

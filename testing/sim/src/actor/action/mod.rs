@@ -1,7 +1,7 @@
-//! Deeds as the real executor does them (`agent::executor`, `postgres::perform`):
+//! Actions as the real executor does them (`agent::executor`, `postgres::perform`):
 //! step by step, with time, crashes and everybody else in between.
 //!
-//! What must be durable is durable before the deed goes on, and a deed that is
+//! What must be durable is durable before the action goes on, and an action that is
 //! broken off leaves what its steps have done so far.
 
 mod joining;
@@ -16,8 +16,8 @@ use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::Process;
-use crate::state::action::{Deed, Found};
-use crate::state::event::What;
+use crate::state::action::{Found, RunningAction};
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::world::World;
 use crate::world::point::Point;
@@ -33,7 +33,7 @@ const GUARD_KILLS: Us = ms(1000);
 const LAGGING_LIMIT: Us = ms(2000);
 const CHANGE_LIMIT: Us = ms(15_000);
 const RELOAD_LIMIT: Us = ms(5000);
-/// Between two looks of a deed that waits.
+/// Between two looks of an action that waits.
 const LOOK: Us = ms(5);
 
 /// What is opened, and when it is due.
@@ -63,59 +63,59 @@ fn failed(why: &str, of_the_data: bool) -> Next {
 }
 
 impl World {
-    /// Begins a deed, breaking off the one that runs.
+    /// Begins an action, breaking off the one that runs.
     pub(crate) fn begin(&mut self, at: At, action: Action) {
         self.note(Some(at), || format!("begins {action:?}"));
         self.forget_hand_over(at);
-        self.next_deed += 1;
-        let number = self.next_deed;
-        let deed = Deed { action, number, step: 0, since: self.now, found: Found::default() };
-        self.hosts[at].agent.deed = Some(deed);
+        self.next_action += 1;
+        let number = self.next_action;
+        let running = RunningAction { action, number, step: 0, since: self.now, found: Found::default() };
+        self.hosts[at].agent.running = Some(running);
         let life = self.hosts[at].agent.life;
-        self.after(300, What::Deed(at, life, number));
+        self.after(300, SimEvent::ActionStep(at, life, number));
     }
 
-    /// A deed goes on.
-    pub(crate) fn deed(&mut self, at: At, life: u32, number: u32) {
+    /// An action goes on.
+    pub(crate) fn step_action(&mut self, at: At, life: u32, number: u32) {
         let host = &self.hosts[at];
         if host.agent.life != life || !host.is_awake() {
             return;
         }
-        let Some(mut deed) = host.agent.deed.clone().filter(|d| d.number == number) else { return };
-        let kind = failover::retry::kind_of(&deed.action);
-        self.reach(Point { what: kind, step: deed.step }, at);
+        let Some(mut running) = host.agent.running.clone().filter(|d| d.number == number) else { return };
+        let kind = failover::retry::kind_of(&running.action);
+        self.reach(Point { what: kind, step: running.step }, at);
         let host = &self.hosts[at];
         // The fault may have been its own end.
         if !host.is_awake() || host.agent.life != life {
             return;
         }
-        let next = self.step_of(at, &mut deed);
+        let next = self.step_of(at, &mut running);
         match next {
             Next::Step(delay) => {
-                deed.step += 1;
-                deed.since = self.now + delay;
-                self.hosts[at].agent.deed = Some(deed);
-                self.after(delay, What::Deed(at, life, number));
+                running.step += 1;
+                running.since = self.now + delay;
+                self.hosts[at].agent.running = Some(running);
+                self.after(delay, SimEvent::ActionStep(at, life, number));
             }
             Next::Again(delay) => {
-                self.hosts[at].agent.deed = Some(deed);
-                self.after(delay, What::Deed(at, life, number));
+                self.hosts[at].agent.running = Some(running);
+                self.after(delay, SimEvent::ActionStep(at, life, number));
             }
-            Next::Done(outcome) => self.end_deed(at, life, deed.action, outcome),
+            Next::Done(outcome) => self.end_action(at, life, running.action, outcome),
         }
     }
 
     /// As `tell_end`: promises, a fresh look, and the end itself.
-    fn end_deed(&mut self, at: At, life: u32, action: Action, outcome: Result<Outcome, Setback>) {
+    fn end_action(&mut self, at: At, life: u32, action: Action, outcome: Result<Outcome, Setback>) {
         self.note(Some(at), || match &outcome {
             Ok(o) => format!("done {} {o:?}", failover::retry::kind_of(&action)),
             Err(e) => format!("failed {} {}", failover::retry::kind_of(&action), e.why),
         });
         let ok = if outcome.is_ok() { "done" } else { "failed" };
         self.mark(&format!("deed: {} {ok}", failover::retry::kind_of(&action)));
-        self.hosts[at].agent.deed = None;
+        self.hosts[at].agent.running = None;
         if let Ok(Outcome::Recruited(answer)) = &outcome {
-            self.judge(&Moment::Recruited { at, answer: answer.clone() });
+            self.check_invariants(&Moment::Recruited { at, answer: answer.clone() });
             self.hosts[at].ghost.reported = self.hosts[at].ghost.reported.max(answer.term);
         }
         let recruited = matches!(outcome, Ok(Outcome::Recruited(_)));
@@ -137,37 +137,37 @@ impl World {
         self.hosts[at].disk.fsync(self.now, &mut self.rng) - self.now
     }
 
-    fn step_of(&mut self, at: At, deed: &mut Deed) -> Next {
-        let waited = self.now.saturating_sub(deed.since);
-        match deed.action.clone() {
-            Action::Initdb => self.initdb(at, deed.step),
-            Action::StartCut => self.start_cut(at, deed.step),
-            Action::Fence { term } => self.fence(at, deed.step, term, waited),
-            Action::Recruit { term } => self.recruit(at, deed, term, waited),
-            Action::HandOver { term } => self.hand_over(at, deed, term, waited),
-            Action::Prepare { .. } => self.checkpoint_steps(at, deed.step, 2),
-            Action::Checkpoint { .. } => self.checkpoint_steps(at, deed.step, 1),
-            Action::FastForward { term, holder, .. } => self.fast_forward(at, deed.step, term, &holder),
+    fn step_of(&mut self, at: At, running: &mut RunningAction) -> Next {
+        let waited = self.now.saturating_sub(running.since);
+        match running.action.clone() {
+            Action::Initdb => self.initdb(at, running.step),
+            Action::StartCut => self.start_cut(at, running.step),
+            Action::Fence { term } => self.fence(at, running.step, term, waited),
+            Action::Recruit { term } => self.recruit(at, running, term, waited),
+            Action::HandOver { term } => self.hand_over(at, running, term, waited),
+            Action::Prepare { .. } => self.checkpoint_steps(at, running.step, 2),
+            Action::Checkpoint { .. } => self.checkpoint_steps(at, running.step, 1),
+            Action::FastForward { term, holder, .. } => self.fast_forward(at, running.step, term, &holder),
             Action::Promote { term, timeline, rule, sub } => {
-                self.promote(at, deed, waited, Order { term, timeline, sub }, &rule)
+                self.promote(at, running, waited, Order { term, timeline, sub }, &rule)
             }
-            Action::Barrier { rule, .. } => self.barrier(at, deed, waited, &rule),
+            Action::Barrier { rule, .. } => self.barrier(at, running, waited, &rule),
             Action::ChangeRule { term, from, to, sub } => {
-                if deed.step == 0 {
+                if running.step == 0 {
                     self.hosts[at].vows.last_rule_seen = Some((term, sub, to.clone()));
                 }
-                self.change_rule(at, deed, waited, &from, &to)
+                self.change_rule(at, running, waited, &from, &to)
             }
-            Action::Follow { term, leader, afresh } => self.follow(at, deed.step, term, &leader, afresh),
+            Action::Follow { term, leader, afresh } => self.follow(at, running.step, term, &leader, afresh),
             Action::Restart { pid, term, leader } => {
                 let server = &self.hosts[at].server;
-                if deed.step == 0 && server.runs() && server.life == pid {
+                if running.step == 0 && server.runs() && server.life == pid {
                     self.kill_server(at);
                 }
-                self.follow(at, deed.step, term, &leader, false)
+                self.follow(at, running.step, term, &leader, false)
             }
-            Action::Rewind { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Rewind),
-            Action::Clone { leader, .. } => self.rebuild(at, deed.step, &leader, Rebuild::Clone),
+            Action::Rewind { leader, .. } => self.rebuild(at, running.step, &leader, Rebuild::Rewind),
+            Action::Clone { leader, .. } => self.rebuild(at, running.step, &leader, Rebuild::Clone),
             Action::Track { .. } => unreachable!("no simulated cluster follows another"),
             Action::Stop => {
                 self.kill_server(at);
@@ -238,11 +238,11 @@ impl World {
     }
 
     /// C2 a to c: promise and cut may overlap; the position is read after both.
-    fn recruit(&mut self, at: At, deed: &mut Deed, term: Term, waited: Us) -> Next {
-        match deed.step {
+    fn recruit(&mut self, at: At, running: &mut RunningAction, term: Term, waited: Us) -> Next {
+        match running.step {
             0 => {
                 if self.is(Env::ReportBeforeCut) {
-                    deed.found.recruited = Some(self.hosts[at].position(term));
+                    running.found.recruited = Some(self.hosts[at].position(term));
                 } else {
                     let s = &mut self.hosts[at].server;
                     (s.credential, s.upstream) = (None, None);
@@ -255,7 +255,7 @@ impl World {
                     let v = &mut self.hosts[at].vows;
                     v.promise = v.promise.max(term);
                 }
-                match deed.found.recruited.clone() {
+                match running.found.recruited.clone() {
                     Some(early) => Next::Done(Ok(Outcome::Recruited(early))),
                     None => Next::Step(0),
                 }
@@ -300,9 +300,9 @@ impl World {
     }
 
     /// P1 and P2's first half.
-    fn hand_over(&mut self, at: At, deed: &mut Deed, term: Term, waited: Us) -> Next {
+    fn hand_over(&mut self, at: At, running: &mut RunningAction, term: Term, waited: Us) -> Next {
         let end = self.hosts[at].server.wal.end();
-        match deed.step {
+        match running.step {
             0 => {
                 if !self.hosts[at].server.is_primary() {
                     return failed("it is no primary", false);
@@ -312,7 +312,7 @@ impl World {
                 }
                 self.hosts[at].server.shutting_down = true;
                 let life = self.hosts[at].server.life;
-                self.after(ms(150), What::ShutDown(at, life));
+                self.after(ms(150), SimEvent::ShutDown(at, life));
                 self.close_sessions(at);
                 Next::Step(self.span(ms(10), ms(40)))
             }
@@ -325,8 +325,8 @@ impl World {
                 if host.server.stopped.contains(&Process::Checkpointer) && waited < HAND_OVER_LIMIT {
                     return Next::Again(LOOK);
                 }
-                deed.found.clean = !host.server.stopped.contains(&Process::Checkpointer);
-                if deed.found.clean {
+                running.found.clean = !host.server.stopped.contains(&Process::Checkpointer);
+                if running.found.clean {
                     self.emit(at);
                 }
                 Next::Step(self.fsync(at))
@@ -341,13 +341,14 @@ impl World {
             }
             3 if self.hosts[at].guard.stopped && waited < GUARD_KILLS => Next::Again(ms(50)),
             3 => {
-                deed.found.clean &= self.hosts[at].server.is_primary() && self.hosts[at].server.shutting_down;
+                running.found.clean &=
+                    self.hosts[at].server.is_primary() && self.hosts[at].server.shutting_down;
                 self.kill_server(at);
                 self.hosts[at].server.signal_file = true;
                 Next::Step(self.fsync(at))
             }
             _ => {
-                let (clean, lineage) = (deed.found.clean, self.hosts[at].server.wal.lineage.clone());
+                let (clean, lineage) = (running.found.clean, self.hosts[at].server.wal.lineage.clone());
                 let v = &mut self.hosts[at].vows;
                 v.resigned = v.resigned.max(term);
                 v.resigned_at = clean.then(|| Position::new(term, end));

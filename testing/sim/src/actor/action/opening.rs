@@ -12,27 +12,41 @@ use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::{Names, Process};
 use crate::base::wal::Wal;
-use crate::state::action::Deed;
+use crate::state::action::RunningAction;
 use crate::state::history::Moment;
 use crate::world::World;
 
 impl World {
     /// C5.
-    pub(super) fn promote(&mut self, at: At, deed: &mut Deed, waited: Us, order: Order, rule: &Rule) -> Next {
+    pub(super) fn promote(
+        &mut self,
+        at: At,
+        running: &mut RunningAction,
+        waited: Us,
+        order: Order,
+        rule: &Rule,
+    ) -> Next {
         let standby = self.hosts[at].server.state == ServerState::Standby;
-        if deed.step < 7 && !standby {
+        if running.step < 7 && !standby {
             return failed("it is not in recovery", false);
         }
-        if deed.step < 5 {
-            return self.prepare_promotion(at, deed, waited, order, rule);
+        if running.step < 5 {
+            return self.prepare_promotion(at, running, waited, order, rule);
         }
-        self.go_primary(at, deed, order)
+        self.go_primary(at, running, order)
     }
 
     /// Replay everything, and put the rule in force.
-    fn prepare_promotion(&mut self, at: At, deed: &mut Deed, waited: Us, order: Order, rule: &Rule) -> Next {
+    fn prepare_promotion(
+        &mut self,
+        at: At,
+        running: &mut RunningAction,
+        waited: Us,
+        order: Order,
+        rule: &Rule,
+    ) -> Next {
         let Order { term, timeline, sub } = order;
-        match deed.step {
+        match running.step {
             0 => {
                 let again = self.hosts[at].vows.promoting.is_some_and(|p| p.term >= term);
                 if again {
@@ -45,7 +59,7 @@ impl World {
                 v.promise = v.promise.max(term);
                 v.last_rule_seen = Some((term, sub, rule.clone()));
                 if self.is(Env::XidBeforeReplay) {
-                    deed.found.next_xid = self.hosts[at].xid_replayed();
+                    running.found.next_xid = self.hosts[at].xid_replayed();
                 }
                 Next::Step(0)
             }
@@ -59,8 +73,8 @@ impl World {
                     return Next::Again(ms(20));
                 }
                 self.hosts[at].server.replayed = self.hosts[at].server.wal.records.len();
-                if deed.found.next_xid == 0 {
-                    deed.found.next_xid = self.hosts[at].server.wal.next_xid();
+                if running.found.next_xid == 0 {
+                    running.found.next_xid = self.hosts[at].server.wal.next_xid();
                 }
                 Next::Step(self.span(ms(2), ms(15)))
             }
@@ -75,15 +89,15 @@ impl World {
     }
 
     /// The vow, the store once more, the guard's deadline, and then it is asked to promote.
-    fn go_primary(&mut self, at: At, deed: &mut Deed, order: Order) -> Next {
+    fn go_primary(&mut self, at: At, running: &mut RunningAction, order: Order) -> Next {
         let Order { term, timeline, .. } = order;
-        match deed.step {
+        match running.step {
             5 => {
                 // "promoting" is on disk, then the store is read once more.
-                let next_xid = deed.found.next_xid;
+                let next_xid = running.found.next_xid;
                 let v = &mut self.hosts[at].vows;
                 v.promoting = Some(Promoting { term, next_xid });
-                deed.found.read_at = self.now;
+                running.found.read_at = self.now;
                 let fsync = self.fsync(at);
                 let way = self.span(ms(2), ms(8));
                 Next::Step(fsync + way)
@@ -107,7 +121,7 @@ impl World {
                 if !self.is(Env::GuardUnarmed) {
                     let reach = failover::fencing::first_reach(&self.truth);
                     let host = &mut self.hosts[at];
-                    let until = host.clock.local(deed.found.read_at) + reach;
+                    let until = host.clock.local(running.found.read_at) + reach;
                     (host.guard.deadline, host.agent.until) = (Some(until), Some(until));
                 }
                 self.hosts[at].server.state = ServerState::Promoting;
@@ -135,7 +149,7 @@ impl World {
         self.hosts[at].server.promote(taken, id);
         self.hosts[at].server.signal_file = !self.is(Env::NoStandbySignal);
         self.note(Some(at), || format!("is primary of term {term} on timeline {taken}"));
-        self.judge(&Moment::Promoted { at, term });
+        self.check_invariants(&Moment::Promoted { at, term });
         self.hosts[at].ghost.promoted.push(term);
         self.hosts[at].ghost.leads = term;
         self.pump_all(at);
@@ -154,17 +168,17 @@ impl World {
     }
 
     /// C6: k members of the rule have flushed a record of ours.
-    pub(super) fn barrier(&mut self, at: At, deed: &mut Deed, waited: Us, rule: &Rule) -> Next {
+    pub(super) fn barrier(&mut self, at: At, running: &mut RunningAction, waited: Us, rule: &Rule) -> Next {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
         }
-        match deed.step {
+        match running.step {
             0 => {
-                deed.found.count = self.emit(at);
+                running.found.count = self.emit(at);
                 Next::Step(LOOK)
             }
-            _ if self.has_flushed(at, rule, deed.found.count) || self.is(Env::NoDataBarrier) => {
-                Next::Done(Ok(Outcome::Proven(Wal::lsn(deed.found.count))))
+            _ if self.has_flushed(at, rule, running.found.count) || self.is(Env::NoDataBarrier) => {
+                Next::Done(Ok(Outcome::Proven(Wal::lsn(running.found.count))))
             }
             _ if waited > BARRIER_LIMIT => failed("its standbys did not acknowledge in time", false),
             _ => Next::Again(LOOK),
@@ -182,7 +196,7 @@ impl World {
     pub(super) fn change_rule(
         &mut self,
         at: At,
-        deed: &mut Deed,
+        running: &mut RunningAction,
         waited: Us,
         from: &Rule,
         to: &Rule,
@@ -190,7 +204,7 @@ impl World {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
         }
-        match deed.step {
+        match running.step {
             0 => {
                 self.hosts[at].server.names = Names::Set(to.clone());
                 self.sighup(at);
@@ -205,17 +219,17 @@ impl World {
             }
             2 => Next::Step(0),
             3 => {
-                deed.found.count = self.emit(at);
+                running.found.count = self.emit(at);
                 Next::Step(LOOK)
             }
-            4 => self.await_config(at, deed, waited, from, to),
+            4 => self.await_config(at, running, waited, from, to),
             5 => {
                 // Only now is everything older, and what follows, released by the new rule.
-                deed.found.count = self.emit(at);
+                running.found.count = self.emit(at);
                 Next::Step(LOOK)
             }
-            _ if self.has_flushed(at, to, deed.found.count) => {
-                Next::Done(Ok(Outcome::Proven(Wal::lsn(deed.found.count))))
+            _ if self.has_flushed(at, to, running.found.count) => {
+                Next::Done(Ok(Outcome::Proven(Wal::lsn(running.found.count))))
             }
             _ if waited > CHANGE_LIMIT => failed("the new commit rule could not be put in force", false),
             _ => Next::Again(LOOK),
@@ -224,8 +238,15 @@ impl World {
 
     /// The config barrier: every walsender of both rules has flushed a record that was
     /// written after all were signalled.
-    fn await_config(&mut self, at: At, deed: &mut Deed, waited: Us, from: &Rule, to: &Rule) -> Next {
-        let count = deed.found.count;
+    fn await_config(
+        &mut self,
+        at: At,
+        running: &mut RunningAction,
+        waited: Us,
+        from: &Rule,
+        to: &Rule,
+    ) -> Next {
+        let count = running.found.count;
         let named = |m: &MemberId| from.names(m) || to.names(m);
         let server = &self.hosts[at].server;
         let behind = server

@@ -10,10 +10,10 @@ use wire::frame::{HEADER_BYTES, Header};
 use wire::{back, front};
 
 use crate::base::clock::{Us, ms};
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::app::App;
-use crate::state::front::op::{Kind, Loss, Op, Told};
-use crate::state::front::proxy::Who;
+use crate::state::front::op::{Kind, Loss, Op, OpResult};
+use crate::state::front::proxy::Borrower;
 use crate::world::World;
 
 impl World {
@@ -23,7 +23,7 @@ impl World {
         for i in 0..count {
             let app = self.add_app(i % self.front.proxies.len(), Some(pause));
             let first = self.front_span(0, pause);
-            self.after(first, What::Front(Box::new(Due::App(app, 0))));
+            self.after(first, SimEvent::Front(Box::new(FrontEvent::App(app, 0))));
         }
     }
 
@@ -96,7 +96,7 @@ impl World {
         if self.front_chance(60) {
             let when = self.front.rng.below(ms(60));
             let number = self.front.apps[app].number + 1;
-            self.after(when, What::Front(Box::new(Due::Cancels(app, number))));
+            self.after(when, SimEvent::Front(Box::new(FrontEvent::Cancels(app, number))));
         }
         self.app_sends(app);
         op
@@ -126,7 +126,7 @@ impl World {
     /// Reads what it was told, answer by answer.
     pub(super) fn app_reads(&mut self, app: usize) {
         if self.front.apps[app].closed && self.front.apps[app].op.is_some() {
-            return self.app_told(app, Told::Closed);
+            return self.app_told(app, OpResult::Closed);
         }
         while let Some(answer) = take_answer(&mut self.front.apps[app].heard) {
             let a = &mut self.front.apps[app];
@@ -150,10 +150,10 @@ impl World {
         match a.failed.clone() {
             // It ends its block, and takes it for failed, whatever that says.
             Some(_) if open => self.app_soon(app),
-            Some(code) => self.app_told(app, Told::Failed(code)),
+            Some(code) => self.app_told(app, OpResult::Failed(code)),
             None if !last => self.app_soon(app),
-            None if answer.rolled_back => self.app_told(app, Told::Failed("ROLLBACK".into())),
-            None => self.app_told(app, Told::Done),
+            None if answer.rolled_back => self.app_told(app, OpResult::Failed("ROLLBACK".into())),
+            None => self.app_told(app, OpResult::Done),
         }
     }
 
@@ -161,23 +161,23 @@ impl World {
         let number = self.front.apps[app].number;
         let pause = if self.front_chance(100) { ms(150) } else { ms(4) };
         let pause = self.front_span(200, pause);
-        self.after(pause, What::Front(Box::new(Due::App(app, number))));
+        self.after(pause, SimEvent::Front(Box::new(FrontEvent::App(app, number))));
     }
 
-    fn app_told(&mut self, app: usize, told: Told) {
+    fn app_told(&mut self, app: usize, told: OpResult) {
         let Some(op) = self.front.apps[app].op.take() else { return };
         self.front.apps[app].owed = 0;
         self.note(None, || format!("app {app} is told of op {op}: {told:?}"));
-        self.judge_told(op, told);
+        self.check_result(op, told);
         let Some(pause) = self.front.apps[app].pause else { return };
         let pause = ms(1) + self.front.rng.below(pause);
         let number = self.front.apps[app].number;
-        self.after(pause, What::Front(Box::new(Due::App(app, number))));
+        self.after(pause, SimEvent::Front(Box::new(FrontEvent::App(app, number))));
     }
 
     /// Its proxy has died: it connects anew, to whoever comes up there.
     pub(super) fn app_lost(&mut self, app: usize) {
-        self.app_told(app, Told::Lost);
+        self.app_told(app, OpResult::Lost);
         let (proxy, pause, done_at) = {
             let a = &self.front.apps[app];
             (a.proxy, a.pause, a.done_at)
@@ -197,7 +197,7 @@ impl World {
         let proxy = a.proxy;
         if a.waits_since.take().is_some() {
             a.session.refuse(Words::error("57014", "canceling statement due to user request"));
-            self.leave_queue(proxy, Who::App(app));
+            self.leave_queue(proxy, Borrower::App(app));
             return self.app_turn(app);
         }
         let Some(id) = a.conn.filter(|_| a.session.may_cancel()) else { return };
@@ -206,7 +206,7 @@ impl World {
         if let Some(conn) = self.front.conns.get_mut(&id) {
             conn.cancels += 1;
             let delay = 2 * self.front_delay();
-            self.after(delay, What::Front(Box::new(Due::Cancel(id))));
+            self.after(delay, SimEvent::Front(Box::new(FrontEvent::Cancel(id))));
         }
     }
 
@@ -216,7 +216,7 @@ impl World {
         conn.cancels = conn.cancels.saturating_sub(1);
         let user = conn.user;
         self.forget_conn(id);
-        if let Some(Who::App(app)) = user {
+        if let Some(Borrower::App(app)) = user {
             self.app_turn(app);
         }
     }

@@ -16,8 +16,8 @@ use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::{Process, Waiter};
 use crate::base::wal::Step;
-use crate::state::client::Fate;
-use crate::state::event::{Due, What};
+use crate::state::client::WriteOutcome;
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::backend::{Backend, Block, Commits, Failure};
 use crate::state::front::conn::Down;
 use crate::world::World;
@@ -42,7 +42,7 @@ impl World {
                 return;
             }
             if host.paused || !host.server.works(Process::Backend) {
-                return self.after(ms(50), What::Front(Box::new(Due::Work(id))));
+                return self.after(ms(50), SimEvent::Front(Box::new(FrontEvent::Work(id))));
             }
             let Some(conn) = self.front.conns.get_mut(&id) else { return };
             let mut backend = std::mem::take(&mut conn.backend);
@@ -186,7 +186,7 @@ impl World {
         let ran_in = self.hosts[at].ghost.leads;
         self.writes[write as usize].place(at, ran_in, (count, record), xid);
         self.sync(at);
-        self.judge_commit(at, write);
+        self.check_commit(at, write);
         b.point = Some("front-commit");
         true
     }
@@ -214,7 +214,7 @@ impl World {
                 to.push(0);
             });
         } else {
-            self.writes[write as usize].fate = Fate::Acked;
+            self.writes[write as usize].fate = WriteOutcome::Acked;
         }
         match std::mem::take(&mut b.commits) {
             Commits::No => {}
@@ -229,13 +229,13 @@ impl World {
         if let Some(conn) = self.front.conns.get_mut(&id) {
             conn.backend = b;
         }
-        self.after(0, What::Front(Box::new(Due::Work(id))));
+        self.after(0, SimEvent::Front(Box::new(FrontEvent::Work(id))));
     }
 
     /// A cancel arrives: a wait for the standbys is cut short; whoever does anything else is done already.
     pub(super) fn cancel_backend(&mut self, id: u64) {
         let delay = self.front_delay();
-        self.after(delay, What::Front(Box::new(Due::CancelDone(id))));
+        self.after(delay, SimEvent::Front(Box::new(FrontEvent::CancelDone(id))));
         self.cut_wait(id);
     }
 
@@ -285,9 +285,9 @@ impl World {
         let at = conn.at;
         let mut b = std::mem::take(&mut conn.backend);
         if let Some((_, write)) = b.xid.take()
-            && self.writes[write as usize].fate == Fate::Open
+            && self.writes[write as usize].fate == WriteOutcome::Open
         {
-            self.writes[write as usize].fate = Fate::Ambiguous;
+            self.writes[write as usize].fate = WriteOutcome::Ambiguous;
         }
         if !self.hosts[at].up || !conn.open {
             return self.forget_conn(id);

@@ -8,7 +8,7 @@ use wire::frame::Header;
 
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::conn::{Down, Up};
 use crate::world::World;
 
@@ -17,7 +17,7 @@ const HELD: Us = ms(100);
 /// A proxy gives a connection up that has been dark for so long (`liveness::SILENCE_LIMIT`).
 const USER_TIMEOUT: Us = ms(3000);
 /// A server does (its `tcp_keepalives_*`).
-const SERVER_PATIENCE: Us = ms(12_000);
+const SERVER_TIMEOUT: Us = ms(12_000);
 
 impl World {
     /// Whether bytes get through between a proxy and a server.
@@ -40,7 +40,7 @@ impl World {
         }
         let due = conn.up.back().map_or(0, |(at, _)| *at).max(self.now + delay);
         conn.up.push_back((due, up));
-        self.at(due, What::Front(Box::new(Due::Up(id))));
+        self.at(due, SimEvent::Front(Box::new(FrontEvent::Up(id))));
     }
 
     /// The server's host sends.
@@ -52,7 +52,7 @@ impl World {
         }
         let due = conn.down.back().map_or(0, |(at, _)| *at).max(self.now + delay);
         conn.down.push_back((due, down));
-        self.at(due, What::Front(Box::new(Due::Down(id))));
+        self.at(due, SimEvent::Front(Box::new(FrontEvent::Down(id))));
     }
 
     /// What is due at the server's host.
@@ -62,7 +62,7 @@ impl World {
                 return;
             }
             if !self.is_lit(conn.proxy, conn.at) {
-                return self.again_at_link(id, Due::Up(id));
+                return self.again_at_link(id, FrontEvent::Up(id));
             }
             let ending = conn.is_ending();
             let Some(conn) = self.front.conns.get_mut(&id) else { return };
@@ -91,7 +91,7 @@ impl World {
                 return;
             }
             if !self.is_lit(conn.proxy, conn.at) {
-                return self.again_at_link(id, Due::Down(id));
+                return self.again_at_link(id, FrontEvent::Down(id));
             }
             let Some(conn) = self.front.conns.get_mut(&id) else { return };
             let Some((_, down)) = conn.down.pop_front() else { return };
@@ -110,10 +110,10 @@ impl World {
     }
 
     /// Of a proxy that was paused or off nothing is taken, but kept: its host's kernel does that.
-    fn again_at_link(&mut self, id: u64, due: Due) {
+    fn again_at_link(&mut self, id: u64, due: FrontEvent) {
         let gone = self.front.conns.get(&id).is_none_or(|c| c.ended && c.closed);
         if !gone {
-            self.after(HELD, What::Front(Box::new(due)));
+            self.after(HELD, SimEvent::Front(Box::new(due)));
         }
     }
 
@@ -156,7 +156,7 @@ impl World {
                 self.mark("front: a connection went dark");
                 self.conn_lost(id, Loss::Silent);
             }
-            if dark >= SERVER_PATIENCE && !ended && !waits {
+            if dark >= SERVER_TIMEOUT && !ended && !waits {
                 self.end_backend(id, false);
             }
             self.forget_conn(id);

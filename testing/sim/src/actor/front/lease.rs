@@ -6,7 +6,7 @@ use route::lease::{Given, RENEW};
 
 use crate::base::clock::{Us, us};
 use crate::base::network::At;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::history::Moment;
 use crate::world::World;
 
@@ -20,7 +20,7 @@ impl World {
     }
 
     fn lease_in(&mut self, proxy: usize, delay: Us) {
-        self.after(delay, What::Front(Box::new(Due::LeaseTick(proxy))));
+        self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseTick(proxy))));
     }
 
     pub(super) fn lease_tick(&mut self, proxy: usize) {
@@ -32,7 +32,7 @@ impl World {
         }
         let (now, delay) = (self.proxy_time(proxy), self.front_delay());
         let ask = self.front.proxies[proxy].leases.ask(now);
-        self.after(delay, What::Front(Box::new(Due::LeaseAsked(proxy, at, ask.seq))));
+        self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseAsked(proxy, at, ask.seq))));
     }
 
     /// Whether an agent and a proxy hear each other.
@@ -57,7 +57,7 @@ impl World {
             let valid_ms = u64::try_from(lease.valid.as_millis()).unwrap_or(u64::MAX);
             let given = Given { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
             let delay = self.front_delay();
-            self.after(delay, What::Front(Box::new(Due::LeaseGiven(proxy, given))));
+            self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseGiven(proxy, given))));
         }
     }
 
@@ -68,6 +68,6 @@ impl World {
         }
         self.front.proxies[proxy].leases.given(given);
         self.mark("front: a lease was given");
-        self.judge(&Moment::Leased { proxy });
+        self.check_invariants(&Moment::Leased { proxy });
     }
 }

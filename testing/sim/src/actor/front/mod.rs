@@ -23,28 +23,28 @@ mod resolve_commit;
 mod sql;
 
 use crate::base::clock::Us;
-use crate::state::event::Due;
+use crate::state::event::FrontEvent;
 use crate::world::World;
 
 impl World {
-    pub(crate) fn front(&mut self, due: Due) {
+    pub(crate) fn front(&mut self, due: FrontEvent) {
         match due {
-            Due::KeepAlive(at) => self.keep_alive(at),
-            Due::Routes(proxy, at, routes) => self.hear_routes(proxy, at, &routes),
-            Due::Tick(proxy) => self.proxy_tick(proxy),
-            Due::Drained(proxy, at, term) => self.hear_drained(proxy, at, term),
-            Due::LeaseTick(proxy) => self.lease_tick(proxy),
-            Due::LeaseAsked(proxy, at, seq) => self.lease_asked(proxy, at, seq),
-            Due::LeaseGiven(proxy, given) => self.lease_given(proxy, given),
-            Due::App(app, number) => self.app_goes_on(app, number),
-            Due::Cancels(app, number) => self.app_cancels(app, number),
-            Due::Up(conn) => self.arrive_up(conn),
-            Due::Down(conn) => self.arrive_down(conn),
-            Due::LoggedIn(conn, tries) => self.logged_in(conn, tries),
-            Due::Work(conn) => self.work(conn),
-            Due::Cancel(conn) => self.cancel_backend(conn),
-            Due::CancelDone(conn) => self.cancel_done(conn),
-            Due::LookAgain(app) => self.ask_fate(app),
+            FrontEvent::KeepAlive(at) => self.keep_alive(at),
+            FrontEvent::Routes(proxy, at, routes) => self.hear_routes(proxy, at, &routes),
+            FrontEvent::Tick(proxy) => self.proxy_tick(proxy),
+            FrontEvent::Drained(proxy, at, term) => self.hear_drained(proxy, at, term),
+            FrontEvent::LeaseTick(proxy) => self.lease_tick(proxy),
+            FrontEvent::LeaseAsked(proxy, at, seq) => self.lease_asked(proxy, at, seq),
+            FrontEvent::LeaseGiven(proxy, given) => self.lease_given(proxy, given),
+            FrontEvent::App(app, number) => self.app_goes_on(app, number),
+            FrontEvent::Cancels(app, number) => self.app_cancels(app, number),
+            FrontEvent::Up(conn) => self.arrive_up(conn),
+            FrontEvent::Down(conn) => self.arrive_down(conn),
+            FrontEvent::LoggedIn(conn, tries) => self.logged_in(conn, tries),
+            FrontEvent::Work(conn) => self.work(conn),
+            FrontEvent::Cancel(conn) => self.cancel_backend(conn),
+            FrontEvent::CancelDone(conn) => self.cancel_done(conn),
+            FrontEvent::LookAgain(app) => self.ask_fate(app),
         }
     }
 

@@ -4,7 +4,7 @@ use cluster::Term;
 use route::session;
 
 use crate::base::network::At;
-use crate::state::front::op::{Kind, Sends, Told};
+use crate::state::front::op::{Kind, OpResult, Sends};
 use crate::state::history::Moment;
 use crate::world::World;
 
@@ -18,12 +18,12 @@ impl World {
     }
 
     /// An application is told something.
-    pub(super) fn judge_told(&mut self, op: usize, told: Told) {
+    pub(super) fn check_result(&mut self, op: usize, told: OpResult) {
         let app = self.front.ops[op].app;
         let code = match &told {
-            Told::Failed(code) => format!("front: told {code}"),
-            Told::Done => "front: told done".to_string(),
-            Told::Closed | Told::Lost => "front: told nothing".to_string(),
+            OpResult::Failed(code) => format!("front: told {code}"),
+            OpResult::Done => "front: told done".to_string(),
+            OpResult::Closed | OpResult::Lost => "front: told nothing".to_string(),
         };
         self.mark(&code);
         self.front.ops[op].loss = self.front.apps[app].loss.clone();
@@ -32,14 +32,14 @@ impl World {
             self.front.apps[app].done_at = self.now;
             self.count_on(op);
         }
-        self.judge(&Moment::Told { op });
+        self.check_invariants(&Moment::OpResult { op });
     }
 
     /// From here on an application counts on that write: as if its server had acknowledged it now.
     fn count_on(&mut self, op: usize) {
         let committed = |w: &&u32| self.writes[**w as usize].place.0 > 0;
         let Some(write) = self.front.ops[op].runs.iter().rev().find(committed).copied() else { return };
-        if self.witnessed.acked.contains(&write) {
+        if self.observed.acked.contains(&write) {
             return;
         }
         let leased =
@@ -49,21 +49,21 @@ impl World {
         (w.term, w.acked_at) = (ran_in, self.now);
         w.leased |= leased;
         // Whoever had it may have been given up in between.
-        w.forfeited |= self.witnessed.dead.values().any(|term| *term > ran_in);
-        self.witnessed.acked.push(write);
+        w.forfeited |= self.observed.dead.values().any(|term| *term > ran_in);
+        self.observed.acked.push(write);
     }
 
     /// A commit record was written.
-    pub(super) fn judge_commit(&mut self, at: At, write: u32) {
+    pub(super) fn check_commit(&mut self, at: At, write: u32) {
         if let Some(op) = self.front.op_of.get(&write).copied() {
-            self.judge(&Moment::Committed { at, op });
+            self.check_invariants(&Moment::Committed { at, op });
         }
     }
 
     /// A proxy gives a server work of an application's.
-    pub(super) fn judge_sent(&mut self, app: usize, conn: u64, sends: Sends) {
+    pub(super) fn check_sent(&mut self, app: usize, conn: u64, sends: Sends) {
         let Some(c) = self.front.conns.get(&conn) else { return };
         let (to, term) = (c.at, Term(c.known.term));
-        self.judge(&Moment::Sent { app, to, term, sends });
+        self.check_invariants(&Moment::Sent { app, to, term, sends });
     }
 }

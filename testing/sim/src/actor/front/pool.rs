@@ -9,9 +9,9 @@ use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::Process;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::conn::{Conn, PREPARED_MAX};
-use crate::state::front::proxy::{HOLD_LIMIT, Waiter, Who};
+use crate::state::front::proxy::{Borrower, HOLD_LIMIT, Waiter};
 use crate::world::World;
 
 /// Longest that connecting and logging in may take (`login::LOGIN_LIMIT`), in tries.
@@ -58,14 +58,14 @@ impl World {
     }
 
     /// Stands in the queue.
-    pub(super) fn wait_in_queue(&mut self, proxy: usize, who: Who) {
+    pub(super) fn wait_in_queue(&mut self, proxy: usize, who: Borrower) {
         let since = self.now;
         self.front.proxies[proxy].queue.push_back(Waiter { who, since });
         self.pump_queue(proxy);
     }
 
     /// Nobody waits there any more.
-    pub(super) fn leave_queue(&mut self, proxy: usize, who: Who) {
+    pub(super) fn leave_queue(&mut self, proxy: usize, who: Borrower) {
         self.front.proxies[proxy].queue.retain(|w| w.who != who);
     }
 
@@ -79,14 +79,14 @@ impl World {
         self.open_missing(proxy);
     }
 
-    fn got(&mut self, who: Who, id: u64) {
+    fn got(&mut self, who: Borrower, id: u64) {
         match who {
-            Who::App(app) => {
+            Borrower::App(app) => {
                 self.front.apps[app].waits_since = None;
                 self.attach(app, id);
                 self.app_turn(app);
             }
-            Who::Fate(app) => self.fate_server(app, id),
+            Borrower::Fate(app) => self.fate_server(app, id),
         }
     }
 
@@ -113,7 +113,7 @@ impl World {
             let id = self.front.next_conn;
             self.front.conns.insert(id, Conn::new(proxy, at));
             let round_trips = 3 * self.front_delay() + ms(1);
-            self.after(round_trips, What::Front(Box::new(Due::LoggedIn(id, 0))));
+            self.after(round_trips, SimEvent::Front(Box::new(FrontEvent::LoggedIn(id, 0))));
         }
     }
 
@@ -126,7 +126,7 @@ impl World {
         let stuck =
             host.paused || s.stopped.contains(&Process::Postmaster) || s.stopped.contains(&Process::Backend);
         if !gone && tries < LOGIN_TRIES && (!self.is_lit(proxy, at) || stuck) {
-            return self.after(LOGIN_AGAIN, What::Front(Box::new(Due::LoggedIn(id, tries + 1))));
+            return self.after(LOGIN_AGAIN, SimEvent::Front(Box::new(FrontEvent::LoggedIn(id, tries + 1))));
         }
         self.front.proxies[proxy].opening -= 1;
         let serves = matches!(s.state, ServerState::Primary | ServerState::Standby) && !s.shutting_down;
@@ -156,8 +156,8 @@ impl World {
         let Some(conn) = self.front.conns.get(&id).filter(|c| !c.closed) else { return };
         let proxy = conn.proxy;
         match conn.user {
-            Some(Who::App(app)) => self.lose(app, loss, None),
-            Some(Who::Fate(app)) => {
+            Some(Borrower::App(app)) => self.lose(app, loss, None),
+            Some(Borrower::Fate(app)) => {
                 self.close_conn(id);
                 self.fate_lost(app);
             }
@@ -174,14 +174,14 @@ impl World {
             }
             self.front.proxies[proxy].queue.pop_front();
             match first.who {
-                Who::App(app) => {
+                Borrower::App(app) => {
                     self.mark("front: a held statement was refused");
                     self.front.apps[app].waits_since = None;
                     let words = Words::error("57P03", "no server could be reached that takes this statement");
                     self.front.apps[app].session.refuse(words);
                     self.app_turn(app);
                 }
-                Who::Fate(app) => self.fate_unknown(app, "nobody led for too long"),
+                Borrower::Fate(app) => self.fate_unknown(app, "nobody led for too long"),
             }
         }
     }

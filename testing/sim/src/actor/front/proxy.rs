@@ -15,12 +15,12 @@ use wire::frame::HEADER_BYTES;
 use crate::base::clock::{Clock, Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::Front;
 use crate::state::front::app::{App, Settling};
 use crate::state::front::conn::Up;
 use crate::state::front::op::Sends;
-use crate::state::front::proxy::{Proxy, Who};
+use crate::state::front::proxy::{Borrower, Proxy};
 use crate::world::World;
 
 /// How often queues are looked through and words grow older (`reactor::TICK`).
@@ -51,7 +51,7 @@ impl World {
             told_drained: false,
         });
         let tick = self.front_span(0, TICK);
-        self.after(tick, What::Front(Box::new(Due::Tick(self.front.proxies.len() - 1))));
+        self.after(tick, SimEvent::Front(Box::new(FrontEvent::Tick(self.front.proxies.len() - 1))));
         if first {
             (0..self.hosts.len()).for_each(|at| self.keep_alive(at));
         }
@@ -64,7 +64,7 @@ impl World {
     }
 
     /// A link of a proxy's works again.
-    pub(crate) fn mend_proxy_link(&mut self, proxy: usize, at: At) {
+    pub(crate) fn restore_proxy_link(&mut self, proxy: usize, at: At) {
         if let Some(cuts) = self.front.proxies[proxy].cut.get_mut(&at) {
             *cuts = cuts.saturating_sub(1);
         }
@@ -112,7 +112,7 @@ impl World {
     }
 
     pub(super) fn proxy_tick(&mut self, proxy: usize) {
-        self.after(TICK, What::Front(Box::new(Due::Tick(proxy))));
+        self.after(TICK, SimEvent::Front(Box::new(FrontEvent::Tick(proxy))));
         self.look_for_dark(proxy);
         if !self.acts(proxy) {
             return;
@@ -192,7 +192,7 @@ impl World {
         for at in 0..self.hosts.len() {
             let delay = self.front_delay();
             let word = drained.then_some(term);
-            self.after(delay, What::Front(Box::new(Due::Drained(proxy, at, word))));
+            self.after(delay, SimEvent::Front(Box::new(FrontEvent::Drained(proxy, at, word))));
         }
     }
 
@@ -200,12 +200,12 @@ impl World {
     pub(super) fn attach(&mut self, app: usize, id: u64) {
         let mut out = Out::default();
         let Some(conn) = self.front.conns.get_mut(&id) else { return };
-        conn.user = Some(Who::App(app));
+        conn.user = Some(Borrower::App(app));
         conn.numbers = (0, 0);
         let a = &mut self.front.apps[app];
         a.session.attach(&mut conn.known, &mut out);
         (a.conn, a.fresh) = (Some(id), true);
-        self.judge_sent(app, id, Sends::First);
+        self.check_sent(app, id, Sends::First);
         self.hand_on(app, &out, &[], &[], Sends::Ours);
     }
 
@@ -217,7 +217,7 @@ impl World {
         let bytes: Vec<u8> = out.to_server.slices(to_server).flatten().copied().collect();
         if let Some(id) = id.filter(|_| !bytes.is_empty()) {
             self.front.apps[app].fresh = false;
-            self.judge_sent(app, id, sends);
+            self.check_sent(app, id, sends);
             self.send_up(id, Up::Bytes(bytes));
         }
     }
@@ -278,7 +278,7 @@ impl World {
                 None => {
                     self.mark("front: a statement was held");
                     self.front.apps[app].waits_since = Some(self.now);
-                    self.wait_in_queue(proxy, Who::App(app));
+                    self.wait_in_queue(proxy, Borrower::App(app));
                     break;
                 }
             }
@@ -304,8 +304,8 @@ impl World {
     pub(super) fn proxy_hears(&mut self, id: u64) {
         let Some(conn) = self.front.conns.get(&id) else { return };
         match conn.user {
-            Some(Who::App(app)) => self.hear_server(app, id),
-            Some(Who::Fate(app)) => self.fate_hears(app, id),
+            Some(Borrower::App(app)) => self.hear_server(app, id),
+            Some(Borrower::Fate(app)) => self.fate_hears(app, id),
             // Whatever it has to say: it is not what was asked for.
             None => self.close_conn(id),
         }

@@ -9,7 +9,7 @@ use route::routes::{Own, Routes, routes};
 
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::proxy::Proxy;
 use crate::world::World;
 
@@ -20,7 +20,7 @@ const DRAIN_LIMIT: Us = ms(1000);
 
 impl World {
     pub(super) fn keep_alive(&mut self, at: At) {
-        self.after(KEEP_ALIVE, What::Front(Box::new(Due::KeepAlive(at))));
+        self.after(KEEP_ALIVE, SimEvent::Front(Box::new(FrontEvent::KeepAlive(at))));
         self.publish(at, true);
     }
 
@@ -43,7 +43,7 @@ impl World {
         if !self.front.is_there() || !self.hosts[at].is_awake() {
             return;
         }
-        let now = self.picture_of(at);
+        let now = self.snapshot_of(at);
         let news = self.front.told.get(&at).is_none_or(|told| !told.routes_as(&now));
         if !(news || anyway) || now.cluster.is_empty() {
             return;
@@ -57,12 +57,12 @@ impl World {
             if heard {
                 let due = (self.now + delay).max(p.pushed.get(&at).copied().unwrap_or(0));
                 p.pushed.insert(at, due);
-                self.at(due, What::Front(Box::new(Due::Routes(proxy, at, pushed.clone()))));
+                self.at(due, SimEvent::Front(Box::new(FrontEvent::Routes(proxy, at, pushed.clone()))));
             }
         }
     }
 
-    fn picture_of(&self, at: At) -> Routes {
+    fn snapshot_of(&self, at: At) -> Routes {
         let host = &self.hosts[at];
         let view = host.agent.controller.view(host.clock.local(self.now), 0);
         let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
@@ -72,8 +72,8 @@ impl World {
             reports.insert(host.name.clone(), ((**own).clone(), 0));
         }
         let term = view.state.ctl.term;
-        let deed = host.agent.deed.as_ref().map(|d| &d.action);
-        let hands_over = matches!(deed, Some(Action::HandOver { term: t }) if *t == term)
+        let running = host.agent.running.as_ref().map(|d| &d.action);
+        let hands_over = matches!(running, Some(Action::HandOver { term: t }) if *t == term)
             && self.front.handing_over.get(&at) == Some(&term);
         let own = Own { resigned: host.vows.resigned, handing_over: hands_over };
         routes(view.state, &reports, &host.name, own)
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    /// Another deed begins: nothing is handed over any more.
+    /// Another action begins: nothing is handed over any more.
     pub(crate) fn forget_hand_over(&mut self, at: At) {
         self.front.handing_over.remove(&at);
     }

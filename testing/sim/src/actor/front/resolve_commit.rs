@@ -7,10 +7,10 @@ use wire::frame::{HEADER_BYTES, Header};
 
 use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
-use crate::state::event::{Due, What};
+use crate::state::event::{FrontEvent, SimEvent};
 use crate::state::front::Front;
 use crate::state::front::conn::Up;
-use crate::state::front::proxy::Who;
+use crate::state::front::proxy::Borrower;
 use crate::world::World;
 
 /// Between two looks, while the transaction is still under way (`settle::LOOK_AGAIN`).
@@ -29,7 +29,7 @@ impl World {
         let proxy = self.front.apps[app].proxy;
         match self.try_get(proxy) {
             Some(id) => self.fate_server(app, id),
-            None => self.wait_in_queue(proxy, Who::Fate(app)),
+            None => self.wait_in_queue(proxy, Borrower::Fate(app)),
         }
     }
 
@@ -48,7 +48,7 @@ impl World {
         let asks = self.front.conns.get(&id).map_or(0, |c| c.known.timeline);
         let Some(mut fate) = routes::fate_of(openings, ran_in, xid, asks) else {
             self.give_back(id);
-            return self.after(LOOK_AGAIN, What::Front(Box::new(Due::LookAgain(app))));
+            return self.after(LOOK_AGAIN, SimEvent::Front(Box::new(FrontEvent::LookAgain(app))));
         };
         if self.is(Env::XidCompared) && fate == routes::Fate::NotCommitted {
             fate = routes::Fate::AskXactStatus;
@@ -64,7 +64,7 @@ impl World {
             }
             routes::Fate::AskXactStatus => {
                 if let Some(conn) = self.front.conns.get_mut(&id) {
-                    conn.user = Some(Who::Fate(app));
+                    conn.user = Some(Borrower::Fate(app));
                 }
                 let text = if self.is(Env::StatusUnproven) { "BEGIN; COMMIT" } else { BARRIER };
                 self.ask_server(id, text);
@@ -119,13 +119,13 @@ impl World {
         match said.as_deref() {
             Some("committed") => self.settled(app, Fate::Committed),
             Some("aborted") => self.settled(app, Fate::NotCommitted),
-            Some(_) => self.after(LOOK_AGAIN, What::Front(Box::new(Due::LookAgain(app)))),
+            Some(_) => self.after(LOOK_AGAIN, SimEvent::Front(Box::new(FrontEvent::LookAgain(app)))),
             None => self.fate_unknown(app, "too old"),
         }
     }
 
     /// The server that was asked went as well.
     pub(super) fn fate_lost(&mut self, app: usize) {
-        self.after(LOOK_AGAIN, What::Front(Box::new(Due::LookAgain(app))));
+        self.after(LOOK_AGAIN, SimEvent::Front(Box::new(FrontEvent::LookAgain(app))));
     }
 }

@@ -5,7 +5,7 @@ use cluster::report::ServerState;
 use crate::base::clock::ms;
 use crate::base::network::At;
 use crate::base::server::{Process, Waiter};
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::world::World;
 
@@ -54,7 +54,7 @@ impl World {
         let done = self.hosts[at].disk.fsync(self.now, &mut self.rng);
         let s = &self.hosts[at].server;
         let (life, count) = (s.life, s.wal.records.len());
-        self.at(done, What::Flushed(at, life, count));
+        self.at(done, SimEvent::Flushed(at, life, count));
     }
 
     /// An fsync of a primary's log is done.
@@ -64,7 +64,7 @@ impl World {
             return;
         }
         if host.paused || host.server.stopped.contains(&Process::Backend) {
-            return self.after(ms(50), What::Flushed(at, life, count));
+            return self.after(ms(50), SimEvent::Flushed(at, life, count));
         }
         let s = &mut host.server;
         s.syncing = false;
@@ -125,7 +125,7 @@ impl World {
 
     /// The backend says COMMIT to its client.
     pub(crate) fn acknowledge(&mut self, at: At, waiter: Waiter) {
-        self.judge(&Moment::Acked { at, write: waiter.write });
+        self.check_invariants(&Moment::Acked { at, write: waiter.write });
         match waiter.conn {
             None => self.client_hears(waiter.client, waiter.write),
             Some(conn) => self.released(conn, waiter.write, false),
@@ -139,7 +139,7 @@ impl World {
             return;
         }
         if host.paused || !host.server.works(Process::Checkpointer) {
-            return self.after(ms(50), What::CheckpointerReloads(at, life));
+            return self.after(ms(50), SimEvent::CheckpointerReloads(at, life));
         }
         let empty = host.server.names_live.is_empty();
         self.hosts[at].server.defined = !empty;

@@ -7,7 +7,7 @@ use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
 use crate::base::network::At;
 use crate::base::server::{Names, Process, Waiter};
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::world::World;
 
@@ -38,7 +38,7 @@ impl World {
         let (redo, now) = (s.backlog.redo, self.now);
         self.hosts[at].server.backlog.replayed_at = now + redo;
         let recovery = self.span(ms(40), ms(250)) + redo;
-        self.after(recovery, What::Ready(at, life));
+        self.after(recovery, SimEvent::Ready(at, life));
     }
 
     /// Recovery has read everything there is.
@@ -48,7 +48,7 @@ impl World {
             return;
         }
         if host.paused {
-            return self.after(ms(50), What::Ready(at, life));
+            return self.after(ms(50), SimEvent::Ready(at, life));
         }
         if host.disk.full {
             return self.kill_server(at);
@@ -57,8 +57,8 @@ impl World {
         if !self.hosts[at].server.signal_file {
             self.hosts[at].server.state = ServerState::Primary;
         }
-        self.judge(&Moment::Started { at });
-        self.after(ms(2), What::Receive(at, life));
+        self.check_invariants(&Moment::Started { at });
+        self.after(ms(2), SimEvent::Receive(at, life));
         self.again(at);
     }
 
@@ -82,9 +82,9 @@ impl World {
         let senders: Vec<u64> = self.hosts[at].server.senders.values().copied().collect();
         for id in senders {
             let signalled = if self.chancy { self.rng.below(delay) } else { 0 };
-            self.after(signalled, What::SenderSignalled(id));
+            self.after(signalled, SimEvent::SenderSignalled(id));
         }
-        self.after(delay, What::Signalled(at, life));
+        self.after(delay, SimEvent::Signalled(at, life));
     }
 
     /// A walsender is signalled, and acts on it at its own moment, but before its next reply.
@@ -97,7 +97,7 @@ impl World {
             if still {
                 s.still_until = Some(runs);
             }
-            self.at(runs + READ_FIRST, What::SenderReloads(id));
+            self.at(runs + READ_FIRST, SimEvent::SenderReloads(id));
         }
     }
 
@@ -108,9 +108,9 @@ impl World {
         }
         self.hosts[at].server.signalling = false;
         let delay = self.reload_delay();
-        self.after(delay, What::CheckpointerReloads(at, life));
+        self.after(delay, SimEvent::CheckpointerReloads(at, life));
         let delay = self.reload_delay();
-        self.after(delay, What::StartupReloads(at, life));
+        self.after(delay, SimEvent::StartupReloads(at, life));
     }
 
     /// How long a process takes to act on SIGHUP; some are not scheduled for a while.
@@ -130,7 +130,7 @@ impl World {
             return;
         }
         if host.paused || host.server.stopped.contains(&Process::Startup) {
-            return self.after(ms(40), What::StartupReloads(at, life));
+            return self.after(ms(40), SimEvent::StartupReloads(at, life));
         }
         let s = &mut self.hosts[at].server;
         let changed = s.upstream_live != s.upstream;
@@ -138,7 +138,7 @@ impl World {
         if s.replay_paused {
             if changed || s.restart_owed {
                 s.restart_owed = true;
-                self.after(ms(60), What::StartupReloads(at, life));
+                self.after(ms(60), SimEvent::StartupReloads(at, life));
             }
             return;
         }
@@ -147,7 +147,7 @@ impl World {
         if owed && s.receiver.is_some() {
             self.end_receiver(at);
         } else if owed {
-            self.after(ms(2), What::Receive(at, life));
+            self.after(ms(2), SimEvent::Receive(at, life));
         }
     }
 
@@ -157,12 +157,12 @@ impl World {
         if host.server.life != life || !host.server.shutting_down {
             return;
         }
-        let deed = host.agent.deed.as_ref().map(|d| &d.action);
-        let asked = host.agent.runs && matches!(deed, Some(cluster::Action::HandOver { .. }));
+        let running = host.agent.running.as_ref().map(|d| &d.action);
+        let asked = host.agent.runs && matches!(running, Some(cluster::Action::HandOver { .. }));
         let held = [Process::Postmaster, Process::Backend, Process::Checkpointer, Process::Walsender];
         let stuck = host.paused || held.iter().any(|p| host.server.stopped.contains(p));
         if asked || stuck {
-            return self.after(ms(100), What::ShutDown(at, life));
+            return self.after(ms(100), SimEvent::ShutDown(at, life));
         }
         self.kill_server(at);
     }
@@ -197,7 +197,7 @@ impl World {
             let life = self.hosts[at].server.life;
             self.hosts[at].server.orphans = life;
             let delay = self.span(ms(5), ORPHAN_LIMIT);
-            self.after(delay, What::Orphans(at, life, busy));
+            self.after(delay, SimEvent::Orphans(at, life, busy));
         }
     }
 
@@ -208,7 +208,7 @@ impl World {
         }
         let host = &self.hosts[at];
         if host.paused || host.disk.stalled_until > self.now {
-            return self.after(ms(50), What::Orphans(at, life, waiters));
+            return self.after(ms(50), SimEvent::Orphans(at, life, waiters));
         }
         self.hosts[at].server.orphans = 0;
         for waiter in waiters {

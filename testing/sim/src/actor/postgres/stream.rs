@@ -1,13 +1,13 @@
 //! Streaming replication: walsender, walreceiver, and what each of them knows.
 
 use cluster::report::ServerState;
-use cluster::{Lsn, MemberId, Term};
+use cluster::{MemberId, Term};
 
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
 use crate::base::server::{Process, Receiver};
-use crate::base::wal::{Record, SEGMENT, Wal};
-use crate::state::event::What;
+use crate::base::wal::{Record, SEGMENT};
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::state::stream::Stream;
 use crate::world::World;
@@ -38,7 +38,7 @@ impl World {
         let wanted = s.state == ServerState::Standby && s.receiver.is_none() && host.up;
         let Some((up, term)) = s.upstream_live.filter(|_| wanted) else { return };
         if host.paused || s.stopped.contains(&Process::Startup) || s.replay_paused || s.replays(self.now) {
-            return self.after(ms(50), What::Receive(down, self.hosts[down].server.life));
+            return self.after(ms(50), SimEvent::Receive(down, self.hosts[down].server.life));
         }
         // C-5: no credential, no connection, whatever the process read before.
         let admitted = s.credential == Some(term) || self.is(crate::base::mutation::Env::CredentialStays);
@@ -48,7 +48,7 @@ impl World {
             false => RETRY,
         };
         let life = self.hosts[down].server.life;
-        self.after(pause, What::Receive(down, life));
+        self.after(pause, SimEvent::Receive(down, life));
     }
 
     /// Whether the stream came about.
@@ -75,7 +75,7 @@ impl World {
         if !fits || standby.server.sysid != source.server.sysid {
             return false;
         }
-        self.judge(&Moment::Attached { up, down });
+        self.check_invariants(&Moment::Attached { up, down });
         self.open_stream(down, up, term, member);
         if self.hosts[down].server.wal.half_streamed.is_some() {
             self.reach(Point { what: "half-streamed", step: 0 }, down);
@@ -121,7 +121,7 @@ impl World {
         self.again(down);
         self.again(up);
         self.reply(id);
-        self.after(STATUS, What::Status(id));
+        self.after(STATUS, SimEvent::Status(id));
         self.pump(id);
     }
 
@@ -142,7 +142,7 @@ impl World {
         let delay = self.network.delay(&mut self.rng);
         let s = self.streams.get_mut(&id).expect("just seen");
         (s.busy, s.sent) = (true, to);
-        self.after(delay, What::Chunk { id, from, chunk, tries: 0 });
+        self.after(delay, SimEvent::Chunk { id, from, chunk, tries: 0 });
     }
 
     pub(crate) fn pump_all(&mut self, up: At) {
@@ -163,11 +163,11 @@ impl World {
             if tries >= HELD_TRIES {
                 return self.break_stream(id);
             }
-            return self.after(HELD, What::Chunk { id, from, chunk, tries: tries + 1 });
+            return self.after(HELD, SimEvent::Chunk { id, from, chunk, tries: tries + 1 });
         }
         let host = &self.hosts[down];
         if host.paused || !host.server.works(Process::Walreceiver) {
-            return self.after(ms(50), What::Chunk { id, from, chunk, tries });
+            return self.after(ms(50), SimEvent::Chunk { id, from, chunk, tries });
         }
         if host.disk.full {
             return self.end_receiver(down);
@@ -182,7 +182,7 @@ impl World {
         }
         let count = s.wal.records.len();
         let done = self.hosts[down].disk.fsync(now, &mut self.rng);
-        self.at(done, What::Received(id, count));
+        self.at(done, SimEvent::Received(id, count));
         self.streams.get_mut(&id).expect("just seen").busy = false;
         self.pump(id);
     }
@@ -216,7 +216,7 @@ impl World {
         }
         let down = self.streams[&id].down;
         if self.hosts[down].paused || !self.hosts[down].server.works(Process::Walreceiver) {
-            return self.after(ms(50), What::Received(id, count));
+            return self.after(ms(50), SimEvent::Received(id, count));
         }
         let s = &mut self.hosts[down].server;
         s.wal.flushed = s.wal.flushed.max(count);
@@ -246,15 +246,15 @@ impl World {
             return;
         }
         let count = server.wal.flushed.min(server.wal.records.len());
-        self.judge(&Moment::AckSent { at: down, term });
+        self.check_invariants(&Moment::AckSent { at: down, term });
         let host = &mut self.hosts[down];
         if let Some(last) = count.checked_sub(1) {
             let record = host.server.wal.records[last];
             host.ghost.acked = Some((last, record.id));
-            self.witnessed.replied.insert((term, member), (count, record));
+            self.observed.replied.insert((term, member), (count, record));
         }
         let delay = self.network.delay(&mut self.rng);
-        self.after(delay, What::Reply { id, count, tries: 0 });
+        self.after(delay, SimEvent::Reply { id, count, tries: 0 });
     }
 
     /// The walsender hears it: reload first, if one is pending, then the reply
@@ -270,14 +270,14 @@ impl World {
             if tries >= HELD_TRIES {
                 return self.break_stream(id);
             }
-            return self.after(HELD, What::Reply { id, count, tries: tries + 1 });
+            return self.after(HELD, SimEvent::Reply { id, count, tries: tries + 1 });
         }
         if self.hosts[up].paused || !server.works(Process::Walsender) {
-            return self.after(STOPPED, What::Reply { id, count, tries });
+            return self.after(STOPPED, SimEvent::Reply { id, count, tries });
         }
         let now = self.now;
         match self.streams[&id].still_until {
-            Some(until) if now < until => return self.at(until, What::Reply { id, count, tries }),
+            Some(until) if now < until => return self.at(until, SimEvent::Reply { id, count, tries }),
             Some(_) => {}
             None => self.reload_sender(id),
         }
@@ -298,7 +298,7 @@ impl World {
         if s.still_until.is_some() && !free {
             let again = self.now + STOPPED;
             self.streams.get_mut(&id).expect("just seen").still_until = Some(again);
-            return self.at(again + READ_FIRST, What::SenderReloads(id));
+            return self.at(again + READ_FIRST, SimEvent::SenderReloads(id));
         }
         if s.reload && free {
             let names = server.names_live.clone();
@@ -317,7 +317,7 @@ impl World {
         self.replay(down);
         self.reply(id);
         self.pump(id);
-        self.after(STATUS, What::Status(id));
+        self.after(STATUS, SimEvent::Status(id));
     }
 
     /// The receiver's end is over: SIGTERM, an end of the stream, a timeout. It
@@ -329,7 +329,7 @@ impl World {
         server.wal.half_streamed = None;
         let life = server.life;
         self.replay(down);
-        self.after(RETRY, What::Receive(down, life));
+        self.after(RETRY, SimEvent::Receive(down, life));
         self.again(down);
         self.hang_up(receiver.stream);
     }
@@ -340,7 +340,7 @@ impl World {
         let heard =
             self.network.connects(s.down, s.up) && self.hosts[s.down].up && !self.hosts[s.down].paused;
         let delay = if heard { self.network.delay(&mut self.rng) } else { SENDER_TIMEOUT };
-        self.after(delay, What::SenderEnds(id));
+        self.after(delay, SimEvent::SenderEnds(id));
     }
 
     /// The walsender's end is over.
@@ -350,7 +350,7 @@ impl World {
         server.senders.retain(|_, x| *x != id);
         let heard = self.network.connects(s.down, s.up) && self.hosts[s.up].up;
         let delay = if heard { self.network.delay(&mut self.rng) } else { HELD * u64::from(HELD_TRIES) };
-        self.after(delay, What::ReceiverEnds(s.down, id));
+        self.after(delay, SimEvent::ReceiverEnds(s.down, id));
     }
 
     /// Nothing got through for too long: both ends give up.

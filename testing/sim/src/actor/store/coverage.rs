@@ -1,4 +1,4 @@
-//! What a set of runs has reached: rules of `decide`, branches of `apply`, deeds,
+//! What a set of runs has reached: rules of `decide`, branches of `apply`, actions,
 //! points and kinds of faults.
 
 use cluster::Refused;

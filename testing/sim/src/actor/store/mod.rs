@@ -1,6 +1,6 @@
 //! The store: one truth, reached through a majority of those who have a seat.
 //!
-//! How a group of machines keeps one truth is Raft's story, told and tested
+//! How a group of machines keeps one truth is Raft's concern, and is tested
 //! elsewhere. Here it is what agents see of it: commands that take a while, are
 //! lost on the way or answered by silence though they were agreed, news that
 //! comes late, and nothing at all while a new leader of the group is chosen.
@@ -16,7 +16,7 @@ use failover::Event;
 
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
-use crate::state::event::What;
+use crate::state::event::SimEvent;
 use crate::state::history::Moment;
 use crate::world::World;
 use crate::world::point::Point;
@@ -74,28 +74,28 @@ impl World {
         }
         let life = self.hosts[at].agent.life;
         if self.store.group.is_some() {
-            return self.after(0, What::RaftSubmit(at, life, Box::new(change)));
+            return self.after(0, SimEvent::RaftSubmit(at, life, Box::new(change)));
         }
         if !self.reaches_store(at) {
             let answer = Event::Submitted(Err("the store did not answer in time".into()));
             let wait = self.span(ms(100), SUBMIT_LIMIT);
-            return self.after(wait, What::Tell(at, life, Box::new(answer)));
+            return self.after(wait, SimEvent::Tell(at, life, Box::new(answer)));
         }
         self.elect_group(at);
         let way = self.span(ms(2), ms(12));
         let when = self.now.max(self.store.leaderless_until) + way;
         if when > self.now + SUBMIT_LIMIT {
             let answer = Event::Submitted(Err("the store did not answer in time".into()));
-            return self.after(SUBMIT_LIMIT, What::Tell(at, life, Box::new(answer)));
+            return self.after(SUBMIT_LIMIT, SimEvent::Tell(at, life, Box::new(answer)));
         }
-        self.at(when, What::Commit(at, life, Box::new(change)));
+        self.at(when, SimEvent::Commit(at, life, Box::new(change)));
     }
 
     /// The group agrees to a command, if it still can.
     pub(crate) fn commit(&mut self, at: At, life: u32, change: Change) {
         let lost = Event::Submitted(Err("the store did not answer in time".into()));
         if !self.hosts[at].up || !self.reaches_store(at) || self.store.group.is_some() {
-            return self.after(ms(1500), What::Tell(at, life, Box::new(lost)));
+            return self.after(ms(1500), SimEvent::Tell(at, life, Box::new(lost)));
         }
         let by = self.hosts[at].name.clone();
         let answer = self.ask(&by, change).map_err(|r| r.to_string());
@@ -104,7 +104,7 @@ impl World {
             true => (SUBMIT_LIMIT, lost),
             false => (self.span(ms(1), ms(6)), Event::Submitted(answer)),
         };
-        self.after(delay, What::Tell(at, life, Box::new(event)));
+        self.after(delay, SimEvent::Tell(at, life, Box::new(event)));
     }
 
     /// Asks the store, as an operator would through `by`.
@@ -156,14 +156,14 @@ impl World {
     fn agreed(&mut self, old: &Arc<ClusterState>, command: &Command) {
         self.counts.terms += self.truth.ctl.term.0.saturating_sub(old.ctl.term.0).min(1);
         self.counts.changes += u64::from(matches!(command.change, Change::RuleBegin { .. }));
-        self.judge(&Moment::Agreed { old: old.clone(), command: command.clone() });
+        self.check_invariants(&Moment::Agreed { old: old.clone(), command: command.clone() });
         if self.store.group.is_some() {
             return;
         }
         for at in 0..self.hosts.len() {
             let late = self.store.late_news > 0 && self.rng.chance(self.store.late_news);
             let delay = if late { self.rng.below(ms(1000)) } else { self.span(ms(1), ms(8)) };
-            self.after(delay, What::Learn(at));
+            self.after(delay, SimEvent::Learn(at));
         }
     }
 
@@ -178,12 +178,12 @@ impl World {
             return;
         }
         if !host.is_awake() || !self.reaches_store(at) {
-            return self.after(ms(200), What::Learn(at));
+            return self.after(ms(200), SimEvent::Learn(at));
         }
         let truth = self.truth.clone();
         self.hosts[at].agent.revision = truth.revision;
         self.store.remember(at, truth.clone());
-        self.adopt_seat(at, &truth);
+        self.adopt_membership(at, &truth);
         let life = self.hosts[at].agent.life;
         self.tell(at, life, Event::State(truth));
     }
@@ -192,7 +192,7 @@ impl World {
     pub(crate) fn begin_read(&mut self, at: At) {
         let life = self.hosts[at].agent.life;
         if self.store.group.is_some() {
-            return self.after(0, What::RaftRead(at, life));
+            return self.after(0, SimEvent::RaftRead(at, life));
         }
         // It may be what was agreed when it began: the answer takes its time.
         let term = self.truth.ctl.term;
@@ -203,7 +203,7 @@ impl World {
             self.elect_group(at);
         }
         let when = self.now.max(self.store.leaderless_until) + way;
-        self.at(if began == 0 { when + ms(400) } else { when }, What::Read(at, life, began, term));
+        self.at(if began == 0 { when + ms(400) } else { when }, SimEvent::Read(at, life, began, term));
     }
 }
 

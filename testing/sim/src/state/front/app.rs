@@ -41,7 +41,7 @@ pub struct App {
     pub prepared: bool,
     /// Counts its operations and their steps.
     pub number: u64,
-    /// Longest pause between two of them; none for one that a story moves.
+    /// Longest pause between two of them; none for one that a scenario moves.
     pub pause: Option<Us>,
     /// When it was last told that a write is done.
     pub done_at: Us,
@@ -54,7 +54,7 @@ impl App {
         self.number
     }
 
-    /// Longest pause between two operations; none for one that a story moves.
+    /// Longest pause between two operations; none for one that a scenario moves.
     #[must_use]
     pub fn pause(&self) -> Option<Us> {
         self.pause

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::backend::Backend;
-use super::proxy::Who;
+use super::proxy::Borrower;
 use crate::base::clock::Us;
 use crate::base::network::At;
 
@@ -22,7 +22,7 @@ pub struct Conn {
     /// The process at the other end.
     pub backend: Backend,
     /// Who has it.
-    pub user: Option<Who>,
+    pub user: Option<Borrower>,
     /// It can be used.
     pub open: bool,
     pub up: VecDeque<(Us, Up)>,

@@ -36,7 +36,7 @@ pub struct Front {
     pub ops: Vec<Op>,
     /// For which of these a write is.
     pub op_of: BTreeMap<u32, usize>,
-    /// Those that a story named.
+    /// Those that a scenario named.
     pub named: BTreeMap<String, usize>,
     /// When everything that was wrong last ended.
     pub calmed_at: Us,

@@ -21,7 +21,7 @@ pub enum Kind {
 
 /// What an application was told of its operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum OpResult {
     /// It is done.
     Done,
     /// It is not, and why: an SQLSTATE, or that it was rolled back.
@@ -42,7 +42,7 @@ pub struct Op {
     /// Since when.
     pub since: Us,
     /// What it was told, and when.
-    pub told: Option<(Told, Us)>,
+    pub told: Option<(OpResult, Us)>,
     /// The writes that servers began for it.
     pub runs: Vec<u32>,
     /// How the server was lost that had it, the last time.
@@ -61,13 +61,13 @@ impl Op {
     /// Whether it was refused for certain.
     #[must_use]
     pub fn is_refused(&self) -> bool {
-        matches!(&self.told, Some((Told::Failed(code), _)) if code != UNKNOWN)
+        matches!(&self.told, Some((OpResult::Failed(code), _)) if code != UNKNOWN)
     }
 
     /// Whether it was said to be done.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        matches!(self.told, Some((Told::Done, _)))
+        matches!(self.told, Some((OpResult::Done, _)))
     }
 }
 

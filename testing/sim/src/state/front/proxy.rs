@@ -52,7 +52,7 @@ pub const HOLD_LIMIT: Us = ms(8000);
 
 /// Who has a connection, or waits for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum Borrower {
     /// An application.
     App(usize),
     /// Who asks for the fate of what that one wanted.
@@ -62,7 +62,7 @@ pub enum Who {
 /// Somebody who waits.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiter {
-    pub who: Who,
+    pub who: Borrower,
     /// Since when.
     pub since: Us,
 }

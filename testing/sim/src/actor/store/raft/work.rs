@@ -9,8 +9,8 @@ use failover::Event;
 use super::{bytes_of, own};
 use crate::base::clock::{Us, ms};
 use crate::base::network::At;
-use crate::state::event::What;
-use crate::state::history::Broken;
+use crate::state::event::SimEvent;
+use crate::state::history::Violation;
 use crate::world::World;
 
 /// `store::embedded::FOLD_ENTRIES` is more than a storm has.
@@ -23,17 +23,17 @@ const SNAPSHOT: i32 = 7;
 impl World {
     /// Everything that is ready: write, then speak, then apply.
     pub(super) fn raft_work(&mut self, at: At, life: u32) {
-        while self.raft_lives(at, life) && self.seat(at).busy.is_none() {
+        while self.raft_lives(at, life) && self.peer(at).busy.is_none() {
             let Some(work) = self.raft_with(at, Machine::work).flatten() else { return };
             self.raft_send(at, &work.now);
             let nothing = work.snapshot.is_none() && work.entries.is_empty() && work.hard.is_none();
             let done = if nothing { self.now } else { self.hosts[at].disk.fsync(self.now, &mut self.rng) };
-            let seat = self.seat(at);
-            (seat.busy, seat.written) = (Some(work), nothing);
+            let peer = self.peer(at);
+            (peer.busy, peer.written) = (Some(work), nothing);
             if nothing {
                 self.raft_finish(at, life);
             } else {
-                return self.at(done, What::RaftWritten(at, life));
+                return self.at(done, SimEvent::RaftWritten(at, life));
             }
         }
     }
@@ -43,17 +43,17 @@ impl World {
         if !self.raft_lives(at, life) {
             return;
         }
-        let seat = self.seat(at);
-        if let Some(work) = seat.busy.as_ref().filter(|_| !seat.written) {
+        let peer = self.peer(at);
+        if let Some(work) = peer.busy.as_ref().filter(|_| !peer.written) {
             if let Some(snapshot) = &work.snapshot {
-                seat.disk.install(snapshot.clone());
+                peer.disk.install(snapshot.clone());
             }
-            seat.disk.append(&work.entries);
-            seat.disk.hard = work.hard.unwrap_or(seat.disk.hard);
-            seat.written = true;
+            peer.disk.append(&work.entries);
+            peer.disk.hard = work.hard.unwrap_or(peer.disk.hard);
+            peer.written = true;
         }
         if !self.hosts[at].is_awake() {
-            return self.after(HELD, What::RaftWritten(at, life));
+            return self.after(HELD, SimEvent::RaftWritten(at, life));
         }
         self.raft_finish(at, life);
         self.raft_hear_all(at);
@@ -61,17 +61,17 @@ impl World {
     }
 
     fn raft_finish(&mut self, at: At, life: u32) {
-        let Some(work) = self.seat(at).busy.take() else { return };
+        let Some(work) = self.peer(at).busy.take() else { return };
         if let Some(snapshot) = &work.snapshot {
-            let seat = self.seat(at);
-            seat.applied = snapshot.index;
-            seat.state = Arc::new(postcard::from_bytes(&snapshot.data).unwrap_or_default());
+            let peer = self.peer(at);
+            peer.applied = snapshot.index;
+            peer.state = Arc::new(postcard::from_bytes(&snapshot.data).unwrap_or_default());
             self.raft_tell(at);
         }
         self.raft_apply(at, life, &work.committed);
         for (read, index) in work.reads {
             if let Some(r) =
-                self.seat(at).reading.get_mut(&read.number).filter(|_| read.boot == own(at, life))
+                self.peer(at).reading.get_mut(&read.number).filter(|_| read.boot == own(at, life))
             {
                 r.at = Some(index);
             }
@@ -88,40 +88,40 @@ impl World {
 
     fn raft_send(&mut self, at: At, messages: &[Message]) {
         for m in messages {
-            let seats = &self.store.group.as_ref().expect("there is a group").seats;
-            let Some(to) = seats.iter().position(|s| s.id == m.to) else { continue };
+            let peers = &self.store.group.as_ref().expect("there is a group").peers;
+            let Some(to) = peers.iter().position(|s| s.id == m.to) else { continue };
             if m.kind == SNAPSHOT {
                 self.raft_with(at, |x| x.report_snapshot_sent(m.to));
             }
             if self.network.passes(at, to) && self.hosts[to].up {
                 let delay = self.network.delay(&mut self.rng);
-                self.after(delay, What::RaftWord(to, Box::new(m.clone())));
+                self.after(delay, SimEvent::RaftWord(to, Box::new(m.clone())));
             }
         }
     }
 
     fn raft_apply(&mut self, at: At, life: u32, committed: &[Committed]) {
         for c in committed {
-            if !self.raft_lives(at, life) || c.index <= self.seat(at).applied {
+            if !self.raft_lives(at, life) || c.index <= self.peer(at).applied {
                 continue;
             }
-            self.seat(at).applied = c.index;
+            self.peer(at).applied = c.index;
             if let Some(voters) = &c.voters {
-                let seat = self.seat(at);
-                seat.disk.voters = voters.clone();
-                seat.fold = true;
+                let peer = self.peer(at);
+                peer.disk.voters = voters.clone();
+                peer.fold = true;
             }
             self.raft_agree(c);
             let Ok((whose, number, command)) = postcard::from_bytes::<(u64, u64, Command)>(&c.data) else {
                 continue;
             };
-            let seat = self.seat(at);
-            let judged = seat.state.apply(&command);
-            let judged = judged.map(|next| seat.state = Arc::new(next)).map_err(|r| r.to_string());
-            let mine = whose == own(at, life) && seat.waiting.remove(&number).is_some_and(|w| w.agent);
+            let peer = self.peer(at);
+            let judged = peer.state.apply(&command);
+            let judged = judged.map(|next| peer.state = Arc::new(next)).map_err(|r| r.to_string());
+            let mine = whose == own(at, life) && peer.waiting.remove(&number).is_some_and(|w| w.agent);
             self.raft_tell(at);
             if mine {
-                self.after(0, What::Tell(at, life, Box::new(Event::Submitted(judged))));
+                self.after(0, SimEvent::Tell(at, life, Box::new(Event::Submitted(judged))));
             }
         }
     }
@@ -131,7 +131,7 @@ impl World {
         let Some(group) = &mut self.store.group else { return };
         if let Some(other) = group.log.get(&c.index).filter(|d| **d != c.data) {
             let what = format!("entry {} is {} bytes here and {} there", c.index, c.data.len(), other.len());
-            self.broken.get_or_insert(Broken { law: "Raft", what });
+            self.violation.get_or_insert(Violation { invariant: "Raft", what });
             return;
         }
         if c.index <= group.applied {
@@ -148,17 +148,17 @@ impl World {
         if !self.raft_lives(at, life) {
             return;
         }
-        let seat = self.seat(at);
-        let (applied, term) = (seat.applied, seat.state.ctl.term);
-        let due: Vec<u64> = seat
+        let peer = self.peer(at);
+        let (applied, term) = (peer.applied, peer.state.ctl.term);
+        let due: Vec<u64> = peer
             .reading
             .iter()
             .filter(|(_, r)| r.at.is_some_and(|i| i <= applied))
             .map(|(n, _)| *n)
             .collect();
         for number in due {
-            if let Some(r) = self.seat(at).reading.remove(&number) {
-                self.after(0, What::Read(at, life, r.began, term));
+            if let Some(r) = self.peer(at).reading.remove(&number) {
+                self.after(0, SimEvent::Read(at, life, r.began, term));
             }
         }
     }
@@ -168,14 +168,14 @@ impl World {
         if !self.raft_lives(at, life) {
             return;
         }
-        let seat = self.seat(at);
-        let Some(machine) = seat.machine.as_mut() else { return };
-        if machine.log_length() < FOLD_ENTRIES && !seat.fold {
+        let peer = self.peer(at);
+        let Some(machine) = peer.machine.as_mut() else { return };
+        if machine.log_length() < FOLD_ENTRIES && !peer.fold {
             return;
         }
-        seat.fold = false;
-        let data = bytes_of(&seat.state);
-        machine.compact(seat.applied, data.clone());
-        seat.disk.compact(seat.applied, data);
+        peer.fold = false;
+        let data = bytes_of(&peer.state);
+        machine.compact(peer.applied, data.clone());
+        peer.disk.compact(peer.applied, data);
     }
 }
