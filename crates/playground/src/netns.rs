@@ -15,8 +15,7 @@ use std::process::Command;
 use cluster::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::{Plan, PlannedNode};
-use crate::stage::StageError;
+use crate::error::StageError;
 
 /// The interface of a node, in its namespace.
 pub const INTERFACE: &str = "eth0";
@@ -54,7 +53,7 @@ impl Network {
             let network = Network { number };
             // Making a bridge of a name that exists fails, so this is a claim.
             match ip(&["link", "add", &network.bridge(), "type", "bridge"]) {
-                Ok(_) => return network.dress(dir).map(|()| network),
+                Ok(_) => return network.configure(dir).map(|()| network),
                 Err(why) if why.to_string().contains("File exists") => last = why,
                 Err(why) => return Err(why),
             }
@@ -72,7 +71,7 @@ impl Network {
         name.strip_prefix("tanist")?.parse().ok().map(|number| Network { number })
     }
 
-    fn dress(self, dir: &Path) -> Result<(), StageError> {
+    fn configure(self, dir: &Path) -> Result<(), StageError> {
         let bridge = self.bridge();
         ip(&["link", "set", &bridge, "alias", &dir.display().to_string()])?;
         ip(&["addr", "add", &format!("10.87.{}.254/24", self.number), "dev", &bridge])?;
@@ -95,16 +94,22 @@ impl Network {
         format!("{}-{node}", self.bridge())
     }
 
-    /// A command that runs the cluster's program in a node's namespace.
+    /// A command that runs `binary` in the namespace of a node of the cluster in `dir`.
     ///
     /// # Errors
     /// `Network`, also when another cluster has taken this network meanwhile.
-    pub fn command(self, plan: &Plan, node: &PlannedNode) -> Result<Command, StageError> {
-        self.claim_again(&plan.dir)?;
-        self.join(node)?;
+    pub fn command(
+        self,
+        dir: &Path,
+        binary: &Path,
+        node: &NodeId,
+        address: &str,
+    ) -> Result<Command, StageError> {
+        self.claim_again(dir)?;
+        self.join(node, address)?;
         // 'ip netns exec' would hide the cgroups, without which a guard can't slow a disk.
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.netns(&node.name))).arg("--").arg(&plan.binary);
+        command.arg(format!("--net=/run/netns/{}", self.netns(node))).arg("--").arg(binary);
         Ok(command)
     }
 
@@ -113,7 +118,7 @@ impl Network {
         let bridge = self.bridge();
         let Ok(shown) = ip(&["link", "show", "dev", &bridge]) else {
             ip(&["link", "add", &bridge, "type", "bridge"])?;
-            return self.dress(dir);
+            return self.configure(dir);
         };
         let ours = shown.contains(&format!("alias {}", dir.display()));
         let taken = || StageError::Network(format!("'{bridge}' belongs to another cluster now"));
@@ -121,8 +126,8 @@ impl Network {
     }
 
     /// A namespace for `node` with a cable to the bridge, unless it has one.
-    fn join(self, node: &PlannedNode) -> Result<(), StageError> {
-        let name = self.netns(&node.name);
+    fn join(self, node: &NodeId, address: &str) -> Result<(), StageError> {
+        let name = self.netns(node);
         if Path::new("/run/netns").join(&name).exists() {
             return Ok(());
         }
@@ -132,16 +137,16 @@ impl Network {
         let cable = ["link", "add", &name, "type", "veth", "peer", "name", INTERFACE, "netns", &name];
         ip(&cable)?;
         ip(&["link", "set", &name, "master", &self.bridge(), "up"])?;
-        ip(&["-n", &name, "addr", "add", &format!("{}/24", node.address), "dev", INTERFACE])?;
+        ip(&["-n", &name, "addr", "add", &format!("{address}/24"), "dev", INTERFACE])?;
         ip(&["-n", &name, "link", "set", "lo", "up"])?;
         ip(&["-n", &name, "link", "set", INTERFACE, "up"]).map(|_| ())
     }
 
     /// Takes bridge and namespaces away; what is gone already stays gone.
-    pub fn remove(self, nodes: &[PlannedNode]) {
+    pub fn remove<'a>(self, nodes: impl IntoIterator<Item = &'a NodeId>) {
         for node in nodes {
-            let _ = ip(&["link", "delete", &self.netns(&node.name)]);
-            let _ = ip(&["netns", "delete", &self.netns(&node.name)]);
+            let _ = ip(&["link", "delete", &self.netns(node)]);
+            let _ = ip(&["netns", "delete", &self.netns(node)]);
         }
         let _ = ip(&["link", "delete", &self.bridge()]);
     }

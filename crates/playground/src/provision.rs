@@ -1,7 +1,8 @@
 //! What the nodes of a local cluster need before they start: certificates,
 //! passwords, a token, a configuration each, and a folder they can reach.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
+use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -13,37 +14,37 @@ use peers::certs::Authority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
-use crate::layout::{Options, PROXY, PlannedNode};
-use crate::stage::{Stage, StageError, folder};
+use crate::error::{StageError, dir_error};
+use crate::layout::{Options, PROXY, Plan, PlannedNode};
 
-impl Stage {
+impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
-    pub(crate) fn furnish(&self, owner: RunAs) -> Result<(), StageError> {
+    pub(crate) fn provision(&self, owner: RunAs) -> Result<(), StageError> {
         let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
         let ca = Authority::create("playground").map_err(|e| material(&e))?;
-        ca.save(&self.plan.dir).map_err(|e| material(&e))?;
+        ca.save(&self.dir).map_err(|e| material(&e))?;
         let proxy = NodeId::new(PROXY).map_err(|e| material(&e))?;
         let issued = ca.issue_to_proxy(&proxy).map_err(|e| material(&e))?;
-        issued.save_as(&self.plan.dir, "proxy").map_err(|e| material(&e))?;
+        issued.save_as(&self.dir, "proxy").map_err(|e| material(&e))?;
         let secrets = Secrets::generate().map_err(|e| material(&e))?;
         let token = Secrets::generate().map_err(|e| material(&e))?;
-        for node in &self.plan.nodes {
-            self.furnish_node(node, &ca, &secrets, owner)?;
-            write(&self.plan.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
+        for node in &self.nodes {
+            self.provision_node(node, &ca, &secrets, owner)?;
+            write(&self.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
         }
-        if let Some(first) = self.plan.nodes.first() {
-            let file = self.plan.token_file();
-            symlink(self.plan.token_file_of(first), &file).map_err(folder(&file))?;
+        if let Some(first) = self.nodes.first() {
+            let file = self.token_file();
+            symlink(self.token_file_of(first), &file).map_err(dir_error(&file))?;
         }
-        if let Some(first) = self.plan.data_nodes().next() {
-            let home = postgres::NodeDir::new(self.plan.node_dir(first)).map_err(|e| material(&e))?;
-            let file = self.plan.superuser_file();
-            symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(folder(&file))?;
+        if let Some(first) = self.data_nodes().next() {
+            let home = postgres::NodeDir::new(self.node_dir(first)).map_err(|e| material(&e))?;
+            let file = self.superuser_file();
+            symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(dir_error(&file))?;
         }
-        self.furnish_proxy()
+        self.provision_proxy()
     }
 
-    fn furnish_node(
+    fn provision_node(
         &self,
         node: &PlannedNode,
         ca: &Authority,
@@ -51,7 +52,7 @@ impl Stage {
         owner: RunAs,
     ) -> Result<(), StageError> {
         let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
-        let dir = self.plan.node_dir(node);
+        let dir = self.node_dir(node);
         let home = postgres::NodeDir::new(&dir).map_err(|e| material(&e))?;
         home.create(owner).map_err(|e| material(&e))?;
         secrets.store(&home.secrets(), owner).map_err(|e| material(&e))?;
@@ -62,7 +63,7 @@ impl Stage {
             // So that it can let others in, as on a host of its own.
             write(&dir.join("ca.key"), ca.key(), 0o600)?;
         }
-        let first = self.plan.nodes.first().is_some_and(|n| n.name == node.name);
+        let first = self.nodes.first().is_some_and(|n| n.name == node.name);
         if first {
             write(&dir.join("bootstrap"), "", 0o600)?;
         }
@@ -72,7 +73,7 @@ impl Stage {
     }
 
     fn host_config(&self, node: &PlannedNode, first: bool) -> HostConfig {
-        let dir = self.plan.node_dir(node);
+        let dir = self.node_dir(node);
         let at = |n: &PlannedNode, port: u16| format!("{}:{port}", n.address);
         let listed = |n: &PlannedNode| Listed {
             name: n.name.clone(),
@@ -81,9 +82,9 @@ impl Stage {
             api: at(n, n.api),
             postgres: if n.kind == Kind::Data { at(n, n.postgres) } else { String::new() },
         };
-        let others = || self.plan.nodes.iter().filter(|n| n.name != node.name);
+        let others = || self.nodes.iter().filter(|n| n.name != node.name);
         let server = Postgres {
-            bin_dir: self.plan.pg_bin.clone(),
+            bin_dir: self.pg_bin.clone(),
             port: node.postgres,
             listen: vec![node.address.clone()],
             socket_dir: None,
@@ -96,8 +97,8 @@ impl Stage {
             address: node.address.clone(),
             join: others().map(|n| at(n, n.peers)).collect(),
             bootstrap: first.then(|| dir.join("bootstrap")),
-            durability: self.plan.durability,
-            token_file: self.plan.token_file_of(node),
+            durability: self.durability,
+            token_file: self.token_file_of(node),
             allow_drills: true,
             zone: String::new(),
             priority: 0,
@@ -112,10 +113,29 @@ impl Stage {
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
             proxy: None,
-            store: self.plan.store.clone(),
+            store: self.store.clone(),
             members: if first { others().map(listed).collect() } else { Vec::new() },
             data_dir: dir,
         }
+    }
+
+    /// Writes the proxy's configuration, if the cluster has one.
+    fn provision_proxy(&self) -> Result<(), StageError> {
+        let Some(proxy) = self.proxy else { return Ok(()) };
+        let (cert, key) = self.proxy_files();
+        let agents: Vec<String> =
+            self.nodes.iter().map(|n| format!("\"{}:{}\"", n.address, n.peers)).collect();
+        let text = format!(
+            "# The proxy of this playground.\nlisten = [\"127.0.0.1:{}\"]\nlisten_read = [\"127.0.0.1:{}\"]\n\n\
+             [cluster]\nagents = [{}]\nca = {:?}\ncert = {cert:?}\nkey = {key:?}\nserver_tls = {}\n\n{}",
+            proxy.write,
+            proxy.read,
+            agents.join(", "),
+            self.dir.join("ca.crt"),
+            self.network.is_some(),
+            api::settings::proxy::recommended_sections(),
+        );
+        write(&self.dir.join("proxy.toml"), &text, 0o644)
     }
 }
 
@@ -126,18 +146,18 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), StageError
         .truncate(true)
         .mode(mode)
         .open(path)
-        .map_err(folder(path))?;
-    file.write_all(text.as_bytes()).map_err(folder(path))
+        .map_err(dir_error(path))?;
+    file.write_all(text.as_bytes()).map_err(dir_error(path))
 }
 
 /// A folder that the server's user can reach: the one asked for, or one under
 /// the system's temporary storage that survives, with a pointer left behind.
 pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
-    fs::create_dir_all(asked).map_err(folder(asked))?;
-    let asked = asked.canonicalize().map_err(folder(asked))?;
+    fs::create_dir_all(asked).map_err(dir_error(asked))?;
+    let asked = asked.canonicalize().map_err(dir_error(asked))?;
     let open = |p: &Path| fs::metadata(p).is_ok_and(|m| m.permissions().mode() & 0o001 != 0);
     let root = nix::unistd::geteuid().is_root();
-    fs::set_permissions(&asked, fs::Permissions::from_mode(0o755)).map_err(folder(&asked))?;
+    fs::set_permissions(&asked, fs::Permissions::from_mode(0o755)).map_err(dir_error(&asked))?;
     let long = asked.as_os_str().len() > 70;
     if !long && (!root || asked.ancestors().all(open)) {
         return Ok(asked);
@@ -148,8 +168,8 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
         .iter()
         .fold(5381, |h: u32, b| h.wrapping_mul(33) ^ u32::from(*b));
     let dir = PathBuf::from(format!("/var/tmp/tanist-{tag:08x}"));
-    fs::create_dir_all(&dir).map_err(folder(&dir))?;
-    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).map_err(folder(&dir))?;
+    fs::create_dir_all(&dir).map_err(dir_error(&dir))?;
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).map_err(dir_error(&dir))?;
     write(&asked.join("moved-to"), &dir.display().to_string(), 0o644)?;
     Ok(dir)
 }
@@ -157,13 +177,13 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
 /// The program to run, copied to where the cluster is, so that a rebuild does
 /// not change what runs.
 pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<PathBuf, StageError> {
-    let own = || std::env::current_exe().map_err(folder(dir));
+    let own = || std::env::current_exe().map_err(dir_error(dir));
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");
-    fs::copy(&from, &to).map_err(folder(&to))?;
+    fs::copy(&from, &to).map_err(dir_error(&to))?;
     // Now, or the kernel writes it out when it likes, before the fsyncs of a running cluster.
-    fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(folder(&to))?;
-    fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(folder(&to))?;
+    fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(dir_error(&to))?;
+    fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(dir_error(&to))?;
     let _ = owner;
     Ok(to)
 }

@@ -4,9 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
-use model::bounds::{Bounds, Mutation};
-use model::search::{Limits, search};
-use model::step::Explorer;
+use model::{Bounds, Explorer, Limits, Mutation, search};
 
 /// Every order of steps of a small cluster, up to a bound, over the core that ships.
 #[derive(Parser)]
@@ -41,11 +39,11 @@ fn main() -> ExitCode {
             eprintln!("depth {depth}: {level} worlds, {all} in all");
         }
     });
-    if let Some((law, trace)) = &found.violation {
+    if let Some((invariant, trace)) = &found.violation {
         for (i, line) in trace.iter().enumerate() {
             println!("{:>3}  {line}", i + 1);
         }
-        println!("BROKEN: {law:?}");
+        println!("BROKEN: {invariant:?}");
     }
     let left = if found.complete { "complete" } else { "NOT complete" };
     let end = if found.violation.is_some() { "stopped at a violation" } else { left };

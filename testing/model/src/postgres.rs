@@ -5,8 +5,8 @@
 //! *their* own copies (`SyncRepReleaseWaiters`).
 
 use crate::bounds::Mutation;
-use crate::log::Log;
-use crate::step::{Explorer, Step};
+use crate::explorer::Explorer;
+use crate::step::Step;
 use crate::world::{Index, Node, Rule, Server, Walsender, World};
 
 impl Node {
@@ -72,14 +72,14 @@ impl Node {
 impl World {
     /// What a leader's agent proves it says at once: to say it later is to have it on its way for longer.
     pub fn prove(&mut self, leader: Index, explorer: &Explorer) {
-        let brief = explorer.store.brief(self.state);
+        let summary = explorer.store.summary(self.state);
         let node = &mut self.nodes[leader as usize];
-        if node.server != Server::Primary || node.term != brief.term {
+        if node.server != Server::Primary || node.term != summary.term {
             return;
         }
         node.settle(explorer.mutation);
         let (changed, opened) = node.proven(explorer.mutation);
-        if opened && !brief.open {
+        if opened && !summary.open {
             (self.sent.opened, self.sent.switch) = (node.sub, node.opening - 1);
         }
         if changed {
@@ -210,9 +210,4 @@ fn write_barrier(node: &mut Node) {
 /// As a walsender keeps it: where it does not name its standby it makes no difference.
 fn seen_by(rule: Rule, standby: Index) -> Rule {
     if rule.names(standby) { rule } else { Rule::default() }
-}
-
-/// A walsender that was just started for a standby with `log`.
-pub fn walsender(rule: Rule, log: Log) -> Walsender {
-    Walsender { up: true, sent: log.len(), flush: 0, rule }
 }

@@ -4,15 +4,14 @@
 //! the others, the least world stands for them all.
 
 use crate::bounds::NODES_MAX;
-use crate::step::Explorer;
 use crate::world::{Index, NODES, Rule, Server, World};
 
 /// Every way to name the standbys but the one they have.
-pub struct Names(Vec<[Index; NODES_MAX]>);
+pub struct Permutations(pub Vec<[Index; NODES_MAX]>);
 
-impl Names {
+impl Permutations {
     /// For a cluster of `nodes`.
-    pub fn new(nodes: u8) -> Names {
+    pub fn new(nodes: u8) -> Permutations {
         let mut all = vec![vec![0 as Index]];
         for i in 1..NODES.len() as Index {
             // Each place where the next one can stand; those that there are not keep theirs.
@@ -27,27 +26,12 @@ impl Names {
             all = grown.collect();
         }
         let rows = all.into_iter().map(|row| [row[0], row[1], row[2], row[3]]);
-        Names(rows.filter(|row| *row != [0, 1, 2, 3]).collect())
+        Permutations(rows.filter(|row| *row != [0, 1, 2, 3]).collect())
     }
 }
 
-impl Explorer {
-    /// The world that stands for `world` and all that differ from it in names only.
-    pub(crate) fn canonical(&mut self, world: &World) -> World {
-        let mut least = *world;
-        if self.bounds.plain {
-            return least;
-        }
-        for way in 0..self.names.0.len() {
-            let names = self.names.0[way];
-            let state = self.store.rename(world.state, way as u8, &names);
-            least = least.min(renamed(world, state, &names));
-        }
-        least
-    }
-}
-
-fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
+/// `world` with the agreed state `state`, and its nodes renamed.
+pub fn renamed(world: &World, state: u32, names: &[Index; NODES_MAX]) -> World {
     let mut out = World { state, ..*world };
     for (i, node) in world.nodes.iter().enumerate() {
         let mut it = *node;

@@ -1,7 +1,7 @@
 //! Everything that is wrong ends: `calm`.
 
 use super::{Fault, guard, host, pause_host};
-use crate::network::Weather;
+use crate::base::network::Weather;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
@@ -37,5 +37,5 @@ fn calm(world: &mut World) {
             world.thaw_agent(at);
         }
     }
-    world.witnessed.terms_at_heal = Some(world.truth.ctl.term.0);
+    world.observed.terms_at_heal = Some(world.truth.ctl.term.0);
 }

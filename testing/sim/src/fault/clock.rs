@@ -1,15 +1,15 @@
 //! A wall clock is set to something else: `jump n1 +5s`, `jump n1 -30s`.
 
 use super::{Fault, host_at};
-use crate::clock::us;
-use crate::story::span;
+use crate::base::clock::us;
+use crate::base::syntax::span;
 
 pub(super) const FAULT: Fault = Fault {
     name: "clock",
     verbs: &["jump"],
-    draw: |rng, scene| {
+    draw: |rng, topology| {
         let sign = if rng.chance(500) { '+' } else { '-' };
-        Some(format!("jump {} {sign}{}ms", scene.any(rng), rng.range(50, 3_600_000)))
+        Some(format!("jump {} {sign}{}ms", topology.any(rng), rng.range(50, 3_600_000)))
     },
     act: |world, line| {
         Some((|| {

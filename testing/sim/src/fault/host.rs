@@ -2,14 +2,15 @@
 //!
 //! What PostgreSQL had written and not flushed is gone, or some of it.
 
-use super::{Fault, Over, host_at, last, lasts, span_text};
+use super::{Fault, host_at, last, lasts, span_text};
+use crate::state::event::FaultEnd;
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "host",
     verbs: &["kill", "start"],
-    draw: |rng, scene| {
-        let node = scene.any(rng);
+    draw: |rng, topology| {
+        let node = topology.any(rng);
         Some(match rng.below(5) {
             0 => format!("kill {node}"),
             1 => format!("start {node}"),
@@ -28,7 +29,7 @@ pub(super) const FAULT: Fault = Fault {
             }
             off(world, at);
             if let Some(span) = lasts(line)? {
-                last(world, span, Over::Power(at));
+                last(world, span, FaultEnd::Power(at));
             }
             Ok(())
         })())
@@ -65,7 +66,7 @@ pub(super) fn on(world: &mut World, at: usize) {
     }
     world.hosts[at].up = true;
     let now = world.hosts[at].clock.local(world.now);
-    if world.is(crate::mutation::Env::VowsForgotten) {
+    if world.is(crate::base::mutation::Env::VowsForgotten) {
         world.hosts[at].vows.promise = cluster::Term(0);
     }
     world.hosts[at].restart_agent(now);

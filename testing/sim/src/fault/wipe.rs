@@ -1,13 +1,14 @@
 //! A host's disk is lost, store and promises with it; it comes back empty and asks
 //! for a seat: `wipe n2`. In storms only where everybody has a copy: `lose-disk n2`.
 
-use super::{Fault, fresh, join};
+use super::Fault;
+use crate::actor::operator::{fresh, join};
 use crate::world::World;
 
 pub(super) const FAULT: Fault = Fault {
     name: "wipe",
     verbs: &["wipe", "lose-disk"],
-    draw: |_, scene| scene.wiped.as_ref().map(|node| format!("lose-disk {node}")),
+    draw: |_, topology| topology.wiped.as_ref().map(|node| format!("lose-disk {node}")),
     act: |world, line| {
         Some((|| {
             let name = line.node(1)?;
@@ -18,7 +19,7 @@ pub(super) const FAULT: Fault = Fault {
                 return Ok(());
             }
             if let Some(member) = world.hosts[at].vows.member.clone() {
-                world.witnessed.wiped.insert(member);
+                world.observed.wiped.insert(member);
             }
             world.kill_server(at);
             fresh(world, &name, kind);

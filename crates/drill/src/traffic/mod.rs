@@ -1,0 +1,173 @@
+//! Clients that write and read all the time, and what each was told.
+//!
+//! Each client adds one numbered row after another with autocommit, and reads how
+//! far its own rows have come. The table forbids nothing, so that a write which
+//! is done twice shows. What has no answer is never tried again.
+
+mod http;
+pub mod request;
+pub mod transport;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use checker::{Fate, History, Operation, gap};
+use tokio::task::JoinHandle;
+
+use crate::plan::Traffic;
+use crate::traffic::request::{Kind, REQUEST_LIMIT, Request, SILENT};
+use crate::traffic::transport::{Connection, Transport};
+
+/// Before a client that could not connect tries again.
+const AGAIN: Duration = Duration::from_millis(50);
+/// Longest that a client which waits for its turn takes to see that the load is over.
+const STOP_SEEN: Duration = Duration::from_millis(500);
+
+/// Clients at work.
+pub struct Load {
+    stop: Arc<AtomicBool>,
+    answered: Arc<AtomicU64>,
+    books: Vec<Arc<Mutex<Vec<Request>>>>,
+    tasks: Vec<JoinHandle<()>>,
+    /// When they began, from which everything counts.
+    pub began: Instant,
+    /// When the ramp has ended, and every client has had its first turn.
+    pub whole: Instant,
+}
+
+impl Load {
+    /// Starts the clients.
+    #[must_use]
+    pub fn start(transport: &Transport, traffic: &Traffic) -> Load {
+        let (stop, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (began, mut books, mut tasks) = (Instant::now(), Vec::new(), Vec::new());
+        let every =
+            if traffic.rate == 0 { 0.0 } else { f64::from(traffic.clients) / f64::from(traffic.rate) };
+        for number in 0..traffic.clients {
+            let book = Arc::new(Mutex::new(Vec::new()));
+            books.push(book.clone());
+            let late = traffic.ramp_s * f64::from(number) / f64::from(traffic.clients);
+            let requester = Requester {
+                number,
+                transport: transport.clone(),
+                // Evenly, not all at once.
+                first: Duration::from_secs_f64(late + every * f64::from(number) / f64::from(traffic.clients)),
+                every: Duration::from_secs_f64(every),
+                read_share: traffic.read_share,
+                stop: stop.clone(),
+                answered: answered.clone(),
+                book,
+                began,
+            };
+            tasks.push(tokio::spawn(requester.run()));
+        }
+        let whole = began + Duration::from_secs_f64(traffic.ramp_s + every);
+        Load { stop, answered, books, tasks, began, whole }
+    }
+
+    /// Requests that were answered so far.
+    #[must_use]
+    pub fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Relaxed)
+    }
+
+    /// The longest time without an acknowledged write since a moment, until now.
+    #[must_use]
+    pub fn gap_since(&self, from: Duration) -> Duration {
+        let recent = |b: &Arc<Mutex<Vec<Request>>>| {
+            let book = b.lock().unwrap_or_else(PoisonError::into_inner);
+            book.iter().rev().take_while(|r| r.ended >= from).copied().collect::<Vec<_>>()
+        };
+        let recent: Vec<Request> = self.books.iter().flat_map(recent).collect();
+        gap::longest(&writes(&recent), from, self.began.elapsed())
+    }
+
+    /// Stops the clients and gives what they were told, in the order of its end.
+    pub async fn finish(self) -> Vec<Request> {
+        self.stop.store(true, Ordering::Relaxed);
+        for task in self.tasks {
+            // One that hangs is left: what it wrote is in its book, or was never answered.
+            let _ = tokio::time::timeout(REQUEST_LIMIT, task).await;
+        }
+        let copy = |b: &Arc<Mutex<Vec<Request>>>| b.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all: Vec<Request> = self.books.iter().flat_map(copy).collect();
+        all.sort_by_key(|r| r.ended);
+        all
+    }
+}
+
+/// The writes, as the checker takes them.
+#[must_use]
+pub fn writes(requests: &[Request]) -> History {
+    let write = |r: &Request| match r.kind {
+        Kind::Write(seq) => {
+            Some(Operation { client: r.client, seq, sent: r.sent, ended: r.ended, fate: r.fate })
+        }
+        Kind::Read { .. } | Kind::Connect => None,
+    };
+    History { operations: requests.iter().filter_map(write).collect() }
+}
+
+struct Requester {
+    number: u32,
+    transport: Transport,
+    first: Duration,
+    every: Duration,
+    read_share: f64,
+    stop: Arc<AtomicBool>,
+    answered: Arc<AtomicU64>,
+    book: Arc<Mutex<Vec<Request>>>,
+    began: Instant,
+}
+
+impl Requester {
+    async fn run(self) {
+        let (mut writing, mut reading): (Option<Connection>, Option<Connection>) = (None, None);
+        let (mut seq, mut known, mut share) = (0, 0, 0.0);
+        let mut next = self.began + self.first;
+        while !self.stop.load(Ordering::Relaxed) {
+            // At a low rate its turn may be minutes away, and the end of the drill sooner.
+            tokio::time::sleep_until(next.min(Instant::now() + STOP_SEEN).into()).await;
+            if Instant::now() < next {
+                continue;
+            }
+            // Requests that an outage held up are not made up for: that would be another load.
+            next = (next + self.every).max(Instant::now());
+            share += self.read_share;
+            let reads = share >= 1.0;
+            let connection = if reads { &mut reading } else { &mut writing };
+            let sent = self.began.elapsed();
+            if connection.is_none() {
+                *connection = self.transport.enter(reads).await;
+            }
+            let Some(open) = connection else {
+                self.note(Kind::Connect, sent, Fate::Failed, SILENT);
+                tokio::time::sleep(AGAIN).await;
+                continue;
+            };
+            let (kind, fate, code) = if reads {
+                share -= 1.0;
+                self.transport.read(open, self.number, known).await
+            } else {
+                seq += 1;
+                self.transport.write(open, self.number, seq).await
+            };
+            self.note(kind, sent, fate, code);
+            match (fate, kind) {
+                (Fate::Acknowledged, Kind::Write(seq)) => known = seq,
+                (Fate::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
+                (Fate::Failed | Fate::Unknown, _) => *connection = None,
+            }
+        }
+    }
+
+    fn note(&self, kind: Kind, sent: Duration, fate: Fate, code: [u8; 5]) {
+        let ended = self.began.elapsed();
+        let request = Request { client: self.number, kind, sent, ended, fate, code };
+        self.book.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        if fate == Fate::Acknowledged {
+            self.answered.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,379 @@
+//! A local cluster: made, started, looked at, stopped.
+
+mod proxy;
+
+use std::fs;
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use api::{Client, Status};
+use cluster::command::Kind;
+use cluster::{Durability, NodeId};
+use nix::sys::signal::Signal;
+use postgres::RunAs;
+
+use crate::error::{StageError, dir_error};
+use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
+use crate::netns::Network;
+use crate::processes::{Pids, child_of, running};
+use crate::provision::{program, reachable, write};
+
+/// Longest that a cluster may take to be whole.
+pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
+/// Longest that stopping a node may take without a switchover.
+pub const STOP_LIMIT: Duration = Duration::from_secs(15);
+/// Longest that it may take with one.
+const SWITCHOVER_STOP_LIMIT: Duration = Duration::from_secs(60);
+/// Most data nodes of a local cluster.
+pub const NODES_MAX: u16 = 7;
+
+/// Is in the folder of a cluster that is being made, until it can be opened.
+const UNFINISHED: &str = "unfinished";
+
+/// A local cluster.
+#[derive(Clone, Debug)]
+pub struct Stage {
+    /// What it is made of.
+    pub plan: Plan,
+}
+
+/// A folder that holds something else is left alone: `down --wipe` removes all of it.
+fn refuse_others(dir: &Path) -> Result<(), StageError> {
+    let foreign = |e: &fs::DirEntry| !matches!(e.file_name().to_str(), Some("moved-to" | "lost+found"));
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let taken = entries.any(|e| foreign(&e) && !is_empty_dir(&e.path()));
+    if taken { Err(StageError::NotEmpty(dir.display().to_string())) } else { Ok(()) }
+}
+
+/// Where a node's folder was made beforehand, as a mount of its own say.
+fn is_empty_dir(path: &Path) -> bool {
+    fs::read_dir(path).is_ok_and(|mut all| all.next().is_none())
+}
+
+/// The ports of node `i`; those that were asked for by number must be free.
+fn ports_of(options: &Options, i: u16) -> Result<(u16, u16, u16), StageError> {
+    let all = ports(options.base_port, i).map_err(|e| StageError::Port(e.to_string()))?;
+    let on_loopback = !options.isolate && options.base_port != Some(0);
+    [all.0, all.1, all.2].into_iter().filter(|_| on_loopback).try_for_each(must_be_free)?;
+    Ok(all)
+}
+
+/// The ports of the proxy, which is on loopback in any case.
+fn proxy_ports(options: &Options) -> Result<PlannedProxy, StageError> {
+    let proxy = PlannedProxy::of(options.base_port).map_err(|e| StageError::Port(e.to_string()))?;
+    if options.base_port != Some(0) {
+        [proxy.write, proxy.read].into_iter().try_for_each(must_be_free)?;
+    }
+    Ok(proxy)
+}
+
+fn must_be_free(port: u16) -> Result<(), StageError> {
+    let taken = |e: std::io::Error| StageError::Port(format!("127.0.0.1:{port}: {e}"));
+    std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).map_err(taken)
+}
+
+/// Refuses an etcd where nobody listens, or that the nodes could not reach.
+fn must_listen(options: &Options) -> Result<(), StageError> {
+    let Some(store) = &options.store else { return Ok(()) };
+    let hosts: Vec<&str> =
+        store.endpoints.iter().filter_map(|url| url.split_once("://")).map(|(_, h)| h).collect();
+    let here =
+        |host: &&str| host.starts_with("127.") || host.starts_with("localhost:") || host.starts_with("[::1]");
+    if options.isolate && hosts.iter().any(here) {
+        let why = "with --isolate the nodes have networks of their own, and can't reach an etcd on loopback";
+        return Err(StageError::Etcd(why.to_string()));
+    }
+    let listens = |host: &&str| std::net::TcpStream::connect(host).is_ok();
+    if hosts.is_empty() || hosts.iter().any(listens) {
+        return Ok(());
+    }
+    Err(StageError::Etcd(format!("no etcd listens at {}", store.endpoints.join(", "))))
+}
+
+impl Stage {
+    /// The superuser's connection URL for one node's server.
+    #[must_use]
+    pub fn url_of(&self, node: &PlannedNode) -> String {
+        let password = self.plan.superuser_password();
+        let (address, port, tls) = (&node.address, node.postgres, self.plan.tls());
+        format!("postgresql://postgres:{password}@{address}:{port}/postgres?connect_timeout=2{tls}")
+    }
+
+    /// The cluster in `dir`.
+    ///
+    /// # Errors
+    /// `None`.
+    pub fn open(dir: &Path) -> Result<Stage, StageError> {
+        let none = || StageError::None(dir.display().to_string());
+        let pointer = fs::read_to_string(dir.join("moved-to")).ok();
+        let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
+        let text = fs::read_to_string(dir.join("stage.json")).map_err(|_| none())?;
+        let plan = serde_json::from_str(&text).map_err(|_| none())?;
+        Ok(Stage { plan })
+    }
+
+    /// Takes away what was made for a cluster in `dir` before there was one: its
+    /// making was broken off. Whether there was any.
+    ///
+    /// # Errors
+    /// `Folder`.
+    pub fn clear_away(dir: &Path, wipe: bool) -> Result<bool, StageError> {
+        let pointer = fs::read_to_string(dir.join("moved-to")).ok();
+        let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
+        let unfinished = dir.join(UNFINISHED).exists();
+        let network = dir.canonicalize().ok().and_then(|dir| Network::of(&dir));
+        if let Some(network) = network {
+            network.remove([]);
+        }
+        if unfinished && wipe {
+            fs::remove_dir_all(&dir).map_err(dir_error(&dir))?;
+        }
+        Ok(unfinished || network.is_some())
+    }
+
+    /// Makes the cluster where there is none, starts what does not run, and
+    /// returns when it is whole.
+    ///
+    /// # Errors
+    /// Any `StageError`.
+    pub async fn up(options: &Options) -> Result<Stage, StageError> {
+        let stage = match Stage::open(&options.dir) {
+            Ok(stage) => stage,
+            Err(_) => Stage::make(options).inspect_err(|_| {
+                // What was begun is of no use to anybody; the error is what counts.
+                let _ = Stage::clear_away(&options.dir, true);
+            })?,
+        };
+        if let Some(how) = stage.plan.differs(options) {
+            return Err(StageError::Differs { dir: options.dir.display().to_string(), how });
+        }
+        for node in &stage.plan.nodes {
+            stage.start(node)?;
+        }
+        stage.wait_whole(HEALTHY_LIMIT).await?;
+        stage.start_proxy()?;
+        Ok(stage)
+    }
+
+    fn make(options: &Options) -> Result<Stage, StageError> {
+        let data = options.nodes.unwrap_or(NODES);
+        if data == 0 || data > NODES_MAX {
+            return Err(StageError::Nodes(data));
+        }
+        let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(StageError::NoPostgres)?;
+        postgres::Programs::find(&pg_bin).map_err(|e| StageError::Material(e.to_string()))?;
+        must_listen(options)?;
+        Stage::clear_away(&options.dir, true)?;
+        refuse_others(&options.dir)?;
+        let witness = if options.wal_witness { Kind::WalWitness } else { Kind::Witness };
+        let all = data + u16::from(data == 2 || options.wal_witness);
+        let ports: Vec<(u16, u16, u16)> =
+            (0..all).map(|i| ports_of(options, i)).collect::<Result<_, StageError>>()?;
+        let proxy = proxy_ports(options)?;
+        let dir = reachable(&options.dir)?;
+        write(&dir.join(UNFINISHED), "", 0o644)?;
+        let owner = RunAs::for_server().map_err(|e| StageError::Material(e.to_string()))?;
+        let binary = program(options, &dir, owner)?;
+        let network = if options.isolate { Some(Network::make(&dir)?) } else { None };
+        let mut nodes = Vec::new();
+        for (i, (api, peers, postgres)) in (0..all).zip(ports) {
+            let kind = if i < data { Kind::Data } else { witness };
+            let name = if kind == Kind::Data { format!("n{}", i + 1) } else { "w1".to_string() };
+            let name = NodeId::new(&name).map_err(|e| StageError::Material(e.to_string()))?;
+            let postgres = if kind == Kind::Data { postgres } else { 0 };
+            let address = network.map_or_else(|| "127.0.0.1".to_string(), |n: Network| n.address(i));
+            nodes.push(PlannedNode { name, kind, address, api, peers, postgres });
+        }
+        let relaxed =
+            if data == 2 && !options.wal_witness { Durability::QuorumRelaxed } else { Durability::Quorum };
+        let durability = options.durability.unwrap_or(relaxed);
+        let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
+        let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
+        let stage = Stage { plan };
+        stage.plan.provision(owner)?;
+        stage.sync()?;
+        let text = serde_json::to_string_pretty(&stage.plan).unwrap_or_default();
+        write(&stage.plan.dir.join("stage.json"), &text, 0o644)?;
+        let unfinished = stage.plan.dir.join(UNFINISHED);
+        fs::remove_file(&unfinished).map_err(dir_error(&unfinished))?;
+        Ok(stage)
+    }
+
+    /// A cluster whose power is lost a moment after it was made is there: without
+    /// this a node's configuration came back empty.
+    fn sync(&self) -> Result<(), StageError> {
+        for node in &self.plan.nodes {
+            let dir = self.plan.node_dir(node);
+            let open = fs::File::open(&dir).map_err(dir_error(&dir))?;
+            nix::unistd::syncfs(open).map_err(|e| dir_error(&dir)(e.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Starts a node that does not run, in a session of its own.
+    ///
+    /// # Errors
+    /// `Folder`.
+    pub fn start(&self, node: &PlannedNode) -> Result<(), StageError> {
+        self.start_with(node, &[])
+    }
+
+    /// Starts it with more in its environment.
+    ///
+    /// # Errors
+    /// `Folder`.
+    pub fn start_with(&self, node: &PlannedNode, environment: &[(String, String)]) -> Result<(), StageError> {
+        if self.pids(node).guard.is_some() {
+            return Ok(());
+        }
+        let dir = self.plan.node_dir(node);
+        let path = dir.join("tanist.log");
+        let log =
+            OpenOptions::new().append(true).create(true).mode(0o600).open(&path).map_err(dir_error(&path))?;
+        let log_again = log.try_clone().map_err(dir_error(&path))?;
+        let mut command = match self.plan.network {
+            Some(network) => network.command(&self.plan.dir, &self.plan.binary, &node.name, &node.address)?,
+            None => Command::new(&self.plan.binary),
+        };
+        command.envs(environment.iter().cloned());
+        command.arg("run").arg("--config").arg(dir.join("tanist.toml"));
+        command.stdin(Stdio::null()).stdout(log_again).stderr(log).process_group(0).current_dir("/");
+        let child = command.spawn().map_err(dir_error(&self.plan.binary))?;
+        write(&dir.join("guard.pid"), &child.id().to_string(), 0o644)
+    }
+
+    /// Stops a node as its service manager would, so a primary switches over first; or kills it.
+    pub fn stop(&self, node: &PlannedNode) {
+        self.stop_with(node, Signal::SIGTERM, SWITCHOVER_STOP_LIMIT);
+    }
+
+    /// Stops the proxy, then all nodes at once and without a switchover.
+    pub fn stop_all(&self) {
+        self.stop_proxy();
+        std::thread::scope(|scope| {
+            for node in &self.plan.nodes {
+                scope.spawn(|| self.stop_with(node, Signal::SIGINT, STOP_LIMIT));
+            }
+        });
+    }
+
+    fn stop_with(&self, node: &PlannedNode, signal: Signal, limit: Duration) {
+        let Some(guard) = self.pids(node).guard else {
+            // Whatever a guard that died has left.
+            return self.kill(node);
+        };
+        let pid = nix::unistd::Pid::from_raw(guard);
+        let _ = nix::sys::signal::kill(pid, signal);
+        let began = Instant::now();
+        while self.pids(node).guard.is_some() && began.elapsed() < limit {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        self.kill(node);
+    }
+
+    /// Kills every process of a node with SIGKILL.
+    pub(crate) fn kill(&self, node: &PlannedNode) {
+        let pids = self.pids(node);
+        let tree = guard::tree::pids(&self.plan.node_dir(node).join("pgdata"));
+        for pid in [pids.guard, pids.agent, pids.postmaster].into_iter().flatten().chain(tree) {
+            let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), Signal::SIGKILL);
+        }
+    }
+
+    /// Stops everything; with `wipe` nothing is left.
+    ///
+    /// # Errors
+    /// `Folder`.
+    pub fn down(&self, wipe: bool) -> Result<(), StageError> {
+        self.stop_all();
+        if let Some(network) = self.plan.network {
+            network.remove(self.plan.nodes.iter().map(|node| &node.name));
+        }
+        if wipe {
+            fs::remove_dir_all(&self.plan.dir).map_err(dir_error(&self.plan.dir))?;
+        }
+        Ok(())
+    }
+
+    /// A client of every agent.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        let urls = self.plan.nodes.iter().map(|n| format!("http://{}:{}", n.address, n.api)).collect();
+        let token = fs::read_to_string(self.plan.token_file()).ok().map(|t| t.trim().to_string());
+        Client { urls, token, ..Client::default() }
+    }
+
+    /// What the first agent that answers says; if that sees no writable primary, what the best informed says.
+    pub async fn status(&self) -> Option<Status> {
+        let first: Status = self.client().get("/v1/status").await.ok()?;
+        if first.writable {
+            return Some(first);
+        }
+        self.client().best("/v1/status", |s: &Status| (s.term, s.revision)).await.ok()
+    }
+
+    /// Waits until a leader takes writes and every member is a voter in its place.
+    ///
+    /// # Errors
+    /// `Unhealthy`.
+    pub async fn wait_whole(&self, limit: Duration) -> Result<Status, StageError> {
+        let began = Instant::now();
+        loop {
+            let status = self.status().await;
+            let missing = status.as_ref().map_or("no agent answers".to_string(), |s| self.missing(s));
+            if let Some(status) = status.filter(|_| missing.is_empty()) {
+                return Ok(status);
+            }
+            if began.elapsed() > limit {
+                let dir = self.plan.dir.display().to_string();
+                return Err(StageError::Unhealthy { waited: limit, why: missing, dir });
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// What keeps the cluster from being whole, in words.
+    fn missing(&self, status: &Status) -> String {
+        if !status.writable {
+            return format!("no writes are taken (term {}, {})", status.term, status.phase);
+        }
+        let well = |m: &api::status::MemberStatus| {
+            m.standing == "voter" && matches!(m.state.as_str(), "running" | "streaming")
+        };
+        if let Some(m) = status.members.iter().find(|m| !well(m)) {
+            return format!("{} is {} ({})", m.name, m.state, m.standing);
+        }
+        // A node that was stopped a moment ago is in the status for as long as nobody misses it.
+        if let Some(node) = self.plan.data_nodes().find(|n| self.pids(n).postmaster.is_none()) {
+            return format!("{} has no server yet", node.name);
+        }
+        let standbys = self.plan.wal_nodes().count() - 1;
+        let in_rule = self.plan.durability == Durability::Async || status.sync.names.len() == standbys;
+        if in_rule { String::new() } else { format!("commits wait for {:?} only", status.sync.names) }
+    }
+
+    /// The processes of a node that run now.
+    #[must_use]
+    pub fn pids(&self, node: &PlannedNode) -> Pids {
+        let dir = self.plan.node_dir(node);
+        let number =
+            |path: PathBuf| fs::read_to_string(path).ok()?.lines().next()?.trim().parse::<i32>().ok();
+        let runs = |pid: &i32, word: &str| {
+            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            String::from_utf8_lossy(&line).contains(word)
+                && guard::tree::state_of(*pid).is_some_and(|s| s != 'Z')
+        };
+        let config = dir.join("tanist.toml").display().to_string();
+        let guard = number(dir.join("guard.pid")).filter(|p| runs(p, &config));
+        // Whoever started one may have died before it wrote down which.
+        let guard = guard.or_else(|| running("run", &config));
+        let agent = guard.and_then(|g| child_of(g, "agent"));
+        let pgdata = dir.join("pgdata").display().to_string();
+        let postmaster = number(dir.join("pgdata/postmaster.pid")).filter(|p| runs(p, &pgdata));
+        Pids { guard, agent, postmaster }
+    }
+}

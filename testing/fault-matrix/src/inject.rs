@@ -1,0 +1,186 @@
+//! One cell's fault: begun, held for its time, ended.
+
+use std::time::{Duration, Instant};
+
+use cluster::Durability;
+use playground::StageError;
+use playground::fault::clock::Clock;
+use playground::fault::link::Direction;
+use playground::fault::process::{Frozen, Target};
+use playground::fault::{clock, disk, link, power, process};
+use playground::layout::PlannedNode;
+use tokio::task::block_in_place;
+
+use crate::cell::{Cell, Fault, ProcessFault, Role};
+use crate::harness::Harness;
+
+/// After so long a service manager starts a guard again that was killed.
+const RESTART: Duration = Duration::from_secs(1);
+/// Log that is written when a disk is full, so that it is missed.
+const LOG: &str =
+    "SELECT count(pg_logical_emit_message(false, 'x', repeat('y', 1000000))) FROM generate_series(1, 60)";
+/// Longest that one may take to write it.
+const LOG_LIMIT: Duration = Duration::from_secs(4);
+
+/// Whom it hits, and what was made ready for it.
+pub struct Victim {
+    /// The node; of no meaning where all are hit.
+    pub node: PlannedNode,
+    others: Vec<PlannedNode>,
+    leader: PlannedNode,
+    clock: Option<Clock>,
+}
+
+/// What holds while a fault lasts; it ends when this is dropped.
+#[allow(dead_code)] // held, not read
+enum ActiveFault {
+    Still(Frozen),
+    Cut(link::Cut),
+    Full(disk::Full),
+    Hung(disk::Hung),
+    /// In this order: it answers again before anybody is heard.
+    HungUnheard(disk::Hung, link::Cut),
+    Nothing,
+}
+
+/// Chooses whom the cell hits, and makes ready what must be there before.
+///
+/// # Errors
+/// Any `StageError`.
+pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, StageError> {
+    let mut ready = None;
+    if let Fault::Clock(_) = cell.fault {
+        let (_, standbys) = harness.roles().await?;
+        let node = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
+        let file = harness.stage.plan.dir.join(format!("{}.clock", node.name));
+        let clock = Clock::new(&file)?;
+        block_in_place(|| harness.stage.stop(&node));
+        harness.stage.start_with(&node, &clock.environment())?;
+        if cell.role == Role::Leader {
+            harness.hand_over_to(&node).await?;
+        }
+        ready = Some((clock, node));
+    }
+    let (leader, standbys) = harness.roles().await?;
+    let first = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
+    let by_role = if cell.role == Role::Standby { first } else { leader.clone() };
+    let (clock, node) = ready.map_or((None, by_role), |(clock, node)| (Some(clock), node));
+    let all = harness.stage.plan.data_nodes();
+    let others = all.filter(|n| n.name != node.name).cloned().collect();
+    Ok(Victim { node, others, leader, clock })
+}
+
+/// Begins the fault, holds it, ends it. Gives when it began and when it had ended.
+///
+/// # Errors
+/// What kept it from being made, in words.
+pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(Instant, Instant), String> {
+    let words = |e: StageError| e.to_string();
+    // A client of the standby's, for the cell that ends one; the load has none there.
+    let session = match (cell.fault, cell.role) {
+        (Fault::Process(Target::Backend, _), Role::Standby) => reader(harness, &victim.node).await,
+        _ => None,
+    };
+    let began = Instant::now();
+    let active = block_in_place(|| begin(harness, cell, victim))?;
+    if cell.fault == Fault::DiskFull {
+        write_log(harness, &victim.leader).await;
+    }
+    tokio::time::sleep(cell.fault.lasts().saturating_sub(began.elapsed())).await;
+    block_in_place(|| drop(active));
+    match cell.fault {
+        Fault::CutOff => playground::fault::heal(&harness.stage, &victim.node).map_err(words)?,
+        Fault::Clock(_) => victim.clock.as_ref().map_or(Ok(()), |c| c.set(0)).map_err(words)?,
+        Fault::Process(..)
+        | Fault::CutFromOne
+        | Fault::CutOneWay(_)
+        | Fault::PortClosed
+        | Fault::DiskFull
+        | Fault::DiskHung
+        | Fault::DiskHungUnheard
+        | Fault::Power => {}
+    }
+    let ended = Instant::now();
+    drop(session);
+    if let Fault::Process(Target::Guard | Target::Node, _) | Fault::Power = cell.fault {
+        tokio::time::sleep(RESTART).await;
+        for node in &harness.stage.plan.nodes {
+            block_in_place(|| harness.stage.start(node)).map_err(words)?;
+        }
+    }
+    Ok((began, ended))
+}
+
+fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault, String> {
+    let (stage, node) = (&harness.stage, &victim.node);
+    let words = |e: StageError| e.to_string();
+    let disk = || {
+        let at = stage.plan.node_dir(node);
+        harness.disks.iter().find(|d| d.at() == at).ok_or("the node has no disk of its own".to_string())
+    };
+    let cut = |others: &[PlannedNode], direction| {
+        link::cut(stage, node, others, direction).map(ActiveFault::Cut).map_err(words)
+    };
+    match cell.fault {
+        Fault::Process(target, kind) => {
+            let pids = process::find(stage, node, target);
+            if pids.is_empty() {
+                return Err(format!("{} has no {}", node.name, target.word()));
+            }
+            match kind {
+                ProcessFault::Kill => {
+                    process::end(&pids);
+                    Ok(ActiveFault::Nothing)
+                }
+                ProcessFault::Stop(_) => Ok(ActiveFault::Still(process::freeze(&pids))),
+            }
+        }
+        Fault::CutOff => playground::fault::cut(stage, node).map(|()| ActiveFault::Nothing).map_err(words),
+        Fault::CutFromOne => cut(&victim.one_other(cell), Direction::Both),
+        Fault::CutOneWay(direction) => cut(&victim.others, direction),
+        Fault::PortClosed => {
+            link::close_port(stage, node, &victim.others).map(ActiveFault::Cut).map_err(words)
+        }
+        Fault::DiskFull => disk()?.fill().map(ActiveFault::Full).map_err(words),
+        Fault::DiskHung => disk()?.hang().map(ActiveFault::Hung).map_err(words),
+        Fault::DiskHungUnheard => {
+            let hung = disk()?.hang().map_err(words)?;
+            let cut = link::cut(stage, node, &victim.others, Direction::In).map_err(words)?;
+            Ok(ActiveFault::HungUnheard(hung, cut))
+        }
+        Fault::Clock(seconds) => {
+            let clock = victim.clock.as_ref().ok_or("no clock was made ready".to_string())?;
+            clock.set(seconds).map(|()| ActiveFault::Nothing).map_err(words)
+        }
+        Fault::Power => power::lose(stage, &harness.disks).map(|()| ActiveFault::Nothing).map_err(words),
+    }
+}
+
+impl Victim {
+    /// A leader is cut from a standby, and a standby from the other standby.
+    fn one_other(&self, cell: &Cell) -> Vec<PlannedNode> {
+        let leads = |n: &&PlannedNode| n.name == self.leader.name;
+        let fits = |n: &&PlannedNode| cell.role == Role::Leader || !leads(n);
+        self.others.iter().filter(fits).take(1).cloned().collect()
+    }
+}
+
+/// An idle session on a standby.
+async fn reader(harness: &Harness, node: &PlannedNode) -> Option<tokio_postgres::Client> {
+    drill::server::Server::new(&harness.stage.url_of(node)).ok()?.connect().await
+}
+
+/// Much log, so that a full disk is full for it. A server that ends of it does not answer.
+async fn write_log(harness: &Harness, leader: &PlannedNode) {
+    if let Some(client) = reader(harness, leader).await {
+        let _ = tokio::time::timeout(LOG_LIMIT, client.batch_execute(LOG)).await;
+    }
+}
+
+/// Why a cell can't be run on this machine, if so.
+#[must_use]
+pub fn missing(cell: &Cell) -> Option<&'static str> {
+    debug_assert!(cell.mode != Durability::QuorumRelaxed);
+    let clock = matches!(cell.fault, Fault::Clock(_)) && clock::library().is_none();
+    clock.then_some("libfaketime is not installed")
+}

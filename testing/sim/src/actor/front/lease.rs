@@ -1,0 +1,73 @@
+//! Leases of proxies: asked for, given and held (`proxy::follow`, `agent::run`).
+
+use failover::Event;
+use failover::lease::{Lease, Ticket};
+use route::lease::{Given, RENEW};
+
+use crate::base::clock::{Us, us};
+use crate::base::network::At;
+use crate::state::event::{FrontEvent, SimEvent};
+use crate::state::history::Moment;
+use crate::world::World;
+
+impl World {
+    /// A proxy that gives strict reads begins to ask for leases.
+    pub(crate) fn make_strict(&mut self, proxy: usize) {
+        self.front.proxies[proxy].strict = true;
+        let drift = i64::try_from(self.front_span(0, 2000)).unwrap_or(0) - 1000;
+        self.front.proxies[proxy].clock.drift_ppm = drift;
+        self.lease_in(proxy, 0);
+    }
+
+    fn lease_in(&mut self, proxy: usize, delay: Us) {
+        self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseTick(proxy))));
+    }
+
+    pub(super) fn lease_tick(&mut self, proxy: usize) {
+        self.lease_in(proxy, us(RENEW));
+        let leader = self.front.proxies[proxy].merged.leader.as_ref();
+        let Some(at) = leader.and_then(|l| self.places.get(&l.name).copied()) else { return };
+        if !self.acts(proxy) || !self.hears(proxy, at) {
+            return;
+        }
+        let (now, delay) = (self.proxy_time(proxy), self.front_delay());
+        let ask = self.front.proxies[proxy].leases.ask(now);
+        self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseAsked(proxy, at, ask.seq))));
+    }
+
+    /// Whether an agent and a proxy hear each other.
+    fn hears(&self, proxy: usize, at: At) -> bool {
+        let p = &self.front.proxies[proxy];
+        p.runs && !p.deaf && p.home.is_none_or(|home| self.network.both(at, home))
+    }
+
+    /// A question reaches an agent.
+    pub(super) fn lease_asked(&mut self, proxy: usize, at: At, seq: u64) {
+        let life = self.hosts[at].agent.life;
+        self.tell(at, life, Event::LeaseAsked(Ticket { from: proxy as u64, seq }));
+    }
+
+    /// An agent answers.
+    pub(crate) fn give_leases(&mut self, at: At, leases: Vec<Lease>) {
+        for lease in leases {
+            let proxy = usize::try_from(lease.ticket.from).unwrap_or(usize::MAX);
+            if proxy >= self.front.proxies.len() || !self.hears(proxy, at) {
+                continue;
+            }
+            let valid_ms = u64::try_from(lease.valid.as_millis()).unwrap_or(u64::MAX);
+            let given = Given { seq: lease.ticket.seq, term: lease.term.0, valid_ms };
+            let delay = self.front_delay();
+            self.after(delay, SimEvent::Front(Box::new(FrontEvent::LeaseGiven(proxy, given))));
+        }
+    }
+
+    /// An answer reaches its proxy.
+    pub(super) fn lease_given(&mut self, proxy: usize, given: Given) {
+        if !self.front.proxies[proxy].runs {
+            return;
+        }
+        self.front.proxies[proxy].leases.given(given);
+        self.mark("front: a lease was given");
+        self.check_invariants(&Moment::Leased { proxy });
+    }
+}

@@ -1,0 +1,69 @@
+//! What applications were told, and what really became of it.
+
+use cluster::Term;
+use route::session;
+
+use crate::base::network::At;
+use crate::state::front::op::{Kind, OpResult, Sends};
+use crate::state::history::Moment;
+use crate::world::World;
+
+impl World {
+    /// A server is lost with what an application has under way.
+    pub(super) fn remember_loss(&mut self, app: usize, loss: session::Loss, unanswered: bool) {
+        self.mark(&format!("front: lost {loss:?}"));
+        let a = &mut self.front.apps[app];
+        a.loss.lost = true;
+        a.loss.unnumbered |= loss == session::Loss::Silent && unanswered;
+    }
+
+    /// An application is told something.
+    pub(super) fn check_result(&mut self, op: usize, told: OpResult) {
+        let app = self.front.ops[op].app;
+        let code = match &told {
+            OpResult::Failed(code) => format!("front: told {code}"),
+            OpResult::Done => "front: told done".to_string(),
+            OpResult::Closed | OpResult::Lost => "front: told nothing".to_string(),
+        };
+        self.mark(&code);
+        self.front.ops[op].loss = self.front.apps[app].loss.clone();
+        self.front.ops[op].told = Some((told, self.now));
+        if self.front.ops[op].is_done() && self.front.ops[op].kind != Kind::Read {
+            self.front.apps[app].done_at = self.now;
+            self.count_on(op);
+        }
+        self.check_invariants(&Moment::OpResult { op });
+    }
+
+    /// From here on an application counts on that write: as if its server had acknowledged it now.
+    fn count_on(&mut self, op: usize) {
+        let committed = |w: &&u32| self.writes[**w as usize].place.0 > 0;
+        let Some(write) = self.front.ops[op].runs.iter().rev().find(committed).copied() else { return };
+        if self.observed.acked.contains(&write) {
+            return;
+        }
+        let leased =
+            self.front.ops[op].leased || self.truth.settings.durability == cluster::Durability::Async;
+        let w = &mut self.writes[write as usize];
+        let ran_in = w.ran_in;
+        (w.term, w.acked_at) = (ran_in, self.now);
+        w.leased |= leased;
+        // Whoever had it may have been given up in between.
+        w.forfeited |= self.observed.dead.values().any(|term| *term > ran_in);
+        self.observed.acked.push(write);
+    }
+
+    /// A commit record was written.
+    pub(super) fn check_commit(&mut self, at: At, write: u32) {
+        if let Some(op) = self.front.op_of.get(&write).copied() {
+            self.check_invariants(&Moment::Committed { at, op });
+        }
+    }
+
+    /// A proxy gives a server work of an application's.
+    pub(super) fn check_sent(&mut self, app: usize, conn: u64, sends: Sends) {
+        let Some(c) = self.front.conns.get(&conn) else { return };
+        let (to, term) = (c.at, Term(c.known.term));
+        self.check_invariants(&Moment::Sent { app, to, term, sends });
+    }
+}

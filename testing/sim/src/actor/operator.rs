@@ -1,0 +1,215 @@
+//! What operators ask for, as the HTTP API does it: foreseen by the agent that is
+//! asked, then judged by the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cluster::command::{Change, Kind, Kind as NodeKind, MemberState, Registration, Tags};
+use cluster::plan::Task;
+use cluster::report::Report;
+use cluster::{Durability, NodeId, Settings};
+use failover::forecast;
+use failover::forecast::{Asked, Order, Scene};
+
+use crate::base::network::At;
+use crate::base::syntax::ScenarioLine;
+use crate::world::World;
+
+/// More members than a cluster may have.
+pub const CROWD: usize = 100;
+
+/// A change, or the refusal that the agent foresees.
+type Foreseen = Result<Change, (&'static str, String)>;
+
+/// Asks for what the line says, through whoever reaches the store.
+///
+/// # Errors
+/// What is wrong with the line, or that nobody reaches the store. A refusal is
+/// kept in the world.
+pub fn ask(world: &mut World, line: &ScenarioLine) -> Result<(), String> {
+    let plain = ["losing", "", "durability", "acks", "restart", "zones"];
+    let names = !plain.contains(&line.word(1)) && !plain.contains(&line.word(0));
+    let named = names.then(|| line.node(1)).transpose()?;
+    let must = || named.clone().ok_or("name a node".to_string());
+    let awake = |at: &At| world.hosts[*at].is_awake() && world.reaches_store(*at);
+    let removed = |at: &At| {
+        let member = world.truth.members.get(&world.hosts[*at].name);
+        member.is_some_and(|m| m.state == MemberState::Removed)
+    };
+    let mut all: Vec<At> = (0..world.hosts.len()).filter(awake).collect();
+    // Who was taken out hears nobody.
+    all.sort_by_key(removed);
+    let at = *all.first().ok_or("nobody reaches the store")?;
+    let by = world.hosts[at].name.clone();
+    let settings = || world.truth.settings.clone();
+    let change = match line.word(0) {
+        "switchover" => switchover(world, at, named),
+        "failover" => failover(world, at, line, named)?,
+        "pause" => Ok(Change::Pause),
+        "resume" => Ok(Change::Resume),
+        "cancel" => Ok(Change::CancelSwitchover { why: "an operator thought better of it".into() }),
+        "reinit" => Ok(Change::Reinit { node: must()? }),
+        "durability" => {
+            let durability = durability(line.word(1))?;
+            Ok(Change::SetSettings { settings: Box::new(Settings { durability, ..settings() }), from: None })
+        }
+        "acks" => {
+            let acks = line.word(1).parse().map_err(|_| "acks NUMBER")?;
+            Ok(Change::SetSettings { settings: Box::new(Settings { acks, ..settings() }), from: None })
+        }
+        "maintenance" => maintenance(world, at, must()?, line.word(2) != "off"),
+        "restart" => restart(world, at, line),
+        "reload" => Ok(Change::Reload),
+        "zones" => {
+            let across_zones = line.word(1) == "on";
+            Ok(Change::SetSettings {
+                settings: Box::new(Settings { across_zones, ..settings() }),
+                from: None,
+            })
+        }
+        "tag" => {
+            let node = must()?;
+            let old = world.truth.members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
+            Ok(Change::SetTags { node, tags: tags(old, &line.words[2..])? })
+        }
+        "remove" => Ok(Change::RemoveMember { node: must()? }),
+        "add" => return add_member(world, &must()?),
+        other => return Err(format!("'{other}' is nothing that operators ask for")),
+    };
+    let judged = change.and_then(|c| world.ask(&by, c).map_err(|e| (e.code(), e.to_string())));
+    world.refused = judged.err();
+    Ok(())
+}
+
+/// `zone=b upstream=n2 no_sync`, put onto `tags`.
+fn tags(mut tags: Tags, words: &[String]) -> Result<Tags, String> {
+    for word in words {
+        let (name, value) = word.split_once('=').unwrap_or((word, "true"));
+        match name {
+            "zone" => tags.zone = value.to_string(),
+            "upstream" if value.is_empty() => tags.upstream = None,
+            "upstream" => tags.upstream = Some(NodeId::new(value).map_err(|e| e.to_string())?),
+            "no_failover" => tags.no_failover = value == "true",
+            "no_sync" => tags.no_sync = value == "true",
+            "no_vote" => tags.no_vote = value == "true",
+            other => return Err(format!("'{other}' is no tag of stories")),
+        }
+    }
+    Ok(tags)
+}
+
+/// Reads a durability.
+///
+/// # Errors
+/// That it is none.
+pub fn durability(word: &str) -> Result<Durability, String> {
+    match word {
+        "quorum" => Ok(Durability::Quorum),
+        "quorum-relaxed" => Ok(Durability::QuorumRelaxed),
+        "async" => Ok(Durability::Async),
+        other => Err(format!("'{other}' is no durability")),
+    }
+}
+
+fn reports(world: &mut World, at: At) -> BTreeMap<NodeId, (Report, u64)> {
+    let host = &mut world.hosts[at];
+    let now = host.clock.local(world.now);
+    let own = host.agent.controller.next_report(now);
+    let view = host.agent.controller.view(now, 0);
+    let age = |n: &NodeId| view.silent_ms(n).unwrap_or(u64::MAX);
+    let peers = view.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age(n))));
+    peers.chain(own.map(|r| (host.name.clone(), (r, 0)))).collect()
+}
+
+fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let scene = Scene { state: &state, reports: &reports };
+    let by = world.hosts[at].name.clone();
+    let found = forecast::switchover(scene, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
+    world.said = format!("to {found}");
+    Ok(Change::Switchover { to, at_ms: None })
+}
+
+/// Of a leader it is planned for now: another takes over first.
+fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let scene = Scene { state: &state, reports: &reports };
+    let moves = on && forecast::maintenance(scene, &node).map_err(|e| (e.code(), e.to_string()))?;
+    let task = Task::Maintain { node: node.clone(), on };
+    Ok(if moves { Change::Plan { at_ms: 0, task } } else { Change::Maintain { node, on } })
+}
+
+/// `restart [n1 n2] [leader-first] [anyway]`.
+fn restart(world: &mut World, at: At, line: &ScenarioLine) -> Foreseen {
+    let says = |word: &str| line.words.iter().any(|w| w == word);
+    let nodes = line.words.iter().skip(1).filter(|w| !["leader-first", "anyway"].contains(&w.as_str()));
+    let nodes = nodes.filter_map(|n| NodeId::new(n).ok()).collect();
+    let order = Order { nodes, leader_first: says("leader-first"), anyway: says("anyway") };
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let scene = Scene { state: &state, reports: &reports };
+    let turns = forecast::restart(scene, &world.hosts[at].name, &order);
+    turns.map(|t| t.change).map_err(|e| (e.code(), e.to_string()))
+}
+
+fn failover(world: &mut World, at: At, line: &ScenarioLine, to: Option<NodeId>) -> Result<Foreseen, String> {
+    let names = line.after("losing").unwrap_or("").split(',').filter(|n| !n.is_empty());
+    let leader = world.truth.ctl.leader.as_ref().map_or("", |l| l.node.as_str());
+    let dead: Result<BTreeSet<NodeId>, _> =
+        names.map(|n| NodeId::new(if n == crate::actor::operator::LEADER { leader } else { n })).collect();
+    let accept_loss = dead.map_err(|e| e.to_string())?;
+    let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
+    let by = world.hosts[at].name.clone();
+    let asked = Asked { by, term: state.ctl.term.next(), to, accept_loss };
+    let scene = Scene { state: &state, reports: &reports };
+    let forecast = forecast::failover(scene, &asked);
+    Ok(forecast.map_err(|e| (e.code(), e.to_string())).map(|f| {
+        world.said = f.to_string();
+        asked.change()
+    }))
+}
+
+fn add_member(world: &mut World, node: &NodeId) -> Result<(), String> {
+    let by = world.open_leader().ok_or("nobody leads")?.1;
+    let by = world.hosts[by].name.clone();
+    let change = Change::AddMember { node: node.clone(), registration: Registration::default() };
+    world.ask(&by, change).map_err(|e| e.to_string())?;
+    if let Some(at) = world.places.get(node).copied() {
+        world.kill_server(at);
+    }
+    crate::actor::operator::fresh(world, node, Kind::Data);
+    crate::actor::operator::join(world, node)
+}
+
+/// Registers nodes until no more are let in; the refusal, if there is one.
+pub fn crowd(world: &mut World) -> Option<(&'static str, String)> {
+    let by = world.hosts[world.open_leader()?.1].name.clone();
+    (0..CROWD).filter_map(|i| NodeId::new(&format!("x{i}")).ok()).find_map(|node| {
+        let change = Change::AddMember { node, registration: Registration::default() };
+        world.ask(&by, change).err().map(|e| (e.code(), e.to_string()))
+    })
+}
+
+/// Whoever leads then, or is elected to.
+pub const LEADER: &str = "leader";
+
+/// Registers and seats a node, with an empty disk.
+pub fn join(world: &mut World, name: &NodeId) -> Result<(), String> {
+    let nonce = world.truth.revision + 1;
+    if world.store.group.is_some() {
+        let at = world.place(name)?;
+        world.raft_want_join(at, nonce);
+        return Ok(());
+    }
+    let addresses = cluster::command::Addresses::default();
+    let change = cluster::command::Change::Join { node: name.clone(), addresses, nonce };
+    world.ask(name, change).map_err(|e| e.to_string())
+}
+
+/// Adds a host of that kind, or its next life with an empty disk.
+pub fn fresh(world: &mut World, name: &NodeId, kind: NodeKind) -> At {
+    let at = world.places.get(name).copied().unwrap_or(world.hosts.len());
+    // Its disk is empty, of the last entries as well.
+    world.store.remember(at, std::sync::Arc::default());
+    world.store.remember(at, std::sync::Arc::default());
+    world.raft_wipe(at);
+    world.add(name, kind)
+}
