@@ -3,6 +3,9 @@
 //!
 //! Never passes a secret: programs read theirs from files.
 
+pub(crate) mod watchdog;
+pub(crate) mod watched;
+
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -19,6 +19,7 @@ pub mod hba;
 pub mod host;
 pub mod include;
 pub mod parameters;
+pub(crate) mod replica;
 pub mod upstream;
 
 use std::collections::BTreeMap;

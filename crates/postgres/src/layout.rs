@@ -9,7 +9,7 @@
 //!
 //! The directory itself must be passable by the server's user.
 //!
-//! Never holds state: it only names paths.
+//! Holds no state.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -201,6 +201,30 @@ fn passfile_name(term: Term) -> String {
 pub fn term_of_passfile(path: &str) -> Option<Term> {
     let name = path.rsplit('/').next()?;
     name.strip_prefix("repl-t")?.strip_suffix(".pass")?.parse().ok().map(Term)
+}
+
+/// Removes a directory and everything below; one that is not there is gone already.
+pub(crate) fn remove_tree(path: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// The links in `pg_tblspc`, and where each leads.
+pub(crate) fn tablespace_links(pgdata: &Path) -> Vec<(PathBuf, PathBuf)> {
+    let entries = std::fs::read_dir(pgdata.join("pg_tblspc")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| Some((entry.path(), std::fs::read_link(entry.path()).ok()?))).collect()
+}
+
+/// Removes the empty `lost+found` of each volume. The server's user cannot read it, which makes
+/// `pg_rewind` and base backups of this server fail. `fsck` creates it again when it needs it.
+pub(crate) fn remove_empty_lost_and_found(pgdata: &Path) {
+    let spaces = tablespace_links(pgdata).into_iter().map(|(link, _)| link);
+    for volume in spaces.chain([pgdata.to_owned(), pgdata.join("pg_wal")]) {
+        // Usually there is none, and one that holds files is left to the operator.
+        let _ = std::fs::remove_dir(volume.join(LOST_AND_FOUND));
+    }
 }
 
 #[cfg(test)]

@@ -1,34 +1,73 @@
-//! A PostgreSQL server that we run ourselves.
+//! Runs a PostgreSQL server on this host: starts, promotes, re-clones, configures and probes it.
 //!
-//! Hands without a head: everything here does what it is told, durably and
-//! within a bound, and reports what it found. Whether it should is decided
-//! elsewhere.
+//! This crate acts and reports; it does not decide. The agent calls a method of [`LocalServer`] for each
+//! action that the failover logic chooses, and feeds each [`Probe`] back to that logic. A [`Site`] says where
+//! the server's files ([`NodeDir`]), [`Programs`], passwords ([`Keyring`]) and guard are.
+//!
+//! `LocalServer` forwards to parts that each own their state and locks. A layer uses only those below it:
+//!
+//! | Layer | Job |
+//! |---|---|
+//! | `observe` | The probe, [`stats`] and [`diagnostics`] |
+//! | `rebuild` | `initdb`, `pg_rewind`, re-cloning, catching up from the archive |
+//! | `lifecycle` | Start, stop, following a leader, promotion |
+//! | `replication` | Slots, synchronous standbys, connections to upstream servers |
+//! | `settings`, `archive` | Reloads, validation and roles; WAL archiving across failovers |
+//! | `instance` | The handle on the server's files, processes and SQL; the end of its WAL |
+//! | [`config`], [`sql`], [`command`], [`layout`], [`version`], ... | Stateless building blocks |
+//!
+//! [`witness`] stands apart: it streams WAL to a member that has no server.
 #![forbid(unsafe_code)]
 
+mod archive;
 pub mod blocking;
-pub mod checkup;
 pub mod command;
 pub mod config;
-pub mod error;
-mod installed;
-pub mod keyring;
+mod error;
+mod instance;
 pub mod layout;
-pub mod perform;
+mod lifecycle;
+mod observe;
 pub mod programs;
 pub mod quote;
+mod rebuild;
+mod replication;
 pub mod roles;
 pub mod salvage;
 pub mod secrets;
+mod server;
+mod settings;
 pub mod sql;
-pub mod unlogged;
 pub mod version;
 mod wal_end;
 pub mod witness;
 
+pub use archive::{Archived, PausedArchiver};
+pub use config::replica::{Means, Method};
 pub use error::{Error, Result};
-pub use keyring::Keyring;
+pub use instance::Site;
 pub use layout::NodeDir;
+pub use lifecycle::PromoteOrder;
+pub use observe::probe::Probe;
+pub use observe::{diagnostics, stats, unlogged};
 pub use os::RunAs;
 pub use programs::Programs;
-pub use secrets::Secrets;
+pub use rebuild::CopyOrder;
+pub use replication::slot_copies::LogicalSlot;
+pub use replication::slots::SlotNeed;
+pub use replication::source::{Access, split_address};
+pub use secrets::{Keyring, Secrets};
+pub use server::LocalServer;
+pub use settings::roles::Superuser;
+pub use settings::validate::{Judgement, Waits};
 pub use wal_end::WalEnd;
+
+// Temporary: former paths that other crates still use.
+pub use diagnostics as checkup;
+#[doc(hidden)]
+pub mod perform {
+    pub use crate::{
+        Access, Archived, CopyOrder, Judgement, LocalServer as Hands, Means, Method, Probe, PromoteOrder,
+        Site, SlotNeed, Superuser, split_address, stats as vitals,
+    };
+}

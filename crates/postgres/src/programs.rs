@@ -2,6 +2,9 @@
 //!
 //! Never starts a server.
 
+pub(crate) mod installed;
+pub(crate) mod promotion;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

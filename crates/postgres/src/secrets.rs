@@ -6,6 +6,10 @@
 //!
 //! Never prints itself: `Debug` shows no letter of them.
 
+mod keyring;
+
+pub use keyring::Keyring;
+
 use std::fmt;
 use std::path::Path;
 

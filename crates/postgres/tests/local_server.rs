@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use cluster::report::ServerState;
 use cluster::{Lsn, MemberId, Rule, Timeline};
 use guard::tree;
+use postgres::PromoteOrder;
 use postgres::RunAs;
-use postgres::perform::PromoteOrder;
-use real::hands::hands;
+use real::local_server::attach;
 use real::{Server, bin15, scratch, wait_until};
 use wal::history;
 
@@ -33,12 +33,12 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     let dir = scratch();
     let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
-    let hands = hands(dir.path(), &server).await;
+    let local = attach(dir.path(), &server).await;
     let mut wanted: BTreeMap<MemberId, Lsn> = BTreeMap::new();
     wanted.insert("n2_1".parse().unwrap(), Lsn::ZERO);
     wanted.insert("n3_1".parse().unwrap(), Lsn::ZERO);
-    hands.keep_slots(&wanted).await.unwrap();
-    let probe = hands.probe().await;
+    local.keep_slots(&wanted).await.unwrap();
+    let probe = local.probe().await;
     assert!(probe.server.state == ServerState::Primary && probe.server.sysid != 0, "{probe:?}");
     assert_eq!(slots(&server), "tanist_n2_1 tanist_n3_1");
     wait_until("an idle server", || ours(&server).iter().all(|l| l.ends_with("idle no snapshot")));
@@ -46,28 +46,28 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     assert_eq!(first.len(), 2);
     wanted.remove(&"n3_1".parse().unwrap());
     for _ in 0..20 {
-        hands.keep_slots(&wanted).await.unwrap();
-        assert_eq!(hands.probe().await.server.state, ServerState::Primary);
+        local.keep_slots(&wanted).await.unwrap();
+        assert_eq!(local.probe().await.server.state, ServerState::Primary);
     }
     assert_eq!(slots(&server), "tanist_n2_1");
     wait_until("the same two", || ours(&server) == first);
 
     // A fast shutdown waits for neither, and the next life of the server is asked at once.
     server.stop_fast();
-    assert!(hands.keep_slots(&wanted).await.is_err());
+    assert!(local.keep_slots(&wanted).await.is_err());
     server.start_standby(None);
-    hands.keep_slots(&wanted).await.unwrap();
-    let probe = hands.probe().await;
+    local.keep_slots(&wanted).await.unwrap();
+    let probe = local.probe().await;
     assert_eq!((probe.server.state, probe.server.trouble.clone()), (ServerState::Standby, None), "{probe:?}");
     assert_eq!(probe.server.end, server.replayed());
     // A promotion neither ends them nor waits for them.
     let before = ours(&server);
     assert_eq!(before.len(), 2);
     server.promote();
-    let probe = hands.probe().await;
+    let probe = local.probe().await;
     assert_eq!(probe.server.state, ServerState::Primary);
     assert_eq!(probe.leading.unwrap().end, probe.server.end);
-    hands.keep_slots(&wanted).await.unwrap();
+    local.keep_slots(&wanted).await.unwrap();
     let pids =
         |all: Vec<String>| all.iter().map(|l| l.split(' ').next().unwrap().to_string()).collect::<Vec<_>>();
     assert_eq!(pids(ours(&server)), pids(before));
@@ -80,14 +80,14 @@ async fn one_that_is_broken_off_is_closed() {
     let dir = scratch();
     let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
-    let hands = hands(dir.path(), &server).await;
+    let local = attach(dir.path(), &server).await;
     let mut wanted: BTreeMap<MemberId, Lsn> = BTreeMap::new();
     for i in 0..10 {
         wanted.insert(format!("n{i}_1").parse().unwrap(), Lsn::ZERO);
-        let deed = hands.keep_slots(&wanted);
-        let _ = tokio::time::timeout(std::time::Duration::from_micros(300 * i), deed).await;
+        let action = local.keep_slots(&wanted);
+        let _ = tokio::time::timeout(std::time::Duration::from_micros(300 * i), action).await;
     }
-    hands.keep_slots(&wanted).await.unwrap();
+    local.keep_slots(&wanted).await.unwrap();
     assert_eq!(slots(&server).split(' ').count(), 10);
     wait_until("those that were given up to be gone", || ours(&server).len() == 1);
 }
@@ -99,20 +99,20 @@ async fn a_lost_signal_about_overrides_is_sent_again() {
     let dir = scratch();
     let mut server = Server::initdb(&bin15(), dir.path(), "n1", 1);
     server.start();
-    let hands = hands(dir.path(), &server).await;
+    let local = attach(dir.path(), &server).await;
     // An agent before this one may have died between the file and the signal.
-    assert!(hands.take_back_overrides().await.unwrap());
-    assert!(!hands.take_back_overrides().await.unwrap());
+    assert!(local.take_back_overrides().await.unwrap());
+    assert!(!local.take_back_overrides().await.unwrap());
     server.sql("alter system set synchronous_standby_names = 'x'");
     server.sql("select pg_reload_conf()");
     let names = || server.sql("show synchronous_standby_names");
     wait_until("the override", || names() == "x");
-    hands.take_back_overrides().await.unwrap_err();
+    local.take_back_overrides().await.unwrap_err();
     assert!(!server.pgdata_text("postgresql.auto.conf").contains("synchronous_standby_names"));
     assert_eq!(names(), "x", "on disk only");
-    assert!(hands.take_back_overrides().await.unwrap());
+    assert!(local.take_back_overrides().await.unwrap());
     wait_until("the reload", || names().is_empty());
-    assert!(!hands.take_back_overrides().await.unwrap());
+    assert!(!local.take_back_overrides().await.unwrap());
 }
 
 /// Ends what a guard has started.
@@ -134,7 +134,7 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     server.sql("create table t(v text)");
     server.stop_fast();
     server.start_standby(None);
-    let hands = hands(dir.path(), &server).await;
+    let local = attach(dir.path(), &server).await;
     let _ended = Ended(server.pgdata.clone());
     let (owner, pg_wal) = (RunAs::for_server().unwrap(), server.pgdata.join("pg_wal"));
     for (parent, timeline) in [(1, 2), (2, 3)] {
@@ -149,9 +149,9 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
     }
     wait_until("it to follow them", || server.log().contains("new target timeline is 3"));
     let order = PromoteOrder { timeline: Timeline(6), rule: Rule::leader_only() };
-    hands.promote(order, |_| async { Ok(()) }).await.unwrap();
+    local.promote(order, |_| async { Ok(()) }).await.unwrap();
     let pasts = history::lineage(&pg_wal, Timeline(6)).unwrap();
     assert!(!pasts.contains(Timeline(2)) && !pasts.contains(Timeline(3)), "{pasts:?}");
-    let probe = hands.probe().await.server;
+    let probe = local.probe().await.server;
     assert_eq!((probe.state, probe.lineage.timeline), (ServerState::Primary, Timeline(6)));
 }

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cluster::{Lsn, Term, Timeline};
-use postgres::perform::Hands;
-use real::hands::{hands, hands_on_stopped};
+use postgres::LocalServer;
+use real::local_server::{attach, attach_stopped};
 use real::{Server, bin15, copy_wal, run_ok, scratch, wait_until, waldump_last};
 use wal::control_file::ControlFile;
 use wal::record::End;
@@ -142,7 +142,7 @@ async fn it_comes_to(leader: &Server, name: &str, dir: &Path, message: Lsn) {
     follower.configure();
     let upstream = format!("{} passfile={}/repl-t7.pass", leader.conninfo(), dir.display());
     follower.start_standby(Some(&upstream));
-    gets_nothing(&follower, &hands(&follower.dir, &follower).await, message).await;
+    gets_nothing(&follower, &attach(&follower.dir, &follower).await, message).await;
     assert_eq!(follower.replayed(), message);
     follower.stop_fast();
     let keep = dir.join("kept-of").join(name);
@@ -156,14 +156,14 @@ async fn it_comes_to(leader: &Server, name: &str, dir: &Path, message: Lsn) {
     wait_until("replay", || follower.replayed() >= flushed);
     assert_eq!(follower.sql("select count(*) from t where v = 'of the next term'"), "1");
     fs::remove_file(follower.dir.join("guard.sock")).unwrap();
-    let probe = hands(&follower.dir, &follower).await.probe().await;
+    let probe = attach(&follower.dir, &follower).await.probe().await;
     assert_eq!(probe.server.streaming, Some(Term(7)), "{probe:?}");
     assert!(probe.server.end >= flushed && probe.wal_silent_ms.is_some(), "{probe:?}");
 }
 
 /// The walreceiver is refused, or waits for its upstream to come that far (15.20 and its
 /// like), which never happens: either way it does not stream, whatever its status says.
-async fn gets_nothing(follower: &Server, hands: &Hands, whole: Lsn) {
+async fn gets_nothing(follower: &Server, local: &LocalServer, whole: Lsn) {
     let refused = || follower.log().contains("ahead of the WAL flush position");
     let waits = || follower.log().contains("ahead of the upstream server's flush position");
     wait_until("what this is about", || refused() || waits());
@@ -171,7 +171,7 @@ async fn gets_nothing(follower: &Server, hands: &Hands, whole: Lsn) {
     let mut called_streaming = 0;
     for _ in 0..40 {
         called_streaming += usize::from(follower.sql(row) == "streaming");
-        let probe = hands.probe().await;
+        let probe = local.probe().await;
         assert_eq!((probe.server.streaming, probe.wal_silent_ms), (None, None), "{probe:?}");
         // And what it holds is what its old leader wrote, no matter what it asks for.
         assert_eq!((probe.server.end, probe.server.lineage.timeline), (whole, Timeline(1)), "{probe:?}");
@@ -191,9 +191,9 @@ async fn a_record_that_goes_on_in_a_later_segment_is_cut_off_before_another_lead
     forget_from(pgdata, first + 1);
     let torn = End::Torn(Lsn((first + 1) * SEGMENT));
     let whole = fs::read(&own).unwrap();
-    let hands = hands_on_stopped(dir.path(), &server).await;
+    let local = attach_stopped(dir.path(), &server).await;
     // The log is looked at first, and then the address is none.
-    let follow = async |term| assert!(hands.follow(Term(term), "nowhere").await.is_err());
+    let follow = async |term| assert!(local.follow(Term(term), "nowhere").await.is_err());
 
     let upstream = pgdata.join("tanist.upstream.conf");
     let of_term_7 = "primary_conninfo = 'passfile=''/n1/secrets/repl-t7.pass'''\n";

@@ -1,4 +1,4 @@
-//! Has a new primary archive what `archiving` does not cover. A restore stops at either gap, silently:
+//! Has a new primary archive what `inherit_archiving` does not cover. A restore stops at either gap, silently:
 //!
 //! - History files. Say a backup is of timeline 2 and the primary is on 4, because elections skip
 //!   timelines: PostgreSQL asks for the history of 3, and without it takes 2 for the latest.
@@ -12,10 +12,10 @@ use os::durable;
 use wal::control_file::ControlFile;
 use wal::history;
 
-use super::Means;
-use super::archive::file_name;
+use crate::archive::Archiver;
+use crate::archive::fetch::{fetch, file_name};
+use crate::config::replica::Means;
 use crate::error::Result;
-use crate::perform::Hands;
 
 /// With so many files in a row in the archive, older ones are too. One would not do: some tools
 /// archive several at a time.
@@ -23,7 +23,7 @@ const FOUND_IN_A_ROW: u32 = 16;
 /// Where a file goes that is only fetched to see that it is there.
 const PROBED: &str = "pg_wal/tanist.probed";
 
-impl Hands {
+impl Archiver {
     /// For the primary that has opened `timeline`; `unarchived` is what `inherit_archiving` returned.
     /// May be repeated.
     ///
@@ -35,10 +35,10 @@ impl Hands {
         unarchived: Option<Lsn>,
         replica: &Means,
     ) -> Result<()> {
-        if self.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
+        if self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
             return Ok(());
         }
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let pg_wal = pgdata.join("pg_wal");
         let (form, lineage) = (ControlFile::read(&pgdata)?.form()?, history::lineage(&pg_wal, timeline)?);
         if replica.has_archive() {
@@ -69,9 +69,9 @@ impl Hands {
 
     /// Marks those of `names`, newest first, that the archive does not give.
     async fn offer(&self, names: Vec<String>, replica: &Means) -> Result<()> {
-        let (pgdata, mut found) = (self.site.dir.pgdata(), 0);
+        let (pgdata, mut found) = (self.pg.site.dir.pgdata(), 0);
         for name in names {
-            if let Ok(path) = self.fetch(replica, &pgdata, &name, PROBED).await {
+            if let Ok(path) = fetch(&self.pg, replica, &pgdata, &name, PROBED).await {
                 durable::remove(&path)?;
                 found += 1;
             } else {
@@ -86,14 +86,14 @@ impl Hands {
     }
 
     fn mark_ready(&self, name: &str) -> Result<()> {
-        let pg_wal = self.site.dir.pgdata().join("pg_wal");
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         if !pg_wal.join(name).exists() {
             return Ok(());
         }
         tracing::info!("the archive lacks {name}, which this server archives now");
         // In this order: the archiver may rename the one to the other at any moment.
         durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
-        durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.site.run_as)?;
+        durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.pg.site.run_as)?;
         self.wake_archiver();
         Ok(())
     }

@@ -9,49 +9,37 @@
 //!
 //! Nothing here writes to the archive: the server's own archiver does.
 
+pub mod fetch;
+mod gaps;
+mod ledger;
+mod retry;
+mod status;
+
 use std::fs;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use cluster::report::{Leading, ServerReport};
 use cluster::{Lsn, Timeline};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use os::durable;
 
-use super::archive_ledger::{Archived, Ledger, gap_warning, record_gap};
-use super::archive_status::WalDir;
+use crate::archive::ledger::{Ledger, gap_warning, record_gap};
+use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
-use crate::layout::NodeDir;
-use crate::perform::{Hands, Probe};
+use crate::instance::Instance;
 
-/// The archiving state of one member.
-pub struct Archiving {
-    /// Never held during I/O, because probes read it.
-    state: Mutex<State>,
-    /// Held while changing the ledger or `archive_status`.
-    turn: tokio::sync::Mutex<()>,
-}
+pub use ledger::Archived;
 
 #[derive(Default)]
-pub(super) struct State {
+struct State {
     ledger: Option<Ledger>,
     gaps: Option<String>,
     /// The file on which the archiver is failing.
-    pub failing: Option<String>,
+    failing: Option<String>,
     /// When deferred segments were last retried, and `failed_count` at that time.
-    pub retried: Option<(Instant, u64)>,
-}
-
-impl Archiving {
-    /// Reads what the previous agent recorded.
-    pub fn load(dir: &NodeDir) -> Archiving {
-        let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
-        Archiving { state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
-    }
-
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+    retried: Option<(Instant, u64)>,
 }
 
 /// Resumes the archiver when dropped.
@@ -63,21 +51,37 @@ impl Drop for PausedArchiver {
     }
 }
 
-impl Hands {
+/// Tracks how far the WAL is archived and steers PostgreSQL's archiver process.
+pub struct Archiver {
+    pg: Arc<Instance>,
+    /// Never held during I/O, because probes read it.
+    state: Mutex<State>,
+    /// Held while changing the ledger or `archive_status`.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Archiver {
+    /// Reads what the previous agent recorded.
+    pub fn load(pg: Arc<Instance>) -> Archiver {
+        let dir = &pg.site.dir;
+        let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
+        Archiver { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+    }
+
     /// Whether the server archives only while it is the primary.
     ///
     /// # Errors
     /// `Sql` and its kin.
     pub async fn archives_as_primary(&self) -> Result<bool> {
-        Ok(self.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
+        Ok(self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
     }
 
     /// How far the WAL is known to be archived. A former primary knows it exactly.
     pub async fn archived(&self) -> Option<Archived> {
-        let _turn = self.archiving.turn.lock().await;
+        let _turn = self.turn.lock().await;
         let mut ledger = self.ledger()?;
         if ledger.own_from.is_some()
-            && let Ok(wal) = WalDir::of(&self.site.dir, ledger.archived.timeline)
+            && let Ok(wal) = WalDir::of(&self.pg.site.dir, ledger.archived.timeline)
         {
             wal.advance(&mut ledger, Lsn::ZERO);
         }
@@ -89,7 +93,7 @@ impl Hands {
     /// # Errors
     /// `File`.
     pub async fn follow_archiving(&self, archived: Option<Archived>) -> Result<()> {
-        let _turn = self.archiving.turn.lock().await;
+        let _turn = self.turn.lock().await;
         let ledger = archived.map(|archived| Ledger { archived, own_from: None, deferred: [].into() });
         if ledger == self.ledger() {
             return Ok(());
@@ -97,7 +101,7 @@ impl Hands {
         self.set_ledger(ledger)?;
         // A former primary or a rewound server would archive these again after its next promotion.
         let Some(Archived { timeline, lsn }) = archived else { return Ok(()) };
-        let Ok(wal) = WalDir::of(&self.site.dir, timeline) else { return Ok(()) };
+        let Ok(wal) = WalDir::of(&self.pg.site.dir, timeline) else { return Ok(()) };
         let stale = wal.ready().into_iter().filter(|(_, number)| *number < wal.form.segment_of(lsn.0));
         stale.into_iter().try_for_each(|(name, _)| wal.mark(&name, "ready", "done"))
     }
@@ -109,8 +113,8 @@ impl Hands {
     /// # Errors
     /// `File`, `BadAnswer`.
     pub async fn inherit_archiving(&self, timeline: Timeline, reported: &[Archived]) -> Result<Option<Lsn>> {
-        let _turn = self.archiving.turn.lock().await;
-        let (wal, own) = (WalDir::of(&self.site.dir, timeline)?, self.ledger());
+        let _turn = self.turn.lock().await;
+        let (wal, own) = (WalDir::of(&self.pg.site.dir, timeline)?, self.ledger());
         if let Some(own) = own.as_ref().filter(|own| own.is_own(timeline)) {
             self.wake_archiver();
             return Ok(Some(own.archived.lsn));
@@ -122,10 +126,10 @@ impl Hands {
         if let Some((from, to)) = missing.first().zip(missing.last()) {
             let range =
                 if from == to { wal.name(*to) } else { format!("{}-{}", wal.name(*from), wal.name(*to)) };
-            record_gap(&self.site.dir, &range, None, self.site.run_as)?;
+            record_gap(&self.pg.site.dir, &range, None, self.pg.site.run_as)?;
             first = to + 1;
         }
-        present.iter().try_for_each(|number| wal.mark_ready(&wal.name(*number), self.site.run_as))?;
+        present.iter().try_for_each(|number| wal.mark_ready(&wal.name(*number), self.pg.site.run_as))?;
         durable::sync_dir(&wal.pg_wal.join("archive_status"))?;
         if !present.is_empty() {
             tracing::info!(segments = present.len(), "archiving the WAL that the former primary left behind");
@@ -147,11 +151,11 @@ impl Hands {
     /// # Errors
     /// `File`, `Sql` and its kin.
     pub async fn track_archiving(&self, timeline: Timeline, end: Lsn) -> Result<()> {
-        let _turn = self.archiving.turn.lock().await;
+        let _turn = self.turn.lock().await;
         let Some(before) = self.ledger().filter(|l| l.is_own(timeline)) else {
             return Ok(());
         };
-        let (wal, mut ledger) = (WalDir::of(&self.site.dir, timeline)?, before.clone());
+        let (wal, mut ledger) = (WalDir::of(&self.pg.site.dir, timeline)?, before.clone());
         ledger.deferred.retain(|name, deferred| !deferred.is_retried || wal.has_status(name, "ready"));
         wal.advance(&mut ledger, end);
         let is_behind = wal.form.segment_of(ledger.archived.lsn.0) < wal.form.segment_of(end.0);
@@ -162,7 +166,7 @@ impl Hands {
         if is_stuck || !ledger.deferred.is_empty() {
             return self.unblock_archiver(&wal, ledger).await;
         }
-        self.archiving.state().failing = None;
+        self.state().failing = None;
         Ok(())
     }
 
@@ -170,20 +174,19 @@ impl Hands {
     pub fn note_unknown_gap(&self, timeline: Timeline, why: &Error) {
         tracing::warn!(%why, "the former primary's unarchived WAL could not be queued");
         let name = format!("segments before timeline {timeline}");
-        if let Err(why) = record_gap(&self.site.dir, &name, None, self.site.run_as) {
+        if let Err(why) = record_gap(&self.pg.site.dir, &name, None, self.pg.site.run_as) {
             tracing::warn!(%why, "the gap could not be recorded");
         }
     }
 
     /// Rereads the recorded gaps, which the operator acknowledges by removing them.
     pub fn refresh_archive_gaps(&self) {
-        let gaps = gap_warning(&self.site.dir);
-        self.archiving.state().gaps = gaps;
+        let gaps = gap_warning(&self.pg.site.dir);
+        self.state().gaps = gaps;
     }
 
     /// Keeps the archiver from starting on another file. A shutdown completes a segment, and an
     /// `archive_command` killed while copying it would leave a truncated file in the archive.
-    #[must_use]
     pub fn pause_archiver(&self) -> PausedArchiver {
         let pids = if self.ledger().is_some() { self.archivers() } else { Vec::new() };
         signal(&pids, Signal::SIGSTOP);
@@ -191,18 +194,18 @@ impl Hands {
     }
 
     /// The position from which this server must retain WAL that PostgreSQL takes for archived.
-    pub(in crate::perform) fn unarchived_from(&self) -> Option<Lsn> {
+    pub fn unarchived_from(&self) -> Option<Lsn> {
         let ledger = self.ledger()?;
         Some(ledger.archived.lsn).filter(|lsn| ledger.own_from.is_none_or(|own| *lsn < own))
     }
 
     /// Adds the archived position and the warnings to a probe.
-    pub(in crate::perform) fn report_archiving(&self, probe: &mut Probe) {
-        let state = self.archiving.state();
-        probe.server.warnings.extend(state.gaps.clone());
-        let timeline = probe.server.lineage.timeline;
+    pub fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
+        let state = self.state();
+        server.warnings.extend(state.gaps.clone());
+        let timeline = server.lineage.timeline;
         let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
-        let Some((leading, own)) = probe.leading.as_mut().zip(own) else { return };
+        let Some((leading, own)) = leading.zip(own) else { return };
         leading.archived = Some(own.archived.lsn);
         let deferred = own.deferred.iter().find(|(_, deferred)| deferred.is_needed).map(|(name, _)| name);
         let inherited = deferred.map(|name| {
@@ -215,21 +218,21 @@ impl Hands {
         let failing = state.failing.as_ref().map(|name| {
             format!("TAN0772: archive_command fails on {name}. Fix the cause shown in the PostgreSQL log.")
         });
-        probe.server.warnings.extend(inherited.or(failing));
+        server.warnings.extend(inherited.or(failing));
     }
 
     fn ledger(&self) -> Option<Ledger> {
-        self.archiving.state().ledger.clone()
+        self.state().ledger.clone()
     }
 
     /// The ledger in memory changes even if the disk is full.
-    pub(super) fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
-        self.archiving.state().ledger.clone_from(&ledger);
-        Ledger::store(ledger.as_ref(), &self.site.dir, self.site.run_as)
+    fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
+        self.state().ledger.clone_from(&ledger);
+        Ledger::store(ledger.as_ref(), &self.pg.site.dir, self.pg.site.run_as)
     }
 
     /// The archiver otherwise looks for new work only once a minute.
-    pub(super) fn wake_archiver(&self) {
+    fn wake_archiver(&self) {
         let pids = self.archivers();
         // An agent may have died while it had the archiver paused.
         signal(&pids, Signal::SIGCONT);
@@ -246,7 +249,11 @@ impl Hands {
                 && words.nth(1) == Some("archiver")
                 && words.next().is_none_or(|word| ["archiving", "last", "failed"].contains(&word))
         };
-        self.titled("archiver").into_iter().filter(is_archiver).collect()
+        self.pg.processes_titled("archiver").into_iter().filter(is_archiver).collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use wal::history;
 use wal::segment::Segment;
 
-use super::archive_ledger::{Deferred, Ledger, record_gap};
-use super::archive_status::WalDir;
+use crate::archive::Archiver;
+use crate::archive::ledger::{Deferred, Ledger, record_gap};
+use crate::archive::status::WalDir;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
 use crate::sql::{read, text};
 
 /// A deferred file is given up after failing this many retries while other files were archived.
@@ -24,16 +24,16 @@ const RETRY_IDLE: Duration = Duration::from_secs(60);
 const ARCHIVER: &str = "SELECT archived_count, failed_count, CASE WHEN last_failed_time > \
     coalesce(last_archived_time, '-infinity') THEN last_failed_wal END AS failing FROM pg_stat_archiver";
 
-impl Hands {
+impl Archiver {
     /// Defers the inherited file on which the archiver is failing, or retries deferred ones.
     pub(super) async fn unblock_archiver(&self, wal: &WalDir, ledger: Ledger) -> Result<()> {
-        let rows = self.sql().await?.rows("report on its archiver", ARCHIVER).await?;
+        let rows = self.pg.sql().await?.rows("report on its archiver", ARCHIVER).await?;
         let row = rows.first().ok_or_else(|| Error::BadAnswer("pg_stat_archiver is empty".to_string()))?;
         let (archived_count, failed_count) =
             (read(row, "archived_count").unwrap_or(0), read(row, "failed_count").unwrap_or(0));
         let failing = text(row, "failing").filter(|name| wal.has_status(name, "ready"));
         let (retried_at, failed_before) = {
-            let mut state = self.archiving.state();
+            let mut state = self.state();
             state.failing = failing.map(str::to_string);
             *state.retried.get_or_insert((Instant::now(), 0))
         };
@@ -45,7 +45,7 @@ impl Hands {
             Some(_) => Ok(()),
             None => {
                 if self.retry(wal, ledger, archived_count, retried_at.elapsed() > RETRY_IDLE)? {
-                    self.archiving.state().retried = Some((Instant::now(), failed_count));
+                    self.state().retried = Some((Instant::now(), failed_count));
                     self.wake_archiver();
                 }
                 Ok(())
@@ -67,11 +67,11 @@ impl Hands {
             let deferred = Deferred { is_needed, is_retried: false, retries, archived_count };
             ledger.deferred.insert(name.to_string(), deferred);
         } else if is_needed {
-            record_gap(&self.site.dir, name, Some(&wal.pg_wal.join(name)), self.site.run_as)?;
+            record_gap(&self.pg.site.dir, name, Some(&wal.pg_wal.join(name)), self.pg.site.run_as)?;
         }
         self.set_ledger(Some(ledger))?;
         wal.mark(name, "ready", "done")?;
-        self.archiving.state().failing = None;
+        self.state().failing = None;
         self.wake_archiver();
         Ok(())
     }
@@ -86,9 +86,9 @@ impl Hands {
             deferred.retries += u32::from(deferred.archived_count != archived_count);
             deferred.is_retried = true;
             if wal.pg_wal.join(name).exists() {
-                wal.mark_ready(name, self.site.run_as)?;
+                wal.mark_ready(name, self.pg.site.run_as)?;
             } else if deferred.is_needed {
-                record_gap(&self.site.dir, name, None, self.site.run_as)?;
+                record_gap(&self.pg.site.dir, name, None, self.pg.site.run_as)?;
             }
         }
         self.set_ledger(Some(ledger)).map(|()| true)

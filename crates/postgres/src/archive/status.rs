@@ -4,15 +4,14 @@ use std::fs;
 use std::path::PathBuf;
 
 use cluster::{Lineage, Lsn, Timeline};
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 use wal::control_file::ControlFile;
 use wal::history;
 use wal::page::Form;
 use wal::segment::Segment;
 
-use super::archive::file_name;
-use super::archive_ledger::Ledger;
+use crate::archive::fetch::file_name;
+use crate::archive::ledger::Ledger;
 use crate::error::{Error, Result};
 use crate::layout::NodeDir;
 

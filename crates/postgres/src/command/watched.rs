@@ -2,9 +2,7 @@
 //! only the last are kept.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,14 +12,11 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe::Receiver;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::space::tree_bytes;
-use super::watchdog::Watchdog;
-use crate::blocking::off_loop;
 use crate::command::Unfinished;
+use crate::command::watchdog::Watchdog;
 use crate::error::{Error, Result};
-use crate::perform::rebuild::progress;
 
 /// Lines that are kept for an error.
 const LINES_MAX: usize = 4;
@@ -29,8 +24,6 @@ const LINES_MAX: usize = 4;
 const LINE_BYTES_MAX: u64 = 1000;
 /// Longest wait for the last lines of a program that has ended: a daemon of its may keep the pipe.
 const LAST_LINES_LIMIT: Duration = Duration::from_millis(200);
-/// Between two words about a copy's size.
-const TELL: Duration = Duration::from_secs(1);
 
 /// As `command::run`, but the program and its children are killed when `watchdog` finds them stalled.
 /// `takes` sees each line, and says whether it was progress and no complaint.
@@ -89,25 +82,6 @@ pub async fn run_quiet(name: &'static str, command: Command, stall_limit: Durati
     run(name, command, &Watchdog::new(stall_limit), |_| false).await
 }
 
-/// Reports the size of `folders` as the progress of a copy of about `total` bytes (0: unknown).
-pub async fn tell_growth(
-    name: &str,
-    (folders, total): (Vec<PathBuf>, u64),
-    watchdog: &Watchdog,
-    tell: &impl Fn(Progress),
-) -> Infallible {
-    loop {
-        sleep(TELL).await;
-        let folders = folders.clone();
-        let bytes = off_loop(move || Ok(folders.iter().map(|f| tree_bytes(f)).sum::<u64>())).await;
-        let bytes = bytes.unwrap_or(0);
-        watchdog.set_output_bytes(bytes);
-        // A backup may be larger than the database is now.
-        let percent = (bytes * 100).checked_div(total).and_then(|p| u8::try_from(p.min(99)).ok());
-        tell(progress("clone", percent, &format!("{} MB copied by {name}", bytes >> 20)));
-    }
-}
-
 /// Parses a line of `pg_basebackup` or `pg_rewind` such as `10240/30720 kB (33%), 0/1 tablespace`.
 pub fn progress_in(what: &str, line: &str) -> Option<Progress> {
     // PostgreSQL 11 separates its reports with carriage returns.
@@ -116,6 +90,11 @@ pub fn progress_in(what: &str, line: &str) -> Option<Progress> {
     let mb = |kb: &str| kb.trim().parse::<u64>().ok().map(|kb| kb >> 10);
     let percent = rest.split_once('%')?.0.parse().ok();
     Some(progress(what, percent, &format!("{} of {} MB copied", mb(done)?, mb(all)?)))
+}
+
+/// A progress report of the operation `what`.
+pub fn progress(what: &str, percent: Option<u8>, detail: &str) -> Progress {
+    Progress { what: what.to_string(), percent, detail: detail.to_string() }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub enum Method {
 }
 
 impl Method {
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         match self {
             Method::Basebackup => "basebackup",
             Method::Incremental(_) => "incremental",
@@ -50,7 +50,7 @@ impl Means {
     }
 
     /// `restore_command` for the file `name`, which is to go to `path`.
-    pub(super) fn restore_line(&self, name: &str, path: &str) -> String {
+    pub(crate) fn restore_line(&self, name: &str, path: &str) -> String {
         let filled = |part: &str| part.replace("%f", name).replace("%p", path);
         self.restore_command.split("%%").map(filled).collect::<Vec<_>>().join("%")
     }

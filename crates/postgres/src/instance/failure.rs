@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cluster::report::{ServerReport, ServerState};
 
+use crate::blocking::off_loop;
 use crate::error::Error;
-use crate::perform::Hands;
+use crate::instance::Instance;
 
 /// Bytes at the end of a server's log that are looked through.
 const TAIL: u64 = 8192;
@@ -17,17 +18,27 @@ const BEGINS: [&str; 2] = ["starting PostgreSQL", "listening on Unix socket"];
 
 /// What went wrong last, in words.
 #[derive(Debug, Default)]
-pub(super) struct Failure {
+struct Failure {
     of_the_server: Option<String>,
     of_a_file: Option<String>,
     /// The server's last run ended because recovery found the data unusable.
     recovery_failed: bool,
 }
 
-impl Hands {
+/// Remembers why the server or an action last failed, until the server works again.
+pub struct Failures {
+    pg: Arc<Instance>,
+    last: Mutex<Failure>,
+}
+
+impl Failures {
+    pub fn new(pg: Arc<Instance>) -> Failures {
+        Failures { pg, last: Mutex::default() }
+    }
+
     /// Why a start failed.
-    pub(super) fn start_failure(&self) -> Error {
-        let tail = tail(&self.site.log);
+    pub fn start_failure(&self) -> Error {
+        let tail = tail(&self.pg.site.log);
         let telling = |l: &&str| {
             ["FATAL", "PANIC", "could not bind", "Address already in use"].iter().any(|w| l.contains(w))
         };
@@ -37,7 +48,7 @@ impl Hands {
         lines.dedup_by_key(|line| line.rsplit(":  ").next());
         let said = lines[lines.len().saturating_sub(3)..].join("; ");
         if said.contains("Address already in use") {
-            return Error::PortTaken { port: self.port(), said };
+            return Error::PortTaken { port: self.pg.port(), said };
         }
         Error::StartFailed(if said.is_empty() {
             "it ended at once and said nothing".to_string()
@@ -59,17 +70,17 @@ impl Hands {
     }
 
     fn failure(&self) -> MutexGuard<'_, Failure> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn set_failure(&self, why: String) {
+    pub fn set_failure(&self, why: String) {
         self.failure().of_the_server = Some(why);
     }
 
     /// A server that has gone down by itself may have said why.
-    pub(super) async fn look_for_panic(&self) {
-        let log = self.site.log.clone();
-        let Ok(tail) = crate::blocking::off_loop(move || Ok(tail(&log))).await else { return };
+    pub async fn look_for_panic(&self) {
+        let log = self.pg.site.log.clone();
+        let Ok(tail) = off_loop(move || Ok(tail(&log))).await else { return };
         let recovery = recovery_failure_in(&tail).map(Error::StartFailed);
         let mut failure = self.failure();
         failure.recovery_failed = recovery.as_ref().is_some_and(Error::is_of_the_data);
@@ -81,7 +92,7 @@ impl Hands {
 
     /// Tells why it failed last until it does its work again: one that is started over and over
     /// is between two failures most of the time.
-    pub(super) fn recall_failure(&self, server: &mut ServerReport) {
+    pub fn recall_failure(&self, server: &mut ServerReport) {
         let works = match server.state {
             ServerState::Primary => server.trouble.is_none(),
             ServerState::Standby => server.streaming.is_some(),

@@ -4,20 +4,26 @@
 //! refuses or blocks every login while it lacks a snapshot of the failed primary's transactions or
 //! holds that primary's lock on a catalog, and only the promotion ends either condition.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::{Lsn, Rule, Timeline};
 use guard::activity::{Activity, Worker};
+use nix::sys::signal::Signal;
+use os::durable;
+use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
-use wal::history;
-use wal::timelines;
-use wal::{between, partial};
+use wal::{between, history, partial, timelines};
 
-use crate::config::{include, upstream};
+use crate::command::{command, run};
+use crate::config::include;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::life::LOOK;
-use crate::perform::replay::PROGRESS_EXPIRES;
+use crate::instance::{Instance, POLL, PROGRESS_EXPIRES, WalScanner};
+use crate::layout::TRIGGER_FILE;
+use crate::lifecycle::Lifecycle;
+use crate::programs::promotion::{PromotionMethod, offered, usual};
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::settings::Settings;
 use crate::sql::{Sql, read, text};
 use crate::wal_end::WalEnd;
 
@@ -25,10 +31,6 @@ use crate::wal_end::WalEnd;
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
 /// A standby that has reached its last WAL segment gets this long to accept a login.
 const LOGIN_GRACE: Duration = Duration::from_millis(300);
-/// Longest that a reload may take to be seen by new connections.
-pub const RELOAD_LIMIT: Duration = Duration::from_secs(5);
-/// One that is not seen after so long may be overridden; mostly it takes milliseconds.
-const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
 
 const SIGHUP: i32 = 1;
 
@@ -41,7 +43,26 @@ pub struct PromoteOrder {
     pub rule: Rule,
 }
 
-impl Hands {
+/// Promotes the standby.
+pub struct Promoter {
+    pg: Arc<Instance>,
+    scanner: Arc<WalScanner>,
+    settings: Arc<Settings>,
+    sync: Arc<SyncStandbys>,
+    lifecycle: Arc<Lifecycle>,
+}
+
+impl Promoter {
+    pub fn new(
+        pg: Arc<Instance>,
+        scanner: Arc<WalScanner>,
+        settings: Arc<Settings>,
+        sync: Arc<SyncStandbys>,
+        lifecycle: Arc<Lifecycle>,
+    ) -> Promoter {
+        Promoter { pg, scanner, settings, sync, lifecycle }
+    }
+
     /// Promotes: replay everything, put the rule in force, ask `validate` with
     /// the next transaction id (it makes the vow and reads the store), promote,
     /// verify timeline and history. A server that opened wrongly is killed.
@@ -55,36 +76,28 @@ impl Hands {
     {
         let log = self.log_to_promote().await?;
         let sql = self.replay_everything(log.end).await?;
-        let way = self.way_of_promotion().await?;
-        let pg_wal = self.site.dir.pgdata().join("pg_wal");
-        timelines::complete(&pg_wal, &log.lineage, order.timeline, self.site.run_as)?;
+        let way = self.promotion_method().await?;
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
+        timelines::complete(&pg_wal, &log.lineage, order.timeline, self.pg.site.run_as)?;
         let sql = self.offer_rule(sql, &order.rule).await?;
         if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
             timelines::remove_dangling(&pg_wal)?;
-            self.write_names(&self.site.dir, None)?;
+            self.sync.write_names(&self.pg.site.dir, None)?;
             return Err(why);
         }
-        self.ask_for_promotion(way, sql.as_ref()).await?;
+        self.request_promotion(way, sql.as_ref()).await?;
         self.wait_promoted(sql).await?;
         let verified = self.verify(order.timeline, &log);
         match &verified {
             Ok(()) => self.fill_between(order.timeline),
-            Err(_) => self.kill_tree().await?,
+            Err(_) => self.lifecycle.kill_tree().await?,
         }
         verified
     }
 
-    /// Has the next start of a promoted server be one of a standby, whoever makes it.
-    ///
-    /// # Errors
-    /// `File`.
-    pub fn start_as_standby_next(&self) -> Result<()> {
-        upstream::make_standby_again(&self.site.dir, self.site.programs.differences, self.site.run_as)
-    }
-
     /// Beside what follows: only a standby that is behind needs it, and it asks again.
     fn fill_between(&self, timeline: Timeline) {
-        let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
         tokio::task::spawn_blocking(move || {
             match between::fill(&pgdata, timeline, owner) {
                 Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
@@ -98,24 +111,24 @@ impl Hands {
     /// that has fetched the history of a leader that it never got a record of may follow
     /// that already, and would be promoted from there. Such a one is restarted.
     async fn log_to_promote(&self) -> Result<WalEnd> {
-        let log = self.wal_end().await?;
-        if !timelines::has_strays(&self.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
+        let log = self.scanner.wal_end().await?;
+        if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             return Ok(log);
         }
         tracing::warn!(timeline = %log.lineage.timeline, "restarting a server that knows of abandoned timelines");
-        self.kill_tree().await?;
-        self.start_cut().await?;
-        self.wal_end().await
+        self.lifecycle.kill_tree().await?;
+        self.lifecycle.start_cut().await?;
+        self.scanner.wal_end().await
     }
 
     /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
     /// that it got there. Otherwise the promotion itself replays whatever is left.
     async fn replay_everything(&self, needed: Lsn) -> Result<Option<Sql>> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let segment_bytes = ControlFile::read(&pgdata)?.segment_bytes;
         let (mut startup, mut kept, mut replayed) = (Activity::of(Worker::Startup), None, Lsn::ZERO);
         loop {
-            let position = self.resume_and_tell_replay(&mut kept).await;
+            let position = self.resume_and_read_replay(&mut kept).await;
             let idle = startup.idle_time(&pgdata);
             match position {
                 // A directory fresh from initdb has replayed nothing, and has nothing to.
@@ -130,25 +143,25 @@ impl Hands {
                 Ok(_) => {}
                 Err(Error::NotInRecovery) => return Err(Error::NotInRecovery),
                 Err(why) => {
-                    self.check_running().await?;
+                    self.lifecycle.check_running().await?;
                     let reached = startup.segment_start(segment_bytes).unwrap_or(0);
                     let at_end = reached + u64::from(segment_bytes) >= needed.0;
                     if idle >= if at_end { LOGIN_GRACE } else { PROGRESS_EXPIRES } {
                         tracing::warn!(%why, "the server accepts no login and is promoted without one");
                         return Ok(None);
                     }
-                    tokio::time::sleep(LOOK * 10).await;
+                    tokio::time::sleep(POLL * 10).await;
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
 
     /// The replay position. `kept` holds a connection afterwards only if it worked.
-    async fn resume_and_tell_replay(&self, kept: &mut Option<Sql>) -> Result<Option<Lsn>> {
+    async fn resume_and_read_replay(&self, kept: &mut Option<Sql>) -> Result<Option<Lsn>> {
         let sql = match kept.take() {
             Some(sql) => sql,
-            None => self.sql().await?,
+            None => self.pg.sql().await?,
         };
         let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, \
             CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused";
@@ -166,7 +179,7 @@ impl Hands {
 
     /// The first transaction id of the new timeline; 0 if it cannot be asked for (C-17).
     async fn next_xid(&self, sql: Option<&Sql>) -> u64 {
-        let query = if self.site.programs.differences.xid8 {
+        let query = if self.pg.differences().xid8 {
             "SELECT pg_snapshot_xmax(pg_current_snapshot())"
         } else {
             "SELECT txid_snapshot_xmax(txid_current_snapshot())"
@@ -180,73 +193,41 @@ impl Hands {
     /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
     async fn offer_rule(&self, sql: Option<Sql>, rule: &Rule) -> Result<Option<Sql>> {
         if sql.is_some() {
-            match self.put_in_force(rule).await {
+            match self.sync.put_in_force(rule).await {
                 Err(Error::Sql { .. } | Error::Hung { .. }) => {}
                 confirmed => return confirmed.map(|()| sql),
             }
         }
-        include::strip_overrides(&self.site.dir, self.site.run_as)?;
-        self.write_names(&self.site.dir, Some(rule))?;
-        self.site.guard.signal(SIGHUP).await?;
-        self.note_in_force(rule);
+        include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)?;
+        self.sync.write_names(&self.pg.site.dir, Some(rule))?;
+        self.pg.site.guard.signal(SIGHUP).await?;
+        self.sync.note_in_force(rule);
         Ok(sql)
-    }
-
-    async fn check_running(&self) -> Result<()> {
-        self.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.start_failure())
-    }
-
-    /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
-    pub(super) async fn put_in_force(&self, rule: &Rule) -> Result<()> {
-        let names = rule.to_setting();
-        self.have_slots_of(rule).await?;
-        self.write_names(&self.site.dir, Some(rule))?;
-        // Also when the file says so already: whoever wrote it may have died before it signalled.
-        self.site.guard.signal(SIGHUP).await?;
-        let (began, mut written_anew) = (Instant::now(), false);
-        loop {
-            let found = self.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;
-            if found == names {
-                break;
-            }
-            if began.elapsed() > RELOAD_LIMIT {
-                return Err(Error::Overridden { name: "synchronous_standby_names", found });
-            }
-            // Our reload may have brought an edit of `tanist.conf` to life that lay there unread.
-            if began.elapsed() > OVERRIDDEN_AFTER && !written_anew {
-                written_anew = self.keep_configured(false).await.is_ok();
-            }
-            tokio::time::sleep(LOOK).await;
-        }
-        // Forked after every child was signalled: the first may have been before (C-7).
-        self.sql().await?;
-        self.note_in_force(rule);
-        Ok(())
     }
 
     /// Waits for as long as the end of recovery advances, which may include replay and a checkpoint.
     async fn wait_promoted(&self, mut sql: Option<Sql>) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let mut workers = [Worker::Startup, Worker::Checkpointer].map(Activity::of);
         while !self.has_left_recovery(&mut sql).await? {
             if workers.iter_mut().map(|worker| worker.idle_time(&pgdata)).min() > Some(PROMOTE_STALL_LIMIT) {
                 return Err(Error::PromotionLate(PROMOTE_STALL_LIMIT));
             }
-            tokio::time::sleep(LOOK / 2).await;
+            tokio::time::sleep(POLL / 2).await;
         }
         Ok(())
     }
 
     async fn has_left_recovery(&self, kept: &mut Option<Sql>) -> Result<bool> {
         if kept.is_none() {
-            self.check_running().await?;
-            if ControlFile::read(&self.site.dir.pgdata())?.state != DbState::InProduction {
+            self.lifecycle.check_running().await?;
+            if ControlFile::read(&self.pg.site.dir.pgdata())?.state != DbState::InProduction {
                 return Ok(false);
             }
         }
         let sql = match kept.take() {
             Some(sql) => sql,
-            None => match self.sql().await {
+            None => match self.pg.sql().await {
                 Ok(sql) => sql,
                 // The postmaster admits clients only once the startup process has exited.
                 Err(why) => return Ok(!matches!(why, Error::NotReady(_))),
@@ -261,7 +242,7 @@ impl Hands {
 
     /// C6: the timeline is the reserved one and its history says what it must.
     fn verify(&self, expected: Timeline, log: &WalEnd) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         // The end-of-recovery record sets the second; the first checkpoint moves it to the first.
         let control = ControlFile::read(&pgdata)?;
         let found = control.timeline.max(control.min_recovery_timeline);
@@ -273,5 +254,51 @@ impl Hands {
             tracing::error!(%why, "the history file is not what the election reserved");
             Error::WrongHistory(expected)
         })
+    }
+
+    /// The way that is chosen, made ready. A host that lacks it (it joined later, say) takes
+    /// another: a preference never stands in the way of a failover.
+    async fn promotion_method(&self) -> Result<PromotionMethod> {
+        let programs = &self.pg.site.programs;
+        let way = offered(self.pg.config().promotion, programs).unwrap_or_else(|| usual(programs));
+        if way == PromotionMethod::TriggerFile {
+            // It may have been chosen a moment ago, and the server not know the file's name yet.
+            self.settings.keep_configured(false).await?;
+        }
+        Ok(way)
+    }
+
+    /// Tells the server to leave recovery. Without a connection, or where the function fails, it is
+    /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
+    async fn request_promotion(&self, way: PromotionMethod, sql: Option<&Sql>) -> Result<()> {
+        let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
+        tracing::info!(?way, "the server is promoted");
+        let Some(sql) = sql else { return self.signal_promotion().await };
+        match way {
+            PromotionMethod::Function => match sql.rows("be promoted", "SELECT pg_promote(false)").await {
+                Ok(_) => Ok(()),
+                Err(_) => self.signal_promotion().await,
+            },
+            PromotionMethod::PgCtl => {
+                let pgdata = format!("--pgdata={}", dir.pgdata().display());
+                let args = ["promote".to_string(), "--no-wait".to_string(), pgdata];
+                let asking =
+                    run("pg_ctl", command(&self.pg.site.programs.path("pg_ctl"), &args, owner, dir.dir()));
+                timeout(PROMOTE_STALL_LIMIT, asking)
+                    .await
+                    .map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?
+                    .map(drop)
+            }
+            PromotionMethod::TriggerFile => {
+                durable::replace(&dir.conf(TRIGGER_FILE), b"", owner)?;
+                // Wakes the startup process, which else looks only when its timer runs out.
+                Ok(self.pg.site.guard.signal(Signal::SIGHUP as i32).await?)
+            }
+        }
+    }
+
+    async fn signal_promotion(&self) -> Result<()> {
+        durable::replace(&self.pg.site.dir.pgdata().join("promote"), b"", self.pg.site.run_as)?;
+        Ok(self.pg.site.guard.signal(Signal::SIGUSR1 as i32).await?)
     }
 }

@@ -1,25 +1,31 @@
 //! Starting, stopping, killing.
 
 use std::path::Path;
-use std::sync::PoisonError;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::report::{Progress, ServerReport};
+use cluster::{Lineage, Lsn};
 use guard::activity::{Activity, Worker};
 use guard::protocol::Start;
 use guard::tree;
-use os::durable;
+use os::{RunAs, durable};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
+use wal::timelines;
 
-use crate::command::{ENVIRONMENT, command, run};
-use crate::config::include;
+use crate::blocking::off_loop;
+use crate::command::ENVIRONMENT;
 use crate::config::parameters::ON_COMMAND_LINE;
-use crate::config::{ServerConfig, upstream};
+use crate::config::{ServerConfig, Upstream, upstream};
 use crate::error::{Error, Result};
-use crate::layout::{NodeDir, TRIGGER_FILE};
-use crate::perform::Hands;
-use crate::secrets::SUPERUSER_FILE;
+use crate::instance::{Failures, Instance, LastSeen, POLL, WalScanner};
+use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
+use crate::replication::slot_copies::SlotCopies;
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::salvage::Stage;
+use crate::settings::Settings;
 use crate::wal_end::WalEnd;
 
 /// A start fails when recovery has not advanced for this long.
@@ -34,67 +40,53 @@ pub const SENT_LIMIT: Duration = Duration::from_millis(500);
 /// A guard that has not killed the server after so long is not waited for: one that
 /// runs takes some milliseconds.
 pub const GUARD_KILLS: Duration = Duration::from_secs(1);
-/// Between two looks at something that is about to change.
-pub const LOOK: Duration = Duration::from_millis(4);
 
 const SIGINT: i32 = 2;
 
-/// A file that stays the same for so long is whole: half of one must not be put in its place.
-const WRITTEN_AFTER: Duration = Duration::from_millis(100);
+/// Starts and stops the server, and guards its files while it is down.
+pub struct Lifecycle {
+    pg: Arc<Instance>,
+    failures: Arc<Failures>,
+    last_seen: Arc<LastSeen>,
+    scanner: Arc<WalScanner>,
+    settings: Arc<Settings>,
+    sync: Arc<SyncStandbys>,
+    slot_copies: Arc<SlotCopies>,
+    /// Held while the files of a stopped server are changed, also by an action that was cancelled. Until it
+    /// is released, nothing starts the server or replaces the directory.
+    data_dir: Arc<tokio::sync::Mutex<()>>,
+}
 
-impl Hands {
-    /// Whether there is a data directory at all.
-    #[must_use]
-    pub fn has_data(&self) -> bool {
-        self.site.dir.pgdata().join("PG_VERSION").exists()
-    }
-
-    /// Makes a fresh data directory that will only ever start as a standby. It
-    /// gets its name when it is whole: one that was left half made is no start.
-    ///
-    /// # Errors
-    /// `DirectoryExists`, `ProgramFailed`, `File`.
-    pub async fn initdb(&self) -> Result<()> {
-        let (making, pgdata) = (self.site.dir.being_made(), self.site.dir.pgdata());
-        let volumes = self.settled_volumes().await?;
-        if !self.site.dir.is_vacant() {
-            return Err(Error::DirectoryExists(pgdata));
-        }
-        volumes.clear_staging()?;
-        let path = |p: &std::path::Path| p.display().to_string();
-        let pwfile = self.site.dir.secrets().join(SUPERUSER_FILE);
-        let mut args: Vec<String> =
-            ["--auth=scram-sha-256", "--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8"]
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-        args.extend(["--username=postgres".into(), "--wal-segsize=4".into()]);
-        args.extend(self.site.programs.differences.initdb_quiet.then(|| "--no-instructions".into()));
-        args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
-        args.extend(volumes.waldir_option());
-        let program = self.site.programs.path("initdb");
-        run("initdb", command(&program, &args, self.site.run_as, self.site.dir.dir())).await?;
-        self.prepare_in(&making)?;
-        volumes.install()
+impl Lifecycle {
+    pub fn new(
+        pg: Arc<Instance>,
+        failures: Arc<Failures>,
+        last_seen: Arc<LastSeen>,
+        scanner: Arc<WalScanner>,
+        settings: Arc<Settings>,
+        sync: Arc<SyncStandbys>,
+        slot_copies: Arc<SlotCopies>,
+    ) -> Lifecycle {
+        Lifecycle { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir: Arc::default() }
     }
 
     /// Writes everything that a start relies on: a standby, cut off, whose
     /// commits nobody can acknowledge (C-9, I10).
-    pub(super) fn prepare_directory(&self) -> Result<()> {
-        self.prepare_in(&self.site.dir)
+    pub fn prepare_directory(&self) -> Result<()> {
+        self.prepare_in(&self.pg.site.dir)
     }
 
-    fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
-        let owner = self.site.run_as;
-        upstream::make_standby(dir, self.site.programs.differences, owner)?;
-        super::replica::remove_empty_lost_and_found(&dir.pgdata());
+    pub fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
+        let owner = self.pg.site.run_as;
+        upstream::make_standby(dir, self.pg.differences(), owner)?;
+        remove_empty_lost_and_found(&dir.pgdata());
         // One that a killed server never saw would open the next without a term.
         durable::remove(&dir.conf(TRIGGER_FILE))?;
-        self.write_names(dir, None)?;
+        self.sync.write_names(dir, None)?;
         // What its WAL was written with binds a standby, whatever is agreed.
         let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
-        let config = ServerConfig { floor, ..self.config() };
-        config.install(dir, self.site.programs.differences, owner)?;
+        let config = ServerConfig { floor, ..self.pg.config() };
+        config.install(dir, self.pg.differences(), owner)?;
         Ok(())
     }
 
@@ -103,28 +95,28 @@ impl Hands {
     /// # Errors
     /// `StartFailed`, `PortTaken`, `Guard`, `File`.
     pub async fn start_cut(&self) -> Result<()> {
-        self.remove_credentials(None)?;
+        self.pg.remove_credentials(None)?;
         self.set_upstream(None).await?;
         self.start().await
     }
 
-    pub(super) async fn start(&self) -> Result<()> {
+    pub async fn start(&self) -> Result<()> {
         let started = self.start_and_wait().await;
         if let Err(why) = &started {
-            self.set_failure(why.to_string());
+            self.failures.set_failure(why.to_string());
         }
         started
     }
 
     async fn start_and_wait(&self) -> Result<()> {
-        drop(self.cutting.lock().await);
-        let _held = self.configuring.lock().await;
-        if self.site.guard.status().await?.postmaster.is_none() {
-            self.check_version()?;
-            self.remove_slots_unless_logical()?;
+        self.wait_for_data_dir().await;
+        let _held = self.settings.lock_files().await;
+        if self.pg.site.guard.status().await?.postmaster.is_none() {
+            self.pg.check_version()?;
+            self.slot_copies.remove_slots_unless_logical()?;
             self.prepare_directory()?;
-            let (pgdata, owner) = (self.site.dir.pgdata(), self.site.run_as);
-            let restored = crate::blocking::off_loop(move || {
+            let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+            let restored = off_loop(move || {
                 wal::partial::restore_or_tell(&pgdata, owner);
                 Ok(())
             });
@@ -134,46 +126,35 @@ impl Hands {
                 // until the rest has been streamed; the server itself judges what is there.
                 tracing::info!(%why, "the end of the log can't be told before this start");
             }
-            self.forget_still();
-            self.remember(&ServerReport::default());
-            let port = self.config().port;
-            tree::remove_stale_socket(&self.site.dir.pgdata(), self.site.dir.sockets(), port);
-            let pgdata = self.site.dir.pgdata().display().to_string();
+            self.scanner.forget_stopped_end();
+            self.last_seen.remember(&ServerReport::default());
+            let port = self.pg.config().port;
+            tree::remove_stale_socket(&self.pg.site.dir.pgdata(), self.pg.site.dir.sockets(), port);
+            let pgdata = self.pg.site.dir.pgdata().display().to_string();
             let mut argv =
-                vec![self.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
+                vec![self.pg.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
             argv.extend(ON_COMMAND_LINE.iter().flat_map(|(k, v)| ["-c".to_string(), format!("{k}={v}")]));
             let env = ENVIRONMENT.iter().map(|(k, v)| ((*k).to_string(), (*v).to_string())).collect();
-            let (log, run_as) = (self.site.log.clone(), self.site.run_as);
-            self.site.guard.start(Start { argv, env, log, run_as }).await?;
+            let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
+            self.pg.site.guard.start(Start { argv, env, log, run_as }).await?;
         }
         self.wait_ready().await
-    }
-
-    pub(super) fn check_version(&self) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
-        let found = durable::text_if_there(&pgdata.join("PG_VERSION"))?.trim().to_string();
-        let programs = self.site.programs.version.major();
-        if found == programs.to_string() {
-            Ok(())
-        } else {
-            Err(Error::WrongMajor { pgdata, found, programs })
-        }
     }
 
     /// Waits until the server accepts connections, or has replayed all of its WAL without doing so.
     /// A standby accepts none until it has a complete snapshot of the primary's transactions, which
     /// may take WAL from the next primary, or its own promotion.
     async fn wait_ready(&self) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let (began, mut startup) = (Instant::now(), Activity::of(Worker::Startup));
         loop {
-            match self.sql().await {
+            match self.pg.sql().await {
                 // A server that refuses our login is running.
-                Ok(_) | Err(Error::Sql { .. }) if self.says_it_runs() => return Ok(()),
+                Ok(_) | Err(Error::Sql { .. }) if self.pg.pid_file_says_ready() => return Ok(()),
                 Ok(_) | Err(_) => {}
             }
-            if self.site.guard.status().await?.postmaster.is_none() {
-                return Err(self.start_failure());
+            if self.pg.site.guard.status().await?.postmaster.is_none() {
+                return Err(self.failures.start_failure());
             }
             let idle = startup.idle_time(&pgdata);
             let follows = |control: ControlFile| {
@@ -187,7 +168,7 @@ impl Hands {
                 return Err(Error::Hung { what: "advance in its recovery", limit: START_STALL_LIMIT });
             }
             // Each refused login forks a backend and writes a line to the server's log.
-            tokio::time::sleep((began.elapsed() / 20).clamp(LOOK * 3, LOOK * 50)).await;
+            tokio::time::sleep((began.elapsed() / 20).clamp(POLL * 3, POLL * 50)).await;
         }
     }
 
@@ -200,20 +181,20 @@ impl Hands {
     /// # Errors
     /// `Guard`, `File`.
     pub async fn kill_tree(&self) -> Result<()> {
-        self.forget_still();
-        match timeout(GUARD_KILLS, self.site.guard.kill_tree()).await {
+        self.scanner.forget_stopped_end();
+        match timeout(GUARD_KILLS, self.pg.site.guard.kill_tree()).await {
             Ok(killed) => killed?,
             Err(_) => self.kill_without_guard().await?,
         }
         // A directory of another major is left alone: 12 would not start with the file of 11.
-        if self.has_data() && self.check_version().is_ok() {
-            upstream::make_standby(&self.site.dir, self.site.programs.differences, self.site.run_as)?;
+        if self.pg.has_data() && self.pg.check_version().is_ok() {
+            upstream::make_standby(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)?;
         }
         Ok(())
     }
 
     async fn kill_without_guard(&self) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let killing = tokio::task::spawn_blocking(move || tree::kill_all(&pgdata));
         let gone = killing.await.unwrap_or(false);
         tracing::warn!(gone, "the guard does not answer: the server was killed without it");
@@ -230,14 +211,14 @@ impl Hands {
     /// # Errors
     /// `Guard`, `File`.
     pub async fn stop(&self) -> Result<()> {
-        if self.site.guard.status().await?.postmaster.is_some() {
+        if self.pg.site.guard.status().await?.postmaster.is_some() {
             // One that ended meanwhile needs no signal.
-            let _ = self.site.guard.signal(SIGINT).await;
-            let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+            let _ = self.pg.site.guard.signal(SIGINT).await;
+            let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
             while checkpointer.idle_time(&pgdata) < STOP_STALL_LIMIT
-                && self.site.guard.status().await?.postmaster.is_some()
+                && self.pg.site.guard.status().await?.postmaster.is_some()
             {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL).await;
             }
         }
         self.kill_tree().await
@@ -249,16 +230,16 @@ impl Hands {
     /// # Errors
     /// `Guard`, `File`.
     pub async fn stop_that(&self, pid: u32, tell: impl Fn(Progress)) -> Result<()> {
-        let runs = self.site.guard.status().await?.postmaster;
+        let runs = self.pg.site.guard.status().await?.postmaster;
         if runs.is_none_or(|p| p.unsigned_abs() != pid) {
             return Ok(());
         }
-        if let Err(why) = self.prepare(tell).await {
+        if let Err(why) = self.pg.prepare(tell).await {
             tracing::info!(%why, "it is stopped without a checkpoint before");
         }
-        let uncopied: Vec<_> = self.uncopied().values().flatten().cloned().collect();
+        let uncopied = self.slot_copies.ready_to_place();
         self.stop().await?;
-        if let Err(why) = self.place_slot_copies(&uncopied).await {
+        if let Err(why) = self.slot_copies.place_slot_copies(&uncopied).await {
             tracing::warn!(%why, "it is started without new copies of logical slots");
         }
         Ok(())
@@ -271,19 +252,19 @@ impl Hands {
     /// # Errors
     /// `Guard`, `File`.
     pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalEnd>> {
-        self.site.guard.signal(SIGINT).await?;
-        let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+        self.pg.site.guard.signal(SIGINT).await?;
+        let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
         let mut clean = None;
         while clean.is_none() && checkpointer.idle_time(&pgdata) < stall_limit {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
             // A control file that is being rewritten is looked at again.
             clean = wal::clean_shutdown(&pgdata).ok().flatten();
         }
         // Walsenders send the shutdown checkpoint after the control file has it, and
         // leave when it was flushed (PostgreSQL's walsender.c, WalSndDone).
         let sent = Instant::now();
-        while sent.elapsed() < SENT_LIMIT && !self.titled("walsender").is_empty() {
-            tokio::time::sleep(LOOK).await;
+        while sent.elapsed() < SENT_LIMIT && !self.pg.processes_titled("walsender").is_empty() {
+            tokio::time::sleep(POLL).await;
         }
         self.kill_tree().await?;
         Ok(clean.map(|c| WalEnd {
@@ -294,56 +275,108 @@ impl Hands {
         }))
     }
 
-    /// Takes back what ALTER SYSTEM or `postgresql.conf` has set of ours, and has a
-    /// running server read its settings again. Returns whether there was anything to
-    /// do, also when only the reload was missing.
-    ///
-    /// # Errors
-    /// `File`, `Guard`, `NotReady` while the server starts: the next look does what is left.
-    pub async fn take_back_overrides(&self) -> Result<bool> {
-        if include::strip_overrides(&self.site.dir, self.site.run_as)? {
-            self.owe_reload();
+    /// Puts an upstream (`None`: cut) on disk. A server that reads it only when it starts is stopped
+    /// *before* the file changes: so the file always tells what a running one streams from, also
+    /// to the successor of an agent that died in between, and asking twice stops nothing.
+    pub async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
+        let (dir, differences) = (&self.pg.site.dir, self.pg.differences());
+        if !differences.upstream_reloads && !upstream::is_on_disk(dir, to, differences)? {
+            self.stop().await?;
         }
-        let stripped = self.reload_if_owed().await?;
-        self.keep_last_word().await?;
-        Ok(self.reload_if_owed().await? || stripped)
+        upstream::write(dir, to, differences, self.pg.site.run_as).map(drop)
     }
 
-    /// A server that is down gets it with its start, and its directory may be half made.
-    async fn keep_last_word(&self) -> Result<()> {
-        let Some(text) = include::overruling(&self.site.dir)? else { return Ok(()) };
-        tokio::time::sleep(WRITTEN_AFTER).await;
-        let busy = || Error::NotReady("its settings are being written".to_string());
-        let _held = self.configuring.try_lock().map_err(|_| busy())?;
-        if self.site.guard.status().await?.postmaster.is_none() {
-            return Ok(());
+    /// Stops the server for a new leader that it can't come to, and cuts off what it
+    /// would wait for: the record that its old leader never finished. The next start forgets
+    /// the timelines of which it has no record.
+    ///
+    /// # Errors
+    /// `Guard`, `File`.
+    pub async fn stop_and_cut_off(&self) -> Result<()> {
+        self.stop().await?;
+        let pgdata = self.pg.site.dir.pgdata();
+        let keep = self.pg.site.dir.dir().join("lost").join("unfinished");
+        let held = self.lock_data_dir().await;
+        let cut = off_loop(move || {
+            let _held = held;
+            if tree::is_alive(&pgdata) {
+                return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
+            }
+            Ok(wal::unfinished::cut_off(&pgdata, &keep)?)
+        });
+        match cut.await {
+            Ok(true) => tracing::warn!("what followed the last whole record was cut off"),
+            Ok(false) => {}
+            // The server itself judges what is there.
+            Err(why) => tracing::warn!(%why, "what follows the last whole record could not be cut off"),
         }
-        if include::overruling(&self.site.dir)? != Some(text) {
-            return Err(busy());
-        }
-        tracing::warn!("postgresql.conf overrode settings of ours; our include is its last line again");
-        include::include_ours_last(&self.site.dir, self.site.run_as)?;
-        self.owe_reload();
         Ok(())
     }
 
-    /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
-    /// are there (PM_STATUS_READY and PM_STATUS_STANDBY of miscadmin.h).
-    pub(super) fn says_it_runs(&self) -> bool {
-        let text = std::fs::read_to_string(self.site.dir.pgdata().join("postmaster.pid"));
-        let status = text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string();
-        matches!(status.as_str(), "ready" | "standby")
+    /// Puts WAL that was fetched into its place, up to `to` on `lineage`. Also where nobody
+    /// waits for it any more, nothing starts or replaces the directory meanwhile.
+    ///
+    /// # Errors
+    /// As `Stage::finish`.
+    pub async fn put_in_place(&self, stage: Stage, lineage: Lineage, to: Lsn) -> Result<()> {
+        let held = self.lock_data_dir().await;
+        let put = off_loop(move || {
+            let _held = held;
+            stage.finish(&lineage, to)
+        });
+        let put = put.await;
+        // Also after a failure: part of it may be there.
+        self.scanner.forget_stopped_end();
+        put
     }
 
-    pub(super) fn forget_still(&self) {
-        *self.still.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    /// Prepares `pg_wal` for a start: PostgreSQL must find exactly the timeline on which the log
+    /// ends to be the latest. The server must be down.
+    async fn settle_timelines(&self) -> Result<()> {
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        let scan = self.scanner.wal_end_from(None).await;
+        off_loop(move || {
+            let pg_wal = pgdata.join("pg_wal");
+            let settled = scan.and_then(|scan| keep_only(&pgdata, &scan.lineage, owner));
+            timelines::remove_dangling(&pg_wal)?;
+            settled
+        })
+        .await
+    }
+
+    /// Has the next start of a promoted server be one of a standby, whoever makes it.
+    ///
+    /// # Errors
+    /// `File`.
+    pub fn start_as_standby_next(&self) -> Result<()> {
+        upstream::make_standby_again(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)
+    }
+
+    pub async fn check_running(&self) -> Result<()> {
+        self.pg.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.failures.start_failure())
+    }
+
+    /// Keeps the server from starting and its directory from being replaced.
+    pub async fn lock_data_dir(&self) -> OwnedMutexGuard<()> {
+        self.data_dir.clone().lock_owned().await
+    }
+
+    /// Waits until a change to the files that is under way has ended.
+    pub async fn wait_for_data_dir(&self) {
+        drop(self.data_dir.lock().await);
     }
 }
 
-/// Removes a directory and everything below; one that is not there is gone already.
-pub(super) fn remove_tree(path: &Path) -> Result<()> {
-    match std::fs::remove_dir_all(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
-        Ok(()) | Err(_) => Ok(()),
+/// Completes the histories of `lineage`, and removes those of newer timelines.
+fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
+    let (control, pg_wal) = (ControlFile::read(pgdata)?, pgdata.join("pg_wal"));
+    timelines::complete(&pg_wal, lineage, lineage.timeline, owner)?;
+    if !timelines::has_strays(&pg_wal, lineage.timeline)? {
+        return Ok(());
     }
+    wal::half_streamed::set_aside(pgdata)?;
+    let newest = lineage.timeline.max(control.timeline).max(control.min_recovery_timeline);
+    let removed = timelines::forget_newer(&pg_wal, newest)?;
+    tracing::warn!(removed, "removed the history files of timelines of which the WAL has no record");
+    Ok(())
 }

@@ -1,21 +1,32 @@
 //! What our server is like right now.
 
-use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
+mod without_sql;
+
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
-use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
+use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
 use tokio_postgres::SimpleQueryRow;
 use wal::control_file::ControlFile;
-use wal::history;
 
+use crate::archive::Archiver;
+use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::{Error, Result};
+use crate::instance::{Failures, Instance, LastSeen, WalScanner};
 use crate::layout::term_of_passfile;
-use crate::perform::Hands;
-use crate::perform::pending::PENDING;
+use crate::observe::recovery::RecoveryProgress;
+use crate::observe::reply_age::Replies;
+use crate::programs::installed::Installed;
+use crate::replication::failover_slots::FailoverSlots;
+use crate::replication::pacing::{APPLICATION, Pacer};
+use crate::replication::slot_copies::SlotCopies;
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::roles;
+use crate::settings::pending::{PENDING, PendingRestart};
 use crate::sql::{Sql, read, text};
 use crate::wal_end::WalEnd;
 
@@ -68,14 +79,69 @@ const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_
     (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep') AS waiters \
     FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
 
-impl Hands {
+/// Ends the transactions that may block replay, if replay is blocked. Only a lock conflict names
+/// its holder; a snapshot or a buffer pin may belong to any open transaction. Before PostgreSQL 13
+/// a wait for a snapshot has no wait event, and `max_standby_streaming_delay` ends it.
+const END_CONFLICTS: &str = "SELECT pg_terminate_backend(c.pid) FROM pg_stat_activity s, pg_stat_activity c \
+    WHERE s.backend_type = 'startup' AND c.backend_type = 'client backend' \
+    AND c.pid <> pg_backend_pid() AND c.xact_start IS NOT NULL AND c.application_name <> 'tanist' \
+    AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%') \
+    AND (s.wait_event_type <> 'Lock' OR c.pid IN (SELECT h.pid FROM pg_locks h JOIN pg_locks w USING (database, relation) \
+        WHERE w.pid = s.pid AND NOT w.granted AND h.granted))";
+
+/// The parts whose state a probe reports or updates.
+pub struct ProbedParts {
+    pub failures: Arc<Failures>,
+    pub last_seen: Arc<LastSeen>,
+    pub scanner: Arc<WalScanner>,
+    pub pending: Arc<PendingRestart>,
+    pub archiver: Arc<Archiver>,
+    pub slot_copies: Arc<SlotCopies>,
+    pub failover_slots: Arc<FailoverSlots>,
+    pub sync: Arc<SyncStandbys>,
+    pub pacer: Arc<Pacer>,
+}
+
+/// Probes the server.
+pub struct Prober {
+    pg: Arc<Instance>,
+    parts: ProbedParts,
+    recovery: RecoveryProgress,
+    installed: Installed,
+    /// The connection that is kept between probes.
+    probing: tokio::sync::Mutex<Option<Sql>>,
+    /// Held from the start of a probe until its result is delivered.
+    probe_order: tokio::sync::Mutex<()>,
+    /// A running server has been probed before.
+    has_probed: AtomicBool,
+    /// Pid of the postmaster that answered the last probe, or 0.
+    answered: AtomicI32,
+    /// When standbys last replied, where the server does not tell.
+    replies: Mutex<Replies>,
+}
+
+impl Prober {
+    pub fn new(pg: Arc<Instance>, parts: ProbedParts) -> Prober {
+        Prober {
+            recovery: RecoveryProgress::new(pg.clone()),
+            pg,
+            parts,
+            installed: Installed::default(),
+            probing: tokio::sync::Mutex::default(),
+            probe_order: tokio::sync::Mutex::default(),
+            has_probed: AtomicBool::new(false),
+            answered: AtomicI32::new(0),
+            replies: Mutex::default(),
+        }
+    }
+
     /// Looks at the server; never fails, for not to be reached is a finding too.
     pub async fn probe(&self) -> Probe {
         let mut probe = self.look().await;
-        self.note_work(&mut probe.server);
-        self.recall_failure(&mut probe.server);
-        self.report_archiving(&mut probe);
-        probe.server.installed = self.installed.version(&self.site.programs).await;
+        self.recovery.note_work(&mut probe.server);
+        self.parts.failures.recall_failure(&mut probe.server);
+        self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());
+        probe.server.installed = self.installed.version(&self.pg.site.programs).await;
         probe
     }
 
@@ -94,12 +160,12 @@ impl Hands {
         let postmaster = if sleeps {
             Some(last)
         } else {
-            match self.site.guard.status().await {
+            match self.pg.site.guard.status().await {
                 Ok(status) => status.postmaster,
                 Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
             }
         };
-        let Some(pid) = postmaster else { return self.probe_still().await };
+        let Some(pid) = postmaster else { return self.probe_stopped().await };
         let mut kept = self.probing.lock().await;
         let was_connected = kept.is_some();
         let mut asked = if self.has_probed.swap(true, Ordering::Relaxed) {
@@ -118,7 +184,7 @@ impl Hands {
             Ok(mut probe) => {
                 probe.server.postmaster_pid = pid.unsigned_abs();
                 probe.hung = !sleeps && tree::state_of(pid) == Some('T');
-                self.remember(&probe.server);
+                self.parts.last_seen.remember(&probe.server);
                 probe
             }
             Err(why) => {
@@ -130,20 +196,20 @@ impl Hands {
     }
 
     async fn ask(&self, kept: &mut Option<Sql>) -> Result<Probe> {
-        let differences = self.site.programs.differences;
+        let differences = self.pg.differences();
         kept.take_if(|sql| sql.is_closed());
         if kept.is_none() {
-            let sql = self.sql().await?;
+            let sql = self.pg.sql().await?;
             // Planned once: views as these take ten times as long to plan as to read.
             sql.prepare("tanist_one", ONE).await?;
             let reply_time = if differences.reply_time { "r.reply_time" } else { "NULL::timestamptz" };
             sql.prepare("tanist_standbys", &STANDBYS.replace("{reply_time}", reply_time)).await?;
             sql.prepare("tanist_pending", PENDING).await?;
-            self.look_for_pending();
+            self.parts.pending.look_for_pending();
             *kept = Some(sql);
         }
         let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
-        let ruled = self.in_force().clone();
+        let ruled = self.parts.sync.rule_in_force();
         // Both in one question: each costs two processes a wake-up.
         let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
         let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
@@ -155,7 +221,9 @@ impl Hands {
             );
             sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
         }
-        self.pace(standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid")).collect());
+        self.parts
+            .pacer
+            .pace(standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid")).collect());
         let asked = if text(row, "standby") == Some("t") {
             self.standby(row).await
         } else {
@@ -163,15 +231,17 @@ impl Hands {
         };
         let mut probe = asked?;
         if probe.leading.is_some() {
-            let overridden = self.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
+            let overridden =
+                self.parts.sync.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
             probe.server.trouble = overridden.map(|why| why.to_string());
         }
-        (probe.server.pending_restart, probe.server.limit_falls) = self.pending_restart(sql).await?;
-        probe.server.unsynced_slots.clone_from(&self.unsynced());
-        probe.server.pending_restart.extend(self.uncopied_slots());
+        (probe.server.pending_restart, probe.server.limit_falls) =
+            self.parts.pending.pending_restart(sql).await?;
+        probe.server.unsynced_slots.clone_from(&self.parts.failover_slots.unsynced());
+        probe.server.pending_restart.extend(self.parts.slot_copies.uncopied_slots());
         let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
         if by_recovery_conf
-            && upstream::has_delay(&self.site.dir, self.config().delay_s).is_ok_and(|has| !has)
+            && upstream::has_delay(&self.pg.site.dir, self.pg.config().delay_s).is_ok_and(|has| !has)
         {
             probe.server.pending_restart.push("recovery_min_apply_delay".to_string());
         }
@@ -185,9 +255,9 @@ impl Hands {
         // was replayed, and only the log itself tells whose it is (C-1).
         let (lineage, end) = if streams {
             let received = Timeline(read(row, "received_tli").unwrap_or(0));
-            (self.newest_lineage(received)?, read(row, "received").unwrap_or(Lsn::ZERO).max(replay))
+            (self.pg.newest_lineage(received)?, read(row, "received").unwrap_or(Lsn::ZERO).max(replay))
         } else {
-            let scanned = self.wal_end_from((replay > Lsn::ZERO).then_some(replay)).await?;
+            let scanned = self.parts.scanner.wal_end_from((replay > Lsn::ZERO).then_some(replay)).await?;
             (scanned.lineage, scanned.end)
         };
         let term = text(row, "conninfo").and_then(term_of_conninfo);
@@ -218,7 +288,7 @@ impl Hands {
             state: ServerState::Primary,
             sysid: read(row, "sysid").unwrap_or(0),
             version: read(row, "version").unwrap_or(0),
-            lineage: self.newest_lineage(tli)?,
+            lineage: self.pg.newest_lineage(tli)?,
             end,
             replay: end,
             ..ServerReport::default()
@@ -226,7 +296,7 @@ impl Hands {
         let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
         let mut standbys: Vec<StandbyProgress> =
             rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
-        if !self.site.programs.differences.reply_time {
+        if !self.pg.differences().reply_time {
             self.replies
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -236,28 +306,16 @@ impl Hands {
         Ok(Probe { server, leading: Some(leading), ..Probe::default() })
     }
 
-    pub(super) fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
-        let pg_wal = self.site.dir.pgdata().join("pg_wal");
-        let timeline = if timeline == Timeline(0) {
-            ControlFile::read(&self.site.dir.pgdata())
-                .map_or(Timeline(0), |c| c.timeline.max(c.min_recovery_timeline))
-        } else {
-            timeline
-        };
-        Ok(history::lineage(&pg_wal, timeline)?)
-    }
-
     /// A server that is down: read from its files, once until it starts again.
-    async fn probe_still(&self) -> Probe {
-        if !self.has_data() {
+    async fn probe_stopped(&self) -> Probe {
+        if !self.pg.has_data() {
             return trouble(ServerState::Empty, 0, String::new());
         }
-        let pgdata = self.site.dir.pgdata();
-        let control =
-            crate::blocking::off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
-        let end = self.still_end().await;
+        let pgdata = self.pg.site.dir.pgdata();
+        let control = off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
+        let end = self.stopped_end().await;
         // A directory that can't be started is for an operator, not to be tried or made anew.
-        let unfit = self.check_version().err().map(|e| e.to_string());
+        let unfit = self.pg.check_version().err().map(|e| e.to_string());
         let mut probe = trouble(ServerState::Down, 0, unfit.clone().unwrap_or_default());
         probe.server.unfit = unfit.is_some();
         probe.server.sysid = control.map_or(0, |c| c.sysid);
@@ -267,21 +325,26 @@ impl Hands {
         probe
     }
 
-    async fn still_end(&self) -> Option<WalEnd> {
-        let known = self.still.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    async fn stopped_end(&self) -> Option<WalEnd> {
+        let known = self.parts.scanner.cached_stopped_end();
         if known.is_some() {
             return known;
         }
-        self.look_for_panic().await;
-        let found = self.wal_end().await.ok()?;
-        *self.still.lock().unwrap_or_else(PoisonError::into_inner) = Some(found.clone());
+        self.parts.failures.look_for_panic().await;
+        let found = self.parts.scanner.wal_end().await.ok()?;
+        self.parts.scanner.cache_stopped_end(found.clone());
         Some(found)
     }
 
-    /// Our past, as far as files tell.
-    #[must_use]
-    pub fn lineage(&self) -> Lineage {
-        self.newest_lineage(Timeline(0)).unwrap_or_default()
+    /// Terminates the sessions whose queries block replay, and returns their number. Uses the
+    /// probe's connection, which also works when the connection table is full.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn end_recovery_conflicts(&self) -> Result<usize> {
+        let kept = self.probing.lock().await;
+        let Some(sql) = kept.as_ref() else { return Ok(0) };
+        Ok(sql.rows("end queries that block replay", END_CONFLICTS).await?.len())
     }
 }
 
@@ -292,12 +355,12 @@ fn is_disconnect(why: &Error) -> bool {
 }
 
 fn is_impostor(row: &SimpleQueryRow) -> bool {
-    text(row, "acknowledges_as").is_some_and(crate::roles::is_of_a_link)
+    text(row, "acknowledges_as").is_some_and(roles::is_of_a_link)
 }
 
 /// To a member: backups of operators are not ours to slow down.
 fn sends_a_copy(row: &SimpleQueryRow) -> bool {
-    text(row, "state") == Some("backup") && text(row, "application_name") == Some(super::pacing::APPLICATION)
+    text(row, "state") == Some("backup") && text(row, "application_name") == Some(APPLICATION)
 }
 
 fn trouble(state: ServerState, postmaster_pid: u32, why: String) -> Probe {

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::instance::Instance;
 use crate::sql::{Sql, read, text};
 use crate::version::Differences;
 
@@ -69,25 +69,23 @@ const SIZE_LIMIT: Duration = Duration::from_secs(60);
 /// A conversation about figures; closed when dropped.
 pub struct Gauge(Sql);
 
-impl Hands {
-    /// Opens one.
-    ///
-    /// # Errors
-    /// `Unreachable`, `NotReady`, `Hung`.
-    pub async fn gauge(&self) -> Result<Gauge> {
-        let sql = self.sql().await?;
-        sql.prepare("tanist_vitals", &question(self.site.programs.differences)).await?;
-        Ok(Gauge(sql))
-    }
+/// Opens one.
+///
+/// # Errors
+/// `Unreachable`, `NotReady`, `Hung`.
+pub async fn gauge(pg: &Instance) -> Result<Gauge> {
+    let sql = pg.sql().await?;
+    sql.prepare("tanist_vitals", &question(pg.differences())).await?;
+    Ok(Gauge(sql))
+}
 
-    /// The size of all databases, in a conversation of its own, as it may take long.
-    ///
-    /// # Errors
-    /// `Hung` and its kin.
-    pub async fn database_bytes(&self) -> Result<u64> {
-        let rows = self.sql().await?.rows_within("tell its size", SIZE, SIZE_LIMIT).await?;
-        rows.first().and_then(|row| read(row, "bytes")).ok_or_else(|| Error::BadAnswer("no size".to_string()))
-    }
+/// The size of all databases, in a conversation of its own, as it may take long.
+///
+/// # Errors
+/// `Hung` and its kin.
+pub async fn database_bytes(pg: &Instance) -> Result<u64> {
+    let rows = pg.sql().await?.rows_within("tell its size", SIZE, SIZE_LIMIT).await?;
+    rows.first().and_then(|row| read(row, "bytes")).ok_or_else(|| Error::BadAnswer("no size".to_string()))
 }
 
 impl Gauge {

@@ -6,17 +6,16 @@ use std::path::{Path, PathBuf};
 
 use cluster::report::Progress;
 
-use super::tablespaces::Tablespace;
-use super::watchdog::{STALL_LIMIT, Watchdog};
-use super::{CopyOrder, CopyPlan, watched};
+use crate::command::watchdog::{STALL_LIMIT, Watchdog};
+use crate::command::watched::{self, progress};
 use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::life::remove_tree;
-use crate::perform::pacing::APPLICATION;
-use crate::perform::rebuild::progress;
-use crate::roles::REPLICATION;
+use crate::layout::remove_tree;
+use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::tablespaces::Tablespace;
+use crate::rebuild::{CopyOrder, Rebuilder};
+use crate::replication::pacing::APPLICATION;
 
-impl Hands {
+impl Rebuilder {
     pub(super) async fn full_backup(
         &self,
         order: CopyOrder<'_>,
@@ -25,7 +24,7 @@ impl Hands {
     ) -> Result<()> {
         let mappings = plan.spaces.iter().map(|s| mapping(&s.theirs, &s.fresh()));
         let args = mappings.chain(plan.volumes.waldir_option()).collect();
-        self.base_backup(order, &self.site.dir.pgdata_new(), args, tell).await
+        self.base_backup(order, &self.pg.site.dir.pgdata_new(), args, tell).await
     }
 
     /// The older backup is only read, so it serves again.
@@ -36,7 +35,7 @@ impl Hands {
         spaces: &[Tablespace],
         tell: &impl Fn(Progress),
     ) -> Result<()> {
-        if !self.site.programs.path("pg_combinebackup").exists() {
+        if !self.pg.site.programs.path("pg_combinebackup").exists() {
             let why = "an incremental one needs pg_combinebackup, of PostgreSQL 17 or newer";
             return Err(Error::BadCopy(why.to_string()));
         }
@@ -46,13 +45,14 @@ impl Hands {
         self.base_backup(order, &increment, args, tell).await?;
         tell(progress("clone", None, "pg_combinebackup runs"));
         let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
-        args.push(format!("--output={}", self.site.dir.pgdata_new().display()));
+        args.push(format!("--output={}", self.pg.site.dir.pgdata_new().display()));
         args.extend([base.to_string(), increment.display().to_string()]);
-        watched::run_quiet("pg_combinebackup", self.program("pg_combinebackup", &args), STALL_LIMIT).await?;
+        watched::run_quiet("pg_combinebackup", self.pg.program("pg_combinebackup", &args), STALL_LIMIT)
+            .await?;
         self.clear_increment(spaces)?;
         // Nothing above notices a file of the older backup that was damaged where it lay.
         let args = ["--no-parse-wal".to_string(), base.to_string()];
-        watched::run_quiet("pg_verifybackup", self.program("pg_verifybackup", &args), STALL_LIMIT).await
+        watched::run_quiet("pg_verifybackup", self.pg.program("pg_verifybackup", &args), STALL_LIMIT).await
     }
 
     pub(super) fn clear_increment(&self, spaces: &[Tablespace]) -> Result<()> {
@@ -60,12 +60,8 @@ impl Hands {
         remove_tree(&self.increment())
     }
 
-    pub(super) fn replication_source(&self, address: &str) -> Result<String> {
-        self.source(address, REPLICATION, &self.site.secrets.shown().replication.passfile_line(REPLICATION))
-    }
-
     fn increment(&self) -> PathBuf {
-        self.site.dir.pgdata_new().with_extension("increment")
+        self.pg.site.dir.pgdata_new().with_extension("increment")
     }
 
     async fn base_backup(
@@ -76,12 +72,15 @@ impl Hands {
         tell: &impl Fn(Progress),
     ) -> Result<()> {
         args.extend([
-            format!("--dbname={} application_name={APPLICATION}", self.replication_source(order.address)?),
+            format!(
+                "--dbname={} application_name={APPLICATION}",
+                self.sources.replication_source(order.address)?
+            ),
             format!("--pgdata={}", into.display()),
         ]);
         // In another cluster we have none, and `pg_basebackup` makes a temporary one.
-        if self.access_to(order.address).is_none() {
-            args.push(format!("--slot={}", self.me()?.slot_name()));
+        if self.sources.access_to(order.address).is_none() {
+            args.push(format!("--slot={}", self.pg.me()?.slot_name()));
         }
         args.extend(
             ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
@@ -99,7 +98,7 @@ impl Hands {
             }
             waits || watched::progress_in("clone", line).map(tell).is_some()
         };
-        watched::run("pg_basebackup", self.program("pg_basebackup", &args), &watchdog, takes).await
+        watched::run("pg_basebackup", self.pg.program("pg_basebackup", &args), &watchdog, takes).await
     }
 }
 

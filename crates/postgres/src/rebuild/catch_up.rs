@@ -9,59 +9,53 @@
 
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster::report::{FROM_ARCHIVE, Progress};
-use cluster::{Lineage, Lsn, Term};
+use cluster::{Lineage, Lsn, Term, Timeline};
 use os::durable;
 use wal::control_file::ControlFile;
-use wal::page::{self, Form};
-use wal::segment;
+use wal::page::Form;
+use wal::{history, page};
 
-use super::remote::RemoteWal;
-use super::{CopyOrder, Means, watched};
+use crate::archive::fetch::{fetch, file_name};
 use crate::blocking::off_loop;
-use crate::command::command;
+use crate::command::watched::progress;
+use crate::config::replica::Means;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::rebuild::progress;
+use crate::rebuild::{CopyOrder, Rebuilder};
+use crate::replication::remote_wal::{FILES, RemoteWal};
 use crate::wal_end::WalEnd;
 
-/// Longest that fetching a file from the archive may make no progress.
-const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
 /// So much is fetched, then replay is waited for: a week of WAL need not fit on the disk.
 const AHEAD_BYTES_MAX: u64 = 128 << 20;
 /// Replay that stands still for so long is not waited for.
 const REPLAY_STILL_LIMIT: Duration = Duration::from_secs(20);
 /// Between two looks at replay.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(100);
 /// Where a segment lies until it is checked. PostgreSQL knows no such name.
-pub(super) const FETCHED: &str = "pg_wal/tanist.fetched";
+const FETCHED: &str = "pg_wal/tanist.fetched";
 
-impl Hands {
-    /// Whether the server was told to follow in `term`, and has not been cut off since.
-    #[must_use]
-    pub fn follows_in(&self, term: Term) -> bool {
-        self.site.dir.passfile(term).exists()
-    }
+/// Most histories that are asked of an archive in one go.
+const HISTORIES_MAX: u32 = 1000;
 
+impl Rebuilder {
     /// Feeds our running standby until its upstream can; does nothing where that can already.
     ///
     /// # Errors
     /// `Archive`; why one of the two servers could not be asked.
     pub async fn catch_up(&self, term: Term, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<()> {
-        let pgdata = self.site.dir.pgdata();
+        let pgdata = self.pg.site.dir.pgdata();
         let form = ControlFile::read(&pgdata)?.form()?;
         let remote = self.remote_wal(order, &pgdata, &form).await?;
-        let mut own = self.wal_end().await?;
+        let mut own = self.scanner.wal_end().await?;
         let first = form.segment_of(own.end.0);
         let far_ahead = own.end.bytes_past(own.replay) >= AHEAD_BYTES_MAX;
         if first >= remote.oldest || far_ahead || !own.lineage.can_follow(own.end, &remote.lineage) {
             return Ok(());
         }
-        self.while_following(term, || remote.install_histories(&pgdata, self.site.run_as))?;
+        self.follower.while_following(term, || remote.install_histories(&pgdata, self.pg.site.run_as))?;
         for number in first..remote.oldest {
             let name = match self.fetch_segment(order.replica, &pgdata, &remote.lineage, &form, number).await
             {
@@ -74,12 +68,12 @@ impl Hands {
             if number == first {
                 continues(&pgdata, &form, &own, &name)?;
             }
-            self.while_following(term, || put(&pgdata, &name))?;
+            self.follower.while_following(term, || put(&pgdata, &name))?;
             self.mark_archived(&pgdata, &name)?;
             // Progress puts a new copy off, so it is only told of a log that grows: not of a
             // damaged segment that is fetched again and again.
             let before = own.end;
-            own = self.wal_end_from(Some(before)).await?;
+            own = self.scanner.wal_end_from(Some(before)).await?;
             if own.end > before {
                 let percent = u8::try_from((number - first) * 100 / (remote.oldest - first)).ok();
                 let percent = percent.filter(|_| !self.is_by_archive(order));
@@ -132,33 +126,6 @@ impl Hands {
         if next < oldest { Err(ended) } else { Ok(()) }
     }
 
-    /// Has the archive's file `name` written to `to`, which is relative to `pgdata`.
-    pub(super) async fn fetch(
-        &self,
-        replica: &Means,
-        pgdata: &Path,
-        name: &str,
-        to: &str,
-    ) -> Result<PathBuf> {
-        let path = pgdata.join(to);
-        durable::remove(&path)?;
-        let (program, args) = match replica.pgbackrest.split_first() {
-            Some((program, options)) => {
-                let (ours, to) = (format!("--pg1-path={}", pgdata.display()), path.display().to_string());
-                let more = [&ours, "--no-archive-async", "archive-get", name, &to].map(String::from);
-                (program.as_str(), [options, &more].concat())
-            }
-            None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),
-        };
-        let command = command(Path::new(program), &args, self.site.run_as, pgdata);
-        let why = match watched::run_quiet("its command", command, FETCH_STALL_LIMIT).await {
-            Ok(()) if path.exists() => return Ok(path),
-            Ok(()) => "its command succeeded, and wrote no file".to_string(),
-            Err(why) => why.to_string(),
-        };
-        Err(Error::Archive { file: name.to_string(), why })
-    }
-
     /// Leaves a segment of `lineage` at `FETCHED`, checked and durable; gives its name.
     async fn fetch_segment(
         &self,
@@ -169,7 +136,7 @@ impl Hands {
         number: u64,
     ) -> Result<String> {
         let name = file_name(lineage, form, number);
-        let path = self.fetch(replica, pgdata, &name, FETCHED).await?;
+        let path = fetch(&self.pg, replica, pgdata, &name, FETCHED).await?;
         let size = fs::metadata(&path).map_err(Error::file("read", &path))?.len();
         let whole = size == u64::from(form.segment_bytes);
         let first_page = head(&path, form.page_bytes.into())?;
@@ -182,26 +149,20 @@ impl Hands {
         Ok(name)
     }
 
-    /// C-5: once `cut` has returned, the log grows no more, also not by a deed that is being broken off.
-    fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
-        let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }
-    }
-
     /// Or this server would archive it again, should it ever lead.
     fn mark_archived(&self, pgdata: &Path, name: &str) -> Result<()> {
         durable::sync_dir(&pgdata.join("pg_wal"))?;
         Ok(durable::replace(
             &pgdata.join(format!("pg_wal/archive_status/{name}.done")),
             b"",
-            self.site.run_as,
+            self.pg.site.run_as,
         )?)
     }
 
     async fn wait_until_replayed(&self, needed: Lsn) -> Result<()> {
         let (mut seen, mut since) = (Lsn::ZERO, Instant::now());
         loop {
-            let replayed = self.replayed().await?;
+            let replayed = self.pg.replayed().await?;
             if replayed >= needed {
                 return Ok(());
             }
@@ -210,16 +171,49 @@ impl Hands {
             } else if since.elapsed() > REPLAY_STILL_LIMIT {
                 return Err(Error::ReplayBehind { replayed, needed, limit: REPLAY_STILL_LIMIT });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
     }
-}
 
-/// The one file that has all of that segment of `lineage`. An older timeline's file of the same
-/// number may go on with what a deposed leader wrote.
-pub(super) fn file_name(lineage: &Lineage, form: &Form, number: u64) -> String {
-    let holders = segment::holders(lineage, form, number);
-    holders.first().expect("the oldest timeline has every segment").file_name(form.segment_bytes)
+    pub(super) async fn remote_wal(
+        &self,
+        order: CopyOrder<'_>,
+        pgdata: &Path,
+        form: &Form,
+    ) -> Result<RemoteWal> {
+        if self.is_by_archive(order) {
+            return self.archived_wal(order, pgdata).await;
+        }
+        let files = self.sources.query_remote(order.address, FILES).await?;
+        RemoteWal::of(files, order.address, order.timeline, form)
+    }
+
+    /// Whether the archive is all that can be had of the cluster that ours follows.
+    fn is_by_archive(&self, order: CopyOrder<'_>) -> bool {
+        order.timeline == Timeline(0) && self.sources.access_to(order.address).is_some()
+    }
+
+    /// The newest timeline that was opened, of those whose histories follow that of `pgdata` without a gap,
+    /// as PostgreSQL looks for them. Where its WAL ends is found by asking for it.
+    async fn archived_wal(&self, order: CopyOrder<'_>, pgdata: &Path) -> Result<RemoteWal> {
+        let (own, pg_wal) = (ControlFile::read(pgdata)?.timeline, pgdata.join("pg_wal"));
+        let (mut lineage, mut histories) = (history::lineage(&pg_wal, own)?, Vec::new());
+        for timeline in (own.0..own.0.saturating_add(HISTORIES_MAX)).map(Timeline) {
+            let name = history::file_name(timeline);
+            let mut path = pg_wal.join(&name);
+            if !path.exists() {
+                let Ok(fetched) = fetch(&self.pg, order.replica, pgdata, &name, FETCHED).await else { break };
+                path = fetched;
+            }
+            let text = durable::text_if_there(&path)?;
+            if text.trim_end().ends_with(history::PROMOTED) {
+                lineage = history::parse(timeline, text.as_bytes())?;
+            }
+            histories.insert(0, (timeline, text));
+        }
+        histories.retain(|(timeline, _)| *timeline <= lineage.timeline);
+        Ok(RemoteWal { lineage, oldest: u64::MAX, newest: u64::MAX, histories })
+    }
 }
 
 /// What was fetched takes the place of bytes that we may have acknowledged: it must begin with them.

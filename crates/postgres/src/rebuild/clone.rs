@@ -5,48 +5,33 @@
 //!
 //! The old data directory is not touched here, except by `prepare_copy` when both copies do not fit.
 
-mod archive;
-mod archive_gaps;
-mod archive_ledger;
-mod archive_retry;
-mod archive_status;
-mod archiving;
-mod base_backup;
-mod means;
-mod plan;
-mod remote;
-mod source;
-mod space;
-mod tablespaces;
-mod volumes;
-pub(super) mod watchdog;
-pub(super) mod watched;
-
-use std::path::Path;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use cluster::report::Progress;
 use cluster::{Lsn, Timeline};
-
-use crate::blocking::off_loop;
-use crate::command::command;
-use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::rebuild::progress;
-pub use archive_ledger::Archived;
-pub(super) use archiving::Archiving;
-pub use archiving::PausedArchiver;
-pub use means::{Means, Method};
 use os::durable;
-use plan::CopyPlan;
-pub use source::Access;
-use tablespaces::Tablespace;
-pub(super) use volumes::remove_empty_lost_and_found;
+use tokio::time::sleep;
 use wal::ScanStart;
 use wal::control_file::ControlFile;
-use watchdog::{STALL_LIMIT, Watchdog};
+
+use crate::blocking::off_loop;
+use crate::command::watchdog::{STALL_LIMIT, Watchdog};
+use crate::command::watched::progress;
+use crate::command::{command, watched};
+use crate::config::replica::{Means, Method};
+use crate::error::{Error, Result};
+use crate::rebuild::Rebuilder;
+use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::space::tree_bytes;
+use crate::rebuild::tablespaces::Tablespace;
+use crate::rebuild::volumes::Volumes;
 
 /// What a backup tool may leave that would steer the server instead of us.
 const NOT_OURS: [&str; 3] = ["recovery.signal", "recovery.conf", "postmaster.pid"];
+/// Between two words about a copy's size.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What is to be copied, and how.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +52,7 @@ pub struct CopyOrder<'a> {
     pub replica: &'a Means,
 }
 
-impl Hands {
+impl Rebuilder {
     /// Fills `pgdata_new`; the error is that of the last method.
     pub(super) async fn make_copy(
         &self,
@@ -78,7 +63,7 @@ impl Hands {
         let mut made = Err(Error::BadCopy("no method is configured".to_string()));
         let from_leader = [Method::Basebackup];
         let methods =
-            if order.is_needed && self.has_data() { &from_leader[..] } else { &order.replica.methods };
+            if order.is_needed && self.pg.has_data() { &from_leader[..] } else { &order.replica.methods };
         for method in methods {
             tell(progress("clone", Some(0), &format!("{} begins", method.name())));
             made = self.copy_by(method, order, plan, tell).await;
@@ -99,7 +84,7 @@ impl Hands {
         plan: &CopyPlan,
         tell: &impl Fn(Progress),
     ) -> Result<()> {
-        let (fresh, spaces) = (self.site.dir.pgdata_new(), &plan.spaces);
+        let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
         match method {
             Method::Basebackup => self.full_backup(order, plan, tell).await?,
             Method::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
@@ -116,7 +101,7 @@ impl Hands {
         if order.sysid != 0 && found != order.sysid {
             return Err(Error::WrongSystem { pgdata: fresh, found, expected: order.sysid });
         }
-        self.change_volumes(&plan.volumes, volumes::Volumes::relocate_wal).await?;
+        self.change_volumes(&plan.volumes, Volumes::relocate_wal).await?;
         match method {
             Method::Basebackup | Method::Incremental(_) => Ok(()),
             Method::Pgbackrest(_) | Method::Command(_) => self.complete(&fresh, order, tell).await,
@@ -134,13 +119,13 @@ impl Hands {
     ) -> Result<()> {
         let (program, args) =
             words.split_first().ok_or_else(|| Error::BadCopy(format!("{name} is not configured")))?;
-        let (fresh, spaces) = (self.site.dir.pgdata_new(), &plan.spaces);
+        let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
         plan.volumes.create_staging()?;
-        let mut command = command(Path::new(program), args, self.site.run_as, self.site.dir.dir());
+        let mut command = command(Path::new(program), args, self.pg.site.run_as, self.pg.site.dir.dir());
         command
             .env("PGDATA", &fresh)
-            .env("TANIST_NAME", self.config().node)
-            .env("TANIST_SOURCE", self.replication_source(order.address)?)
+            .env("TANIST_NAME", self.pg.config().node)
+            .env("TANIST_SOURCE", self.sources.replication_source(order.address)?)
             .env("TANIST_TABLESPACES", spaces.iter().map(Tablespace::by_oid).collect::<Vec<_>>().join("\n"));
         let folders = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
         let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), order.replica.limit);
@@ -150,7 +135,7 @@ impl Hands {
                 let why = format!("it was killed after {:?} (replica.limit_s)", limit.unwrap_or_default());
                 Err(Error::ProgramFailed { program: name, why })
             }
-            never = watched::tell_growth(name, (folders, plan.bytes), &watchdog, tell) => match never {},
+            never = report_growth(name, (folders, plan.bytes), &watchdog, tell) => match never {},
         }
     }
 
@@ -160,9 +145,10 @@ impl Hands {
             durable::remove(&fresh.join(name))?;
         }
         for folder in ["", "pg_wal", "pg_wal/archive_status"] {
-            self.site
+            self.pg
+                .site
                 .run_as
-                .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.site.run_as))?;
+                .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.pg.site.run_as))?;
         }
         let control = ControlFile::read(fresh)?;
         let remote = self.remote_wal(order, fresh, &control.form()?).await?;
@@ -176,20 +162,35 @@ impl Hands {
             let timeline = control.timeline;
             return Err(Error::BadCopy(format!("its timeline {timeline} has left the leader's history")));
         }
-        remote.install_histories(fresh, self.site.run_as)?;
+        remote.install_histories(fresh, self.pg.site.run_as)?;
         let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);
         self.fetch_for_copy(fresh, from, &remote, order, tell).await?;
         // A program of the operator's need not have made anything durable.
         let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
-        watched::run_quiet("initdb", self.program("initdb", &args), STALL_LIMIT).await
-    }
-
-    fn program(&self, name: &str, args: &[String]) -> std::process::Command {
-        command(&self.site.programs.path(name), args, self.site.run_as, self.site.dir.dir())
+        watched::run_quiet("initdb", self.pg.program("initdb", &args), STALL_LIMIT).await
     }
 }
 
 /// Where replay begins, by the text of a `backup_label`.
 fn backup_start(label: &str) -> Option<Lsn> {
     label.strip_prefix("START WAL LOCATION: ")?.split_whitespace().next()?.parse().ok()
+}
+
+/// Reports the size of `folders` as the progress of a copy of about `total` bytes (0: unknown).
+async fn report_growth(
+    name: &str,
+    (folders, total): (Vec<PathBuf>, u64),
+    watchdog: &Watchdog,
+    tell: &impl Fn(Progress),
+) -> Infallible {
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let folders = folders.clone();
+        let bytes = off_loop(move || Ok(folders.iter().map(|f| tree_bytes(f)).sum::<u64>())).await;
+        let bytes = bytes.unwrap_or(0);
+        watchdog.set_output_bytes(bytes);
+        // A backup may be larger than the database is now.
+        let percent = (bytes * 100).checked_div(total).and_then(|p| u8::try_from(p.min(99)).ok());
+        tell(progress("clone", percent, &format!("{} MB copied by {name}", bytes >> 20)));
+    }
 }

@@ -3,14 +3,14 @@
 
 use cluster::Timeline;
 
-use super::space::{self, Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
-use super::tablespaces::Tablespace;
-use super::volumes::Volumes;
-use super::{CopyOrder, Means};
 use crate::blocking::off_loop;
+use crate::config::replica::Means;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::life::remove_tree;
+use crate::layout::remove_tree;
+use crate::rebuild::space::{Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
+use crate::rebuild::tablespaces::Tablespace;
+use crate::rebuild::volumes::Volumes;
+use crate::rebuild::{CopyOrder, Rebuilder, space, tablespaces};
 
 /// Where a copy goes on this host.
 pub struct CopyPlan {
@@ -21,7 +21,7 @@ pub struct CopyPlan {
     fit: Fit,
 }
 
-impl Hands {
+impl Rebuilder {
     /// Why this host could not store a new copy of the primary at `address`. Touches neither the server
     /// nor its data. An empty `address` limits the check to the layout of the data directory.
     ///
@@ -35,7 +35,7 @@ impl Hands {
     ) -> Result<Option<Error>> {
         let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);
         let order = CopyOrder { address, timeline, sysid, rate_mb, is_needed, may_discard, replica };
-        let checked = match Volumes::of(&self.site.dir, self.site.run_as) {
+        let checked = match Volumes::of(&self.pg.site.dir, self.pg.site.run_as) {
             Ok(volumes) if address.is_empty() || volumes.is_interrupted() => Ok(()),
             Ok(volumes) => self.plan_copy(order, volumes).await.map(drop),
             Err(why) => Err(why),
@@ -47,23 +47,21 @@ impl Hands {
     }
 
     /// This host's volumes, after finishing an installation that a crash interrupted.
-    pub(in crate::perform) async fn settled_volumes(&self) -> Result<Volumes> {
-        drop(self.cutting.lock().await);
-        let volumes = Volumes::of(&self.site.dir, self.site.run_as)?;
+    pub(super) async fn settled_volumes(&self) -> Result<Volumes> {
+        self.lifecycle.wait_for_data_dir().await;
+        let volumes = Volumes::of(&self.pg.site.dir, self.pg.site.run_as)?;
         if !volumes.is_interrupted() {
             return Ok(volumes);
         }
         self.change_volumes(&volumes, Volumes::resume).await?;
-        Volumes::of(&self.site.dir, self.site.run_as)
+        Volumes::of(&self.pg.site.dir, self.pg.site.run_as)
     }
 
-    pub(in crate::perform) async fn plan_copy(
-        &self,
-        order: CopyOrder<'_>,
-        volumes: Volumes,
-    ) -> Result<CopyPlan> {
-        let (spaces, sizes) =
-            tokio::join!(self.tablespaces(order), self.ask_remote::<Sizes>(order.address, SIZES));
+    pub(super) async fn plan_copy(&self, order: CopyOrder<'_>, volumes: Volumes) -> Result<CopyPlan> {
+        let (spaces, sizes) = tokio::join!(
+            tablespaces::locate(&self.pg, &self.sources, order),
+            self.sources.query_remote::<Sizes>(order.address, SIZES)
+        );
         let spaces = spaces?;
         let sizes = match sizes {
             Ok(sizes) => sizes,
@@ -73,7 +71,7 @@ impl Hands {
                 return Ok(CopyPlan { volumes, spaces, bytes: 0, fit: Fit::Beside });
             }
         };
-        let (dir, size) = (&self.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
+        let (dir, size) = (&self.pg.site.dir, |oid: &str| sizes.get(oid).copied().unwrap_or(0));
         let mut data = Part { staging: dir.pgdata_new(), bytes: size(""), old: Some(dir.pgdata()) };
         let of_space = |s: &Tablespace| Part { staging: s.fresh(), bytes: size(&s.oid), old: s.old.clone() };
         let mut parts: Vec<Part> = spaces.iter().map(of_space).collect();
@@ -88,21 +86,21 @@ impl Hands {
         let fit = off_loop(move || space::check(&parts, may_discard)).await?;
         if fit != Fit::Beside {
             // Whatever keeps this member from streaming may keep it from being copied as well.
-            self.try_replication(order.address).await?;
+            self.sources.try_replication(order.address).await?;
         }
         Ok(CopyPlan { volumes, spaces, bytes: sizes.values().sum(), fit })
     }
 
     /// Frees the space that the plan counts on. The server must be stopped.
-    pub(in crate::perform) async fn prepare_copy(&self, plan: &CopyPlan) -> Result<()> {
-        drop(self.cutting.lock().await);
+    pub(super) async fn prepare_copy(&self, plan: &CopyPlan) -> Result<()> {
+        self.lifecycle.wait_for_data_dir().await;
         self.clear_copy(plan)?;
         if plan.fit == Fit::Beside {
             return Ok(());
         }
         tracing::warn!("there is no room for two copies, so the old data directory is deleted first");
         let (old, owner): (Vec<_>, _) =
-            (plan.spaces.iter().filter_map(|s| s.old.clone()).collect(), self.site.run_as);
+            (plan.spaces.iter().filter_map(|s| s.old.clone()).collect(), self.pg.site.run_as);
         let discard = move |volumes: &Volumes| {
             volumes.discard_old()?;
             owner.with_its_rights(|| old.iter().try_for_each(|path| remove_tree(path)))
@@ -111,10 +109,10 @@ impl Hands {
     }
 
     /// Replaces the old copy with the staged one.
-    pub(in crate::perform) async fn install_copy(&self, plan: &CopyPlan) -> Result<()> {
+    pub(super) async fn install_copy(&self, plan: &CopyPlan) -> Result<()> {
         self.change_volumes(&plan.volumes, Volumes::install).await?;
         // An earlier release may have left this behind.
-        remove_tree(&self.site.dir.dir().join("pgdata.old"))
+        remove_tree(&self.pg.site.dir.dir().join("pgdata.old"))
     }
 
     /// Removes whatever an unfinished copy has staged.
@@ -130,7 +128,7 @@ impl Hands {
         volumes: &Volumes,
         change: impl FnOnce(&Volumes) -> Result<()> + Send + 'static,
     ) -> Result<()> {
-        let (held, volumes) = (self.cutting.clone().lock_owned().await, volumes.clone());
+        let (held, volumes) = (self.lifecycle.lock_data_dir().await, volumes.clone());
         off_loop(move || {
             let _held = held;
             change(&volumes)

@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use os::durable;
 
-use super::CopyOrder;
-use super::space::nearest_existing;
-use super::volumes::require_writable;
 use crate::error::{Error, Result};
-use crate::layout::STAGING;
-use crate::perform::life::remove_tree;
-use crate::perform::{Hands, split_address};
+use crate::instance::Instance;
+use crate::layout::{STAGING, remove_tree, tablespace_links};
+use crate::rebuild::CopyOrder;
+use crate::rebuild::space::nearest_existing;
+use crate::rebuild::volumes::require_writable;
+use crate::replication::source::{Sources, split_address};
 
 /// With the folder that PostgreSQL makes in each (TABLESPACE_VERSION_DIRECTORY of relpath.h).
 const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname, pg_tablespace_location(oid), \
@@ -49,43 +49,43 @@ impl Tablespace {
     }
 }
 
-impl Hands {
-    /// Each lies where the configuration says, else where we had it, else where the leader has it.
-    pub(super) async fn tablespaces(&self, order: CopyOrder<'_>) -> Result<Vec<Tablespace>> {
-        let rows: Vec<(String, String, PathBuf, String)> = match self.ask_remote(order.address, LIST).await {
-            Ok(rows) => rows,
-            // Most databases have none, and no method writes into a folder that is in use.
-            Err(why) if order.replica.tablespaces.is_empty() => {
-                tracing::info!(%why, "the leader's tablespaces are not known");
-                Vec::new()
-            }
-            Err(why) => return Err(why),
-        };
-        let host = split_address(order.address)?.0;
-        let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-        // An earlier release leaves the second behind when its agent dies between two renames.
-        let had = [links(&self.site.dir.pgdata()), links(&self.site.dir.dir().join("pgdata.old"))].concat();
-        let mut all = Vec::new();
-        for (oid, name, theirs, version) in rows {
-            let before = had.iter().find(|(link, _)| link.ends_with(&oid)).map(|(_, to)| to.clone());
-            let configured = order.replica.tablespaces.get(&name).map(PathBuf::from);
-            let ours = configured.or(before).unwrap_or_else(|| theirs.clone());
-            let linked = had.iter().any(|(_, to)| *to == ours) && !(same_host && ours == theirs);
-            if !linked && ours.join(&version).exists() {
-                return Err(Error::TablespaceTaken { name, path: ours.join(version) });
-            }
-            require_writable(nearest_existing(&ours), self.site.run_as)?;
-            let old = linked.then(|| ours.join(version));
-            all.push(Tablespace { oid, theirs, ours, old });
+/// Each lies where the configuration says, else where we had it, else where the leader has it.
+pub async fn locate(pg: &Instance, sources: &Sources, order: CopyOrder<'_>) -> Result<Vec<Tablespace>> {
+    let rows: Vec<(String, String, PathBuf, String)> = match sources.query_remote(order.address, LIST).await {
+        Ok(rows) => rows,
+        // Most databases have none, and no method writes into a folder that is in use.
+        Err(why) if order.replica.tablespaces.is_empty() => {
+            tracing::info!(%why, "the leader's tablespaces are not known");
+            Vec::new()
         }
-        Ok(all)
+        Err(why) => return Err(why),
+    };
+    let host = split_address(order.address)?.0;
+    let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    // An earlier release leaves the second behind when its agent dies between two renames.
+    let had =
+        [tablespace_links(&pg.site.dir.pgdata()), tablespace_links(&pg.site.dir.dir().join("pgdata.old"))]
+            .concat();
+    let mut all = Vec::new();
+    for (oid, name, theirs, version) in rows {
+        let before = had.iter().find(|(link, _)| link.ends_with(&oid)).map(|(_, to)| to.clone());
+        let configured = order.replica.tablespaces.get(&name).map(PathBuf::from);
+        let ours = configured.or(before).unwrap_or_else(|| theirs.clone());
+        let linked = had.iter().any(|(_, to)| *to == ours) && !(same_host && ours == theirs);
+        if !linked && ours.join(&version).exists() {
+            return Err(Error::TablespaceTaken { name, path: ours.join(version) });
+        }
+        require_writable(nearest_existing(&ours), pg.site.run_as)?;
+        let old = linked.then(|| ours.join(version));
+        all.push(Tablespace { oid, theirs, ours, old });
     }
+    Ok(all)
 }
 
 /// Moves each staged tablespace of the copy in `fresh` into place and points its link there. May be
 /// repeated after a crash.
 pub fn install(fresh: &Path) -> Result<()> {
-    for (link, to) in links(fresh) {
+    for (link, to) in tablespace_links(fresh) {
         let Some(place) = to.parent().filter(|_| to.ends_with(STAGING)) else { continue };
         // From this file PostgreSQL would recreate the links as they are on the primary's host.
         durable::remove(&fresh.join("tablespace_map"))?;
@@ -112,10 +112,4 @@ fn move_up(place: &Path) -> Result<()> {
     }
     remove_tree(&fresh)?;
     Ok(durable::sync_dir(place)?)
-}
-
-/// The links in `pg_tblspc`, and where each leads.
-pub fn links(pgdata: &Path) -> Vec<(PathBuf, PathBuf)> {
-    let entries = fs::read_dir(pgdata.join("pg_tblspc")).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Some((entry.path(), fs::read_link(entry.path()).ok()?))).collect()
 }

@@ -14,14 +14,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
-use super::tablespaces;
 use crate::error::{Error, Result};
-use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_volume};
-use crate::perform::life::remove_tree;
+use crate::layout::{LOST_AND_FOUND, NodeDir, STAGING, is_volume, remove_tree, tablespace_links};
+use crate::rebuild::tablespaces;
 
 /// Marks a staged copy that is complete and durable.
 const COMPLETE: &str = "tanist.complete";
@@ -177,8 +175,7 @@ impl Volumes {
         if !self.pgdata.exists() {
             return Ok(());
         }
-        let spaces =
-            tablespaces::links(linked_from).into_iter().filter_map(|(link, _)| real_path(&link).ok());
+        let spaces = tablespace_links(linked_from).into_iter().filter_map(|(link, _)| real_path(&link).ok());
         let in_use: Vec<PathBuf> = spaces.chain(self.wal.clone()).collect();
         let real = real_path(&self.pgdata)?;
         self.data_rights().with_its_rights(|| {
@@ -219,16 +216,6 @@ impl Volumes {
     /// The server's user can redirect a link, so a link is followed with that user's rights only.
     fn data_rights(&self) -> RunAs {
         if self.pgdata.is_symlink() { self.owner } else { RunAs::current() }
-    }
-}
-
-/// Removes the empty `lost+found` of each volume. The server's user cannot read it, which makes
-/// `pg_rewind` and base backups of this server fail. `fsck` creates it again when it needs it.
-pub fn remove_empty_lost_and_found(pgdata: &Path) {
-    let spaces = tablespaces::links(pgdata).into_iter().map(|(link, _)| link);
-    for volume in spaces.chain([pgdata.to_owned(), pgdata.join("pg_wal")]) {
-        // Usually there is none, and one that holds files is left to the operator.
-        let _ = fs::remove_dir(volume.join(LOST_AND_FOUND));
     }
 }
 

@@ -5,12 +5,12 @@
 //! slotsync.c), and they would come back as they were when it leads again. And nobody says that a
 //! copy is missing, as it is until the subscriber has come past what the standby keeps.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::instance::Instance;
 use crate::quote::literal;
 use crate::sql::text;
 
@@ -26,13 +26,24 @@ fn names(rows: &[SimpleQueryRow]) -> Vec<String> {
     rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect()
 }
 
-impl Hands {
+/// Assists PostgreSQL's own slot synchronization.
+pub struct FailoverSlots {
+    pg: Arc<Instance>,
+    /// The leader's failover slots of which PostgreSQL has made no copy here yet.
+    unsynced: Mutex<Vec<String>>,
+}
+
+impl FailoverSlots {
+    pub fn new(pg: Arc<Instance>) -> FailoverSlots {
+        FailoverSlots { pg, unsynced: Mutex::default() }
+    }
+
     /// The names of the slots that our server, as a leader, wants copied.
     ///
     /// # Errors
     /// `Sql` and its kin; `NotReady` on a standby.
     pub async fn failover_slots(&self) -> Result<Vec<String>> {
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         if sql.value("tell its role", "SELECT pg_is_in_recovery()").await? == "t" {
             return Err(Error::NotReady("it does not lead".to_string()));
         }
@@ -46,7 +57,7 @@ impl Hands {
     /// # Errors
     /// `Sql` and its kin.
     pub async fn keep_failover_slots(&self, originals: &[String]) -> Result<()> {
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         let leftovers = names(&sql.rows("list its logical slots", LEFTOVERS).await?);
         for slot in leftovers.iter().filter(|name| originals.contains(name)) {
             tracing::info!(
@@ -68,7 +79,7 @@ impl Hands {
         self.unsynced().clear();
     }
 
-    pub(super) fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
+    pub fn unsynced(&self) -> MutexGuard<'_, Vec<String>> {
         self.unsynced.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

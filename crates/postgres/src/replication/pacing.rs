@@ -11,16 +11,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::PoisonError;
+use std::sync::{Mutex, PoisonError};
 
 use guard::sys;
 use rustix::net::{AddressFamily, SocketType, sockopt};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
-use crate::perform::Hands;
-
 /// The `application_name` of a member's copy; no member has one like it.
-pub(super) const APPLICATION: &str = "tanist:copy";
+pub const APPLICATION: &str = "tanist:copy";
 /// Bytes a second for each MB/s of the limit: a tenth more, for TLS and the protocol, so that it is
 /// PostgreSQL that sets the rate.
 const BYTES_PER_MB: u32 = (1 << 20) * 11 / 10;
@@ -29,20 +27,26 @@ const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
 /// The limit, and the walsenders that were seen to.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+struct Pacing {
     rate_mb: u32,
     paced: BTreeSet<i32>,
 }
 
-impl Hands {
+/// Paces the walsenders that send base backups to members.
+#[derive(Default)]
+pub struct Pacer {
+    state: Mutex<Pacing>,
+}
+
+impl Pacer {
     /// The rate of copies that begin from now on, in MB/s; 0: no limit.
     pub fn set_copy_rate(&self, rate_mb: u32) {
-        self.pacing.lock().unwrap_or_else(PoisonError::into_inner).rate_mb = rate_mb;
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).rate_mb = rate_mb;
     }
 
     /// Paces those of the walsenders that send a copy now which are new. Does not wait for it.
-    pub(super) fn pace(&self, senders: BTreeSet<i32>) {
-        let mut known = self.pacing.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn pace(&self, senders: BTreeSet<i32>) {
+        let mut known = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let rate = known.rate_mb.saturating_mul(BYTES_PER_MB);
         for &pid in senders.difference(&known.paced).filter(|_| rate > 0) {
             tokio::task::spawn_blocking(move || {

@@ -9,7 +9,7 @@
 //! Never moves a copy past what its subscriber has confirmed, and never touches a slot that no leader had.
 
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cluster::Lsn;
@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::{Error, Result};
-use crate::layout::SHARED_SLOT;
-use crate::perform::Hands;
-use crate::perform::life::remove_tree;
+use crate::instance::Instance;
+use crate::layout::{SHARED_SLOT, remove_tree};
+use crate::settings::Settings;
 use crate::sql::{Sql, read, text};
 
 /// Those that are whole: one that is being made has confirmed nothing yet. The server reads the file, so
@@ -43,7 +43,7 @@ const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 
 
 /// The leader's slots that have no copy here, by name; each with what a restart would put in place, once
 /// our replay has come as far as that.
-pub(super) type Uncopied = std::collections::BTreeMap<String, Option<LogicalSlot>>;
+type Uncopied = std::collections::BTreeMap<String, Option<LogicalSlot>>;
 
 /// A logical slot of the leader's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,13 +69,25 @@ impl LogicalSlot {
     }
 }
 
-impl Hands {
+/// Copies the leader's logical slots to a standby.
+pub struct SlotCopies {
+    pg: Arc<Instance>,
+    settings: Arc<Settings>,
+    /// The leader's logical slots of which the next restart makes copies.
+    uncopied: Mutex<Uncopied>,
+}
+
+impl SlotCopies {
+    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SlotCopies {
+        SlotCopies { pg, settings, uncopied: Mutex::default() }
+    }
+
     /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
     ///
     /// # Errors
     /// `Sql` and its kin, `File`; `NotReady` on a standby, whose word would have good copies dropped.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         if !sql.rows("tell its role", STANDBY).await?.is_empty() {
             return Err(Error::NotReady("it does not lead".to_string()));
         }
@@ -83,10 +95,10 @@ impl Hands {
         let original = |row: &SimpleQueryRow| {
             let [name, database, plugin] =
                 ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
-            let folder = self.site.dir.slot(&name);
+            let folder = self.pg.site.dir.slot(&name);
             let state = BASE64_STANDARD.decode(text(row, "state").unwrap_or_default().replace('\n', ""));
             let state = state.map_err(|e| Error::BadAnswer(format!("the state of slot {name}: {e}")))?;
-            durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.site.run_as)?;
+            durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.pg.site.run_as)?;
             let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
             Ok(LogicalSlot { name, database, plugin, confirmed, state })
         };
@@ -99,7 +111,7 @@ impl Hands {
     /// # Errors
     /// `Sql` and its kin, of one copy; the others were seen to.
     pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
         let replay = read(&standby, "replay").unwrap_or(Lsn::ZERO);
         let rows = sql.rows("list its logical slots", SLOTS).await?;
@@ -116,7 +128,7 @@ impl Hands {
     fn note_uncopied(&self, originals: &[LogicalSlot], replay: Lsn, room: usize) {
         let mut uncopied = self.uncopied();
         let lacking =
-            originals.iter().filter(|s| s.has_valid_name() && !self.site.dir.slot(&s.name).exists());
+            originals.iter().filter(|s| s.has_valid_name() && !self.pg.site.dir.slot(&s.name).exists());
         // A busy subscriber is often a little ahead of our replay: then what was told before will do.
         let replayed = |slot: &LogicalSlot| {
             let before = uncopied.get(&slot.name).and_then(Option::as_ref);
@@ -133,7 +145,7 @@ impl Hands {
         replay: Lsn,
     ) -> Result<()> {
         let name = text(row, "slot_name").unwrap_or_default();
-        let mark = self.site.dir.slot(name).join(SHARED_SLOT);
+        let mark = self.pg.site.dir.slot(name).join(SHARED_SLOT);
         if !mark.exists() {
             return Ok(());
         }
@@ -156,7 +168,7 @@ impl Hands {
             return Ok(());
         }
         // Not kept open: it would be in the way of a DROP DATABASE.
-        let sql = Sql::connect_to(&self.site.dir, self.port(), &original.database).await?;
+        let sql = Sql::connect_to(&self.pg.site.dir, self.pg.port(), &original.database).await?;
         let advance =
             format!("SELECT pg_replication_slot_advance('{name}', '{to}') WHERE pg_is_in_recovery()");
         sql.rows("advance a slot", &advance).await.map(drop)
@@ -173,24 +185,24 @@ impl Hands {
     /// # Errors
     /// `Sql` and its kin.
     pub async fn slot_names(&self) -> Result<Vec<String>> {
-        let question = if self.site.programs.differences.failover_slots { FAILOVER_NAMES } else { NAMES };
-        let rows = self.sql().await?.rows("list its logical slots", question).await?;
+        let question = if self.pg.differences().failover_slots { FAILOVER_NAMES } else { NAMES };
+        let rows = self.pg.sql().await?.rows("list its logical slots", question).await?;
         Ok(rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect())
     }
 
     /// What waits for a restart, in words.
-    pub(super) fn uncopied_slots(&self) -> Vec<String> {
+    pub fn uncopied_slots(&self) -> Vec<String> {
         self.uncopied().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
     }
 
-    pub(super) fn uncopied(&self) -> MutexGuard<'_, Uncopied> {
+    fn uncopied(&self) -> MutexGuard<'_, Uncopied> {
         self.uncopied.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Puts copies of `slots` in place, between the stop of a standby and its start.
-    pub(super) async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
-        let _no_start = self.configuring.lock().await;
-        if self.site.guard.status().await?.postmaster.is_some() {
+    pub async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
+        let _no_start = self.settings.lock_files().await;
+        if self.pg.site.guard.status().await?.postmaster.is_some() {
             return Ok(());
         }
         self.forget_uncopied_slots();
@@ -198,24 +210,29 @@ impl Hands {
     }
 
     /// Before a start: with a logical slot and a lower `wal_level` the server would refuse it.
-    pub(super) fn remove_slots_unless_logical(&self) -> Result<()> {
-        if self.config().is_logical() {
+    pub fn remove_slots_unless_logical(&self) -> Result<()> {
+        if self.pg.config().is_logical() {
             return Ok(());
         }
-        self.site.dir.shared_slots().try_for_each(|slot| {
+        self.pg.site.dir.shared_slots().try_for_each(|slot| {
             tracing::warn!(slot = %slot.display(), "a logical slot is dropped, as wal_level was lowered");
             rename(slot.clone(), slot.with_extension("tmp"))
         })
     }
 
     fn place(&self, slot: &LogicalSlot) -> Result<()> {
-        let (folder, owner) = (self.site.dir.slot(&slot.name), self.site.run_as);
+        let (folder, owner) = (self.pg.site.dir.slot(&slot.name), self.pg.site.run_as);
         let making = folder.with_extension("tmp");
         remove_tree(&making)?;
         durable::make_dir(&making, 0o700, owner)?;
         durable::replace(&making.join("state"), &slot.state, owner)?;
         durable::replace(&making.join(SHARED_SLOT), b"", owner)?;
         rename(making, folder)
+    }
+
+    /// The slots that a restart can put in place.
+    pub fn ready_to_place(&self) -> Vec<LogicalSlot> {
+        self.uncopied().values().flatten().cloned().collect()
     }
 }
 

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 
 use cluster::{Lsn, MemberId, Rule};
 
+use crate::archive::Archiver;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::instance::Instance;
 use crate::sql::{Sql, read, text};
 
 /// A slot that should be there, and how far its member has flushed.
@@ -28,41 +29,39 @@ const ARCHIVE_SLOT: &str = "tanist_archive";
 /// For so many transactions the feedback of a member that is away may hold up VACUUM on the leader.
 const XMIN_AGE_MAX: i64 = 10_000_000;
 
-impl Hands {
-    /// Makes the slots of all other members, drops those of members that are no
-    /// more, and on a standby moves them along, so that whoever leads next has
-    /// the WAL that the others need and no more.
-    ///
-    /// # Errors
-    /// `Sql` and its kin.
-    pub async fn keep_slots(&self, wanted: &SlotNeed) -> Result<()> {
-        let mut kept = self.keeping.lock().await;
-        // Taken out: one that is broken off or fails is closed, and not asked again.
-        let sql = match kept.take().filter(|sql| !sql.is_closed()) {
-            Some(sql) => sql,
-            None => self.sql().await?,
-        };
-        keep(&sql, wanted, self.unarchived_from()).await?;
-        *kept = Some(sql);
-        Ok(())
-    }
+/// Makes the slots of all other members, drops those of members that are no
+/// more, and on a standby moves them along, so that whoever leads next has
+/// the WAL that the others need and no more.
+///
+/// # Errors
+/// `Sql` and its kin.
+pub async fn keep_slots(pg: &Instance, archiver: &Archiver, wanted: &SlotNeed) -> Result<()> {
+    let mut kept = pg.maintenance.lock().await;
+    // Taken out: one that is broken off or fails is closed, and not asked again.
+    let sql = match kept.take().filter(|sql| !sql.is_closed()) {
+        Some(sql) => sql,
+        None => pg.sql().await?,
+    };
+    keep(&sql, wanted, archiver.unarchived_from()).await?;
+    *kept = Some(sql);
+    Ok(())
+}
 
-    /// Makes those that a rule's standbys lack: from PostgreSQL 17 on the rule names slots
-    /// too, and a name without a slot would hold up every logical subscriber.
-    pub(super) async fn have_slots_of(&self, rule: &Rule) -> Result<()> {
-        if !self.site.programs.differences.failover_slots || rule.standbys().is_empty() {
-            return Ok(());
-        }
-        let sql = self.sql().await?;
-        let there = sql.rows("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
-        let there: Vec<&str> = there.iter().filter_map(|row| row.get(0)).collect();
-        for name in rule.standbys().iter().map(MemberId::slot_name) {
-            if !there.contains(&name.as_str()) {
-                make(&sql, &name).await?;
-            }
-        }
-        Ok(())
+/// Makes those that a rule's standbys lack: from PostgreSQL 17 on the rule names slots
+/// too, and a name without a slot would hold up every logical subscriber.
+pub async fn have_slots_of(pg: &Instance, rule: &Rule) -> Result<()> {
+    if !pg.differences().failover_slots || rule.standbys().is_empty() {
+        return Ok(());
     }
+    let sql = pg.sql().await?;
+    let there = sql.rows("list its slots", "SELECT slot_name FROM pg_replication_slots").await?;
+    let there: Vec<&str> = there.iter().filter_map(|row| row.get(0)).collect();
+    for name in rule.standbys().iter().map(MemberId::slot_name) {
+        if !there.contains(&name.as_str()) {
+            make(&sql, &name).await?;
+        }
+    }
+    Ok(())
 }
 
 /// `duplicate_object`.

@@ -1,30 +1,40 @@
-//! The way to another cluster, which ours follows: how we log in there, and what its servers say.
+//! Connections to an upstream server: our leader, or a server of the cluster that ours follows.
 //!
 //! A link has a role of its own, so that neither cluster knows the other's passwords, and either may
 //! replace them.
 //!
 //! Never makes a slot there: the source's disk must not depend on a line between two sites.
 
-use std::path::PathBuf;
-use std::sync::PoisonError;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::standby::{Sight, Source};
 use cluster::{Lsn, Timeline};
 use os::durable;
+use serde::de::DeserializeOwned;
 use wal::page::Form;
 
-use super::remote::{FILES, Files, RemoteWal};
 use crate::command::run;
+use crate::command::watchdog::STALL_LIMIT;
 use crate::config::Transport;
 use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
-use crate::perform::{Hands, rebuild, split_address};
-use crate::roles;
+use crate::instance::Instance;
+use crate::quote::conninfo;
+use crate::replication::remote_wal::{FILES, Files, RemoteWal};
+use crate::roles::{REPLICATION, REWIND};
 use crate::secrets::Password;
+use crate::version::Differences;
 
 /// Longest that a look may take: a proxy with no leader holds it for longer, and an operator waits for it.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
+/// Longest that another server may take to answer.
+const ANSWER_LIMIT: Duration = Duration::from_secs(15);
+/// A host that vanished is given up after 40 s. The kernel of a peer that is merely stalled answers
+/// the probes, and six of them in a row are not lost even on a bad link.
+const KEEPALIVES: [(&str, &str); 3] =
+    [("keepalives_idle", "10"), ("keepalives_interval", "5"), ("keepalives_count", "6")];
 
 /// What it takes to log in at a source, with its files in place.
 #[derive(Clone, Debug)]
@@ -43,14 +53,25 @@ impl Access {
     }
 }
 
-impl Hands {
+/// Connects to the servers that this one replicates or is copied from.
+pub struct Sources {
+    pg: Arc<Instance>,
+    /// The credentials for the cluster that ours follows.
+    access: Mutex<Option<Access>>,
+}
+
+impl Sources {
+    pub fn new(pg: Arc<Instance>) -> Sources {
+        Sources { pg, access: Mutex::default() }
+    }
+
     /// Writes the files for logins at `source`, under a `name` that nobody else writes at the same time.
     ///
     /// # Errors
     /// `File`.
     pub fn access(&self, name: &str, source: &Source, password: &Password) -> Result<Access> {
-        let passfile = self.site.dir.secrets().join(name).with_extension("passfile");
-        let (ca, owner) = (passfile.with_extension("crt"), self.site.run_as);
+        let passfile = self.pg.site.dir.secrets().join(name).with_extension("passfile");
+        let (ca, owner) = (passfile.with_extension("crt"), self.pg.site.run_as);
         durable::replace_if_other(&passfile, password.passfile_line(&source.role).as_bytes(), owner)?;
         durable::replace_if_other(&ca, source.authority.as_bytes(), owner)?;
         let transport = if source.authority.is_empty() { Transport::Plain } else { Transport::Tls { ca } };
@@ -63,15 +84,15 @@ impl Hands {
     }
 
     /// `None` for a server of our own cluster.
-    pub(crate) fn access_to(&self, address: &str) -> Option<Access> {
+    pub fn access_to(&self, address: &str) -> Option<Access> {
         let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
         access.filter(|a| a.source.proxies.iter().chain(&a.source.servers).any(|known| known == address))
     }
 
-    pub(crate) fn conninfo_of(&self, access: &Access, address: &str) -> Result<String> {
-        let ((host, port), differences) = (split_address(address)?, self.site.programs.differences);
+    fn conninfo_of(&self, access: &Access, address: &str) -> Result<String> {
+        let ((host, port), differences) = (split_address(address)?, self.pg.differences());
         let Access { source, passfile, transport, .. } = access;
-        Ok(rebuild::source(&host, port, &source.role, passfile, differences, transport) + " dbname=postgres")
+        Ok(source_conninfo(&host, port, &source.role, passfile, differences, transport) + " dbname=postgres")
     }
 
     /// What the server at or behind `address` says. Asked on a replication connection: only there a standby
@@ -87,7 +108,7 @@ impl Hands {
              EXISTS (SELECT FROM pg_stat_wal_receiver), ({FILES}))"
         );
         let args = ["-XqAtw", "-d", &conninfo, "-c", "IDENTIFY_SYSTEM", "-c", &query].map(String::from);
-        let asked = tokio::time::timeout(LOOK_LIMIT, run("psql", self.program("psql", &args))).await;
+        let asked = tokio::time::timeout(LOOK_LIMIT, run("psql", self.pg.program("psql", &args))).await;
         let late = |_| Error::ProgramFailed {
             program: "psql",
             why: format!("{address} did not answer in {LOOK_LIMIT:?}"),
@@ -96,40 +117,47 @@ impl Hands {
         sight_in(&said, address).ok_or_else(|| Error::BadAnswer(format!("{address} told no history")))
     }
 
-    /// Whether our server shows no notice, and would show none after a start.
-    ///
-    /// # Errors
-    /// It runs and can't be asked.
-    pub async fn has_withdrawn(&self) -> Result<bool> {
-        if self.config().notice.is_some() {
-            return Ok(false);
-        }
-        if self.site.guard.status().await?.postmaster.is_none() {
-            return Ok(true);
-        }
-        let shown = format!("SELECT 1 WHERE current_setting('{NOTICE}', true) <> ''");
-        Ok(self.sql().await?.rows("tell its notice", &shown).await?.is_empty())
+    /// The answer to a query that gives one JSON value. It is run by `psql` as the role of `pg_rewind`.
+    pub async fn query_remote<T: DeserializeOwned>(&self, address: &str, query: &str) -> Result<T> {
+        let source =
+            self.source(address, REWIND, &self.pg.site.secrets.shown().rewind.passfile_line(REWIND))?;
+        let args = ["-XqAtw", "-d", &source, "-c", query].map(String::from);
+        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
+        let failed = |why: String| Error::ProgramFailed { program: "psql", why };
+        let output = asked.map_err(|_| failed(format!("{address} did not answer in {ANSWER_LIMIT:?}")))??;
+        serde_json::from_slice(&output.stdout).map_err(|e| failed(e.to_string()))
     }
 
-    /// On a leader: makes the role of a link, or with `renew` gives it a new password. `false`: it is there
-    /// already, and stays as it is.
-    ///
-    /// # Errors
-    /// `Sql` and its kin.
-    pub async fn make_link_role(&self, role: &str, verifier: &str, renew: bool) -> Result<bool> {
-        if !roles::is_of_a_link(role) {
-            return Err(Error::BadAnswer(format!("'{role}' is no role of a link")));
+    /// Fails unless the server at `address` admits a replication connection, as a base backup needs one.
+    pub async fn try_replication(&self, address: &str) -> Result<()> {
+        let credential = self.pg.site.secrets.shown().replication.passfile_line(REPLICATION);
+        let source = format!("{} replication=true", self.source(address, REPLICATION, &credential)?);
+        let args = ["-XqAtw", "-d", &source, "-c", "IDENTIFY_SYSTEM"].map(String::from);
+        let asked = tokio::time::timeout(ANSWER_LIMIT, run("psql", self.pg.program("psql", &args))).await;
+        asked
+            .map_err(|_| Error::Hung { what: "accept a replication connection", limit: ANSWER_LIMIT })?
+            .map(drop)
+    }
+
+    /// How a program of PostgreSQL's reaches a leader: no secret in it.
+    pub fn source(&self, address: &str, role: &str, credential: &str) -> Result<String> {
+        if let Some(access) = self.access_to(address) {
+            return self.conninfo_of(&access, address);
         }
-        let _turn = self.minding_roles.lock().await;
-        let sql = self.sql().await?;
-        let there =
-            sql.rows("look for a role", &format!("SELECT 1 FROM pg_roles WHERE rolname = '{role}'")).await?;
-        if !there.is_empty() && !renew {
-            return Ok(false);
-        }
-        sql.rows("log no statement", "SET log_statement = 'none'").await?;
-        sql.rows("make a link's role", &roles::link_statements(role, verifier).join(";\n")).await?;
-        Ok(true)
+        let (host, port) = split_address(address)?;
+        let passfile = self.pg.site.dir.secrets().join(format!("{role}.passfile"));
+        durable::replace_if_other(&passfile, credential.as_bytes(), self.pg.site.run_as)?;
+        let differences = self.pg.differences();
+        let source = source_conninfo(&host, port, role, &passfile, differences, &self.pg.site.transport);
+        Ok(format!("{source} {}", session_options(differences)))
+    }
+
+    pub fn replication_source(&self, address: &str) -> Result<String> {
+        self.source(
+            address,
+            REPLICATION,
+            &self.pg.site.secrets.shown().replication.passfile_line(REPLICATION),
+        )
     }
 }
 
@@ -158,4 +186,72 @@ fn sight_in(said: &str, address: &str) -> Option<Sight> {
         unanimous: false,
         streams,
     })
+}
+
+/// `host:port` taken apart; IPv6 addresses stand in brackets.
+///
+/// # Errors
+/// `BadAnswer` when it is neither.
+pub fn split_address(address: &str) -> Result<(String, u16)> {
+    let bad = || Error::BadAnswer(format!("'{address}' is no host:port"));
+    cluster::address::host_and_port(address).map(|(host, port)| (host.to_string(), port)).ok_or_else(bad)
+}
+
+fn source_conninfo(
+    host: &str,
+    port: u16,
+    role: &str,
+    passfile: &Path,
+    differences: &Differences,
+    transport: &Transport,
+) -> String {
+    let mut pairs = vec![
+        ("host", host.to_string()),
+        ("port", port.to_string()),
+        ("user", role.to_string()),
+        ("passfile", passfile.display().to_string()),
+        ("connect_timeout", "5".to_string()),
+    ];
+    // A program that only reads notices by nothing else that the host has vanished.
+    pairs.extend(KEEPALIVES.map(|(name, value)| (name, value.to_string())));
+    // The program's own libpq reads this, and may be as old as the server.
+    pairs.extend(differences.settings_of_12.then(|| ("gssencmode", "disable".to_string())));
+    if role == REWIND {
+        pairs.push(("dbname", "postgres".to_string()));
+    }
+    pairs.extend(transport.pairs());
+    conninfo(&pairs)
+}
+
+/// Keeps the primary's own timeouts, however short, from ending a copy whose disk or network stalls.
+fn session_options(differences: &Differences) -> String {
+    let mut options = "-c statement_timeout=0".to_string();
+    if differences.settings_of_12 {
+        options += &format!(" -c tcp_user_timeout=0 -c wal_sender_timeout={}s", STALL_LIMIT.as_secs());
+    }
+    conninfo(&[("options", options)])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::version::TABLE;
+
+    #[test]
+    fn a_source_that_vanishes_is_noticed_by_a_program_that_only_reads() {
+        for row in &TABLE {
+            for role in [REPLICATION, REWIND] {
+                let text =
+                    source_conninfo("n1", 5432, role, Path::new("/n2/secrets/p"), row, &Transport::Plain);
+                let keepalives = "keepalives_idle='10' keepalives_interval='5' keepalives_count='6'";
+                assert!(
+                    text.starts_with("host='n1' port='5432' user='") && text.contains(keepalives),
+                    "{text}"
+                );
+                assert!(!text.contains("tcp_user_timeout"), "{text}");
+                assert_eq!(text.contains("dbname='postgres'"), role == REWIND, "{text}");
+                assert!(!text.contains("password") && text.contains("sslmode='disable'"), "{text}");
+            }
+        }
+    }
 }

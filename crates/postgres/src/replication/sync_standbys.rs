@@ -1,28 +1,27 @@
 //! The commit rule on a running leader: barriers, and changes proven by flush
 //! positions of walsenders, never by the return of a statement (C-7, C-9, (i)).
+//!
+//! Each probe also compares the server's rule with the one last set, because our own files may be edited.
+//! The rule itself is chosen elsewhere.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::report::Progress;
 use cluster::{Lsn, MemberId, Rule};
-use guard::activity::{Activity, Worker};
-use tokio::time::timeout;
 
+use crate::config::{write_nobody, write_rule};
 use crate::error::{Error, Result};
-use crate::perform::life::LOOK;
-use crate::perform::{Hands, replay};
+use crate::instance::{Instance, POLL};
+use crate::layout::NodeDir;
+use crate::replication::slots::have_slots_of;
+use crate::settings::Settings;
 use crate::sql::{Sql, read, text};
 
 /// A walsender that lags behind a rule change for longer is ended.
 pub const LAGGING_LIMIT: Duration = Duration::from_secs(2);
 /// Longest that a rule change may take to be proven before it is judged again.
 pub const CHANGE_LIMIT: Duration = Duration::from_secs(15);
-/// A checkpoint is given up when the checkpointer has not advanced for this long.
-pub const CHECKPOINT_STALL_LIMIT: Duration = Duration::from_secs(60);
-/// Between two reports of a checkpoint's progress.
-const CHECKPOINT_LOOK: Duration = Duration::from_millis(500);
 
 struct Sender {
     pid: u32,
@@ -30,13 +29,40 @@ struct Sender {
     flush: Lsn,
 }
 
-impl Hands {
+/// The rule that `tanist.sync.conf` was last given, once the server was seen to run with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InForce {
+    rule: Rule,
+    /// The last probe found another.
+    overridden: bool,
+}
+
+/// Longest that a reload may take to be seen by new connections.
+const RELOAD_LIMIT: Duration = Duration::from_secs(5);
+/// One that is not seen after so long may be overridden; mostly it takes milliseconds.
+const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
+
+const SIGHUP: i32 = 1;
+
+/// Sets, proves and enforces `synchronous_standby_names`.
+pub struct SyncStandbys {
+    pg: Arc<Instance>,
+    settings: Arc<Settings>,
+    /// The rule that the server must run with.
+    in_force: Mutex<Option<InForce>>,
+}
+
+impl SyncStandbys {
+    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SyncStandbys {
+        SyncStandbys { pg, settings, in_force: Mutex::default() }
+    }
+
     /// C6: a record that k members of the rule have flushed. Gives its end.
     ///
     /// # Errors
     /// `Hung` when the limit passes first.
     pub async fn barrier(&self, rule: &Rule, limit: Duration) -> Result<Lsn> {
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         let lsn = emit(&sql).await?;
         let began = Instant::now();
         while !acked(&senders(&sql).await?, rule, lsn) {
@@ -46,7 +72,7 @@ impl Hands {
                     limit,
                 });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(lsn)
     }
@@ -63,10 +89,10 @@ impl Hands {
     /// `BarrierStuck`, `Hung`, `Overridden`.
     pub async fn change_rule(&self, from: &Rule, to: &Rule) -> Result<Lsn> {
         self.put_in_force(to).await?;
-        let sql = self.sql().await?;
+        let sql = self.pg.sql().await?;
         if from.is_leader_only() && !to.is_leader_only() {
             // C-9: backends look at a flag that the checkpointer keeps.
-            self.checkpoint().await?;
+            self.pg.checkpoint().await?;
         }
         let named: BTreeSet<&MemberId> = from.standbys().union(to.standbys()).collect();
         let began = Instant::now();
@@ -74,48 +100,86 @@ impl Hands {
         let lsn = emit(&sql).await?;
         while !acked(&senders(&sql).await?, to, lsn) {
             in_time(began)?;
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL).await;
         }
         Ok(lsn)
     }
 
-    /// A checkpoint, completed.
-    ///
-    /// # Errors
-    /// `Sql` and its kin.
-    pub async fn checkpoint(&self) -> Result<()> {
-        let sql = self.sql().await?;
-        self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
+    fn in_force(&self) -> MutexGuard<'_, Option<InForce>> {
+        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
-    ///
-    /// # Errors
-    /// `Sql` and its kin.
-    pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
-        let sql = self.sql().await?;
-        let twice = async {
-            sql.run("checkpoint", "CHECKPOINT").await?;
-            sql.run("checkpoint", "CHECKPOINT").await
-        };
-        self.await_checkpointer(twice, tell).await
-    }
-
-    /// Waits for a statement that waits for a checkpoint, for as long as the checkpointer advances.
-    pub(super) async fn await_checkpointer(
-        &self,
-        statement: impl Future<Output = Result<()>>,
-        tell: impl Fn(Progress),
-    ) -> Result<()> {
-        let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
-        let mut statement = pin!(statement);
-        while checkpointer.idle_time(&pgdata) < CHECKPOINT_STALL_LIMIT {
-            match timeout(CHECKPOINT_LOOK, &mut statement).await {
-                Ok(done) => return done,
-                Err(_) => tell(replay::writing("checkpoint", &checkpointer)),
-            }
+    /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
+    /// writes an older rule over this one.
+    pub fn write_names(&self, dir: &NodeDir, rule: Option<&Rule>) -> Result<bool> {
+        *self.in_force() = None;
+        match rule {
+            Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
+            None => write_nobody(dir, self.pg.site.run_as),
         }
-        Err(Error::Hung { what: "advance in its checkpoint", limit: CHECKPOINT_STALL_LIMIT })
+    }
+
+    pub fn note_in_force(&self, rule: &Rule) {
+        *self.in_force() = Some(InForce { rule: rule.clone(), overridden: false });
+    }
+
+    /// Puts our files right if `found`, the server's `synchronous_standby_names`, is not ours, and says so
+    /// then. `before` is `in_force` as of before the server was asked: a rule that changed meanwhile is no finding.
+    pub async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
+        let before = before?;
+        let overridden = found != before.rule.to_setting();
+        self.in_force().as_mut().filter(|now| **now == before)?.overridden = overridden;
+        if !overridden {
+            return None;
+        }
+        let trouble = Error::Overridden { name: "synchronous_standby_names", found: found.to_string() };
+        if !before.overridden {
+            tracing::error!("{trouble}: our files are written anew");
+        }
+        if let Err(why) = self.rewrite_files().await {
+            tracing::debug!(%why, "the commit rule is not put back yet");
+        }
+        Some(trouble)
+    }
+
+    /// Reloads also where no file differs: the edit may have been undone without a reload.
+    async fn rewrite_files(&self) -> Result<()> {
+        if let Some(now) = &*self.in_force() {
+            write_rule(&self.pg.site.dir, &now.rule, self.pg.differences(), self.pg.site.run_as)?;
+        }
+        self.settings.keep_configured(true).await
+    }
+
+    /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
+    pub async fn put_in_force(&self, rule: &Rule) -> Result<()> {
+        let names = rule.to_setting();
+        have_slots_of(&self.pg, rule).await?;
+        self.write_names(&self.pg.site.dir, Some(rule))?;
+        // Also when the file says so already: whoever wrote it may have died before it signalled.
+        self.pg.site.guard.signal(SIGHUP).await?;
+        let (began, mut rewritten) = (Instant::now(), false);
+        loop {
+            let found = self.pg.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;
+            if found == names {
+                break;
+            }
+            if began.elapsed() > RELOAD_LIMIT {
+                return Err(Error::Overridden { name: "synchronous_standby_names", found });
+            }
+            // Our reload may have brought an edit of `tanist.conf` to life that lay there unread.
+            if began.elapsed() > OVERRIDDEN_AFTER && !rewritten {
+                rewritten = self.settings.keep_configured(false).await.is_ok();
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        // Forked after every child was signalled: the first may have been before (C-7).
+        self.pg.sql().await?;
+        self.note_in_force(rule);
+        Ok(())
+    }
+
+    pub fn rule_in_force(&self) -> Option<InForce> {
+        self.in_force().clone()
     }
 }
 
@@ -135,7 +199,7 @@ async fn every_walsender_reads(sql: &Sql, named: &BTreeSet<&MemberId>, began: In
             Some(_) => {}
         }
         in_time(began)?;
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 

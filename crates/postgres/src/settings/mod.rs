@@ -5,15 +5,51 @@
 //!
 //! Never restarts a server: what only a start changes waits for one, and says so.
 
-use std::sync::atomic::Ordering;
+pub mod pending;
+pub mod roles;
+mod trial_start;
+pub mod validate;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::blocking::off_loop;
+use crate::config::include;
+use crate::config::parameters::NOTICE;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::instance::Instance;
+use crate::settings::pending::PendingRestart;
 
 const SIGHUP: i32 = 1;
 
-impl Hands {
+/// A file that stays the same for so long is whole: half of one must not be put in its place.
+const WRITTEN_AFTER: Duration = Duration::from_millis(100);
+
+/// Keeps the configuration files and the running server in line with the agreed settings.
+pub struct Settings {
+    pg: Arc<Instance>,
+    pending: Arc<PendingRestart>,
+    /// Held while configuration files are written, and from then until a start has read them.
+    files: tokio::sync::Mutex<()>,
+    /// The server may not have read the files on disk. True at first, because the previous agent may have
+    /// died between writing and reloading.
+    reload_owed: AtomicBool,
+    /// `pg_hba.conf` and `pg_ident.conf` may still hold lines that were written only to be validated.
+    access_owed: AtomicBool,
+}
+
+impl Settings {
+    pub fn new(pg: Arc<Instance>, pending: Arc<PendingRestart>) -> Settings {
+        Settings {
+            pg,
+            pending,
+            files: tokio::sync::Mutex::default(),
+            reload_owed: AtomicBool::new(true),
+            access_owed: AtomicBool::new(false),
+        }
+    }
+
     /// Writes the configuration where it differs, and has a running server read it; `again`: in
     /// any case. A server that is down reads it when it starts.
     ///
@@ -21,12 +57,12 @@ impl Hands {
     /// `NotReady` while the server starts, `File`, `Guard`, `BadParameter`.
     pub async fn keep_configured(&self, again: bool) -> Result<()> {
         let starts = || Error::NotReady("it is starting".to_string());
-        let held = self.configuring.try_lock().map_err(|_| starts())?;
-        if !self.has_data() || self.site.guard.status().await?.postmaster.is_none() {
+        let held = self.files.try_lock().map_err(|_| starts())?;
+        if !self.pg.has_data() || self.pg.site.guard.status().await?.postmaster.is_none() {
             return Ok(());
         }
-        let (config, dir) = (self.config(), self.site.dir.clone());
-        let (differences, owner) = (self.site.programs.differences, self.site.run_as);
+        let (config, dir) = (self.pg.config(), self.pg.site.dir.clone());
+        let (differences, owner) = (self.pg.differences(), self.pg.site.run_as);
         // Without the floor of a start: PostgreSQL then says itself what waits for the next.
         let changed = off_loop(move || config.install(&dir, differences, owner)).await?;
         drop(held);
@@ -38,30 +74,82 @@ impl Hands {
     }
 
     /// Whether a file that was only to be judged may still be there.
-    #[must_use]
     pub fn owes_access(&self) -> bool {
         self.access_owed.load(Ordering::Acquire)
     }
 
     /// A file was put right that a running server has not read.
-    pub(super) fn owe_reload(&self) {
+    fn owe_reload(&self) {
         self.reload_owed.store(true, Ordering::Release);
     }
 
     /// Has a running server read its files, if it may not have read the newest. Returns
     /// whether that was so.
-    pub(super) async fn reload_if_owed(&self) -> Result<bool> {
+    async fn reload_if_owed(&self) -> Result<bool> {
         let owed = self.reload_owed.load(Ordering::Acquire);
         // A server that is down reads the files when it starts.
-        if owed && self.site.guard.status().await?.postmaster.is_some() {
+        if owed && self.pg.site.guard.status().await?.postmaster.is_some() {
             // One that has just begun has no handler yet, and would die of the signal.
-            if !self.says_it_runs() {
+            if !self.pg.pid_file_says_ready() {
                 return Err(Error::NotReady("it is starting".to_string()));
             }
-            self.site.guard.signal(SIGHUP).await?;
-            self.look_for_pending();
+            self.pg.site.guard.signal(SIGHUP).await?;
+            self.pending.look_for_pending();
         }
         self.reload_owed.store(false, Ordering::Release);
         Ok(owed)
+    }
+
+    /// Whether our server shows no notice, and would show none after a start.
+    ///
+    /// # Errors
+    /// It runs and can't be asked.
+    pub async fn has_withdrawn(&self) -> Result<bool> {
+        if self.pg.config().notice.is_some() {
+            return Ok(false);
+        }
+        if self.pg.site.guard.status().await?.postmaster.is_none() {
+            return Ok(true);
+        }
+        let shown = format!("SELECT 1 WHERE current_setting('{NOTICE}', true) <> ''");
+        Ok(self.pg.sql().await?.rows("tell its notice", &shown).await?.is_empty())
+    }
+
+    /// Takes back what ALTER SYSTEM or `postgresql.conf` has set of ours, and has a
+    /// running server read its settings again. Returns whether there was anything to
+    /// do, also when only the reload was missing.
+    ///
+    /// # Errors
+    /// `File`, `Guard`, `NotReady` while the server starts: the next look does what is left.
+    pub async fn take_back_overrides(&self) -> Result<bool> {
+        if include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)? {
+            self.owe_reload();
+        }
+        let stripped = self.reload_if_owed().await?;
+        self.keep_include_last().await?;
+        Ok(self.reload_if_owed().await? || stripped)
+    }
+
+    /// A server that is down gets it with its start, and its directory may be half made.
+    async fn keep_include_last(&self) -> Result<()> {
+        let Some(text) = include::overruling(&self.pg.site.dir)? else { return Ok(()) };
+        tokio::time::sleep(WRITTEN_AFTER).await;
+        let busy = || Error::NotReady("its settings are being written".to_string());
+        let _held = self.files.try_lock().map_err(|_| busy())?;
+        if self.pg.site.guard.status().await?.postmaster.is_none() {
+            return Ok(());
+        }
+        if include::overruling(&self.pg.site.dir)? != Some(text) {
+            return Err(busy());
+        }
+        tracing::warn!("postgresql.conf overrode settings of ours; our include is its last line again");
+        include::include_ours_last(&self.pg.site.dir, self.pg.site.run_as)?;
+        self.owe_reload();
+        Ok(())
+    }
+
+    /// Keeps anything else from writing the configuration files or starting the server.
+    pub async fn lock_files(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.files.lock().await
     }
 }

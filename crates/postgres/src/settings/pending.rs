@@ -5,17 +5,17 @@
 //! else may have had the server reload.
 
 use std::cmp::Ordering;
-use std::sync::PoisonError;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::policy::{leader_goes_first, way_of_limit};
 use tokio_postgres::SimpleQueryRow;
 
 use crate::error::Result;
-use crate::perform::Hands;
+use crate::instance::Instance;
 use crate::sql::{Sql, text};
 
-pub(super) const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
+pub const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
 
 /// Longest that what we know is taken for new.
 const AGE_MAX: Duration = Duration::from_secs(15);
@@ -24,28 +24,38 @@ const AFTER_RELOAD: Duration = Duration::from_secs(3);
 
 /// What waits, and until when it is looked up again and again.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+struct Pending {
     names: Vec<String>,
     limit_falls: bool,
     seen: Option<Instant>,
     reloaded: Option<Instant>,
 }
 
-impl Hands {
+/// Caches the settings that wait for a restart.
+pub struct PendingRestart {
+    pg: Arc<Instance>,
+    known: Mutex<Pending>,
+}
+
+impl PendingRestart {
+    pub fn new(pg: Arc<Instance>) -> PendingRestart {
+        PendingRestart { pg, known: Mutex::default() }
+    }
+
     /// A reload has begun: what waits may be different from now on.
-    pub(super) fn look_for_pending(&self) {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).reloaded = Some(Instant::now());
+    pub fn look_for_pending(&self) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).reloaded = Some(Instant::now());
     }
 
     /// The same, as last seen.
-    pub(super) fn known_pending(&self) -> Vec<String> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
+    pub fn known_pending(&self) -> Vec<String> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
     }
 
     /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
-    pub(super) async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
+    pub async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
         {
-            let known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
             let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
             if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
                 return Ok((known.names.clone(), known.limit_falls));
@@ -55,7 +65,7 @@ impl Hands {
         let names: Vec<String> =
             rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
         let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.way_of_limit(row)));
-        let mut known = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
         Ok((names, limit_falls))
     }
@@ -63,7 +73,7 @@ impl Hands {
     /// How the value to come compares with that in force, if the setting in `row` is a limit.
     fn way_of_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
         let name = text(row, "name")?;
-        let wanted = self.config().in_force(&self.site.dir, self.site.programs.differences);
+        let wanted = self.pg.config().in_force(&self.pg.site.dir, self.pg.differences());
         way_of_limit(name, text(row, "setting")?, wanted.get(name)?)
     }
 }

@@ -1,27 +1,27 @@
-//! The passwords of our roles: in a server that leads, and towards the one that we follow.
+//! Creates Tanist's roles on a primary, rotates their passwords and restores them.
 //!
-//! While they are replaced, the members know both old and new ones ([`crate::keyring`]), so a
+//! While they are replaced, the members know both old and new ones (`Keyring`), so a
 //! connection that stands is never ended, and a new one finds one of them good.
 //!
 //! Files and hashes have threads of their own, as heartbeats may share the caller's.
 //!
 //! Never touches a superuser's password that is not of our making.
+//!
+//! A superuser may change or drop Tanist's roles, privileges or database, for example by restoring a dump of roles or rotating
+//! every password. Open connections keep working, so the damage would show only at the next
+//! reconnection or failover. The primary therefore checks them every few seconds.
 
-use std::fs::OpenOptions;
-use std::io::{ErrorKind, Read};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use cluster::MemberId;
 
 use crate::blocking::off_loop;
-use crate::config::upstream;
 use crate::error::{Error, Result};
-use crate::perform::Hands;
+use crate::instance::Instance;
 use crate::quote::literal;
 use crate::roles::{self, MONITOR, REPLICATION, REWIND, SUPERUSER};
 use crate::secrets::Password;
-use crate::sql::{Sql, text};
+use crate::sql::{DATABASE, Sql, text};
 
 /// Whose the superuser's password is, and who may be using it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -32,14 +32,36 @@ pub struct Superuser {
     pub clients: Vec<String>,
 }
 
-impl Hands {
+/// `invalid_catalog_name`.
+const NO_SUCH_DATABASE: &str = "3D000";
+/// `object_not_in_prerequisite_state`: the database has `ALLOW_CONNECTIONS false`.
+const DATABASE_CLOSED: &str = "55000";
+/// The statements that are needed to let new sessions in; existing ones do not notice the need.
+const REOPEN_DATABASE: &str = "SELECT 'ALTER DATABASE postgres ' || fix FROM pg_database, \
+    LATERAL (VALUES (NOT datallowconn, 'ALLOW_CONNECTIONS true'), (datconnlimit = 0, 'CONNECTION LIMIT -1')) AS f (needed, fix) \
+    WHERE datname = 'postgres' AND needed";
+
+/// Maintains Tanist's roles on a primary.
+pub struct Roles {
+    pg: Arc<Instance>,
+    /// Held while roles are given their passwords.
+    turn: tokio::sync::Mutex<()>,
+    /// The fingerprint of the roles as they were last written.
+    written: Mutex<Option<String>>,
+}
+
+impl Roles {
+    pub fn new(pg: Arc<Instance>) -> Roles {
+        Roles { pg, turn: tokio::sync::Mutex::default(), written: Mutex::default() }
+    }
+
     /// Makes or refreshes the roles, without waiting for a standby; only on a server that was promoted.
     ///
     /// # Errors
     /// `Sql` and its kin.
     pub async fn ensure_roles(&self) -> Result<()> {
-        let _turn = self.minding_roles.lock().await;
-        self.write_roles(&self.sql().await?).await
+        let _turn = self.turn.lock().await;
+        self.write_roles(&self.pg.sql().await?).await
     }
 
     /// Where this server takes writes, our roles have the passwords in use when this returns.
@@ -48,14 +70,14 @@ impl Hands {
     /// # Errors
     /// `Sql` and its kin.
     pub async fn settle_roles(&self) -> Result<bool> {
-        let _turn = self.minding_roles.lock().await;
-        let sql = self.sql().await?;
+        let _turn = self.turn.lock().await;
+        let sql = self.pg.sql().await?;
         if sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await? != "f" {
             return Ok(false);
         }
         // All are changed in one transaction, so one speaks for all.
         let there = verifier(&sql, REPLICATION).await?;
-        if !made(self.site.secrets.used().replication, there).await? {
+        if !made(self.pg.site.secrets.used().replication, there).await? {
             self.write_roles(&sql).await?;
         }
         Ok(true)
@@ -63,8 +85,8 @@ impl Hands {
 
     /// What is in use is read here, in our turn: whoever changes that has its own turn afterwards, so
     /// nothing old is written over it.
-    pub(super) async fn write_roles(&self, sql: &Sql) -> Result<()> {
-        let (used, other) = self.site.secrets.both();
+    async fn write_roles(&self, sql: &Sql) -> Result<()> {
+        let (used, other) = self.pg.site.secrets.both();
         let renews_superuser = match other.filter(|o| o.superuser != used.superuser) {
             Some(other) => made(other.superuser, verifier(sql, SUPERUSER).await?).await?,
             None => false,
@@ -87,8 +109,8 @@ impl Hands {
     /// # Errors
     /// `Sql` and its kin.
     pub async fn superuser(&self) -> Result<Superuser> {
-        let sql = self.sql().await?;
-        let ours = made(self.site.secrets.used().superuser, verifier(&sql, SUPERUSER).await?).await?;
+        let sql = self.pg.sql().await?;
+        let ours = made(self.pg.site.secrets.used().superuser, verifier(&sql, SUPERUSER).await?).await?;
         let clients = format!(
             "SELECT DISTINCT host(client_addr) FROM pg_stat_activity WHERE usename = '{SUPERUSER}' AND client_addr IS NOT NULL"
         );
@@ -109,41 +131,84 @@ impl Hands {
              OR ({superusers} AND usename = '{SUPERUSER}' AND client_addr IS NOT NULL)) AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE active_pid IS NOT NULL AND slot_name IN ({}))",
             if slots.is_empty() { "''".to_string() } else { slots.join(", ") }
         );
-        Ok(self.sql().await?.rows("end sessions with old passwords", &end).await?.len())
+        Ok(self.pg.sql().await?.rows("end sessions with old passwords", &end).await?.len())
     }
 
-    /// The credential by which our server follows its leader is the one that the leader has, from its
-    /// next connection on.
+    /// Restores Tanist's objects if they differ from what was last written. Only for a primary.
     ///
     /// # Errors
-    /// `File`.
-    pub async fn renew_credential(&self) -> Result<()> {
-        let (dir, secrets) = (self.site.dir.clone(), self.site.secrets.clone());
-        let differences = self.site.programs.differences;
-        off_loop(move || match upstream::term_on_disk(&dir, differences)? {
-            Some(term) => {
-                write_over(&dir.passfile(term), &secrets.shown().replication.passfile_line(REPLICATION))
+    /// `Sql` and its kin.
+    pub async fn repair_objects(&self) -> Result<()> {
+        let mut kept = self.pg.maintenance.lock().await;
+        let sql = match kept.take().filter(|sql| !sql.is_closed()) {
+            Some(sql) => sql,
+            None => self.connect_or_restore_database().await?,
+        };
+        for statement in
+            sql.rows("describe its database", REOPEN_DATABASE).await?.iter().filter_map(|row| row.get(0))
+        {
+            tracing::warn!(statement, "the database that Tanist connects to refuses connections; opening it");
+            sql.rows("open the database postgres", statement).await?;
+        }
+        let found = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
+        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if written.as_ref() != Some(&found) {
+            if written.is_some() {
+                tracing::warn!("Tanist's roles or their privileges were changed; restoring them");
             }
-            None => Ok(()),
-        })
-        .await
+            // Through this session, because the change may be what keeps a new one out.
+            let _turn = self.turn.lock().await;
+            self.write_roles(&sql).await?;
+        }
+        *kept = Some(sql);
+        Ok(())
     }
-}
 
-/// Written in place, and never made: who cuts the ack path removes it, for good (C-5).
-fn write_over(path: &Path, line: &str) -> Result<()> {
-    let mut file = match OpenOptions::new().read(true).write(true).open(path) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        opened => opened.map_err(Error::file("open", path))?,
-    };
-    let mut there = String::new();
-    file.read_to_string(&mut there).map_err(Error::file("read", path))?;
-    if there == line {
-        return Ok(());
+    /// Records the roles as they were just written.
+    async fn note_roles(&self, sql: &Sql) -> Result<()> {
+        let written = sql.value("describe Tanist's roles", &roles::fingerprint()).await?;
+        *self.written.lock().unwrap_or_else(PoisonError::into_inner) = Some(written);
+        Ok(())
     }
-    let length = u64::try_from(line.len()).unwrap_or_default();
-    let written = file.write_all_at(line.as_bytes(), 0).and_then(|()| file.set_len(length));
-    written.and_then(|()| file.sync_all()).map_err(Error::file("write", path))
+
+    /// `template1` is used only briefly, because a session in it makes CREATE DATABASE fail.
+    async fn connect_or_restore_database(&self) -> Result<Sql> {
+        let statement = match self.pg.sql().await {
+            Err(Error::Sql { sqlstate, .. }) if sqlstate == NO_SUCH_DATABASE => {
+                format!("CREATE DATABASE {DATABASE} TEMPLATE template0")
+            }
+            Err(Error::Sql { sqlstate, .. }) if sqlstate == DATABASE_CLOSED => {
+                format!("ALTER DATABASE {DATABASE} ALLOW_CONNECTIONS true")
+            }
+            other => return other,
+        };
+        tracing::warn!(statement, "the database that Tanist connects to is missing or closed; restoring it");
+        let template = Sql::connect_to(&self.pg.site.dir, self.pg.port(), "template1").await?;
+        // Before PostgreSQL 15, CREATE DATABASE waits for a checkpoint.
+        self.pg.await_checkpointer(template.run("restore the database postgres", &statement), |_| ()).await?;
+        self.pg.sql().await
+    }
+
+    /// On a leader: makes the role of a link, or with `renew` gives it a new password. `false`: it is there
+    /// already, and stays as it is.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn make_link_role(&self, role: &str, verifier: &str, renew: bool) -> Result<bool> {
+        if !roles::is_of_a_link(role) {
+            return Err(Error::BadAnswer(format!("'{role}' is no role of a link")));
+        }
+        let _turn = self.turn.lock().await;
+        let sql = self.pg.sql().await?;
+        let there =
+            sql.rows("look for a role", &format!("SELECT 1 FROM pg_roles WHERE rolname = '{role}'")).await?;
+        if !there.is_empty() && !renew {
+            return Ok(false);
+        }
+        sql.rows("log no statement", "SET log_statement = 'none'").await?;
+        sql.rows("make a link's role", &roles::link_statements(role, verifier).join(";\n")).await?;
+        Ok(true)
+    }
 }
 
 /// Whether `verifier` is of this password: thousands of hashes, or as many as somebody has set for it.

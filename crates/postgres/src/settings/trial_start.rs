@@ -12,14 +12,13 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use os::RunAs;
-use os::durable;
+use os::{RunAs, durable};
 
 use crate::blocking::off_loop;
 use crate::command::{self, command};
 use crate::error::{Error, Result};
-use crate::perform::Hands;
-use crate::perform::life::remove_tree;
+use crate::instance::Instance;
+use crate::layout::remove_tree;
 use crate::quote::setting_line;
 
 /// There is one folder for it. Held by the work itself, which goes on when nobody waits for it any more.
@@ -27,7 +26,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// Longest that it may take: a library may hang.
 const LIMIT: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL: Duration = Duration::from_millis(5);
 
 /// What would reach beyond its folder, or keep us from reading how far it came.
 const APART: [(&str, &str); 6] = [
@@ -40,44 +39,40 @@ const APART: [(&str, &str); 6] = [
 ];
 const CONTROL_FILE: &str = "global/pg_control";
 
-impl Hands {
-    /// Why a server would not start with `all`, which are named in lower case.
-    pub(super) async fn try_to_start(&self, all: &BTreeMap<String, String>) -> Result<Option<String>> {
-        let (folder, pgdata, owner) =
-            (self.site.dir.dir().join("tried"), self.site.dir.pgdata(), self.site.run_as);
-        let major = self.site.programs.version.major();
-        // Files are named from the data directory.
-        let file = |name: &'static str| Some((name, pgdata.join(all.get(name).filter(|v| !v.is_empty())?)));
-        let files: Vec<_> = ["ssl_dh_params_file", "ssl_crl_dir"].into_iter().filter_map(file).collect();
-        let files = files.iter().filter_map(|(name, path)| Some((*name, path.to_str()?)));
-        let lines = all.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(files).chain(APART);
-        let text: String = lines.map(|(name, value)| setting_line(name, value)).collect();
-        let args = ["-D".to_string(), folder.display().to_string()];
-        let mut postgres = command(&self.site.programs.path("postgres"), &args, owner, Path::new("/"));
-        let logs = log_directory(all).map(|logs| pgdata.join(logs));
-        off_loop(move || {
-            if let Some(logs) = logs.filter(|logs| !can_be_filled(logs, owner)) {
-                return Ok(Some(format!("it may not write into the log_directory '{}'", logs.display())));
-            }
-            let control = durable::read_if_there(&pgdata.join(CONTROL_FILE))?;
-            let control = control.ok_or_else(|| Error::NotReady("it has no database yet".to_string()))?;
-            let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-            remove_tree(&folder)?;
-            durable::make_dir(&folder, 0o700, owner)?;
-            for dir in ["global", "pg_notify", "pg_dynshmem", "pg_stat", "pg_stat_tmp"] {
-                durable::make_dir(&folder.join(dir), 0o700, owner)?;
-            }
-            durable::replace(&folder.join(CONTROL_FILE), &control, owner)?;
-            durable::replace(&folder.join("PG_VERSION"), format!("{major}\n").as_bytes(), owner)?;
-            durable::replace(&folder.join("postgresql.conf"), text.as_bytes(), owner)?;
-            let output = output_within(&mut postgres);
-            remove_tree(&folder)?;
-            let output =
-                output.map_err(|e| Error::ProgramFailed { program: "postgres", why: e.to_string() })?;
-            Ok((!came_to_the_end(&output)).then(|| command::plain_words(&output)))
-        })
-        .await
-    }
+/// Why a server would not start with `all`, which are named in lower case.
+pub async fn try_to_start(pg: &Instance, all: &BTreeMap<String, String>) -> Result<Option<String>> {
+    let (folder, pgdata, owner) = (pg.site.dir.dir().join("tried"), pg.site.dir.pgdata(), pg.site.run_as);
+    let major = pg.site.programs.version.major();
+    // Files are named from the data directory.
+    let file = |name: &'static str| Some((name, pgdata.join(all.get(name).filter(|v| !v.is_empty())?)));
+    let files: Vec<_> = ["ssl_dh_params_file", "ssl_crl_dir"].into_iter().filter_map(file).collect();
+    let files = files.iter().filter_map(|(name, path)| Some((*name, path.to_str()?)));
+    let lines = all.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(files).chain(APART);
+    let text: String = lines.map(|(name, value)| setting_line(name, value)).collect();
+    let args = ["-D".to_string(), folder.display().to_string()];
+    let mut postgres = command(&pg.site.programs.path("postgres"), &args, owner, Path::new("/"));
+    let logs = log_directory(all).map(|logs| pgdata.join(logs));
+    off_loop(move || {
+        if let Some(logs) = logs.filter(|logs| !can_be_filled(logs, owner)) {
+            return Ok(Some(format!("it may not write into the log_directory '{}'", logs.display())));
+        }
+        let control = durable::read_if_there(&pgdata.join(CONTROL_FILE))?;
+        let control = control.ok_or_else(|| Error::NotReady("it has no database yet".to_string()))?;
+        let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        remove_tree(&folder)?;
+        durable::make_dir(&folder, 0o700, owner)?;
+        for dir in ["global", "pg_notify", "pg_dynshmem", "pg_stat", "pg_stat_tmp"] {
+            durable::make_dir(&folder.join(dir), 0o700, owner)?;
+        }
+        durable::replace(&folder.join(CONTROL_FILE), &control, owner)?;
+        durable::replace(&folder.join("PG_VERSION"), format!("{major}\n").as_bytes(), owner)?;
+        durable::replace(&folder.join("postgresql.conf"), text.as_bytes(), owner)?;
+        let output = output_within(&mut postgres);
+        remove_tree(&folder)?;
+        let output = output.map_err(|e| Error::ProgramFailed { program: "postgres", why: e.to_string() })?;
+        Ok((!came_to_the_end(&output)).then(|| command::plain_words(&output)))
+    })
+    .await
 }
 
 /// Up to 15 it names the file, from 16 on its path.
@@ -93,7 +88,7 @@ fn output_within(postgres: &mut Command) -> std::io::Result<Output> {
         if began.elapsed() > LIMIT {
             child.kill()?;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL);
     }
     child.wait_with_output()
 }

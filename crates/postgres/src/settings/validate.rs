@@ -18,11 +18,13 @@ use cluster::redact::is_secret_rule;
 use serde::{Deserialize, Serialize};
 
 use crate::blocking::off_loop;
-use crate::config::hba::{self, File};
-use crate::config::{Floor, ServerConfig};
+use crate::config::hba::File;
+use crate::config::{Floor, ServerConfig, hba};
 use crate::error::{Error, Result};
-use crate::perform::{Hands, promotion};
+use crate::programs::promotion;
 use crate::quote::literal;
+use crate::settings::Settings;
+use crate::settings::trial_start::try_to_start;
 use crate::sql::{Sql, read, text};
 
 /// What a server says of settings that it may get.
@@ -58,19 +60,20 @@ const HBA: &str = "SELECT line_number AS line, coalesce(type, '') AS kind, coale
     coalesce(error, '') AS error FROM pg_hba_file_rules";
 const IDENT: &str = "SELECT line_number AS line, coalesce(error, '') AS error FROM pg_ident_file_mappings";
 
-impl Hands {
+impl Settings {
     /// Judges the cluster's parameters and lines in `asked`.
     ///
     /// # Errors
     /// Why it could not be asked.
-    pub async fn judge(&self, asked: ServerConfig) -> Result<Judgement> {
+    pub async fn validate(&self, asked: ServerConfig) -> Result<Judgement> {
         let one = |why: Error| Judgement { refused: vec![why.to_string()], ..Judgement::default() };
-        if let Err(why) = asked.check().and_then(|()| promotion::check(asked.promotion, &self.site.programs))
+        if let Err(why) =
+            asked.check().and_then(|()| promotion::check(asked.promotion, &self.pg.site.programs))
         {
             return Ok(one(why));
         }
         let asked = ServerConfig { floor: Floor::default(), ..asked };
-        let now = self.config();
+        let now = self.pg.config();
         let changed = changed(&now.parameters, &asked.parameters);
         let mut judgement = Judgement::default();
         let mut plain = BTreeMap::new();
@@ -81,9 +84,9 @@ impl Hands {
                 Err(why) => return Err(why),
             }
         }
-        let all = asked.in_force(&self.site.dir, self.site.programs.differences);
+        let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
         if !changed.is_empty() && judgement.refused.is_empty() {
-            let why = self.try_to_start(&all).await?;
+            let why = try_to_start(&self.pg, &all).await?;
             judgement
                 .refused
                 .extend(why.map(|why| format!("TAN0409: a server could not start with them: {why}")));
@@ -94,7 +97,7 @@ impl Hands {
         let libraries =
             OF_SESSIONS.iter().any(|(n, _)| changed.iter().any(|c| c == n) && all.contains_key(*n));
         let access = asked.hba != now.hba || asked.ident != now.ident;
-        let sql = match self.sql().await {
+        let sql = match self.pg.sql().await {
             Ok(sql) => sql,
             Err(why) if libraries || access => return Err(why),
             // Nothing waits for the restart of one that does not run.
@@ -105,10 +108,10 @@ impl Hands {
             judgement.refused.extend(missing_libraries(&all, &folder));
         }
         if access {
-            judgement.refused.extend(self.judge_access(&sql, &asked).await?);
+            judgement.refused.extend(self.validate_access(&sql, &asked).await?);
         }
         // What waits already is no news, and waits all the same.
-        for name in self.known_pending().into_iter().filter(|name| !changed.contains(name)) {
+        for name in self.pending.known_pending().into_iter().filter(|name| !changed.contains(name)) {
             let value = self.plain_value(&asked, &name).await?;
             plain.insert(name, value);
         }
@@ -123,22 +126,22 @@ impl Hands {
     /// A parameter as PostgreSQL would show it in its own unit; empty for one that is as built, or
     /// that an extension judges once it is loaded.
     async fn plain_value(&self, asked: &ServerConfig, name: &str) -> Result<String> {
-        let all = asked.in_force(&self.site.dir, self.site.programs.differences);
+        let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
         match all.get(name) {
             Some(value) if !name.contains('.') => {
-                self.site.programs.plain_value(name, value, self.site.run_as).await
+                self.pg.site.programs.plain_value(name, value, self.pg.site.run_as).await
             }
             Some(_) | None => Ok(String::new()),
         }
     }
 
     /// Puts the lines where the server finds them, has it read them, and puts ours back.
-    async fn judge_access(&self, sql: &Sql, asked: &ServerConfig) -> Result<Vec<String>> {
-        let held = self.configuring.lock().await;
+    async fn validate_access(&self, sql: &Sql, asked: &ServerConfig) -> Result<Vec<String>> {
+        let held = self.files.lock().await;
         self.access_owed.store(true, Ordering::Release);
-        let (dir, owner) = (self.site.dir.clone(), self.site.run_as);
+        let (dir, owner) = (self.pg.site.dir.clone(), self.pg.site.run_as);
         let candidate = asked.clone();
-        let differences = self.site.programs.differences;
+        let differences = self.pg.differences();
         let texts = candidate.access(differences, owner).map(|(_, text)| text);
         let put = {
             let dir = dir.clone();
@@ -151,7 +154,7 @@ impl Hands {
             Ok(refused)
         };
         let refused: Result<Vec<String>> = read.await;
-        let now = self.config();
+        let now = self.pg.config();
         off_loop(move || now.install_access(&dir, differences, owner)).await?;
         self.access_owed.store(false, Ordering::Release);
         drop(held);
@@ -162,7 +165,7 @@ impl Hands {
     }
 
     async fn refused_names(&self, sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
-        if self.site.programs.differences.ident_view {
+        if self.pg.differences().ident_view {
             let rows = sql.rows("read pg_ident.conf", IDENT).await?;
             let why = |row| text(row, "error").filter(|e| !e.is_empty()).map(ToString::to_string);
             let refused = rows

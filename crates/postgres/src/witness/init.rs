@@ -15,11 +15,11 @@ use tokio::time::timeout;
 use wal::history;
 use wal::segment::holders;
 
-use crate::RunAs;
 use crate::error::{Error, Result};
 use crate::witness::receiver::{CONNECT_LIMIT, Upstream};
 use crate::witness::replication::{Heard, Replication, System};
 use crate::witness::store::{Origin, Store};
+use os::RunAs;
 
 /// SQLSTATE of a segment that is not there any more (`undefined_file`).
 const UNDEFINED_FILE: &str = "58P01";

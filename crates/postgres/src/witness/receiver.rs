@@ -26,7 +26,7 @@ use wal::segment::holders;
 
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
-use crate::keyring::Keyring;
+use crate::secrets::Keyring;
 use crate::version::Version;
 use crate::wal_end::WalEnd;
 use crate::witness::replication::{Heard, Replication};

@@ -10,8 +10,8 @@ use guard::tree;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use postgres::config::{ServerConfig, Transport};
-use postgres::perform::{Hands, Site};
 use postgres::{Keyring, NodeDir, Programs, RunAs, Secrets};
+use postgres::{LocalServer, Site};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 
@@ -66,16 +66,16 @@ fn start(order: Start) -> i32 {
     command.spawn().unwrap().id() as i32
 }
 
-pub async fn hands(dir: &Path, server: &Server) -> Hands {
-    hands_on(dir, server, Some(server.pid())).await
+pub async fn attach(dir: &Path, server: &Server) -> LocalServer {
+    attach_with_pid(dir, server, Some(server.pid())).await
 }
 
 /// On a server that is down.
-pub async fn hands_on_stopped(dir: &Path, server: &Server) -> Hands {
-    hands_on(dir, server, None).await
+pub async fn attach_stopped(dir: &Path, server: &Server) -> LocalServer {
+    attach_with_pid(dir, server, None).await
 }
 
-async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
+async fn attach_with_pid(dir: &Path, server: &Server, pid: Option<i32>) -> LocalServer {
     let node = NodeDir::with_sockets(server.dir.clone(), server.dir.clone()).unwrap();
     let config = ServerConfig {
         notice: None,
@@ -100,5 +100,5 @@ async fn hands_on(dir: &Path, server: &Server, pid: Option<i32>) -> Hands {
         transport: Transport::Plain,
         guard: guard(&dir.join("guard.sock"), server.pgdata.clone(), pid).await,
     };
-    Hands::new(site, config)
+    LocalServer::new(site, config)
 }

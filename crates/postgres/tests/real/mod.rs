@@ -2,7 +2,7 @@
 //! reached through unix sockets, with fsync on, killed by pid and removed at the end.
 #![allow(dead_code, reason = "each test binary uses its own part")]
 
-pub mod hands;
+pub mod local_server;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

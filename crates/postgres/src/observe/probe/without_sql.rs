@@ -4,8 +4,7 @@
 //! agent out of a server that serves its clients well. Such a server keeps its role. It counts as
 //! hung only if its postmaster is stopped, or neither accepts connections nor writes WAL.
 
-use std::sync::PoisonError;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use cluster::report::{ServerReport, ServerState};
 use cluster::{Lsn, Timeline};
@@ -18,56 +17,36 @@ use tokio::time::timeout;
 use crate::blocking::off_loop;
 use crate::config::upstream;
 use crate::error::Error;
-use crate::perform::{Hands, Probe};
+use crate::observe::probe::{Probe, Prober};
 
 /// Longest that a postmaster may take to answer a request that needs no login.
 const PING_LIMIT: Duration = Duration::from_secs(1);
 /// An SSLRequest, which a new backend answers before it reads any catalog or takes a slot.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
-/// What is remembered between probes.
-#[derive(Debug, Default)]
-pub(super) struct LastSeen {
-    /// The result of the last probe that could use SQL.
-    report: ServerReport,
-    /// When a WAL file was last modified, as of the last unanswered ping.
-    wal_modified: Option<SystemTime>,
-}
-
-impl Hands {
-    /// Remembers a report for the time when the server cannot be queried.
-    pub(super) fn remember(&self, server: &ServerReport) {
-        self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report.clone_from(server);
-    }
-
-    /// The replay position of the last standby that could be queried.
-    pub(super) fn last_replayed(&self) -> Option<Lsn> {
-        let last = &self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report;
-        (last.state == ServerState::Standby && last.replay > Lsn::ZERO).then_some(last.replay)
-    }
-
+impl Prober {
     /// The probe of postmaster `pid`, which could not be queried because of `why`.
     pub(super) async fn probe_without_sql(&self, pid: i32, why: &Error) -> Probe {
         let postmaster_pid = pid.unsigned_abs();
-        let last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner).report.clone();
+        let last = self.parts.last_seen.report();
         let last = Some(last).filter(|last| last.postmaster_pid == postmaster_pid);
         let state = tree::state_of(pid);
-        let has_run = (last.is_some() || self.says_it_runs()) && state != Some('Z');
+        let has_run = (last.is_some() || self.pg.pid_file_says_ready()) && state != Some('Z');
         let no_socket = matches!(why, Error::Unreachable(_)) && !has_run;
         if state != Some('T') && (matches!(why, Error::NotReady(_)) || no_socket) {
             return Probe { server: self.starting(postmaster_pid), ..Probe::default() };
         }
         let last = last.unwrap_or_default();
-        let differences = self.site.programs.differences;
+        let differences = self.pg.differences();
         // Without a file descriptor the file tells nothing, and only a promotion puts a rule in force.
         let unreadable =
-            durable::read_if_there(&self.site.dir.conf(upstream::standby_file(differences))).is_err();
-        let promoted =
-            upstream::is_promoted(&self.site.dir, differences) || (unreadable && self.in_force().is_some());
+            durable::read_if_there(&self.pg.site.dir.conf(upstream::standby_file(differences))).is_err();
+        let promoted = upstream::is_promoted(&self.pg.site.dir, differences)
+            || (unreadable && self.parts.sync.rule_in_force().is_some());
         let mut server = if last.state == ServerState::Primary {
             last
         } else if promoted {
-            let lineage = self.newest_lineage(Timeline(0)).unwrap_or_default();
+            let lineage = self.pg.newest_lineage(Timeline(0)).unwrap_or_default();
             ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() }
         } else {
             self.standby_by_files(last).await
@@ -81,21 +60,22 @@ impl Hands {
     /// The other members need the history of an elected server to start their own recovery
     /// alongside it.
     fn starting(&self, postmaster_pid: u32) -> ServerReport {
-        let (lineage, end) = self.last_scan().map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+        let (lineage, end) =
+            self.parts.scanner.last_scan().map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
         ServerReport { state: ServerState::Starting, postmaster_pid, lineage, end, ..ServerReport::default() }
     }
 
     async fn standby_by_files(&self, last: ServerReport) -> ServerReport {
-        let scan = self.wal_end_from((last.replay > Lsn::ZERO).then_some(last.replay)).await;
+        let scan = self.parts.scanner.wal_end_from((last.replay > Lsn::ZERO).then_some(last.replay)).await;
         let (lineage, end) = scan.map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
-        let term = upstream::term_on_disk(&self.site.dir, self.site.programs.differences).ok().flatten();
-        let streaming = term.filter(|_| self.is_receiving());
+        let term = upstream::term_on_disk(&self.pg.site.dir, self.pg.differences()).ok().flatten();
+        let streaming = term.filter(|_| self.pg.is_receiving());
         ServerReport { state: ServerState::Standby, lineage, end, replay: Lsn::ZERO, streaming, ..last }
     }
 
     /// A ping that cannot be sent, for lack of a file descriptor for example, proves nothing.
     async fn is_unresponsive(&self) -> bool {
-        let socket = self.site.dir.sockets().join(format!(".s.PGSQL.{}", self.port()));
+        let socket = self.pg.site.dir.sockets().join(format!(".s.PGSQL.{}", self.pg.port()));
         let ping = async {
             let mut stream = UnixStream::connect(socket).await?;
             stream.write_all(&SSL_REQUEST).await?;
@@ -112,13 +92,12 @@ impl Hands {
 
     /// Whether a WAL file was modified since this was last asked.
     async fn has_written_wal(&self) -> bool {
-        let pg_wal = self.site.dir.pgdata().join("pg_wal");
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
         let newest = off_loop(move || {
             let files = std::fs::read_dir(&pg_wal).map_err(Error::file("read", &pg_wal))?.flatten();
             Ok(files.filter_map(|file| file.metadata().ok()?.modified().ok()).max())
         });
         let Ok(newest) = newest.await else { return true };
-        let mut last = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut last.wal_modified, newest) != newest
+        self.parts.last_seen.replace_wal_modified(newest) != newest
     }
 }

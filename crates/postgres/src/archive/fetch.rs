@@ -1,0 +1,45 @@
+//! Fetches single files from the WAL archive.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster::Lineage;
+use os::durable;
+use wal::page::Form;
+use wal::segment;
+
+use crate::command::{command, watched};
+use crate::config::replica::Means;
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+
+/// Longest that fetching a file from the archive may make no progress.
+const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
+
+/// Has the archive's file `name` written to `to`, which is relative to `pgdata`.
+pub async fn fetch(pg: &Instance, replica: &Means, pgdata: &Path, name: &str, to: &str) -> Result<PathBuf> {
+    let path = pgdata.join(to);
+    durable::remove(&path)?;
+    let (program, args) = match replica.pgbackrest.split_first() {
+        Some((program, options)) => {
+            let (ours, to) = (format!("--pg1-path={}", pgdata.display()), path.display().to_string());
+            let more = [&ours, "--no-archive-async", "archive-get", name, &to].map(String::from);
+            (program.as_str(), [options, &more].concat())
+        }
+        None => ("/bin/sh", vec!["-c".to_string(), replica.restore_line(name, to)]),
+    };
+    let command = command(Path::new(program), &args, pg.site.run_as, pgdata);
+    let why = match watched::run_quiet("its command", command, FETCH_STALL_LIMIT).await {
+        Ok(()) if path.exists() => return Ok(path),
+        Ok(()) => "its command succeeded, and wrote no file".to_string(),
+        Err(why) => why.to_string(),
+    };
+    Err(Error::Archive { file: name.to_string(), why })
+}
+
+/// The one file that has all of that segment of `lineage`. An older timeline's file of the same
+/// number may go on with what a deposed leader wrote.
+pub fn file_name(lineage: &Lineage, form: &Form, number: u64) -> String {
+    let holders = segment::holders(lineage, form, number);
+    holders.first().expect("the oldest timeline has every segment").file_name(form.segment_bytes)
+}

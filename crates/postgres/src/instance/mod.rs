@@ -1,0 +1,244 @@
+//! The handle on the local PostgreSQL instance, and the facts about it that several layers share.
+
+mod failure;
+mod last_seen;
+mod wal_scan;
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster::report::Progress;
+use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
+use guard::activity::{Activity, Worker};
+use guard::client::Client;
+use guard::tree;
+use os::{RunAs, durable};
+use tokio::time::timeout;
+use wal::control_file::ControlFile;
+use wal::history;
+
+use crate::command::command;
+use crate::config::{ServerConfig, Transport};
+use crate::error::{Error, Result};
+use crate::layout::{NodeDir, term_of_passfile};
+use crate::programs::Programs;
+use crate::secrets::Keyring;
+use crate::sql::Sql;
+use crate::version::Differences;
+
+pub use failure::Failures;
+pub use last_seen::LastSeen;
+pub use wal_scan::WalScanner;
+
+/// The interval between two checks of something that is about to change.
+pub const POLL: Duration = Duration::from_millis(4);
+/// Work that has not advanced for this long is no longer reported as under way.
+pub const PROGRESS_EXPIRES: Duration = Duration::from_secs(3);
+/// A checkpoint is given up when the checkpointer has not advanced for this long.
+const CHECKPOINT_STALL_LIMIT: Duration = Duration::from_secs(60);
+/// Between two reports of a checkpoint's progress.
+const CHECKPOINT_POLL: Duration = Duration::from_millis(500);
+
+/// What a host's server is made of.
+pub struct Site {
+    /// Where everything is.
+    pub dir: NodeDir,
+    /// PostgreSQL's programs.
+    pub programs: Programs,
+    /// Whom they run as.
+    pub run_as: RunAs,
+    /// The cluster's passwords.
+    pub secrets: Keyring,
+    /// How standbys and clones connect to a leader.
+    pub transport: Transport,
+    /// What kills and starts.
+    pub guard: Client,
+    /// The guard's data directory, as the server knows it.
+    pub log: PathBuf,
+}
+
+/// The server's files, processes and configuration, and SQL connections to it.
+pub struct Instance {
+    pub site: Site,
+    /// The connection that is kept for maintaining slots and roles. The probe has its own, because a
+    /// server that is slow to create a slot would otherwise seem to hang.
+    pub maintenance: tokio::sync::Mutex<Option<Sql>>,
+    config: Mutex<ServerConfig>,
+    me: Mutex<Option<MemberId>>,
+}
+
+impl Instance {
+    pub fn new(site: Site, config: ServerConfig) -> Instance {
+        Instance {
+            site,
+            maintenance: tokio::sync::Mutex::default(),
+            config: Mutex::new(config),
+            me: Mutex::default(),
+        }
+    }
+
+    /// Who we are, once we know.
+    pub fn set_member(&self, me: Option<MemberId>) {
+        *self.me.lock().unwrap_or_else(PoisonError::into_inner) = me;
+    }
+
+    /// What the cluster's settings say, for the next start or reload.
+    pub fn set_config(&self, config: ServerConfig) {
+        *self.config.lock().unwrap_or_else(PoisonError::into_inner) = config;
+    }
+
+    /// The server's configuration, as it is to be.
+    pub fn config(&self) -> ServerConfig {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn me(&self) -> Result<MemberId> {
+        let me = self.me.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        me.ok_or_else(|| Error::CalledOff("this node has no seat in the cluster yet".to_string()))
+    }
+
+    pub fn port(&self) -> u16 {
+        self.config.lock().unwrap_or_else(PoisonError::into_inner).port
+    }
+
+    pub async fn sql(&self) -> Result<Sql> {
+        Sql::connect(&self.site.dir, self.port()).await
+    }
+
+    /// Whether the title of a walreceiver says that it has received WAL.
+    pub fn is_receiving(&self) -> bool {
+        let titles = self.walreceivers().into_iter().filter_map(guard::activity::title);
+        titles.into_iter().any(|title| title.contains(" streaming "))
+    }
+
+    pub fn newest_lineage(&self, timeline: Timeline) -> Result<Lineage> {
+        let pg_wal = self.site.dir.pgdata().join("pg_wal");
+        let timeline = if timeline == Timeline(0) {
+            ControlFile::read(&self.site.dir.pgdata())
+                .map_or(Timeline(0), |c| c.timeline.max(c.min_recovery_timeline))
+        } else {
+            timeline
+        };
+        Ok(history::lineage(&pg_wal, timeline)?)
+    }
+
+    /// Our past, as far as files tell.
+    pub fn lineage(&self) -> Lineage {
+        self.newest_lineage(Timeline(0)).unwrap_or_default()
+    }
+
+    pub async fn replayed(&self) -> Result<Lsn> {
+        let lsn = self
+            .sql()
+            .await?
+            .value("tell how far it has replayed", "SELECT pg_last_wal_replay_lsn()")
+            .await?;
+        lsn.parse().map_err(|_| Error::BadAnswer(format!("'{lsn}' is no position")))
+    }
+
+    /// A checkpoint, completed.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn checkpoint(&self) -> Result<()> {
+        let sql = self.sql().await?;
+        self.await_checkpointer(sql.run("checkpoint", "CHECKPOINT"), |_| ()).await
+    }
+
+    /// Makes a shutdown quick: what a first checkpoint leaves dirty, a second takes.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn prepare(&self, tell: impl Fn(Progress)) -> Result<()> {
+        let sql = self.sql().await?;
+        let twice = async {
+            sql.run("checkpoint", "CHECKPOINT").await?;
+            sql.run("checkpoint", "CHECKPOINT").await
+        };
+        self.await_checkpointer(twice, tell).await
+    }
+
+    /// Waits for a statement that waits for a checkpoint, for as long as the checkpointer advances.
+    pub async fn await_checkpointer(
+        &self,
+        statement: impl Future<Output = Result<()>>,
+        tell: impl Fn(Progress),
+    ) -> Result<()> {
+        let (pgdata, mut checkpointer) = (self.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+        let mut statement = pin!(statement);
+        while checkpointer.idle_time(&pgdata) < CHECKPOINT_STALL_LIMIT {
+            match timeout(CHECKPOINT_POLL, &mut statement).await {
+                Ok(done) => return done,
+                Err(_) => tell(checkpoint_progress("checkpoint", &checkpointer)),
+            }
+        }
+        Err(Error::Hung { what: "advance in its checkpoint", limit: CHECKPOINT_STALL_LIMIT })
+    }
+
+    pub fn program(&self, name: &str, args: &[String]) -> std::process::Command {
+        command(&self.site.programs.path(name), args, self.site.run_as, self.site.dir.dir())
+    }
+
+    /// Walreceiver processes of our server, by process title: the view is empty
+    /// while one is still connecting.
+    pub fn walreceivers(&self) -> Vec<i32> {
+        self.processes_titled("walreceiver")
+    }
+
+    /// Processes of our server with that word in their title.
+    pub fn processes_titled(&self, word: &str) -> Vec<i32> {
+        let title = |pid: &i32| guard::activity::title(*pid).is_some_and(|title| title.contains(word));
+        tree::pids(&self.site.dir.pgdata()).into_iter().filter(title).collect()
+    }
+
+    /// Removes the credentials of every term but `keep`.
+    pub fn remove_credentials(&self, keep: Option<Term>) -> Result<()> {
+        let secrets = self.site.dir.secrets();
+        let Ok(entries) = std::fs::read_dir(&secrets) else { return Ok(()) };
+        let mut removed = false;
+        for entry in entries.flatten() {
+            let term = term_of_passfile(&entry.path().display().to_string());
+            if term.is_some() && term != keep {
+                removed |= durable::remove(&entry.path())?;
+            }
+        }
+        if removed { Ok(durable::sync_dir(&secrets)?) } else { Ok(()) }
+    }
+
+    /// Whether there is a data directory at all.
+    pub fn has_data(&self) -> bool {
+        self.site.dir.pgdata().join("PG_VERSION").exists()
+    }
+
+    pub fn check_version(&self) -> Result<()> {
+        let pgdata = self.site.dir.pgdata();
+        let found = durable::text_if_there(&pgdata.join("PG_VERSION"))?.trim().to_string();
+        let programs = self.site.programs.version.major();
+        if found == programs.to_string() {
+            Ok(())
+        } else {
+            Err(Error::WrongMajor { pgdata, found, programs })
+        }
+    }
+
+    /// The last line of `postmaster.pid`, which the postmaster writes once its handlers
+    /// are there (PM_STATUS_READY and PM_STATUS_STANDBY of miscadmin.h).
+    pub fn pid_file_says_ready(&self) -> bool {
+        let text = std::fs::read_to_string(self.site.dir.pgdata().join("postmaster.pid"));
+        let status = text.unwrap_or_default().lines().nth(7).unwrap_or_default().trim().to_string();
+        matches!(status.as_str(), "ready" | "standby")
+    }
+
+    /// What is specific to the server's major version.
+    pub fn differences(&self) -> &'static Differences {
+        self.site.programs.differences
+    }
+}
+
+/// The progress of a checkpoint, whose size PostgreSQL does not tell beforehand.
+pub fn checkpoint_progress(what: &str, checkpointer: &Activity) -> Progress {
+    let detail = format!("writing dirty buffers, {} MB so far", checkpointer.bytes_written() >> 20);
+    Progress { what: what.to_string(), percent: None, detail }
+}

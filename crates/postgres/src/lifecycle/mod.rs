@@ -1,0 +1,11 @@
+//! The server's state transitions: start, stop, following a leader and promotion.
+
+mod follow;
+mod limits;
+mod promotion;
+mod start_stop;
+
+pub use follow::{Follower, renew_credential};
+pub use limits::lower_limits;
+pub use promotion::{PromoteOrder, Promoter};
+pub use start_stop::Lifecycle;

@@ -1,0 +1,8 @@
+//! Reports on the server: the periodic probe, statistics and diagnostics.
+
+pub mod diagnostics;
+pub mod probe;
+mod recovery;
+mod reply_age;
+pub mod stats;
+pub mod unlogged;

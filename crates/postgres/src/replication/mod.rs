@@ -1,0 +1,9 @@
+//! Replication slots, synchronous standbys, and connections to the servers that this one copies.
+
+pub mod failover_slots;
+pub mod pacing;
+pub mod remote_wal;
+pub mod slot_copies;
+pub mod slots;
+pub mod source;
+pub mod sync_standbys;
