@@ -126,8 +126,8 @@ fn asked(check: &Check, reads: bool) -> String {
             let wanted: &[u8] = if reads { b"in_hot_standby\0on\0" } else { b"in_hot_standby\0off\0" };
             format!(
                 "    option tcp-check\n    tcp-check connect\n    tcp-check send-binary {}\n    tcp-check expect binary {}\n    tcp-check send-binary 5800000004\n",
-                hex(&startup(role)),
-                hex(wanted)
+                hex::encode(startup(role)),
+                hex::encode(wanted)
             )
         }
     }
@@ -144,13 +144,6 @@ fn startup(role: &str) -> Vec<u8> {
     body.push(0);
     let length = u32::try_from(body.len() + 4).unwrap_or(u32::MAX);
     [length.to_be_bytes().as_slice(), &body].concat()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut all, byte| {
-        let _ = write!(all, "{byte:02x}");
-        all
-    })
 }
 
 #[cfg(test)]

@@ -42,21 +42,19 @@ fn material(why: impl ToString) -> PeersError {
 /// The print of a certificate.
 #[must_use]
 pub fn print(certificate: &CertificateDer<'_>) -> Print {
-    hex(&Sha256::digest(certificate))
+    hex::encode(Sha256::digest(certificate))
 }
 
 /// Lower-case hexadecimal.
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// The 32 bytes of a print; `None` for any other text.
 #[must_use]
 pub fn unhex(print: &str) -> Option<[u8; 32]> {
-    let byte = |i: usize| u8::from_str_radix(print.get(2 * i..2 * i + 2)?, 16).ok();
-    let bytes: Vec<u8> = (0..print.len() / 2).map(byte).collect::<Option<_>>()?;
-    bytes.try_into().ok()
+    hex::FromHex::from_hex(print).ok()
 }
 
 /// Where the keys are that belong to the certificates in `ca`.

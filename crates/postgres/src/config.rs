@@ -176,7 +176,7 @@ impl ServerConfig {
     /// changed, so that a running server needs a reload (or a restart).
     ///
     /// # Errors
-    /// `BadParameter`, `File`.
+    /// `BadParameter`, `Os`.
     pub fn install(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
         self.check()?;
         let standby = !upstream::is_promoted(dir, differences);
@@ -192,7 +192,7 @@ impl ServerConfig {
     /// Writes who may connect. Returns whether that changed.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn install_access(&self, dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<bool> {
         let mut changed = false;
         for (file, text) in self.access(differences, owner) {
@@ -208,7 +208,7 @@ pub type Section = (&'static str, Vec<(String, String)>);
 /// Puts `NOBODY` into `tanist.sync.conf`, durably. Returns whether it changed.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let text = setting_line("synchronous_standby_names", NOBODY);
     Ok(durable::replace_if_other(&dir.conf(SYNC_CONF), text.as_bytes(), owner)?)
@@ -219,7 +219,7 @@ pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 /// standbys, as PostgreSQL knows no `ANY k` there; one that is gone soon leaves the rule.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn write_rule(dir: &NodeDir, rule: &Rule, differences: &Differences, owner: RunAs) -> Result<bool> {
     let mut text = setting_line("synchronous_standby_names", &rule.to_setting());
     if differences.failover_slots {

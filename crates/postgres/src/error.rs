@@ -20,16 +20,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// Why something could not be done to the server.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A file could not be read, written or made durable.
-    #[error("TAN0401: can't {deed} {}: {source}", path.display())]
-    File {
-        /// What was tried, as a verb.
-        deed: &'static str,
-        /// On which file or directory.
-        path: PathBuf,
-        /// What the system said.
-        source: std::io::Error,
-    },
+    /// A file could not be used, or the server's system user does not exist.
+    #[error(transparent)]
+    Os(#[from] os::Error),
     /// `bin_dir` holds no PostgreSQL.
     #[error("TAN0402: no PostgreSQL programs in {}: {why}. Set [postgres] bin_dir", bin_dir.display())]
     NoPrograms {
@@ -162,7 +155,7 @@ pub enum Error {
     #[error("TAN0413: PostgreSQL is still running {0:?} after it was killed")]
     WontStop(Duration),
     /// The guard did not do what it was asked.
-    #[error("TAN0414: the guard could not {deed}: {why}")]
+    #[error("{}", guard::client::Error { request: deed, why: why.clone() })]
     Guard {
         /// What was asked.
         deed: &'static str,
@@ -277,7 +270,7 @@ impl Error {
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Error::File { .. } => "TAN0401",
+            Error::Os(e) => e.code(),
             Error::NoPrograms { .. } => "TAN0402",
             Error::UnsupportedVersion(_) => "TAN0403",
             Error::WrongMajor { .. } => "TAN0404",
@@ -327,7 +320,7 @@ impl Error {
                 !NOT_CONNECTED.iter().any(|w| why.contains(w))
             }
             Error::BadAnswer(_) | Error::ReplayBehind { .. } => true,
-            Error::File { .. }
+            Error::Os(_)
             | Error::NoPrograms { .. }
             | Error::UnsupportedVersion(_)
             | Error::WrongMajor { .. }
@@ -369,32 +362,9 @@ impl Error {
     }
 
     /// Wraps an I/O error with what was tried on which path.
-    pub fn file(deed: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Error {
-        let path = path.into();
-        move |source| Error::File { deed, path, source }
-    }
-}
-
-/// What reading the log, the control file and histories can say: that the system would
-/// not let us (a full or failing disk, rights, descriptors) says nothing about the data.
-/// That a file is missing, or what is in it, does.
-fn said(code: &'static str, deed: &'static str, path: PathBuf, source: std::io::Error) -> Error {
-    use std::io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
-    if [InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof].contains(&source.kind()) {
-        return Error::BadAnswer(format!("{code}: can't {deed} {}: {source}", path.display()));
-    }
-    Error::File { deed, path, source }
-}
-
-impl From<os::Error> for Error {
-    fn from(e: os::Error) -> Error {
-        match e {
-            os::Error::File { operation, path, source } => Error::File { deed: operation, path, source },
-            os::Error::NoUser(name) => Error::ProgramFailed {
-                program: "postgres",
-                why: format!("it can't run as root and there is no system user '{name}'"),
-            },
-        }
+    pub fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(std::io::Error) -> Error {
+        let wrap = os::Error::file(operation, path);
+        move |source| wrap(source).into()
     }
 }
 
@@ -404,43 +374,30 @@ impl From<guard::client::Error> for Error {
     }
 }
 
+impl From<wal::Error> for Error {
+    fn from(e: wal::Error) -> Error {
+        match e {
+            wal::Error::Os(e) => e.into(),
+            wal::Error::Invalid(why) => Error::BadAnswer(why),
+        }
+    }
+}
+
 impl From<WalError> for Error {
     fn from(e: WalError) -> Error {
-        let code = e.code();
-        match e {
-            WalError::Read { path, source } => said(code, "read", path, source),
-            WalError::Sync { path, source } => said(code, "fsync", path, source),
-            WalError::Write { deed, path, source } => said(code, deed, path, source),
-            WalError::Control(e) => e.into(),
-            WalError::History(e) => e.into(),
-            WalError::NoRecord(_)
-            | WalError::EndsEarly { .. }
-            | WalError::Gone { .. }
-            | WalError::Misplaced { .. } => Error::BadAnswer(format!("{code}: {e}")),
-        }
+        wal::Error::from(e).into()
     }
 }
 
 impl From<ControlError> for Error {
     fn from(e: ControlError) -> Error {
-        let code = e.code();
-        match e {
-            ControlError::Read { path, source } => said(code, "read", path, source),
-            ControlError::Damaged(_) | ControlError::Version(_) => Error::BadAnswer(format!("{code}: {e}")),
-        }
+        wal::Error::from(e).into()
     }
 }
 
 impl From<HistoryError> for Error {
     fn from(e: HistoryError) -> Error {
-        let code = e.code();
-        match e {
-            HistoryError::File { deed, path, source } => said(code, deed, path, source),
-            HistoryError::NotDurable(e) => e.into(),
-            HistoryError::Damaged { .. } | HistoryError::Unexpected { .. } => {
-                Error::BadAnswer(format!("{code}: {e}"))
-            }
-        }
+        wal::Error::from(e).into()
     }
 }
 

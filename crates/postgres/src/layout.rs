@@ -77,7 +77,7 @@ impl NodeDir {
     /// Makes all of it except `pgdata`, which `initdb` or a clone puts there whole.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn create(&self, owner: RunAs) -> Result<()> {
         durable::make_dir(&self.dir, 0o755, owner)?;
         durable::make_dir(&self.secrets(), 0o700, owner)?;

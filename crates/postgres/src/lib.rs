@@ -33,13 +33,11 @@ pub mod quote;
 mod rebuild;
 mod replication;
 pub mod roles;
-pub mod salvage;
 pub mod secrets;
 mod server;
 mod settings;
 pub mod sql;
 pub mod version;
-mod wal_end;
 pub mod witness;
 
 pub use archive::{Archived, PausedArchiver};
@@ -60,10 +58,38 @@ pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
 pub use settings::roles::Superuser;
 pub use settings::validate::{Judgement, Waits};
-pub use wal_end::WalEnd;
 
 // Temporary: former paths that other crates still use.
 pub use diagnostics as checkup;
+pub use wal::WalPosition as WalEnd;
+#[doc(hidden)]
+pub mod salvage {
+    use std::path::Path;
+
+    use wal::fetch::WalSource;
+    pub use wal::fetch::{PIECE_BYTES_MAX, Piece, StagedWal as Stage};
+
+    /// A `WalSource` whose constructors return this crate's error.
+    pub struct Shelf(WalSource);
+
+    impl Shelf {
+        pub fn of_server(pgdata: &Path) -> crate::Result<Shelf> {
+            Ok(Shelf(WalSource::of_server(pgdata)?))
+        }
+
+        pub fn of_witness(dir: &Path) -> crate::Result<Shelf> {
+            Ok(Shelf(WalSource::of_witness(dir)?))
+        }
+    }
+
+    impl std::ops::Deref for Shelf {
+        type Target = WalSource;
+
+        fn deref(&self) -> &WalSource {
+            &self.0
+        }
+    }
+}
 #[doc(hidden)]
 pub mod perform {
     pub use crate::{

@@ -5,6 +5,8 @@
 //!
 //! Never refuses: what can't be written at all is refused by `parameters::check`.
 
+pub use postgres_protocol::escape::{escape_identifier as identifier, escape_literal as literal};
+
 /// `name = 'value'` and a line end, for `postgresql.conf`. In there a quote is
 /// doubled and a backslash starts an escape, so both are doubled.
 #[must_use]
@@ -20,23 +22,6 @@ pub fn conninfo(pairs: &[(&str, String)]) -> String {
         format!("{key}='{value}'")
     });
     quoted.collect::<Vec<_>>().join(" ")
-}
-
-/// A string as an SQL literal, whatever `standard_conforming_strings` says.
-#[must_use]
-pub fn literal(text: &str) -> String {
-    let doubled = text.replace('\'', "''");
-    if doubled.contains('\\') {
-        format!(" E'{}'", doubled.replace('\\', "\\\\"))
-    } else {
-        format!("'{doubled}'")
-    }
-}
-
-/// A name as an SQL identifier.
-#[must_use]
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
 }
 
 #[cfg(test)]

@@ -36,12 +36,12 @@ impl Password {
     /// quoting in a passfile, a conninfo string or a URL.
     ///
     /// # Errors
-    /// `File` when the system has no randomness to give.
+    /// `Os` when the system has no randomness to give.
     pub fn generate() -> Result<Password> {
         let mut bytes = [0u8; PASSWORD_BYTES];
         getrandom::fill(&mut bytes)
             .map_err(|e| Error::file("read", "/dev/urandom")(std::io::Error::other(e.to_string())))?;
-        Ok(Password(bytes.iter().map(|b| format!("{b:02x}")).collect()))
+        Ok(Password(hex::encode(bytes)))
     }
 
     /// Takes a password that came from elsewhere.
@@ -165,7 +165,7 @@ impl Secrets {
     /// Reads them from `dir`; `None` when none of the files is there.
     ///
     /// # Errors
-    /// `File` (also when only some are there), `BadAnswer`.
+    /// `Os` (also when only some are there), `BadAnswer`.
     pub fn load(dir: &Path) -> Result<Option<Secrets>> {
         if durable::read_if_there(&dir.join(SUPERUSER_FILE))?.is_none() {
             return Ok(None);
@@ -181,7 +181,7 @@ impl Secrets {
     /// Puts them into `dir`, durably, each in a file of mode 0600.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn store(&self, dir: &Path, owner: RunAs) -> Result<()> {
         // The superuser's comes last: `load` takes it for a sign that all are there.
         let files = [

@@ -6,6 +6,8 @@ use std::time::Duration;
 use cluster::report::Progress;
 use cluster::standby::{Sight, Source};
 use cluster::{Lineage, Lsn, MemberId, Rule, Term, Timeline};
+use wal::WalPosition;
+use wal::fetch::StagedWal;
 
 use crate::archive::{Archived, Archiver, PausedArchiver};
 use crate::config::ServerConfig;
@@ -22,13 +24,11 @@ use crate::replication::slot_copies::{LogicalSlot, SlotCopies};
 use crate::replication::slots::{self, SlotNeed};
 use crate::replication::source::{Access, Sources};
 use crate::replication::sync_standbys::SyncStandbys;
-use crate::salvage::Stage;
 use crate::secrets::Password;
 use crate::settings::Settings;
 use crate::settings::pending::PendingRestart;
 use crate::settings::roles::{Roles, Superuser};
 use crate::settings::validate::Judgement;
-use crate::wal_end::WalEnd;
 
 /// The PostgreSQL server on this host.
 ///
@@ -173,7 +173,7 @@ impl LocalServer {
     }
 
     /// Shuts the primary down for a switchover. `None` if the shutdown stalled and it was killed.
-    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalEnd>> {
+    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalPosition>> {
         self.lifecycle.shut_down_for_handover(stall_limit).await
     }
 
@@ -188,7 +188,7 @@ impl LocalServer {
     }
 
     /// Moves WAL fetched from another member into `pg_wal`, up to `to` on `lineage`.
-    pub async fn put_in_place(&self, stage: Stage, lineage: Lineage, to: Lsn) -> Result<()> {
+    pub async fn put_in_place(&self, stage: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
         self.lifecycle.put_in_place(stage, lineage, to).await
     }
 
@@ -465,7 +465,7 @@ impl LocalServer {
     }
 
     /// Finds the end of the WAL and makes it durable. The server must not be receiving WAL.
-    pub async fn wal_end(&self) -> Result<WalEnd> {
+    pub async fn wal_end(&self) -> Result<WalPosition> {
         self.scanner.wal_end().await
     }
 

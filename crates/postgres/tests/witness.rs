@@ -8,13 +8,13 @@ mod real;
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
-use postgres::salvage::{Piece, Shelf, Stage};
-use postgres::witness::{Origin, Store};
 use postgres::{Error, RunAs};
 use real::{Server, bin15, copy_wal, scratch, wait_until};
 use tempfile::TempDir;
 use wal::control_file::ControlFile;
+use wal::fetch::{Piece, StagedWal, WalSource};
 use wal::history;
+use wal::witness::{Origin, Store};
 use wal::{ScanStart, WalEnd, scan_end};
 
 /// Bytes that come in at once: no divisor of anything.
@@ -57,26 +57,26 @@ fn logs() -> Logs {
 
 /// Everything that `pgdata` has up to `to`, as a leader would send it.
 fn feed(store: &mut Store, pgdata: &Path, from: Lsn, to: &WalEnd, seen: &mut dyn FnMut(&Store, Lsn)) {
-    let shelf = Shelf::of_server(pgdata).unwrap();
-    for (timeline, text) in shelf.histories().unwrap() {
+    let source = WalSource::of_server(pgdata).unwrap();
+    for (timeline, text) in source.histories().unwrap() {
         store.keep_history(timeline, &text).unwrap();
     }
     let (form, mut at) = (store.form(), from);
     for branch in &to.lineage.ancestors {
         while at < branch.end {
-            at = step(store, &shelf, branch.timeline, at, branch.end);
+            at = step(store, &source, branch.timeline, at, branch.end);
             seen(store, at);
         }
         at = Lsn(form.segment_start(form.segment_of(branch.end.0)));
     }
     while at < to.end {
-        at = step(store, &shelf, to.timeline, at, to.end);
+        at = step(store, &source, to.timeline, at, to.end);
         seen(store, at);
     }
 }
 
-fn step(store: &mut Store, shelf: &Shelf, timeline: Timeline, at: Lsn, end: Lsn) -> Lsn {
-    let piece = shelf.read(timeline, at, CHUNK.min(end.bytes_past(at)) as u32).unwrap();
+fn step(store: &mut Store, source: &WalSource, timeline: Timeline, at: Lsn, end: Lsn) -> Lsn {
+    let piece = source.read(timeline, at, CHUNK.min(end.bytes_past(at)) as u32).unwrap();
     store.write(piece.timeline, at, &piece.bytes).unwrap();
     store.sync().unwrap();
     Lsn(at.0 + piece.bytes.len() as u64)
@@ -90,7 +90,7 @@ fn empty(dir: &Path, pgdata: &Path) -> Store {
     let (page_bytes, segment_bytes) = (form.page_bytes, form.segment_bytes);
     let (major, timeline) = (control.major(), 1);
     let origin = Origin { sysid: control.sysid, major, page_bytes, segment_bytes, begin, timeline };
-    Store::anew(&dir.join("kept"), RunAs::current(), origin).unwrap()
+    Store::create(&dir.join("kept"), RunAs::current(), origin).unwrap()
 }
 
 #[test]
@@ -126,11 +126,11 @@ fn what_a_witness_keeps_ends_where_the_servers_log_does() {
 }
 
 /// As an agent does it: whole segments from the one of our end on, and what it checks.
-fn take(shelf: &Shelf, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut Piece)) -> Result<(), Error> {
+fn take(source: &WalSource, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut Piece)) -> Result<(), Error> {
     let ours = end_of(pgdata);
-    let mut stage = Stage::begin(pgdata, ours.timeline, ours.end, RunAs::for_server().unwrap())?;
+    let mut stage = StagedWal::begin(pgdata, ours.timeline, ours.end, RunAs::for_server().unwrap())?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: to.timeline };
-    for (timeline, text) in shelf.histories()? {
+    for (timeline, text) in source.histories()? {
         if timeline == to.timeline {
             lineage = history::parse(timeline, &text)?;
         }
@@ -138,11 +138,11 @@ fn take(shelf: &Shelf, pgdata: &Path, to: &WalEnd, spoil: impl Fn(&mut Piece)) -
     }
     let mut at = stage.first();
     while at < to.end {
-        let mut piece = shelf.read(to.timeline, at, CHUNK.min(to.end.bytes_past(at)) as u32)?;
+        let mut piece = source.read(to.timeline, at, CHUNK.min(to.end.bytes_past(at)) as u32)?;
         spoil(&mut piece);
         at = stage.put(&piece)?;
     }
-    stage.finish(&lineage, to.end)
+    Ok(stage.finish(&lineage, to.end)?)
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_standby_that_is_given_wal_has_all_of_it_and_nothing_that_is_damaged() {
     let mut store = empty(dir.path(), &logs.early);
     let begin = store.origin().begin;
     feed(&mut store, &logs.server.pgdata, begin, &whole, &mut |_, _| {});
-    let shelf = Shelf::of_witness(store.dir()).unwrap();
+    let source = WalSource::of_witness(store.dir()).unwrap();
     let (early, later) = (end_of(&logs.early), end_of(&logs.later));
     assert!(early.end < later.end && later.end < whole.end);
     // A byte that fell over, on the last piece of all.
@@ -164,7 +164,7 @@ fn a_standby_that_is_given_wal_has_all_of_it_and_nothing_that_is_damaged() {
             piece.bytes[middle] ^= 1;
         }
     };
-    assert!(take(&shelf, &logs.early, &whole, flip).is_err());
+    assert!(take(&source, &logs.early, &whole, flip).is_err());
     assert_eq!(end_of(&logs.early), early, "what was damaged was taken");
     // Another log, before the place where ours ends.
     let foreign = |piece: &mut Piece| {
@@ -172,14 +172,14 @@ fn a_standby_that_is_given_wal_has_all_of_it_and_nothing_that_is_damaged() {
             piece.bytes[0] ^= 1;
         }
     };
-    assert!(take(&shelf, &logs.early, &whole, foreign).is_err());
+    assert!(take(&source, &logs.early, &whole, foreign).is_err());
     assert_eq!(end_of(&logs.early), early, "another log was taken");
     // First on the same timeline, then over the switch.
     for to in [&later, &whole] {
-        take(&shelf, &logs.early, to, |_| {}).unwrap();
+        take(&source, &logs.early, to, |_| {}).unwrap();
         let end = end_of(&logs.early);
         assert_eq!((end.end, end.timeline, &end.lineage), (to.end, to.timeline, &to.lineage));
     }
     assert!(!logs.early.join("pg_wal/tanist-salvage").exists());
-    assert!(shelf.read(Timeline(2), Lsn(begin.0 - 1), 1).is_err(), "what is not there is not given");
+    assert!(source.read(Timeline(2), Lsn(begin.0 - 1), 1).is_err(), "what is not there is not given");
 }

@@ -14,10 +14,10 @@ use std::path::Path;
 use cluster::Timeline;
 use os::{RunAs, durable};
 
-use super::WalError;
-use super::segment::Segment;
 use crate::control_file::ControlFile;
+use crate::error::WalError;
 use crate::history;
+use crate::segment::Segment;
 
 /// What PostgreSQL removes at a start if we end in the middle (`RemoveTempXlogFiles`).
 pub(super) const NEW: &str = "xlogtemp.tanist";
@@ -50,7 +50,7 @@ pub fn fill(pgdata: &Path, timeline: Timeline, owner: RunAs) -> Result<usize, Wa
     }
     if made > 0 {
         durable::sync_dir(&pg_wal).map_err(|e| WalError::Write {
-            deed: "fsync",
+            operation: "fsync",
             path: pg_wal.clone(),
             source: io::Error::other(e.to_string()),
         })?;
@@ -69,7 +69,7 @@ pub(super) fn copy(from: &Path, to: &Path, shared: u64, whole: u64, owner: RunAs
         .and_then(|()| new.sync_all());
     written.map_err(WalError::write("write", to))?;
     owner.own(to).map_err(|e| WalError::Write {
-        deed: "give away",
+        operation: "give away",
         path: to.to_path_buf(),
         source: io::Error::other(e.to_string()),
     })

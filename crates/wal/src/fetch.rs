@@ -1,6 +1,6 @@
 //! WAL handed from one member's disk to another's ((a) 5, (g) of the protocol).
 //!
-//! The giver reads whole stretches of segment files off its `Shelf`. The taker
+//! The giver reads whole stretches of segment files off its `WalSource`. The taker
 //! puts them beside its log, walks them record by record over their checksums up
 //! to where they must reach, fsyncs them, and only then renames them into its
 //! `pg_wal`: so neither a running startup process nor a crash sees half of it.
@@ -13,16 +13,15 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
-use os::RunAs;
-use os::durable::{self, PRIVATE};
-use wal::control_file::ControlFile;
-use wal::history;
-use wal::page::Form;
-use wal::segment::{Segment, holders, read_up_to};
-use wal::{WalError, scan};
+use os::durable::PRIVATE;
+use os::{RunAs, durable};
 
-use crate::error::{Error, Result};
+use crate::control_file::ControlFile;
+use crate::error::{Error, Result, WalError};
+use crate::page::Form;
+use crate::segment::{Segment, holders, read_up_to};
 use crate::witness::Store;
+use crate::{history, scan};
 
 /// Most bytes that are handed over at once.
 pub const PIECE_BYTES_MAX: u32 = 1 << 20;
@@ -42,34 +41,34 @@ pub struct Piece {
 
 /// The log of a member, to be read by others.
 #[derive(Clone, Debug)]
-pub struct Shelf {
+pub struct WalSource {
     dir: PathBuf,
     form: Form,
 }
 
-impl Shelf {
+impl WalSource {
     /// What a witness keeps in `dir`.
     ///
     /// # Errors
-    /// `File`, `BadAnswer`: it keeps nothing yet.
-    pub fn of_witness(dir: &Path) -> Result<Shelf> {
+    /// `Os`, `Invalid`: it keeps nothing yet.
+    pub fn of_witness(dir: &Path) -> Result<WalSource> {
         let store = Store::open(dir, RunAs::current())?;
-        let store = store.ok_or_else(|| Error::BadAnswer("no WAL is kept here yet".to_string()))?;
-        Ok(Shelf { dir: dir.to_owned(), form: store.form() })
+        let store = store.ok_or_else(|| Error::Invalid("no WAL is kept here yet".to_string()))?;
+        Ok(WalSource { dir: dir.to_owned(), form: store.form() })
     }
 
     /// The log of a server.
     ///
     /// # Errors
     /// What the control file says.
-    pub fn of_server(pgdata: &Path) -> Result<Shelf> {
-        Ok(Shelf { dir: pgdata.join("pg_wal"), form: ControlFile::read(pgdata)?.form()? })
+    pub fn of_server(pgdata: &Path) -> Result<WalSource> {
+        Ok(WalSource { dir: pgdata.join("pg_wal"), form: ControlFile::read(pgdata)?.form()? })
     }
 
     /// Every history file that is here, lowest timeline first.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn histories(&self) -> Result<Vec<(Timeline, Vec<u8>)>> {
         let mut all = Vec::new();
         for timeline in history::list(&self.dir)? {
@@ -81,7 +80,7 @@ impl Shelf {
     /// At most `bytes_max` bytes from `at` on, as the past that ends on `timeline` sees them.
     ///
     /// # Errors
-    /// `BadAnswer` when they are not here; `File`.
+    /// `Invalid` when they are not here; `Os`.
     pub fn read(&self, timeline: Timeline, at: Lsn, bytes_max: u32) -> Result<Piece> {
         let lineage = history::lineage(&self.dir, timeline)?;
         let number = self.form.segment_of(at.0);
@@ -109,7 +108,7 @@ impl Shelf {
 
 /// WAL on its way into a standby's log.
 #[derive(Debug)]
-pub struct Stage {
+pub struct StagedWal {
     pg_wal: PathBuf,
     dir: PathBuf,
     form: Form,
@@ -121,17 +120,26 @@ pub struct Stage {
     histories: Vec<(Timeline, Vec<u8>)>,
 }
 
-impl Stage {
+impl StagedWal {
     /// Begins to take WAL that follows `from`, where our log ends, on `timeline`.
     ///
     /// # Errors
-    /// `File`, what the control file says.
-    pub fn begin(pgdata: &Path, timeline: Timeline, from: Lsn, owner: RunAs) -> Result<Stage> {
+    /// `Os`, what the control file says.
+    pub fn begin(pgdata: &Path, timeline: Timeline, from: Lsn, owner: RunAs) -> Result<StagedWal> {
         let (pg_wal, form) = (pgdata.join("pg_wal"), ControlFile::read(pgdata)?.form()?);
         let dir = pg_wal.join(STAGE);
         clear(&dir)?;
         durable::make_dir(&dir, 0o700, owner)?;
-        Ok(Stage { pg_wal, dir, form, owner, from, timeline, segments: Vec::new(), histories: Vec::new() })
+        Ok(StagedWal {
+            pg_wal,
+            dir,
+            form,
+            owner,
+            from,
+            timeline,
+            segments: Vec::new(),
+            histories: Vec::new(),
+        })
     }
 
     /// Where the first piece must begin: with its segment.
@@ -154,7 +162,7 @@ impl Stage {
     /// Takes a piece; returns where the next must begin.
     ///
     /// # Errors
-    /// `BadAnswer` for one that is out of its place; `File`.
+    /// `Invalid` for one that is out of its place; `Os`.
     pub fn put(&mut self, piece: &Piece) -> Result<Lsn> {
         let number = self.form.segment_of(piece.at.0);
         let offset = piece.at.0 - self.form.segment_start(number);
@@ -182,7 +190,7 @@ impl Stage {
     /// and puts it into its place, durably.
     ///
     /// # Errors
-    /// `BadAnswer`: nothing was changed; `File`.
+    /// `Invalid`: nothing was changed; `Os`.
     pub fn finish(self, lineage: &Lineage, to: Lsn) -> Result<()> {
         let begin = self.first();
         let found = scan::end_near(&self.dir, &self.form, lineage, begin, begin)?;
@@ -235,7 +243,7 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
+impl Drop for StagedWal {
     /// What was broken off would only take room.
     fn drop(&mut self) {
         let _ = clear(&self.dir);

@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Timeline};
 
-use super::WalError;
-use super::page::Form;
-use super::scan::{self, ScanStart, WalEnd};
-use super::segment::{self, Segment};
 use crate::control_file::ControlFile;
+use crate::error::WalError;
+use crate::page::Form;
+use crate::scan::{self, ScanStart, WalEnd};
+use crate::segment::{self, Segment};
 
 /// What is put behind the name of a file that is set aside. PostgreSQL knows
 /// no such name and leaves it alone.

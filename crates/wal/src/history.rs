@@ -24,10 +24,10 @@ const HISTORY_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The file system said no.
-    #[error("can't {deed} {}: {source}", path.display())]
+    #[error("can't {operation} {}: {source}", path.display())]
     File {
         /// What was tried, as a verb.
-        deed: &'static str,
+        operation: &'static str,
         /// On which file.
         path: PathBuf,
         /// What the system said.
@@ -202,9 +202,9 @@ pub fn install(pg_wal: &Path, timeline: Timeline, text: &[u8], owner: RunAs) -> 
     Ok(durable::replace(&pg_wal.join(file_name(timeline)), text, owner)?)
 }
 
-fn file_error(deed: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> HistoryError {
+fn file_error(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> HistoryError {
     let path = path.into();
-    move |source| HistoryError::File { deed, path, source }
+    move |source| HistoryError::File { operation, path, source }
 }
 
 #[cfg(test)]

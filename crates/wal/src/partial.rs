@@ -10,8 +10,8 @@ use std::path::Path;
 
 use os::{RunAs, durable};
 
-use super::WalError;
-use super::between::{NEW, copy};
+use crate::between::{NEW, copy};
+use crate::error::WalError;
 
 /// Copies each `*.partial` of `pg_wal` to the name that it had, as it is without an archive: after a
 /// promotion, and before a start. Also while the summarizer is off: a reload switches it on.

@@ -4,7 +4,7 @@ use cluster::{Lineage, Lsn};
 
 /// Where our log ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalEnd {
+pub struct WalPosition {
     /// Our past.
     pub lineage: Lineage,
     /// Start of the last whole record, which says whose it is (C-1).

@@ -10,7 +10,7 @@
 
 use cluster::{Lineage, Lsn, Timeline};
 
-use super::page::{self, BadPage, Form, PageHeader, u32_at, u64_at};
+use crate::page::{self, BadPage, Form, PageHeader, u32_at, u64_at};
 
 /// Bytes of a record's header (`SizeOfXLogRecord`).
 pub const RECORD_HEADER: usize = 24;

@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
 
-use super::WalError;
-use super::page::{self, BadPage, Form};
-use super::record::{End, Pages as _, Record, Walk};
-use super::segment::{self, View};
 use crate::control_file::{ControlFile, DbState};
+use crate::error::WalError;
 use crate::history;
+use crate::page::{self, BadPage, Form};
+use crate::record::{End, Pages as _, Record, Walk};
+use crate::segment::{self, View};
 
 /// How far back from the replayed place a record is looked for, before the walk
 /// begins at the redo pointer instead.

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Timeline};
 
-use super::WalError;
-use super::page::Form;
-use super::record::Pages;
+use crate::error::WalError;
+use crate::page::Form;
+use crate::record::Pages;
 
 /// How much is read at once: a few hundred records' worth, and a power of two
 /// so that no window spans two segments.

@@ -7,8 +7,8 @@ use cluster::lineage::Branch;
 use cluster::{Lineage, Lsn, Timeline};
 use proptest::prelude::*;
 
-use super::page::{BadPage, Form, LONG_HEADER, SHORT_HEADER};
-use super::record::{End, Pages, Record, Walk};
+use crate::page::{BadPage, Form, LONG_HEADER, SHORT_HEADER};
+use crate::record::{End, Pages, Record, Walk};
 
 const SEGMENT: u64 = 1 << 20;
 const PAGE: u64 = 8192;

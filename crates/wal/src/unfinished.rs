@@ -32,12 +32,12 @@ use std::time::SystemTime;
 
 use cluster::Lsn;
 
-use super::WalError;
-use super::page::Form;
-use super::record::End;
-use super::scan::{self, ScanStart, WalEnd};
-use super::segment::Segment;
 use crate::control_file::ControlFile;
+use crate::error::WalError;
+use crate::page::Form;
+use crate::record::End;
+use crate::scan::{self, ScanStart, WalEnd};
+use crate::segment::Segment;
 
 /// Most tails that are kept; the oldest goes first.
 pub const KEPT_FILES_MAX: usize = 4;

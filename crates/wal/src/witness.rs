@@ -18,16 +18,15 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cluster::{Lineage, Lsn, Timeline};
-use os::RunAs;
-use os::durable::{self, PRIVATE};
+use os::durable::PRIVATE;
+use os::{RunAs, durable};
 use serde::{Deserialize, Serialize};
-use wal::history;
-use wal::page::Form;
-use wal::scan;
-use wal::segment::{self, Segment, holders};
 
 use crate::error::{Error, Result};
-use crate::wal_end::WalEnd;
+use crate::page::Form;
+use crate::position::WalPosition;
+use crate::segment::{Segment, holders};
+use crate::{history, scan, segment};
 
 /// Name of the file that tells whose log it is.
 const ORIGIN: &str = "origin";
@@ -55,10 +54,10 @@ impl Origin {
     /// What all pages of it have in common.
     ///
     /// # Errors
-    /// `BadAnswer` where a number is impossible.
+    /// `Invalid` where a number is impossible.
     pub fn form(&self) -> Result<Form> {
         let form = Form::new(self.major, self.sysid, self.page_bytes, self.segment_bytes);
-        form.ok_or_else(|| Error::BadAnswer(format!("no WAL has the form {self:?}")))
+        form.ok_or_else(|| Error::Invalid(format!("no WAL has the form {self:?}")))
     }
 }
 
@@ -79,11 +78,11 @@ impl Store {
     /// What is in `dir`; `None` when there is nothing, or nothing that was finished.
     ///
     /// # Errors
-    /// `File`, `BadAnswer`.
+    /// `Os`, `Invalid`.
     pub fn open(dir: &Path, owner: RunAs) -> Result<Option<Store>> {
         let Some(text) = durable::read_if_there(&dir.join(ORIGIN))? else { return Ok(None) };
         let origin: Origin = serde_json::from_slice(&text)
-            .map_err(|e| Error::BadAnswer(format!("{} is damaged: {e}", dir.join(ORIGIN).display())))?;
+            .map_err(|e| Error::Invalid(format!("{} is damaged: {e}", dir.join(ORIGIN).display())))?;
         let form = origin.form()?;
         Ok(Some(Store { dir: dir.to_owned(), owner, origin, form, open: None, doubted: Cell::new(false) }))
     }
@@ -91,8 +90,8 @@ impl Store {
     /// Throws away what is in `dir` and begins at `origin`.
     ///
     /// # Errors
-    /// `File`, `BadAnswer`.
-    pub fn anew(dir: &Path, owner: RunAs, origin: Origin) -> Result<Store> {
+    /// `Os`, `Invalid`.
+    pub fn create(dir: &Path, owner: RunAs, origin: Origin) -> Result<Store> {
         let form = origin.form()?;
         // Without it, nothing else in there counts.
         durable::remove(&dir.join(ORIGIN))?;
@@ -131,7 +130,7 @@ impl Store {
     /// The past that ends on `timeline`, by the histories that are here.
     ///
     /// # Errors
-    /// `Wal`.
+    /// `Invalid`.
     pub fn lineage(&self, timeline: Timeline) -> Result<Lineage> {
         Ok(history::lineage(&self.dir, timeline)?)
     }
@@ -145,7 +144,7 @@ impl Store {
     /// Keeps the history of `timeline`.
     ///
     /// # Errors
-    /// `File`, or that it is no history.
+    /// `Os`, or that it is no history.
     pub fn keep_history(&self, timeline: Timeline, text: &[u8]) -> Result<()> {
         history::parse(timeline, text)?;
         Ok(durable::replace_if_other(&self.dir.join(history::file_name(timeline)), text, self.owner)
@@ -156,7 +155,7 @@ impl Store {
     ///
     /// # Errors
     /// What the scan says: then there is no position.
-    pub fn end(&self) -> Result<Option<WalEnd>> {
+    pub fn end(&self) -> Result<Option<WalPosition>> {
         self.refuse_doubted()?;
         let files: BTreeSet<Segment> =
             segment::list(&self.dir, self.form.segment_bytes)?.into_iter().collect();
@@ -169,7 +168,7 @@ impl Store {
         let Some(found) = best else { return Ok(None) };
         segment::sync(&self.dir, &found.files).inspect_err(|_| self.doubted.set(true))?;
         let (last_start, end) = (found.record.start, found.end);
-        Ok(Some(WalEnd { lineage: found.lineage, last_start, end, replay: end }))
+        Ok(Some(WalPosition { lineage: found.lineage, last_start, end, replay: end }))
     }
 
     /// The pasts that lead through the place where our part begins.
@@ -198,7 +197,7 @@ impl Store {
     /// Writes `bytes` of `timeline` at `at`; durable only after `sync`.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn write(&mut self, timeline: Timeline, at: Lsn, bytes: &[u8]) -> Result<()> {
         let (mut at, mut bytes) = (at.0, bytes);
         while !bytes.is_empty() {
@@ -217,7 +216,7 @@ impl Store {
     /// Makes what was written durable.
     ///
     /// # Errors
-    /// `File`: nothing may be acknowledged then.
+    /// `Os`: nothing may be acknowledged then.
     pub fn sync(&mut self) -> Result<()> {
         self.refuse_doubted()?;
         let Some((segment, file)) = &self.open else { return Ok(()) };
@@ -230,7 +229,7 @@ impl Store {
 
     fn refuse_doubted(&self) -> Result<()> {
         let why = "an fsync of its WAL has failed: look at the disk, then 'tanist reinit' this witness";
-        if self.doubted.get() { Err(Error::BadAnswer(why.to_string())) } else { Ok(()) }
+        if self.doubted.get() { Err(Error::Invalid(why.to_string())) } else { Ok(()) }
     }
 
     fn turn_to(&mut self, segment: Segment) -> Result<(PathBuf, &File)> {
@@ -269,7 +268,7 @@ impl Store {
     /// Bytes on disk.
     ///
     /// # Errors
-    /// `Wal`.
+    /// `Invalid`.
     pub fn bytes(&self) -> Result<u64> {
         let files = segment::list(&self.dir, self.form.segment_bytes)?;
         Ok(files.len() as u64 * u64::from(self.form.segment_bytes))
@@ -279,7 +278,7 @@ impl Store {
     /// `timeline` is the one that is being received. Returns whether there were any.
     ///
     /// # Errors
-    /// `File`, `Wal`.
+    /// `Os`, `Invalid`.
     pub fn prune(&mut self, keep: Lsn, timeline: Timeline) -> Result<bool> {
         let first = self.form.segment_of(keep.0);
         let begin = Lsn(self.form.segment_start(first));

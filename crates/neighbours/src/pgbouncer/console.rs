@@ -14,6 +14,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 use std::time::Duration;
 
+use postgres_protocol::escape::escape_identifier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_postgres::NoTls;
@@ -155,7 +156,7 @@ fn targets(pgbouncer: &PgBouncer) -> Vec<String> {
     if pgbouncer.databases.contains_key("*") {
         return vec![String::new()];
     }
-    pgbouncer.databases.keys().map(|name| format!(" \"{}\"", name.replace('"', "\"\""))).collect()
+    pgbouncer.databases.keys().map(|name| format!(" {}", escape_identifier(name))).collect()
 }
 
 async fn within(done: impl Future<Output = Result<(), String>>) -> Result<(), String> {

@@ -28,7 +28,7 @@ impl Archiver {
     /// May be repeated.
     ///
     /// # Errors
-    /// `File`, `Sql` and its kin.
+    /// `Os`, `Sql` and its kin.
     pub async fn close_archive_gaps(
         &self,
         timeline: Timeline,

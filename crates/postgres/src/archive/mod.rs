@@ -91,7 +91,7 @@ impl Archiver {
     /// On a standby: records the primary's position, or forgets it if the primary does not archive.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub async fn follow_archiving(&self, archived: Option<Archived>) -> Result<()> {
         let _turn = self.turn.lock().await;
         let ledger = archived.map(|archived| Ledger { archived, own_from: None, deferred: [].into() });
@@ -111,7 +111,7 @@ impl Archiver {
     /// unarchived position, or `None` if no member knows it. May be repeated.
     ///
     /// # Errors
-    /// `File`, `BadAnswer`.
+    /// `Os`, `BadAnswer`.
     pub async fn inherit_archiving(&self, timeline: Timeline, reported: &[Archived]) -> Result<Option<Lsn>> {
         let _turn = self.turn.lock().await;
         let (wal, own) = (WalDir::of(&self.pg.site.dir, timeline)?, self.ledger());
@@ -149,7 +149,7 @@ impl Archiver {
     /// inherited files from blocking the archiver.
     ///
     /// # Errors
-    /// `File`, `Sql` and its kin.
+    /// `Os`, `Sql` and its kin.
     pub async fn track_archiving(&self, timeline: Timeline, end: Lsn) -> Result<()> {
         let _turn = self.turn.lock().await;
         let Some(before) = self.ledger().filter(|l| l.is_own(timeline)) else {

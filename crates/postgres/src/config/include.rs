@@ -14,7 +14,7 @@ use crate::layout::{MAIN_CONF, NodeDir};
 /// whether the file changed.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn include_ours_last(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let path = dir.conf("postgresql.conf");
     let text = durable::text_if_there(&path)?;
@@ -25,7 +25,7 @@ pub fn include_ours_last(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 /// empty is taken to be in the making.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn overruling(dir: &NodeDir) -> Result<Option<String>> {
     let text = durable::text_if_there(&dir.conf("postgresql.conf"))?;
     Ok((overrules(&text) && dir.conf(MAIN_CONF).exists()).then_some(text))
@@ -55,7 +55,7 @@ fn with_include_last(text: &str) -> String {
 /// whole, and whichever loses is only an ALTER SYSTEM that its author sees undone.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn strip_overrides(dir: &NodeDir, owner: RunAs) -> Result<bool> {
     let path = dir.conf("postgresql.auto.conf");
     let text = durable::text_if_there(&path)?;

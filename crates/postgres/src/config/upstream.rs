@@ -123,7 +123,7 @@ impl Transport {
 /// Puts the settings for `upstream` (`None`: cut) on disk. Returns whether they changed.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn write(
     dir: &NodeDir,
     upstream: Option<&Upstream>,
@@ -137,7 +137,7 @@ pub fn write(
 /// Whether `write` would change nothing.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Differences) -> Result<bool> {
     Ok(durable::text_if_there(&dir.conf(file_name(differences)))? == text_for(dir, upstream, differences))
 }
@@ -145,7 +145,7 @@ pub fn is_on_disk(dir: &NodeDir, upstream: Option<&Upstream>, differences: &Diff
 /// Whether `recovery.conf` delays replay by `delay_s`: 11 shows none of that file in `pg_settings`.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn has_delay(dir: &NodeDir, delay_s: u32) -> Result<bool> {
     Ok(durable::text_if_there(&dir.conf(RECOVERY_CONF))?.contains(&delay_line(delay_s)))
 }
@@ -159,7 +159,7 @@ pub fn standby_file(differences: &Differences) -> &'static str {
 /// Has the next start be one of a standby. An upstream that is on disk stays.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn make_standby(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
     if differences.standby_signal {
         durable::replace_if_other(&dir.conf(standby_file(differences)), b"", owner)?;
@@ -177,7 +177,7 @@ const PROMOTED: &str = "# This server was promoted. Whoever starts it next start
 /// must not open a server that leads no more.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn make_standby_again(dir: &NodeDir, differences: &Differences, owner: RunAs) -> Result<()> {
     let file = dir.conf(standby_file(differences));
     if file.exists() {
@@ -197,7 +197,7 @@ pub fn is_promoted(dir: &NodeDir, differences: &Differences) -> bool {
 /// The term of the leader that the settings on disk name; `None`: cut.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn term_on_disk(dir: &NodeDir, differences: &Differences) -> Result<Option<Term>> {
     let text = durable::text_if_there(&dir.conf(file_name(differences)))?;
     Ok(text.split('\'').find_map(term_of_passfile))

@@ -34,10 +34,10 @@ fn a_copy_is_no_cure_for_a_host_that_will_not_read_or_write() {
         let all: [Error; 6] = [
             WalError::Read { path: path(), source: io(number) }.into(),
             WalError::Sync { path: path(), source: io(number) }.into(),
-            WalError::Write { deed: "blank", path: path(), source: io(number) }.into(),
+            WalError::Write { operation: "blank", path: path(), source: io(number) }.into(),
             WalError::Control(ControlError::Read { path: path(), source: io(number) }).into(),
             ControlError::Read { path: path(), source: io(number) }.into(),
-            HistoryError::File { deed: "list", path: path(), source: io(number) }.into(),
+            HistoryError::File { operation: "list", path: path(), source: io(number) }.into(),
         ];
         for error in all {
             assert_eq!(error.is_of_the_data(), of_the_data, "{error}");

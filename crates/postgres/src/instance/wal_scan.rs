@@ -7,13 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cluster::Lsn;
-use wal::ScanStart;
 use wal::control_file::{ControlFile, DbState};
+use wal::{ScanStart, WalPosition};
 
 use crate::blocking::off_loop;
 use crate::error::Result;
 use crate::instance::{Instance, LastSeen};
-use crate::wal_end::WalEnd;
 
 /// An election does not wait longer for a login that a catalog lock may be blocking.
 const LOGIN_TIMEOUT: Duration = Duration::from_millis(200);
@@ -23,11 +22,11 @@ pub struct WalScanner {
     pg: Arc<Instance>,
     last_seen: Arc<LastSeen>,
     /// The result of the last scan.
-    last: Mutex<Option<WalEnd>>,
+    last: Mutex<Option<WalPosition>>,
     /// Held during a scan, so that a second caller resumes from its result.
     turn: tokio::sync::Mutex<()>,
     /// The end of the WAL of a stopped server, which is read once.
-    stopped_end: Mutex<Option<WalEnd>>,
+    stopped_end: Mutex<Option<WalPosition>>,
 }
 
 impl WalScanner {
@@ -46,14 +45,14 @@ impl WalScanner {
     ///
     /// # Errors
     /// What the scan says: the server then has no position.
-    pub async fn wal_end(&self) -> Result<WalEnd> {
+    pub async fn wal_end(&self) -> Result<WalPosition> {
         let running = self.pg.site.guard.status().await?.postmaster.is_some();
         let replayed = if running { self.replayed_at_least().await } else { None };
         self.wal_end_from(replayed).await
     }
 
     /// As `wal_end`, of a server that has replayed so far.
-    pub async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalEnd> {
+    pub async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
         let _turn = self.turn.lock().await;
         let (pgdata, from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
         let found = off_loop(move || {
@@ -62,7 +61,7 @@ impl WalScanner {
             let control = ControlFile::read(&pgdata)?;
             let recovers_from = if control.state == DbState::ShutDown { found.end } else { control.redo };
             let replay = replayed.unwrap_or(recovers_from);
-            Ok(WalEnd { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
+            Ok(WalPosition { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
         });
         let found = found.await;
         *self.last.lock().unwrap_or_else(PoisonError::into_inner) = found.as_ref().ok().cloned();
@@ -74,7 +73,7 @@ impl WalScanner {
         replayed.max(self.last_scan().map(|scan| scan.end)).map_or(ScanStart::Redo, ScanStart::Replayed)
     }
 
-    pub fn last_scan(&self) -> Option<WalEnd> {
+    pub fn last_scan(&self) -> Option<WalPosition> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -96,12 +95,12 @@ impl WalScanner {
         *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    pub fn cached_stopped_end(&self) -> Option<WalEnd> {
+    pub fn cached_stopped_end(&self) -> Option<WalPosition> {
         self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Valid until the server starts or its files change.
-    pub fn cache_stopped_end(&self, end: WalEnd) {
+    pub fn cache_stopped_end(&self, end: WalPosition) {
         *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
     }
 }

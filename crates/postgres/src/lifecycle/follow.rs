@@ -53,7 +53,7 @@ impl Follower {
     /// a standby that had an upstream is stopped for it.
     ///
     /// # Errors
-    /// `AckPathStays`, `File`, `Guard`.
+    /// `AckPathStays`, `Os`, `Guard`.
     pub async fn cut(&self) -> Result<()> {
         if !self.pg.has_data() {
             return self.pg.remove_credentials(None);
@@ -94,7 +94,7 @@ impl Follower {
     /// Streams from the leader of `term` at `address`; starts the server if it is down.
     ///
     /// # Errors
-    /// `StartFailed`, `File`, `Guard`.
+    /// `StartFailed`, `Os`, `Guard`.
     pub async fn follow(&self, term: Term, address: &str) -> Result<()> {
         let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
         if !self.pg.has_data() {
@@ -196,7 +196,7 @@ impl Follower {
 /// next connection on.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub async fn renew_credential(pg: &Instance) -> Result<()> {
     let (dir, secrets) = (pg.site.dir.clone(), pg.site.secrets.clone());
     let differences = pg.differences();

@@ -32,7 +32,7 @@ const ALONE: [(&str, &str); 3] =
 /// asked for. Returns whether it did.
 ///
 /// # Errors
-/// `File`, `Guard`, `ProgramFailed`; the server can be started as before.
+/// `Os`, `Guard`, `ProgramFailed`; the server can be started as before.
 pub async fn lower_limits(
     pg: &Instance,
     scanner: &WalScanner,

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use os::durable;
 use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
-use wal::{between, history, partial, timelines};
+use wal::{WalPosition, between, history, partial, timelines};
 
 use crate::command::{command, run};
 use crate::config::include;
@@ -25,7 +25,6 @@ use crate::programs::promotion::{PromotionMethod, offered, usual};
 use crate::replication::sync_standbys::SyncStandbys;
 use crate::settings::Settings;
 use crate::sql::{Sql, read, text};
-use crate::wal_end::WalEnd;
 
 /// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
 pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
@@ -110,7 +109,7 @@ impl Promoter {
     /// The end of the log, on a server that has seen no timeline beyond the log's own: one
     /// that has fetched the history of a leader that it never got a record of may follow
     /// that already, and would be promoted from there. Such a one is restarted.
-    async fn log_to_promote(&self) -> Result<WalEnd> {
+    async fn log_to_promote(&self) -> Result<WalPosition> {
         let log = self.scanner.wal_end().await?;
         if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
             return Ok(log);
@@ -241,7 +240,7 @@ impl Promoter {
     }
 
     /// C6: the timeline is the reserved one and its history says what it must.
-    fn verify(&self, expected: Timeline, log: &WalEnd) -> Result<()> {
+    fn verify(&self, expected: Timeline, log: &WalPosition) -> Result<()> {
         let pgdata = self.pg.site.dir.pgdata();
         // The end-of-recovery record sets the second; the first checkpoint moves it to the first.
         let control = ControlFile::read(&pgdata)?;

@@ -13,7 +13,8 @@ use os::{RunAs, durable};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use wal::control_file::{ControlFile, DbState};
-use wal::timelines;
+use wal::fetch::StagedWal;
+use wal::{WalPosition, timelines};
 
 use crate::blocking::off_loop;
 use crate::command::ENVIRONMENT;
@@ -24,9 +25,7 @@ use crate::instance::{Failures, Instance, LastSeen, POLL, WalScanner};
 use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
 use crate::replication::slot_copies::SlotCopies;
 use crate::replication::sync_standbys::SyncStandbys;
-use crate::salvage::Stage;
 use crate::settings::Settings;
-use crate::wal_end::WalEnd;
 
 /// A start fails when recovery has not advanced for this long.
 pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);
@@ -93,7 +92,7 @@ impl Lifecycle {
     /// Starts the server as a standby that streams from nobody.
     ///
     /// # Errors
-    /// `StartFailed`, `PortTaken`, `Guard`, `File`.
+    /// `StartFailed`, `PortTaken`, `Guard`, `Os`.
     pub async fn start_cut(&self) -> Result<()> {
         self.pg.remove_credentials(None)?;
         self.set_upstream(None).await?;
@@ -179,7 +178,7 @@ impl Lifecycle {
     /// what must not acknowledge any more is killed without it.
     ///
     /// # Errors
-    /// `Guard`, `File`.
+    /// `Guard`, `Os`.
     pub async fn kill_tree(&self) -> Result<()> {
         self.scanner.forget_stopped_end();
         match timeout(GUARD_KILLS, self.pg.site.guard.kill_tree()).await {
@@ -209,7 +208,7 @@ impl Lifecycle {
     /// Stops the server in order, or kills it when its shutdown stops advancing.
     ///
     /// # Errors
-    /// `Guard`, `File`.
+    /// `Guard`, `Os`.
     pub async fn stop(&self) -> Result<()> {
         if self.pg.site.guard.status().await?.postmaster.is_some() {
             // One that ended meanwhile needs no signal.
@@ -228,7 +227,7 @@ impl Lifecycle {
     /// once. What it has in memory is written first, while it still serves.
     ///
     /// # Errors
-    /// `Guard`, `File`.
+    /// `Guard`, `Os`.
     pub async fn stop_that(&self, pid: u32, tell: impl Fn(Progress)) -> Result<()> {
         let runs = self.pg.site.guard.status().await?.postmaster;
         if runs.is_none_or(|p| p.unsigned_abs() != pid) {
@@ -250,8 +249,8 @@ impl Lifecycle {
     /// when the shutdown checkpoint did not advance for `stall_limit` and the tree was killed.
     ///
     /// # Errors
-    /// `Guard`, `File`.
-    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalEnd>> {
+    /// `Guard`, `Os`.
+    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalPosition>> {
         self.pg.site.guard.signal(SIGINT).await?;
         let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
         let mut clean = None;
@@ -267,7 +266,7 @@ impl Lifecycle {
             tokio::time::sleep(POLL).await;
         }
         self.kill_tree().await?;
-        Ok(clean.map(|c| WalEnd {
+        Ok(clean.map(|c| WalPosition {
             replay: c.wal.end,
             end: c.wal.end,
             last_start: c.wal.record.start,
@@ -291,7 +290,7 @@ impl Lifecycle {
     /// the timelines of which it has no record.
     ///
     /// # Errors
-    /// `Guard`, `File`.
+    /// `Guard`, `Os`.
     pub async fn stop_and_cut_off(&self) -> Result<()> {
         self.stop().await?;
         let pgdata = self.pg.site.dir.pgdata();
@@ -317,12 +316,12 @@ impl Lifecycle {
     /// waits for it any more, nothing starts or replaces the directory meanwhile.
     ///
     /// # Errors
-    /// As `Stage::finish`.
-    pub async fn put_in_place(&self, stage: Stage, lineage: Lineage, to: Lsn) -> Result<()> {
+    /// As `StagedWal::finish`.
+    pub async fn put_in_place(&self, stage: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
         let held = self.lock_data_dir().await;
         let put = off_loop(move || {
             let _held = held;
-            stage.finish(&lineage, to)
+            Ok(stage.finish(&lineage, to)?)
         });
         let put = put.await;
         // Also after a failure: part of it may be there.
@@ -347,7 +346,7 @@ impl Lifecycle {
     /// Has the next start of a promoted server be one of a standby, whoever makes it.
     ///
     /// # Errors
-    /// `File`.
+    /// `Os`.
     pub fn start_as_standby_next(&self) -> Result<()> {
         upstream::make_standby_again(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)
     }

@@ -216,7 +216,7 @@ fn left(began: Instant) -> Duration {
 /// them out. `encrypted` and `lines`: as for `hba::rules`. Options are left out: some are passwords.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn foreign_hba(
     dir: &NodeDir,
     encrypted: bool,
@@ -246,7 +246,7 @@ fn foreign(text: &str, ours: &str) -> Vec<(u32, String)> {
 /// Free bytes for the server's user where `pg_wal` is, which may be a file system of its own.
 ///
 /// # Errors
-/// `File`.
+/// `Os`.
 pub fn free_bytes(pgdata: &Path) -> Result<u64> {
     let path = pgdata.join("pg_wal");
     let found = rustix::fs::statvfs(&path).map_err(|e| Error::file("look at", &path)(e.into()))?;

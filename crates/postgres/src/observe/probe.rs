@@ -10,6 +10,7 @@ use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lsn, MemberId, Term, Timeline};
 use guard::tree;
 use tokio_postgres::SimpleQueryRow;
+use wal::WalPosition;
 use wal::control_file::ControlFile;
 
 use crate::archive::Archiver;
@@ -28,7 +29,6 @@ use crate::replication::sync_standbys::SyncStandbys;
 use crate::roles;
 use crate::settings::pending::{PENDING, PendingRestart};
 use crate::sql::{Sql, read, text};
-use crate::wal_end::WalEnd;
 
 /// What a probe found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -325,7 +325,7 @@ impl Prober {
         probe
     }
 
-    async fn stopped_end(&self) -> Option<WalEnd> {
+    async fn stopped_end(&self) -> Option<WalPosition> {
         let known = self.parts.scanner.cached_stopped_end();
         if known.is_some() {
             return known;

@@ -17,7 +17,7 @@ use cluster::{Lineage, Lsn, Term, Timeline};
 use os::durable;
 use wal::control_file::ControlFile;
 use wal::page::Form;
-use wal::{history, page};
+use wal::{WalPosition, history, page};
 
 use crate::archive::fetch::{fetch, file_name};
 use crate::blocking::off_loop;
@@ -26,7 +26,6 @@ use crate::config::replica::Means;
 use crate::error::{Error, Result};
 use crate::rebuild::{CopyOrder, Rebuilder};
 use crate::replication::remote_wal::{FILES, RemoteWal};
-use crate::wal_end::WalEnd;
 
 /// So much is fetched, then replay is waited for: a week of WAL need not fit on the disk.
 const AHEAD_BYTES_MAX: u64 = 128 << 20;
@@ -217,7 +216,7 @@ impl Rebuilder {
 }
 
 /// What was fetched takes the place of bytes that we may have acknowledged: it must begin with them.
-fn continues(pgdata: &Path, form: &Form, own: &WalEnd, name: &str) -> Result<()> {
+fn continues(pgdata: &Path, form: &Form, own: &WalPosition, name: &str) -> Result<()> {
     let number = form.segment_of(own.end.0);
     let bytes = own.end.0 - form.segment_start(number);
     let ours = pgdata.join("pg_wal").join(file_name(&own.lineage, form, number));

@@ -98,7 +98,7 @@ impl Rebuilder {
     /// the old copy stays until the new one is complete, unless `order.may_discard` had to be used.
     ///
     /// # Errors
-    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `File`.
+    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `Os`.
     pub async fn copy_from(&self, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<u64> {
         let plan = self.plan_copy(order, self.settled_volumes().await?).await?;
         self.lifecycle.stop().await?;
@@ -152,7 +152,7 @@ impl Rebuilder {
     /// gets its name when it is whole: one that was left half made is no start.
     ///
     /// # Errors
-    /// `DirectoryExists`, `ProgramFailed`, `File`.
+    /// `DirectoryExists`, `ProgramFailed`, `Os`.
     pub async fn initdb(&self) -> Result<()> {
         let (making, pgdata) = (self.pg.site.dir.being_made(), self.pg.site.dir.pgdata());
         let volumes = self.settled_volumes().await?;

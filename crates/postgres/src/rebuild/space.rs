@@ -56,7 +56,7 @@ pub enum Fit {
 /// Checks all `parts`; those on one file system share its free space.
 ///
 /// # Errors
-/// `NoRoom`, `File`.
+/// `NoRoom`, `Os`.
 pub fn check(parts: &[Part], may_discard: bool) -> Result<Fit> {
     let mut by_device: BTreeMap<u64, (&Path, Vec<&Part>)> = BTreeMap::new();
     for part in parts {

@@ -43,7 +43,7 @@ impl Volumes {
     /// Reads the layout of `dir` and checks that a new copy can be installed there.
     ///
     /// # Errors
-    /// `BadVolume`, `File`.
+    /// `BadVolume`, `Os`.
     pub fn of(dir: &NodeDir, owner: RunAs) -> Result<Volumes> {
         let pgdata = dir.pgdata();
         if is_volume(&pgdata) {

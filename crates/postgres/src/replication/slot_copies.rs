@@ -85,7 +85,7 @@ impl SlotCopies {
     /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
     ///
     /// # Errors
-    /// `Sql` and its kin, `File`; `NotReady` on a standby, whose word would have good copies dropped.
+    /// `Sql` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
     pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
         let sql = self.pg.sql().await?;
         if !sql.rows("tell its role", STANDBY).await?.is_empty() {

@@ -54,7 +54,7 @@ impl Settings {
     /// any case. A server that is down reads it when it starts.
     ///
     /// # Errors
-    /// `NotReady` while the server starts, `File`, `Guard`, `BadParameter`.
+    /// `NotReady` while the server starts, `Os`, `Guard`, `BadParameter`.
     pub async fn keep_configured(&self, again: bool) -> Result<()> {
         let starts = || Error::NotReady("it is starting".to_string());
         let held = self.files.try_lock().map_err(|_| starts())?;
@@ -120,7 +120,7 @@ impl Settings {
     /// do, also when only the reload was missing.
     ///
     /// # Errors
-    /// `File`, `Guard`, `NotReady` while the server starts: the next look does what is left.
+    /// `Os`, `Guard`, `NotReady` while the server starts: the next look does what is left.
     pub async fn take_back_overrides(&self) -> Result<bool> {
         if include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)? {
             self.owe_reload();

@@ -10,16 +10,16 @@ use std::path::Path;
 
 use cluster::lineage::INITDB_TIMELINE;
 use cluster::{Lineage, Lsn, Timeline};
+use os::RunAs;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use wal::history;
 use wal::segment::holders;
+use wal::witness::{Origin, Store};
 
 use crate::error::{Error, Result};
 use crate::witness::receiver::{CONNECT_LIMIT, Upstream};
-use crate::witness::replication::{Heard, Replication, System};
-use crate::witness::store::{Origin, Store};
-use os::RunAs;
+use crate::witness::replication::{Replication, StreamMessage, System};
 
 /// SQLSTATE of a segment that is not there any more (`undefined_file`).
 const UNDEFINED_FILE: &str = "58P01";
@@ -28,7 +28,7 @@ const UNDEFINED_FILE: &str = "58P01";
 /// somebody may need, or else from its newest.
 ///
 /// # Errors
-/// `Unreachable`, `Sql`, `BadAnswer`, `File`.
+/// `Unreachable`, `Sql`, `BadAnswer`, `Os`.
 pub async fn begin_anew<S, C, F>(
     dir: &Path,
     owner: RunAs,
@@ -68,16 +68,16 @@ where
     };
     let late = Error::Hung { what: "answer the WAL witness", limit: CONNECT_LIMIT };
     let origin = timeout(CONNECT_LIMIT, asking).await.map_err(|_| late)??;
-    Store::anew(dir, owner, origin)
+    Ok(Store::create(dir, owner, origin)?)
 }
 
 /// Whether the stream that was begun brings WAL.
 async fn first_bytes<S: AsyncRead + AsyncWrite + Unpin>(leader: &mut Replication<S>) -> Result<bool> {
     loop {
         match leader.next().await {
-            Ok(Heard::Wal { .. }) => return Ok(true),
-            Ok(Heard::Alive { .. }) => {}
-            Ok(Heard::Ended) => return Ok(false),
+            Ok(StreamMessage::Wal { .. }) => return Ok(true),
+            Ok(StreamMessage::Alive { .. }) => {}
+            Ok(StreamMessage::Ended) => return Ok(false),
             Err(Error::Sql { sqlstate, .. }) if sqlstate == UNDEFINED_FILE => return Ok(false),
             Err(why) => return Err(why),
         }

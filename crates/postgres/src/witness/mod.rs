@@ -1,18 +1,15 @@
-//! A witness that keeps WAL (protocol (g)): no server, only the log of one.
+//! Streams WAL from the leader to a witness, which keeps it without running a server (protocol (g)).
 //!
-//! It receives WAL as a standby's walreceiver does, through its own slot and
-//! under its own name, and acknowledges what it has fsynced. The files have
-//! PostgreSQL's own names and bytes, so the scanner of `wal` tells where they
-//! end, and a server can be given them.
-//!
-//! Never opens anything: without a copy of the database no WAL is one.
+//! The [`Receiver`] acts as a walreceiver: it has its own slot and name, writes to a [`wal::witness::Store`]
+//! and acknowledges what it has fsynced.
 
 mod init;
-pub mod receiver;
-pub mod replication;
-pub mod store;
+mod receiver;
+mod replication;
 
 pub use init::begin_anew;
-pub use receiver::{Receiver, Upstream};
-pub use replication::{Replication, System};
-pub use store::{Origin, Store};
+pub use receiver::{Receiver, State, Upstream};
+pub use replication::{Replication, StreamMessage, System};
+
+// Temporary: a former path that other crates still use.
+pub use wal::witness::Store;

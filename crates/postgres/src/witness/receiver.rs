@@ -21,16 +21,16 @@ use cluster::{Lineage, Lsn, MemberId, Term, Timeline};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use wal::WalPosition;
 use wal::page::Form;
 use wal::segment::holders;
+use wal::witness::Store;
 
 use crate::config::parameters::walsender_options;
 use crate::error::{Error, Result};
 use crate::secrets::Keyring;
 use crate::version::Version;
-use crate::wal_end::WalEnd;
-use crate::witness::replication::{Heard, Replication};
-use crate::witness::store::Store;
+use crate::witness::replication::{Replication, StreamMessage};
 
 /// Longest that connecting and asking may take.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -107,10 +107,10 @@ impl Receiver {
     /// that `connect` makes.
     ///
     /// # Errors
-    /// `File` when no thread can be had.
+    /// `Os` when no thread can be had.
     pub fn start<C, F, S>(
         store: Store,
-        end: Option<WalEnd>,
+        end: Option<WalPosition>,
         upstream: Upstream,
         connect: C,
     ) -> Result<Receiver>
@@ -320,9 +320,9 @@ impl Job<'_> {
             let wait = STATUS.saturating_sub(said.elapsed());
             let mut owed = false;
             match timeout(wait, leader.next()).await {
-                Ok(Ok(Heard::Ended)) => return Ok(()),
-                Ok(Ok(Heard::Alive { reply })) => owed = reply,
-                Ok(Ok(Heard::Wal { at, bytes })) => {
+                Ok(Ok(StreamMessage::Ended)) => return Ok(()),
+                Ok(Ok(StreamMessage::Alive { reply })) => owed = reply,
+                Ok(Ok(StreamMessage::Wal { at, bytes })) => {
                     if at != written {
                         return Err(Error::BadAnswer(format!("WAL at {at} came where {written} was due")));
                     }

@@ -41,7 +41,7 @@ pub struct System {
 
 /// What comes in on a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum StreamMessage {
     /// WAL.
     Wal {
         /// Where it begins.
@@ -202,12 +202,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Replication<S> {
     ///
     /// # Errors
     /// `Unreachable`, `Sql`, `BadAnswer`.
-    pub async fn next(&mut self) -> Result<Heard> {
+    pub async fn next(&mut self) -> Result<StreamMessage> {
         loop {
             let mut message = self.message().await?;
             match message.tag {
                 b'd' => return read_stream(&mut message.body),
-                b'c' => return Ok(Heard::Ended),
+                b'c' => return Ok(StreamMessage::Ended),
                 b'E' => return Err(refusal("send WAL", &message.body)),
                 _ => {}
             }
@@ -336,7 +336,7 @@ fn frame_bytes(input: &[u8]) -> Result<Option<usize>> {
     }
 }
 
-fn read_stream(body: &mut Bytes) -> Result<Heard> {
+fn read_stream(body: &mut Bytes) -> Result<StreamMessage> {
     let short = |_| bad("a short message in the stream");
     match body.try_get_u8().map_err(short)? {
         b'w' => {
@@ -344,12 +344,12 @@ fn read_stream(body: &mut Bytes) -> Result<Heard> {
             // The end of the server's log, and its clock.
             body.try_get_u64().map_err(short)?;
             body.try_get_u64().map_err(short)?;
-            Ok(Heard::Wal { at, bytes: body.split_off(0) })
+            Ok(StreamMessage::Wal { at, bytes: body.split_off(0) })
         }
         b'k' => {
             body.try_get_u64().map_err(short)?;
             body.try_get_u64().map_err(short)?;
-            Ok(Heard::Alive { reply: body.try_get_u8().map_err(short)? != 0 })
+            Ok(StreamMessage::Alive { reply: body.try_get_u8().map_err(short)? != 0 })
         }
         _ => Err(bad("a message in the stream that is not known")),
     }
@@ -411,11 +411,11 @@ mod tests {
         wal.extend([0; 16]);
         wal.extend(b"abc");
         let heard = read_stream(&mut wal.into()).unwrap();
-        assert_eq!(heard, Heard::Wal { at: Lsn(0x0100_0028), bytes: Bytes::from_static(b"abc") });
+        assert_eq!(heard, StreamMessage::Wal { at: Lsn(0x0100_0028), bytes: Bytes::from_static(b"abc") });
         let mut alive = vec![b'k'];
         alive.extend([0; 16]);
         alive.push(1);
-        assert_eq!(read_stream(&mut alive.into()).unwrap(), Heard::Alive { reply: true });
+        assert_eq!(read_stream(&mut alive.into()).unwrap(), StreamMessage::Alive { reply: true });
     }
 
     #[test]

@@ -1,0 +1,180 @@
+//! Errors of reading and storing WAL.
+
+use std::io;
+use std::path::PathBuf;
+
+use cluster::Lsn;
+
+use crate::control_file::ControlError;
+use crate::history::HistoryError;
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// Any error of this crate as it is reported to operators, classified by whether the host or the data is at
+/// fault.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The system refused an operation, which says nothing about the data.
+    #[error(transparent)]
+    Os(#[from] os::Error),
+    /// WAL is missing, damaged or not what was expected.
+    #[error("TAN0419: PostgreSQL's answer can't be read: {0}")]
+    Invalid(String),
+}
+
+impl Error {
+    pub(crate) fn file(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Error {
+        let wrap = os::Error::file(operation, path);
+        move |source| wrap(source).into()
+    }
+}
+
+/// Why the end of the log can't be told. Whoever meets one has no position: it
+/// may promise, and it discovers nothing.
+#[derive(Debug, thiserror::Error)]
+pub enum WalError {
+    /// A file or directory could not be read. It may hold acknowledged commits.
+    #[error("can't read {}: {source}", path.display())]
+    Read {
+        /// Which.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// What was found could not be made durable.
+    #[error("can't fsync {}: {source}", path.display())]
+    Sync {
+        /// Which file.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// A file could not be written or moved.
+    #[error("can't {operation} {}: {source}", path.display())]
+    Write {
+        /// What was tried, as a verb.
+        operation: &'static str,
+        /// On which file.
+        path: PathBuf,
+        /// What the system said.
+        source: io::Error,
+    },
+    /// No control file to go by.
+    #[error(transparent)]
+    Control(#[from] ControlError),
+    /// No history to go by.
+    #[error(transparent)]
+    History(#[from] HistoryError),
+    /// There is no whole record where there must be one.
+    #[error("there is no whole WAL record at {0}, where recovery would begin")]
+    NoRecord(Lsn),
+    /// The log ends before a place that this server is known to have reached.
+    #[error("the WAL ends at {end}, though this server has been at {known}")]
+    EndsEarly {
+        /// End of the last whole record.
+        end: Lsn,
+        /// What the control file or the server says.
+        known: Lsn,
+    },
+    /// Asked for bytes that are not here.
+    #[error("the WAL of {from} is not here any more (or not yet)")]
+    Gone {
+        /// First byte that is missing.
+        from: Lsn,
+    },
+    /// Handed bytes that fit nowhere.
+    #[error("WAL bytes at {at} can't be taken: {why}")]
+    Misplaced {
+        /// Where they should go.
+        at: Lsn,
+        /// Why they can't.
+        why: &'static str,
+    },
+}
+
+impl WalError {
+    /// The code under which `errors/` explains it.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            WalError::Read { .. } => "TAN0450",
+            WalError::Sync { .. } => "TAN0451",
+            WalError::Write { .. } => "TAN0458",
+            WalError::Control(e) => e.code(),
+            WalError::History(e) => e.code(),
+            WalError::NoRecord(_) => "TAN0454",
+            WalError::EndsEarly { .. } => "TAN0455",
+            WalError::Gone { .. } => "TAN0459",
+            WalError::Misplaced { .. } => "TAN0460",
+        }
+    }
+
+    pub(crate) fn read(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> WalError {
+        let path = path.into();
+        move |source| WalError::Read { path, source }
+    }
+
+    pub(crate) fn sync(path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> WalError {
+        let path = path.into();
+        move |source| WalError::Sync { path, source }
+    }
+
+    pub(crate) fn write(
+        operation: &'static str,
+        path: impl Into<PathBuf>,
+    ) -> impl FnOnce(io::Error) -> WalError {
+        let path = path.into();
+        move |source| WalError::Write { operation, path, source }
+    }
+}
+
+/// What reading the log, the control file and histories can say: that the system would
+/// not let us (a full or failing disk, rights, descriptors) says nothing about the data.
+/// That a file is missing, or what is in it, does.
+fn classify(code: &'static str, operation: &'static str, path: PathBuf, source: io::Error) -> Error {
+    use std::io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof};
+    if [InvalidData, IsADirectory, NotADirectory, NotFound, UnexpectedEof].contains(&source.kind()) {
+        return Error::Invalid(format!("{code}: can't {operation} {}: {source}", path.display()));
+    }
+    Error::file(operation, path)(source)
+}
+
+impl From<WalError> for Error {
+    fn from(e: WalError) -> Error {
+        let code = e.code();
+        match e {
+            WalError::Read { path, source } => classify(code, "read", path, source),
+            WalError::Sync { path, source } => classify(code, "fsync", path, source),
+            WalError::Write { operation, path, source } => classify(code, operation, path, source),
+            WalError::Control(e) => e.into(),
+            WalError::History(e) => e.into(),
+            WalError::NoRecord(_)
+            | WalError::EndsEarly { .. }
+            | WalError::Gone { .. }
+            | WalError::Misplaced { .. } => Error::Invalid(format!("{code}: {e}")),
+        }
+    }
+}
+
+impl From<ControlError> for Error {
+    fn from(e: ControlError) -> Error {
+        let code = e.code();
+        match e {
+            ControlError::Read { path, source } => classify(code, "read", path, source),
+            ControlError::Damaged(_) | ControlError::Version(_) => Error::Invalid(format!("{code}: {e}")),
+        }
+    }
+}
+
+impl From<HistoryError> for Error {
+    fn from(e: HistoryError) -> Error {
+        let code = e.code();
+        match e {
+            HistoryError::File { operation, path, source } => classify(code, operation, path, source),
+            HistoryError::NotDurable(e) => e.into(),
+            HistoryError::Damaged { .. } | HistoryError::Unexpected { .. } => {
+                Error::Invalid(format!("{code}: {e}"))
+            }
+        }
+    }
+}
