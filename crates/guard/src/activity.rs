@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::tree;
+use crate::tree;
 
 /// Shortest time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::log::say;
-use super::{sys, tree};
+use crate::log::say;
+use crate::{sys, tree};
 
 /// An agent that says nothing for so long is killed (A of C-28).
 pub const SILENCE: Duration = Duration::from_millis(1000);

@@ -7,8 +7,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::client::Client;
-use super::{sys, tree};
+use crate::client::Client;
+use crate::{sys, tree};
 
 /// Between two looks while the deadline is past: the guard may come to a stand later.
 const LOOK: Duration = Duration::from_millis(250);

@@ -12,6 +12,8 @@
 //!
 //! Never turns a controller on, and never moves a process that is not the server's.
 
+pub mod throttle;
+
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -37,7 +39,7 @@ impl Cgroup {
             return Err(format!("{}: {why}", cgroup.dir.display()));
         }
         let domain = fs::read_to_string(cgroup.dir.join("cgroup.type")).is_ok_and(|t| t.trim() == "domain");
-        match cgroup.door() {
+        match cgroup.open_procs() {
             Ok(_) if domain => Ok(cgroup),
             Ok(_) => Err(format!("{} takes no processes", cgroup.give_up())),
             Err(why) => Err(format!("{}: {why}", cgroup.give_up())),
@@ -54,7 +56,7 @@ impl Cgroup {
     ///
     /// # Errors
     /// When that is not allowed.
-    pub fn door(&self) -> std::io::Result<File> {
+    pub fn open_procs(&self) -> std::io::Result<File> {
         OpenOptions::new().write(true).open(self.dir.join("cgroup.procs"))
     }
 

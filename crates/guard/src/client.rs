@@ -1,6 +1,6 @@
-//! The agent's end of the line to its guard.
+//! The agent's end of the connection to its guard.
 //!
-//! Whoever asks may be broken off at any moment: a deed that the agent gives up. So a
+//! Whoever asks may be broken off at any moment: an action that the agent gives up. So a
 //! request is handed over whole, to a task that writes it to its end, and its answer
 //! is known by its number: one that nobody waits for any more is nobody else's.
 
@@ -16,8 +16,8 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status, WaitFor};
-use super::sys::Alarm;
+use crate::protocol::{Answer, Ask, Event, Hold, Order, Request, Start, Status, WaitFor};
+use crate::sys::Alarm;
 
 /// The guard did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
@@ -44,11 +44,11 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 /// Most requests that wait for their answers, those that were given up among them.
 pub const WAITING_MAX: usize = 256;
 
-/// The line.
+/// A connection to the guard.
 #[derive(Clone)]
 pub struct Client {
     line: mpsc::Sender<Vec<u8>>,
-    asked: Arc<Mutex<Asked>>,
+    outstanding: Arc<Mutex<Outstanding>>,
     /// Set for the deadline.
     pub(super) alarm: Arc<Alarm>,
     /// Whether the guard knows numbers, once it has been asked.
@@ -57,16 +57,16 @@ pub struct Client {
 
 /// Who waits for the answer to which request.
 #[derive(Default)]
-struct Asked {
+struct Outstanding {
     last: u64,
     /// The last deadline that the guard was given or is to have, in ms by the boot clock.
     deadline_ms: Option<u64>,
-    waiting: BTreeMap<u64, oneshot::Sender<Heard>>,
+    waiting: BTreeMap<u64, oneshot::Sender<Reply>>,
     /// The guard has hung up.
     over: bool,
 }
 
-struct Heard {
+struct Reply {
     answer: Answer,
     numbered: bool,
 }
@@ -82,50 +82,54 @@ impl Client {
         let stream = stream.map_err(|e| failed("be reached", &e.to_string()))?;
         let alarm = Arc::new(Alarm::new().map_err(|e| failed("be watched", &e.to_string()))?);
         let (read, write) = stream.into_split();
-        let asked = Arc::new(Mutex::new(Asked::default()));
+        let outstanding = Arc::new(Mutex::new(Outstanding::default()));
         let (line, lines) = mpsc::channel(WAITING_MAX);
         let (news_tx, news) = mpsc::unbounded_channel();
-        let answered = asked.clone();
+        let answered = outstanding.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = listen(read, &answered, news_tx) => {}
                 () = speak(write, lines) => {}
             }
-            let mut asked = lock(&answered);
-            asked.over = true;
-            asked.waiting.clear();
+            let mut outstanding = lock(&answered);
+            outstanding.over = true;
+            outstanding.waiting.clear();
         });
-        Ok((Client { line, asked, alarm, numbers: Arc::default() }, news))
+        Ok((Client { line, outstanding, alarm, numbers: Arc::default() }, news))
     }
 
-    async fn ask(&self, deed: &'static str, ask: &Ask) -> Result<Answer> {
+    async fn ask(&self, operation: &'static str, ask: &Ask) -> Result<Answer> {
         let numbers = *self.numbers.get_or_try_init(|| self.greet()).await?;
-        let heard = if numbers {
-            self.send(deed, |number| Request { number, ask }).await?
+        let reply = if numbers {
+            self.send(operation, |number| Request { number, ask }).await?
         } else {
-            self.send(deed, |_| ask).await?
+            self.send(operation, |_| ask).await?
         };
-        match heard.answer {
-            Answer::Failed(why) => Err(failed(deed, &why)),
+        match reply.answer {
+            Answer::Failed(why) => Err(failed(operation, &why)),
             answer @ (Answer::Done | Answer::Started(_) | Answer::Status(_)) => Ok(answer),
         }
     }
 
     /// A guard that does not know numbers refuses a numbered request, without one.
     async fn greet(&self) -> Result<bool> {
-        let heard = self.send("be greeted", |number| Request { number, ask: Ask::Hello }).await?;
-        if !heard.numbered {
+        let reply = self.send("be greeted", |number| Request { number, ask: Ask::Hello }).await?;
+        if !reply.numbered {
             tracing::info!("the guard is older than this agent and answers in turn");
         }
-        Ok(heard.numbered)
+        Ok(reply.numbered)
     }
 
-    async fn send<R: Serialize>(&self, deed: &'static str, request: impl FnOnce(u64) -> R) -> Result<Heard> {
-        let answer = self.hand_over(deed, request)?;
+    async fn send<R: Serialize>(
+        &self,
+        operation: &'static str,
+        request: impl FnOnce(u64) -> R,
+    ) -> Result<Reply> {
+        let answer = self.hand_over(operation, request)?;
         match timeout(ANSWER_LIMIT, answer).await {
-            Ok(Ok(heard)) => Ok(heard),
-            Ok(Err(_)) => Err(failed(deed, "it hung up")),
-            Err(_) => Err(failed(deed, "it did not answer in time")),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(_)) => Err(failed(operation, "it hung up")),
+            Err(_) => Err(failed(operation, "it did not answer in time")),
         }
     }
 
@@ -133,23 +137,24 @@ impl Client {
     /// the order of their numbers, by which a guard without them is understood.
     fn hand_over<R: Serialize>(
         &self,
-        deed: &'static str,
+        operation: &'static str,
         request: impl FnOnce(u64) -> R,
-    ) -> Result<oneshot::Receiver<Heard>> {
-        let mut asked = lock(&self.asked);
-        if asked.over {
-            return Err(failed(deed, "it hung up"));
+    ) -> Result<oneshot::Receiver<Reply>> {
+        let mut outstanding = lock(&self.outstanding);
+        if outstanding.over {
+            return Err(failed(operation, "it hung up"));
         }
-        if asked.waiting.len() >= WAITING_MAX {
-            return Err(failed(deed, "it has too many requests to answer"));
+        if outstanding.waiting.len() >= WAITING_MAX {
+            return Err(failed(operation, "it has too many requests to answer"));
         }
-        asked.last += 1;
-        let number = asked.last;
-        let mut bytes = serde_json::to_vec(&request(number)).map_err(|e| failed(deed, &e.to_string()))?;
+        outstanding.last += 1;
+        let number = outstanding.last;
+        let mut bytes =
+            serde_json::to_vec(&request(number)).map_err(|e| failed(operation, &e.to_string()))?;
         bytes.push(b'\n');
-        self.line.try_send(bytes).map_err(|e| failed(deed, &e.to_string()))?;
+        self.line.try_send(bytes).map_err(|e| failed(operation, &e.to_string()))?;
         let (tx, rx) = oneshot::channel();
-        asked.waiting.insert(number, tx);
+        outstanding.waiting.insert(number, tx);
         Ok(rx)
     }
 
@@ -158,11 +163,11 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn arm(&self, deadline_ms: Option<u64>) -> Result<()> {
-        let deed = "arm its deadline";
+        let operation = "arm its deadline";
         if let Some(until) = deadline_ms {
             self.intend(until);
         }
-        done(deed, &self.ask(deed, &Ask::Arm { deadline_ms }).await?)
+        done(operation, &self.ask(operation, &Ask::Arm { deadline_ms }).await?)
     }
 
     /// The virtual addresses are ours for so long.
@@ -170,15 +175,15 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn hold(&self, hold: Hold) -> Result<()> {
-        let deed = "hold the virtual address";
-        done(deed, &self.ask(deed, &Ask::Hold(hold)).await?)
+        let operation = "hold the virtual address";
+        done(operation, &self.ask(operation, &Ask::Hold(hold)).await?)
     }
 
     /// A newer deadline, in ms by the boot clock, that the guard is to have as soon as
     /// it answers.
     pub fn intend(&self, deadline_ms: u64) {
-        let mut asked = lock(&self.asked);
-        asked.deadline_ms = Some(deadline_ms);
+        let mut outstanding = lock(&self.outstanding);
+        outstanding.deadline_ms = Some(deadline_ms);
         // Under the lock, so that of two at once the same one counts here and there.
         self.alarm.set(deadline_ms);
     }
@@ -187,13 +192,13 @@ impl Client {
     /// the guard was handed or is to have. `None` before the first.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<u64> {
-        lock(&self.asked).deadline_ms
+        lock(&self.outstanding).deadline_ms
     }
 
     /// Whether the guard owes an answer, which takes one that runs a millisecond.
     #[must_use]
     pub fn is_waited_for(&self) -> bool {
-        !lock(&self.asked).waiting.is_empty()
+        !lock(&self.outstanding).waiting.is_empty()
     }
 
     /// Starts the postmaster; its pid.
@@ -214,8 +219,8 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn signal(&self, signal: i32) -> Result<()> {
-        let deed = "signal the server";
-        done(deed, &self.ask(deed, &Ask::Signal { signal }).await?)
+        let operation = "signal the server";
+        done(operation, &self.ask(operation, &Ask::Signal { signal }).await?)
     }
 
     /// Kills the server's whole tree; returns when nothing of it is left.
@@ -223,8 +228,8 @@ impl Client {
     /// # Errors
     /// [`Error`], also when something would not die.
     pub async fn kill_tree(&self) -> Result<()> {
-        let deed = "kill the server";
-        done(deed, &self.ask(deed, &Ask::Kill).await?)
+        let operation = "kill the server";
+        done(operation, &self.ask(operation, &Ask::Kill).await?)
     }
 
     /// Has a fault made, for a drill; it begins a moment after the answer.
@@ -232,8 +237,8 @@ impl Client {
     /// # Errors
     /// [`Error`], also where drills are not allowed.
     pub async fn fault(&self, order: Order) -> Result<()> {
-        let deed = "make a fault";
-        done(deed, &self.ask(deed, &Ask::Fault(order)).await?)
+        let operation = "make a fault";
+        done(operation, &self.ask(operation, &Ask::Fault(order)).await?)
     }
 
     /// Tells that a drill runs, or is over.
@@ -241,8 +246,8 @@ impl Client {
     /// # Errors
     /// [`Error`], also by one that does not know of drills.
     pub async fn drill(&self, runs: bool) -> Result<()> {
-        let deed = "hear of a drill";
-        done(deed, &self.ask(deed, &Ask::Drill { runs }).await?)
+        let operation = "hear of a drill";
+        done(operation, &self.ask(operation, &Ask::Drill { runs }).await?)
     }
 
     /// Tells a guard that is stopping what to wait for.
@@ -250,8 +255,8 @@ impl Client {
     /// # Errors
     /// [`Error`].
     pub async fn wait_for(&self, what: WaitFor) -> Result<()> {
-        let deed = "delay its stop";
-        done(deed, &self.ask(deed, &Ask::WaitFor(what)).await?)
+        let operation = "delay its stop";
+        done(operation, &self.ask(operation, &Ask::WaitFor(what)).await?)
     }
 
     /// What is.
@@ -269,21 +274,21 @@ impl Client {
 }
 
 /// The answer to a request that has no other than this.
-fn done(deed: &'static str, answer: &Answer) -> Result<()> {
+fn done(operation: &'static str, answer: &Answer) -> Result<()> {
     match answer {
         Answer::Done => Ok(()),
         Answer::Started(_) | Answer::Status(_) | Answer::Failed(_) => {
-            Err(failed(deed, "it said something else"))
+            Err(failed(operation, "it said something else"))
         }
     }
 }
 
-fn failed(deed: &'static str, why: &str) -> Error {
-    Error { request: deed, why: why.to_string() }
+fn failed(operation: &'static str, why: &str) -> Error {
+    Error { request: operation, why: why.to_string() }
 }
 
-fn lock(asked: &Mutex<Asked>) -> MutexGuard<'_, Asked> {
-    asked.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(outstanding: &Mutex<Outstanding>) -> MutexGuard<'_, Outstanding> {
+    outstanding.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Until the line breaks, or nobody asks any more.
@@ -295,17 +300,17 @@ async fn speak(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Vec<u8>>) {
     }
 }
 
-async fn listen(read: OwnedReadHalf, asked: &Mutex<Asked>, news: mpsc::UnboundedSender<Event>) {
+async fn listen(read: OwnedReadHalf, outstanding: &Mutex<Outstanding>, news: mpsc::UnboundedSender<Event>) {
     let mut lines = BufReader::new(read).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         match serde_json::from_str(&line) {
             Ok(Event::Numbered { number, answer }) => {
-                let waiting = lock(asked).waiting.remove(&number);
-                tell(waiting, Heard { answer, numbered: true });
+                let waiting = lock(outstanding).waiting.remove(&number);
+                tell(waiting, Reply { answer, numbered: true });
             }
             Ok(Event::Answer(answer)) => {
-                let oldest = lock(asked).waiting.pop_first();
-                tell(oldest.map(|(_, waiting)| waiting), Heard { answer, numbered: false });
+                let oldest = lock(outstanding).waiting.pop_first();
+                tell(oldest.map(|(_, waiting)| waiting), Reply { answer, numbered: false });
             }
             Ok(event @ (Event::PostmasterEnded { .. } | Event::DeadlineFired | Event::Stopping)) => {
                 let _ = news.send(event);
@@ -316,8 +321,8 @@ async fn listen(read: OwnedReadHalf, asked: &Mutex<Asked>, news: mpsc::Unbounded
 }
 
 /// Whoever asked may have been broken off since.
-fn tell(waiting: Option<oneshot::Sender<Heard>>, heard: Heard) {
+fn tell(waiting: Option<oneshot::Sender<Reply>>, reply: Reply) {
     if let Some(waiting) = waiting {
-        let _ = waiting.send(heard);
+        let _ = waiting.send(reply);
     }
 }

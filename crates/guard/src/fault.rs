@@ -6,7 +6,6 @@
 //! hears that it will. One that is `watched` also ends when the drill that
 //! wanted it has fallen silent: whoever was killed undoes nothing.
 
-pub mod disk;
 pub mod network;
 
 use std::path::Path;
@@ -15,10 +14,14 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::agent::Agent;
-use super::log::say;
-use super::protocol::{Fault, Order};
-use super::server::Server;
+use crate::agent::Agent;
+use crate::cgroup::throttle;
+use crate::log::say;
+use crate::protocol::{Fault, Order};
+use crate::server::Server;
+
+// Temporary: a former path that other crates still use.
+pub use crate::cgroup::throttle as disk;
 
 /// Longest that a fault may last.
 pub const TIME_MS_MAX: u64 = 60_000;
@@ -30,23 +33,23 @@ const NOTICE: Duration = Duration::from_millis(100);
 pub(super) struct Faults {
     allowed: bool,
     due: Option<(Instant, Order)>,
-    held: Vec<Held>,
+    held: Vec<ActiveFault>,
     /// When a running drill was last heard of.
     drill: Option<Instant>,
 }
 
 /// A fault that lasts.
-struct Held {
+struct ActiveFault {
     until: Instant,
     watched: bool,
-    what: What,
+    effect: Effect,
 }
 
-enum What {
+enum Effect {
     /// Who stands still: at most agent and postmaster.
     Frozen(i32),
     Cut(network::Cut),
-    Slow(disk::Slow),
+    Slow(throttle::Slow),
 }
 
 impl Faults {
@@ -84,7 +87,7 @@ impl Faults {
         self.held.retain_mut(|held| {
             // A pid that is nobody's any more is not ours to wake.
             let known = |pid| agent.pid() == Some(pid) || server.postmaster() == Some(pid);
-            if matches!(held.what, What::Frozen(pid) if !known(pid)) {
+            if matches!(held.effect, Effect::Frozen(pid) if !known(pid)) {
                 return false;
             }
             let left = held.watched && silent;
@@ -105,7 +108,7 @@ impl Faults {
 
     /// Ends all of them: the guard goes.
     pub fn end(&mut self) {
-        self.held.iter_mut().for_each(Held::end);
+        self.held.iter_mut().for_each(ActiveFault::end);
         self.held.clear();
     }
 
@@ -126,39 +129,39 @@ impl Faults {
                 server.strike();
                 let _ = kill(Pid::this(), Signal::SIGKILL);
             }
-            Fault::CutNetwork => self.hold(&order, network::cut(order.ms, order.spared).map(What::Cut)),
+            Fault::CutNetwork => self.hold(&order, network::cut(order.ms, order.spared).map(Effect::Cut)),
             Fault::SlowDisk => {
                 let slow = server.postmaster().ok_or("no postmaster is running".to_string());
-                let slow = slow.and_then(|pid| disk::slow(pgdata, pid, &server.pids()));
-                self.hold(&order, slow.map(What::Slow));
+                let slow = slow.and_then(|pid| throttle::slow(pgdata, pid, &server.pids()));
+                self.hold(&order, slow.map(Effect::Slow));
             }
         }
     }
 
     fn freeze(&mut self, pid: Option<i32>, order: &Order) {
         let Some(pid) = pid else { return };
-        self.held.retain(|held| !matches!(held.what, What::Frozen(other) if other == pid));
-        let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| What::Frozen(pid));
+        self.held.retain(|held| !matches!(held.effect, Effect::Frozen(other) if other == pid));
+        let frozen = kill(Pid::from_raw(pid), Signal::SIGSTOP).map(|()| Effect::Frozen(pid));
         self.hold(order, frozen.map_err(|e| e.to_string()));
     }
 
-    fn hold(&mut self, order: &Order, made: Result<What, String>) {
+    fn hold(&mut self, order: &Order, made: Result<Effect, String>) {
         let until = Instant::now() + Duration::from_millis(order.ms);
         match made {
-            Ok(what) => self.held.push(Held { until, watched: order.watched, what }),
+            Ok(effect) => self.held.push(ActiveFault { until, watched: order.watched, effect }),
             Err(why) => say!("{:?} could not be made: {why}", order.fault),
         }
     }
 }
 
-impl Held {
+impl ActiveFault {
     fn end(&mut self) {
-        match &mut self.what {
-            What::Frozen(pid) => {
+        match &mut self.effect {
+            Effect::Frozen(pid) => {
                 let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
             }
-            What::Cut(cut) => cut.mend(),
-            What::Slow(slow) => slow.end(),
+            Effect::Cut(cut) => cut.mend(),
+            Effect::Slow(slow) => slow.end(),
         }
     }
 }

@@ -16,26 +16,32 @@
 //! /proc, the server's cgroup and, at a start, what that needs: the log, a stale
 //! `postmaster.pid`. Where drills are allowed it also does what `fault` says.
 //! Never decides whether the server should run.
+//!
+//! [`run`] takes a [`GuardConfig`] and is the loop. The agent reaches it through a [`client::Client`], with the
+//! messages of [`protocol`]. The loop drives one module for each child (`server`, `agent`, `proxy`) and for
+//! [`vip`], [`fault`], `shutdown` and `reexec`. Those build on [`tree`], [`activity`], [`cgroup`], [`unit`](mod@unit)
+//! and [`sys`], which wrap the operating system.
 
 pub mod activity;
-pub mod address;
 mod agent;
+pub mod agent_deadline;
 pub mod cgroup;
 pub mod client;
+mod error;
 pub mod fault;
-mod line;
 mod lock;
 pub mod log;
 mod notify;
 pub mod protocol;
 mod proxy;
-mod renew;
-pub mod second_hand;
+mod reexec;
 mod server;
 mod shutdown;
+mod socket;
 pub mod sys;
 pub mod tree;
 pub mod unit;
+pub mod vip;
 
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -47,19 +53,24 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
-use address::{Addresses, Floating};
 use agent::Agent;
 use fault::Faults;
-use line::Line;
 use log::say;
 use protocol::{Answer, Ask, Event, Status};
 use proxy::Proxy;
-use renew::{Held, Trial};
+use reexec::{InheritedState, Trial};
 use server::Server;
 use shutdown::{Drain, ServerStop, Step};
+use socket::GuardSocket;
+use vip::{Addresses, Floating};
 
 pub use agent::{FIRST_WORD, SILENCE};
+pub use error::GuardError;
 pub use lock::LOCK_FILE;
+
+// Temporary: former paths that other crates still use.
+pub use agent_deadline as second_hand;
+pub use vip as address;
 
 /// The loop looks at everything at least this often.
 const TURN: Duration = Duration::from_millis(100);
@@ -91,34 +102,8 @@ pub struct GuardConfig {
     pub unit: Option<unit::Unit>,
 }
 
-/// Why there is no guard.
-#[derive(Debug, thiserror::Error)]
-pub enum GuardError {
-    /// There is one already.
-    #[error(
-        "TAN0502: another guard (pid {pid}) runs on {}. Nothing was started or stopped; one 'tanist run' is enough for a node", dir.display()
-    )]
-    Taken {
-        /// Of which directory.
-        dir: PathBuf,
-        /// Who.
-        pid: String,
-    },
-    /// A file of its own.
-    #[error("TAN0504: the guard can't use {}: {why}. Nothing was started", path.display())]
-    Unusable {
-        /// Which.
-        path: PathBuf,
-        /// What the system said.
-        why: String,
-    },
-    /// The virtual address.
-    #[error("TAN0520: this host can't hold the virtual address: {0}. Nothing was started")]
-    Address(String),
-}
-
 struct Guard {
-    line: Line,
+    socket: GuardSocket,
     signals: SignalFd,
     agent: Agent,
     proxy: Proxy,
@@ -132,13 +117,13 @@ struct Guard {
     /// Something of the server would not die yet: when it is struck next.
     dying: Option<Instant>,
     /// A deadline has fired and something of the server may still live.
-    untold: bool,
+    unreported: bool,
     /// SIGTERM was received, and the agent and PostgreSQL still run.
     draining: Option<Drain>,
     /// PostgreSQL was told to stop.
     ending: Option<ServerStop>,
     /// The agent ends, and then this becomes the next version.
-    renewing: bool,
+    reexec_due: bool,
     trial: Trial,
 }
 
@@ -152,17 +137,17 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
     let _lock = lock::take(&config.dir)?;
     sys::harden();
     let signals = sys::take_signals().map_err(|e| unusable(&config.dir, e))?;
-    let held = Held::from_before();
+    let held = InheritedState::from_before();
     if held.guard == 0 {
         config.floating.as_ref().map_or(Ok(()), Floating::check).map_err(GuardError::Address)?;
     }
     let addresses =
         Addresses::keep(config.floating, held.address_ms).map_err(|e| unusable(&config.dir, e))?;
-    let line = Line::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
+    let socket = GuardSocket::listen(&config.socket).map_err(|e| unusable(&config.socket, e))?;
     let mut server = Server::new(&config.pgdata, &config.dir, config.unit);
     server.adopt(held.postmaster);
     let mut guard = Guard {
-        line,
+        socket,
         signals,
         agent: Agent::new(config.agent),
         proxy: Proxy::new(config.proxy, held.proxy),
@@ -174,10 +159,10 @@ pub fn run(config: GuardConfig) -> Result<(), GuardError> {
         deadline_ms: held.deadline_ms,
         fired: held.fired,
         dying: None,
-        untold: false,
+        unreported: false,
         draining: None,
         ending: None,
-        renewing: false,
+        reexec_due: false,
         trial: Trial::new(config.trial),
     };
     if held.guard == 0 {
@@ -213,7 +198,7 @@ impl Guard {
         }
         self.sleep();
         self.take_signal();
-        self.line.accept(self.agent.pid());
+        self.socket.accept(self.agent.pid());
         self.listen();
         false
     }
@@ -230,7 +215,7 @@ impl Guard {
 
     /// Until something happens, the deadline, or the end of the turn.
     fn sleep(&self) {
-        let fds = std::iter::once(self.signals.as_fd()).chain(self.line.fds()).chain(self.server.fd());
+        let fds = std::iter::once(self.signals.as_fd()).chain(self.socket.fds()).chain(self.server.fd());
         let mut fds: Vec<PollFd<'_>> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let left = self.deadline_ms.map_or(u64::MAX, |at| at.saturating_sub(sys::boottime_ms()));
         let turn = Duration::from_millis(left).min(TURN);
@@ -247,7 +232,7 @@ impl Guard {
         }
         self.deadline_ms = None;
         if !self.server.is_gone() {
-            (self.fired, self.untold) = (true, true);
+            (self.fired, self.unreported) = (true, true);
             let killed = self.kill_server();
             let how = if killed.is_ok() { "killed" } else { "being killed" };
             say!("the agent's deadline has passed: the server is {how}");
@@ -271,8 +256,8 @@ impl Guard {
 
     fn is_killed(&mut self) {
         self.dying = None;
-        if std::mem::take(&mut self.untold) {
-            self.line.tell(&Event::DeadlineFired);
+        if std::mem::take(&mut self.unreported) {
+            self.socket.tell(&Event::DeadlineFired);
         }
     }
 
@@ -295,7 +280,7 @@ impl Guard {
         }
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, 0)) if self.trial.is_over(pid.as_raw()) => self.renewing = true,
+                Ok(WaitStatus::Exited(pid, 0)) if self.trial.is_over(pid.as_raw()) => self.reexec_due = true,
                 Ok(WaitStatus::Exited(pid, code)) => self.ended(pid, format!("exited with {code}")),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => self.ended(pid, format!("killed by {signal}")),
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
@@ -310,17 +295,17 @@ impl Guard {
             say!("the postmaster ({pid}) {how}");
             // What it left are orphans, which may still acknowledge (finding 3).
             let _ = self.kill_server();
-            self.line.tell(&Event::PostmasterEnded { pid, how });
+            self.socket.tell(&Event::PostmasterEnded { pid, how });
         } else if self.agent.is_over(pid) {
             say!("the agent ({pid}) {how}");
-            self.line.hang_up();
+            self.socket.hang_up();
             let spared: Vec<i32> =
                 self.server.pids().into_iter().chain(self.proxy.pid()).chain(self.trial.pid()).collect();
             agent::sweep(&spared, || self.reap());
         } else if self.proxy.is_over(pid) {
             say!("the proxy ({pid}) {how}");
         } else if self.trial.is_over(pid) {
-            renew::refuse(&format!("'tanist run --check' {how}"));
+            reexec::refuse(&format!("'tanist run --check' {how}"));
         }
     }
 
@@ -335,23 +320,23 @@ impl Guard {
         if self.draining.is_some() {
             return self.agent.keep();
         }
-        if std::mem::take(&mut self.renewing) {
-            self.renew();
+        if std::mem::take(&mut self.reexec_due) {
+            self.reexec();
         }
-        if !self.renewing {
+        if !self.reexec_due {
             self.agent.keep();
             self.proxy.keep();
         }
     }
 
     /// Becomes the next version once nothing is under way that this one has to see to.
-    fn renew(&mut self) {
+    fn reexec(&mut self) {
         if self.agent.pid().is_some() || self.dying.is_some() {
             self.agent.kill();
-            self.renewing = true;
+            self.reexec_due = true;
             return;
         }
-        let held = Held {
+        let held = InheritedState {
             guard: std::process::id(),
             postmaster: self.server.postmaster(),
             proxy: self.proxy.pid(),
@@ -361,7 +346,7 @@ impl Guard {
         };
         log::wait_until_written();
         let Err(why) = held.become_next(self.agent.program());
-        renew::refuse(&why);
+        reexec::refuse(&why);
     }
 
     fn take_signal(&mut self) {
@@ -369,7 +354,7 @@ impl Guard {
             let signal = i32::try_from(info.ssi_signo).ok().and_then(|n| Signal::try_from(n).ok());
             match signal {
                 None | Some(Signal::SIGCHLD) => {}
-                Some(Signal::SIGUSR2) => self.renewing |= self.trial.begin(),
+                Some(Signal::SIGUSR2) => self.reexec_due |= self.trial.begin(),
                 Some(_) if self.draining.is_some() || self.ending.is_some() => self.end(true),
                 Some(Signal::SIGTERM) => self.draining = Some(Drain::new(Instant::now())),
                 Some(_) => self.end(false),
@@ -382,7 +367,7 @@ impl Guard {
         let Some(drain) = &mut self.draining else { return };
         let now = Instant::now();
         if drain.must_announce(now) {
-            self.line.tell(&Event::Stopping);
+            self.socket.tell(&Event::Stopping);
         }
         match drain.next(now, self.agent.is_up(), self.proxy.pid().is_some()) {
             Step::Wait => {}
@@ -395,7 +380,7 @@ impl Guard {
     fn end(&mut self, hurry: bool) {
         self.agent.kill();
         self.proxy.end();
-        self.line.hang_up();
+        self.socket.hang_up();
         let _ = self.server.signal(if hurry { Signal::SIGQUIT } else { Signal::SIGINT });
         self.draining = None;
         self.ending.get_or_insert_with(ServerStop::new);
@@ -422,10 +407,10 @@ impl Guard {
     }
 
     fn listen(&mut self) {
-        for heard in self.line.requests() {
+        for request in self.socket.requests() {
             self.agent.heard();
-            let answer = heard.ask.and_then(|ask| self.obey(ask)).unwrap_or_else(Answer::Failed);
-            self.line.answer(heard.number, answer);
+            let answer = request.ask.and_then(|ask| self.obey(ask)).unwrap_or_else(Answer::Failed);
+            self.socket.answer(request.number, answer);
         }
     }
 

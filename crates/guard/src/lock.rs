@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::GuardError;
+use crate::error::GuardError;
 
 /// The file, in the node's directory.
 pub const LOCK_FILE: &str = "guard.lock";

@@ -16,8 +16,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, execve};
 use serde::{Deserialize, Serialize};
 
-use super::log::say;
-use super::sys;
+use crate::log::say;
+use crate::sys;
 
 /// Where one version leaves word for the next.
 const WORD: &str = "TANIST_GUARD_HOLDS";
@@ -25,7 +25,7 @@ const WORD: &str = "TANIST_GUARD_HOLDS";
 /// What a guard holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Held {
+pub(super) struct InheritedState {
     /// Its own process: whoever inherits the word is no guard.
     pub guard: u32,
     pub postmaster: Option<i32>,
@@ -36,11 +36,11 @@ pub(super) struct Held {
     pub address_ms: u64,
 }
 
-impl Held {
+impl InheritedState {
     /// What the version before held, if this process was a guard already.
-    pub fn from_before() -> Held {
+    pub fn from_before() -> InheritedState {
         let word = std::env::var(WORD).ok();
-        let held: Option<Held> = word.and_then(|word| serde_json::from_str(&word).ok());
+        let held: Option<InheritedState> = word.and_then(|word| serde_json::from_str(&word).ok());
         held.filter(|h| h.guard == std::process::id()).unwrap_or_default()
     }
 

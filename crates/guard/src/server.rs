@@ -18,12 +18,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::cgroup::Cgroup;
-use super::fault::disk;
-use super::log::say;
-use super::protocol::Start;
-use super::unit::{self, Unit};
-use super::{sys, tree};
+use crate::cgroup::{Cgroup, throttle};
+use crate::log::say;
+use crate::protocol::Start;
+use crate::unit::{self, Unit};
+use crate::{sys, tree};
 
 /// Longest that dying may take; a process in uninterruptible sleep takes longer.
 pub const KILL_LIMIT: Duration = Duration::from_secs(5);
@@ -48,7 +47,7 @@ impl Server {
         match &cgroup {
             Ok(c) => {
                 // A guard that was killed in a drill had no time to end what it had done.
-                disk::lift_left(c.dir());
+                throttle::lift_left(c.dir());
                 say!("the server gets the cgroup {}", c.dir().display());
             }
             Err(why) => say!("no cgroup for the server, its processes are known by their directory: {why}"),
@@ -155,8 +154,8 @@ impl Server {
             self.adopt(Some(pid));
             return Ok(pid);
         }
-        let door = self.cgroup.as_ref().and_then(|c| c.door().ok());
-        let pid = sys::spawn_postmaster(start, door).map_err(|e| e.to_string())?;
+        let cgroup_procs = self.cgroup.as_ref().and_then(|c| c.open_procs().ok());
+        let pid = sys::spawn_postmaster(start, cgroup_procs).map_err(|e| e.to_string())?;
         self.postmaster = Some(pid);
         self.see_it_inside(pid);
         Ok(pid)

@@ -10,8 +10,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::activity::{self, Activity, Worker};
-use super::protocol::WaitFor;
+use crate::activity::{self, Activity, Worker};
+use crate::protocol::WaitFor;
 
 /// How long the agent's last answer is valid, and how long its first answer may take.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! The line to the agent: a unix socket at which one process may speak.
+//! The connection to the agent: a unix socket at which one process may speak.
 //!
 //! Whoever holds it steers the server, so it is given to the guard's own child
 //! and to nobody else of the same user: a stray agent of an earlier life least
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-use super::log::say;
-use super::protocol::{Answer, Ask, Event, REQUEST_BYTES_MAX, Request};
+use crate::log::say;
+use crate::protocol::{Answer, Ask, Event, REQUEST_BYTES_MAX, Request};
 
 /// Callers that are looked at in one turn.
 const CALLS_MAX: usize = 16;
@@ -22,39 +22,39 @@ const CALLS_MAX: usize = 16;
 const DEAF: Duration = Duration::from_millis(5);
 
 /// The socket, and the agent's connection with what of a request has come in.
-pub(super) struct Line {
+pub(super) struct GuardSocket {
     listener: UnixListener,
     stream: Option<UnixStream>,
     pending: Vec<u8>,
 }
 
 /// A request as it came in.
-pub(super) struct Heard {
+pub(super) struct IncomingRequest {
     pub number: Option<u64>,
     /// Or why it is none that this guard knows.
     pub ask: Result<Ask, String>,
 }
 
-impl Heard {
+impl IncomingRequest {
     /// The number is read by itself: it is needed for the refusal too.
-    fn read(line: &[u8]) -> Heard {
+    fn read(line: &[u8]) -> IncomingRequest {
         let unknown = |e: serde_json::Error| format!("this guard does not know that request ({e})");
         match serde_json::from_slice::<Request<serde_json::Value>>(line) {
             Ok(Request { number, ask }) => {
-                Heard { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
+                IncomingRequest { number: Some(number), ask: serde_json::from_value(ask).map_err(unknown) }
             }
-            Err(_) => Heard { number: None, ask: serde_json::from_slice(line).map_err(unknown) },
+            Err(_) => IncomingRequest { number: None, ask: serde_json::from_slice(line).map_err(unknown) },
         }
     }
 }
 
-impl Line {
-    pub fn listen(socket: &Path) -> std::io::Result<Line> {
+impl GuardSocket {
+    pub fn listen(socket: &Path) -> std::io::Result<GuardSocket> {
         let _ = std::fs::remove_file(socket);
         let listener = UnixListener::bind(socket)?;
         std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
-        Ok(Line { listener, stream: None, pending: Vec::new() })
+        Ok(GuardSocket { listener, stream: None, pending: Vec::new() })
     }
 
     /// What to wait on.
@@ -88,12 +88,12 @@ impl Line {
 
     /// Whole requests that have come in. Each needs an answer, also one that this
     /// guard does not know: the agent may be newer.
-    pub fn requests(&mut self) -> Vec<Heard> {
+    pub fn requests(&mut self) -> Vec<IncomingRequest> {
         let open = self.read();
         let mut heard = Vec::new();
         while let Some(at) = self.pending.iter().position(|b| *b == b'\n') {
             let whole: Vec<u8> = self.pending.drain(..=at).collect();
-            heard.push(Heard::read(&whole));
+            heard.push(IncomingRequest::read(&whole));
         }
         if !open {
             self.hang_up();

@@ -19,7 +19,7 @@ use rustix::time::{
     timerfd_create, timerfd_settime,
 };
 
-use super::protocol::Start;
+use crate::protocol::Start;
 
 /// Milliseconds of CLOCK_BOOTTIME, which goes on while the host sleeps.
 #[must_use]
@@ -160,12 +160,12 @@ fn spawn_program(command: &[String], nice: i32, end: Signal, oom: &str) -> std::
 }
 
 /// Starts a postmaster in a session of its own, as its user, with nothing of
-/// our environment, in the cgroup behind `door`. PDEATHSIG is set after the
+/// our environment, in the cgroup behind `cgroup_procs`. PDEATHSIG is set after the
 /// change of user, which clears it.
 ///
 /// # Errors
 /// What the system says.
-pub fn spawn_postmaster(start: &Start, door: Option<File>) -> std::io::Result<i32> {
+pub fn spawn_postmaster(start: &Start, cgroup_procs: Option<File>) -> std::io::Result<i32> {
     // The directory is the server's user's: a link in it must not lead us to a file of root's.
     let mut options = OpenOptions::new();
     options.append(true).create(true).mode(0o600).custom_flags(libc::O_NOFOLLOW);
@@ -181,7 +181,7 @@ pub fn spawn_postmaster(start: &Start, door: Option<File>) -> std::io::Result<i3
     unsafe {
         command.pre_exec(move || {
             // Whether it got in is looked at from outside.
-            let _ = door.as_ref().map(|mut door| door.write(b"0"));
+            let _ = cgroup_procs.as_ref().map(|mut cgroup_procs| cgroup_procs.write(b"0"));
             let _ = rustix::process::setsid();
             let _ = rustix::process::setpriority_process(None, 0);
             rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -197,7 +197,7 @@ pub(super) fn program(argv: &[String]) -> std::io::Result<Command> {
     let (program, arguments) = argv.split_first().ok_or_else(nothing)?;
     let mut command = Command::new(program);
     command.args(arguments);
-    for name in super::notify::VARIABLES {
+    for name in crate::notify::VARIABLES {
         command.env_remove(name);
     }
     Ok(command)

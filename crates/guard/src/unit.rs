@@ -25,8 +25,8 @@ use nix::sys::wait::{WaitStatus, waitpid};
 use nix::unistd::{Pid, geteuid};
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::protocol::Start;
-use super::sys;
+use crate::protocol::Start;
+use crate::sys;
 
 /// Longest that a start may take until the launcher asks. The guard waits, as there is no server to fence.
 const LAUNCH_LIMIT: Duration = Duration::from_secs(5);

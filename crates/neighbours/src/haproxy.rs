@@ -20,7 +20,7 @@ pub enum Check {
 
 /// Where clients of HAProxy connect, and how it is told things.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doors {
+pub struct Listeners {
     /// Those who write.
     pub write: Address,
     /// Those who read.
@@ -28,6 +28,9 @@ pub struct Doors {
     /// Its Runtime API, for a configuration that is to be whole; without it there are only our sections.
     pub socket: Option<String>,
 }
+
+// Temporary: a former name that other crates still use.
+pub use Listeners as Doors;
 
 /// Name of the section for those who write; `steer` is told it.
 #[must_use]
@@ -61,13 +64,18 @@ fn socket_word(path: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// A name or a path cannot be written in HAProxy's syntax.
-pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -> Result<String, String> {
+pub fn config(
+    cluster: &str,
+    servers: &[Server],
+    check: &Check,
+    listeners: &Listeners,
+) -> Result<String, String> {
     check_name(cluster)?;
     servers.iter().try_for_each(|server| check_name(&server.name))?;
     let write = write_section(cluster);
     let mut out = format!(
         "# Clients of the cluster {cluster}: {} for those who write, {} for those who read.\n",
-        doors.write, doors.read
+        listeners.write, listeners.read
     );
     out += "# To be printed anew whenever a member comes or goes.\n";
     if let Check::Login(role) = check {
@@ -77,11 +85,11 @@ pub fn config(cluster: &str, servers: &[Server], check: &Check, doors: &Doors) -
              # and in 'tanist settings edit', for HAProxy's address alone:  hba = [\"host postgres {role} ADDRESS/32 trust\"]"
         );
     }
-    if let Some(socket) = &doors.socket {
+    if let Some(socket) = &listeners.socket {
         let socket = socket_word(socket)?;
         let _ = write!(out, "global\n    stats socket {socket} mode 660 level admin\n");
     }
-    for (section, address) in [(&write, &doors.write), (&format!("{cluster}_read"), &doors.read)] {
+    for (section, address) in [(&write, &listeners.write), (&format!("{cluster}_read"), &listeners.read)] {
         let reads = section != &write;
         let _ = write!(
             out,
@@ -158,7 +166,7 @@ mod tests {
                 cluster,
                 &[],
                 &Check::Http,
-                &Doors { write: at.clone(), read: at, socket: Some(socket.into()) },
+                &Listeners { write: at.clone(), read: at, socket: Some(socket.into()) },
             )
         };
         assert!(export("shop", "/run/it's #1").unwrap().contains(r"socket '/run/it'\''s #1' mode"));

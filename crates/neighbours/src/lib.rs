@@ -3,6 +3,9 @@
 //!
 //! Nothing rests on it: HAProxy finds out by itself too, later, and PgBouncer's clients are held for a
 //! limited time.
+//!
+//! [`haproxy`], [`pgbouncer`] and [`libpq`] write configuration for a list of [`Server`]s. At run time the first
+//! two and [`dns`] are given each new [`Scene`] and report whether they have applied it.
 
 pub mod dns;
 pub mod haproxy;

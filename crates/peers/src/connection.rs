@@ -12,12 +12,16 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
+use crate::dial::{CONNECT_LIMIT, USER_TIMEOUT, connect};
 use crate::error::PeersError;
-use crate::frame::{self, Frame};
+use crate::frame::Frame;
 use crate::identity::Identity;
-use crate::told;
-use crate::transport::{CONNECT_LIMIT, QUEUE_MAX, RECONNECT, USER_TIMEOUT, connect};
+use crate::{frame, throttled_log};
 
+/// Messages that may wait for one peer; more are dropped (Raft sends again).
+pub const QUEUE_MAX: usize = 512;
+/// First and longest wait between two tries to connect.
+pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(150));
 /// Messages that wait are written together, up to about so much (one TLS record).
 pub const WRITE_BYTES: usize = 16 << 10;
 /// What may go along with something else does so while the last word to that node is younger than
@@ -28,7 +32,7 @@ pub const ALONG: Duration = Duration::from_millis(150);
 const ALONG_MAX: usize = 8;
 
 /// One peer's connection, kept for as long as this lives.
-pub(crate) struct Line {
+pub(crate) struct PeerConnection {
     pub address: String,
     queue: mpsc::Sender<Frame>,
     along: Arc<Mutex<Along>>,
@@ -50,13 +54,13 @@ impl Along {
     }
 }
 
-impl Line {
-    pub fn open(identity: &Identity, node: &NodeId, address: &str) -> Line {
+impl PeerConnection {
+    pub fn open(identity: &Identity, node: &NodeId, address: &str) -> PeerConnection {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
         let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke: Instant::now() }));
         let (identity, node, at) = (identity.clone(), node.clone(), address.to_string());
         let task = tokio::spawn(keep_connected(identity, node, at, (rx, along.clone())));
-        Line { address: address.to_string(), queue, along, task }
+        PeerConnection { address: address.to_string(), queue, along, task }
     }
 
     /// Sends, or drops the message when too many wait.
@@ -77,7 +81,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for PeerConnection {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -102,7 +106,7 @@ async fn keep_connected(identity: Identity, node: NodeId, address: String, mut s
                 tracing::warn!(%address, expected = %node, found = %who, "another node answers there")
             }
             Ok(Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. }))) => {
-                told::warn_now_and_then(node.as_str(), &why);
+                throttled_log::warn_untrusted(node.as_str(), &why);
             }
             Ok(Err(why)) => tracing::debug!(%node, %why, "can't connect"),
             Err(_) => tracing::debug!(%node, %address, "connecting took too long"),
@@ -149,10 +153,10 @@ mod tests {
     use crate::frame::Kind;
     use bytes::Bytes;
 
-    fn line(spoke: Instant) -> (Line, mpsc::Receiver<Frame>) {
+    fn connection(spoke: Instant) -> (PeerConnection, mpsc::Receiver<Frame>) {
         let (queue, rx) = mpsc::channel(QUEUE_MAX);
         let along = Arc::new(Mutex::new(Along { frames: Vec::new(), spoke }));
-        (Line { address: String::new(), queue, along, task: tokio::spawn(async {}) }, rx)
+        (PeerConnection { address: String::new(), queue, along, task: tokio::spawn(async {}) }, rx)
     }
 
     fn beat() -> Frame {
@@ -162,14 +166,14 @@ mod tests {
     #[tokio::test]
     async fn what_may_go_along_waits_for_the_next_word_where_there_is_one() {
         // Longer than a slow machine may take for these lines.
-        let (busy, mut rx) = line(Instant::now() + Duration::from_secs(3600));
+        let (busy, mut rx) = connection(Instant::now() + Duration::from_secs(3600));
         busy.send_along(beat());
         assert!(rx.try_recv().is_err(), "nobody is woken for it");
         assert_eq!(Along::board(&busy.along), [beat()]);
         (0..=ALONG_MAX).for_each(|_| busy.send_along(beat()));
         assert_eq!(rx.try_recv().ok(), Some(beat()), "a crowd waits for nobody");
 
-        let (silent, mut rx) = line(Instant::now());
+        let (silent, mut rx) = connection(Instant::now());
         silent.along.lock().unwrap().spoke -= ALONG;
         silent.send_along(beat());
         assert_eq!(rx.try_recv().ok(), Some(beat()), "with nobody to go along with");

@@ -84,3 +84,11 @@ pub(crate) fn of_handshake(peer: &str, why: std::io::Error) -> PeersError {
         _ => PeersError::Unreachable { address: peer.to_string(), why: why.to_string() },
     }
 }
+
+pub(crate) fn unreachable_at(address: &str, why: impl ToString) -> PeersError {
+    PeersError::Unreachable { address: address.to_string(), why: why.to_string() }
+}
+
+pub(crate) fn material_error(why: impl ToString) -> PeersError {
+    PeersError::Material(why.to_string())
+}

@@ -11,12 +11,14 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig};
 
-use crate::authorities;
-use crate::certs::{self, NODE_SUFFIX, PROXY_SUFFIX};
-use crate::error::PeersError;
-use crate::newest::{Material, Newest, WithAuthorities};
+use crate::certs::{NODE_SUFFIX, PROXY_SUFFIX};
+use crate::error::{PeersError, material_error};
+use crate::resolver::{CertResolver, Material, WithAuthorities};
 use crate::server_ca::{Either, ServerCa};
-use crate::welcome::WELCOME;
+use crate::{authorities, certs};
+
+/// The protocol that a host without a certificate asks for (ALPN).
+pub(crate) const WELCOME: &[u8] = b"tanist-welcome/1";
 
 /// Whose a certificate is, and so what its bearer may say.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ pub struct Identity {
     /// For those who have no certificate yet.
     pub(crate) welcome: Arc<ServerConfig>,
     files: Arc<Files>,
-    newest: Newest,
+    newest: CertResolver,
     bearer: Bearer,
 }
 
@@ -68,7 +70,7 @@ impl Identity {
         let files = Files { ca: ca.into(), certificate: certificate.into(), key: key.into() };
         let material = files.read()?;
         let bearer = bearer_in(&material, certificate)?;
-        let newest = Newest::new(material);
+        let newest = CertResolver::new(material);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let server = || {
             ServerConfig::builder_with_provider(provider.clone())
@@ -196,10 +198,6 @@ pub fn ends_ms(path: &Path) -> Result<u64, PeersError> {
     };
     let all: Result<Vec<u64>, PeersError> = chain(path)?.iter().map(ends).collect();
     Ok(all?.into_iter().min().unwrap_or(0))
-}
-
-pub(crate) fn material_error(why: impl ToString) -> PeersError {
-    PeersError::Material(why.to_string())
 }
 
 fn file<E: ToString>(path: &Path) -> impl FnOnce(E) -> PeersError {

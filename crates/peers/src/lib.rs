@@ -11,31 +11,38 @@
 //! A host that has no certificate yet may ask one question, with a token.
 //!
 //! Who speaks is read from the certificate, never from what is said.
+//!
+//! [`Peers`] owns the listeners and the outgoing connections: it sends [`Frame`]s and delivers each received one
+//! as an [`Incoming`]. It hands watchers to [`Subscribers`] (whose client is [`subscribe`]) and joining hosts to
+//! [`welcome`]. All of them take their TLS settings from an [`Identity`], which is built from [`certs`] and the
+//! trusted [`Authorities`].
 #![forbid(unsafe_code)]
 
 mod admission;
 pub mod authorities;
 pub mod certs;
 pub mod clock;
-pub mod error;
+mod connection;
+mod dial;
+mod error;
 pub mod frame;
 pub mod identity;
-mod line;
 pub mod metered;
-mod newest;
+mod resolver;
 mod server_ca;
 pub mod subscribers;
 pub mod subscription;
-mod told;
-pub mod transport;
+mod throttled_log;
+mod transport;
 pub mod welcome;
 
 pub use admission::{Admission, Slot};
 pub use authorities::Authorities;
+pub use dial::TlsStream;
 pub use error::PeersError;
 pub use frame::{Frame, Kind};
 pub use identity::{Bearer, Identity};
 pub use subscribers::{Subscriber, Subscribers};
 pub use subscription::subscribe;
-pub use transport::{Config, Incoming, Peers, TlsStream, ask_verifier};
+pub use transport::{Config, Incoming, Peers, ask_verifier};
 pub use welcome::Guest;

@@ -14,8 +14,7 @@ use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
-use crate::error::PeersError;
-use crate::identity::material_error;
+use crate::error::{PeersError, material_error};
 
 /// Certificates that belong together.
 #[derive(Debug)]
@@ -58,13 +57,13 @@ impl Material {
     }
 }
 
-/// The newest of them.
+/// Supplies the newest certificate material to each handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct Newest(Arc<RwLock<Arc<Material>>>);
+pub(crate) struct CertResolver(Arc<RwLock<Arc<Material>>>);
 
-impl Newest {
-    pub fn new(material: Material) -> Newest {
-        Newest(Arc::new(RwLock::new(Arc::new(material))))
+impl CertResolver {
+    pub fn new(material: Material) -> CertResolver {
+        CertResolver(Arc::new(RwLock::new(Arc::new(material))))
     }
 
     fn now(&self) -> Arc<Material> {
@@ -86,7 +85,7 @@ impl Newest {
     }
 }
 
-impl ResolvesClientCert for Newest {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.now().own.clone())
     }
@@ -96,7 +95,7 @@ impl ResolvesClientCert for Newest {
     }
 }
 
-impl ResolvesServerCert for Newest {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.now().own.clone())
     }
@@ -104,7 +103,7 @@ impl ResolvesServerCert for Newest {
 
 /// Shows the authorities as well, to somebody who knows one of them by its print only.
 #[derive(Debug)]
-pub(crate) struct WithAuthorities(pub Newest);
+pub(crate) struct WithAuthorities(pub CertResolver);
 
 impl ResolvesServerCert for WithAuthorities {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -112,7 +111,7 @@ impl ResolvesServerCert for WithAuthorities {
     }
 }
 
-impl ClientCertVerifier for Newest {
+impl ClientCertVerifier for CertResolver {
     /// None: whoever connects shows the one certificate that it has.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
@@ -150,7 +149,7 @@ impl ClientCertVerifier for Newest {
     }
 }
 
-impl ServerCertVerifier for Newest {
+impl ServerCertVerifier for CertResolver {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -17,10 +17,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::error::PeersError;
+use crate::dial::USER_TIMEOUT;
+use crate::error::{PeersError, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::Bearer;
-use crate::transport::{USER_TIMEOUT, unreachable_at};
 
 /// Subscribers that an agent may have at a time.
 pub const SUBSCRIBERS_MAX: usize = 64;
@@ -55,7 +55,7 @@ pub struct Subscribers(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    newest: watch::Sender<Option<Picture>>,
+    newest: watch::Sender<Option<Snapshot>>,
     present: watch::Sender<Present>,
     next: AtomicU64,
     asks: mpsc::Sender<LeaseAsk>,
@@ -72,7 +72,7 @@ pub struct LeaseAsk {
 }
 
 #[derive(Clone, Debug)]
-struct Picture {
+struct Snapshot {
     body: Bytes,
     at: Instant,
     /// When subscribers were last woken for one.
@@ -87,12 +87,12 @@ impl Default for Subscribers {
 }
 
 /// A subscriber's place, free again when its connection ends.
-struct Place<'a> {
+struct Registration<'a> {
     of: &'a Subscribers,
     number: u64,
 }
 
-impl Drop for Place<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         lock(&self.of.0.answers).remove(&self.number);
         self.of.0.present.send_modify(|present| {
@@ -118,7 +118,7 @@ impl Subscribers {
             let at = Instant::now();
             let lately =
                 newest.as_ref().map(|old| old.told).filter(|told| !urgent && at - *told < KEEP_ALIVE / 2);
-            *newest = Some(Picture { body, at, told: lately.unwrap_or(at) });
+            *newest = Some(Snapshot { body, at, told: lately.unwrap_or(at) });
             lately.is_none()
         });
     }
@@ -152,17 +152,17 @@ impl Subscribers {
         stream: impl AsyncRead + AsyncWrite,
         who: Bearer,
     ) -> Result<(), PeersError> {
-        let place = self.enter(who)?;
+        let registration = self.enter(who)?;
         let (answer, answers) = mpsc::channel(LEASES_MAX);
-        lock(&self.0.answers).insert(place.number, answer);
+        lock(&self.0.answers).insert(registration.number, answer);
         let (mut from, mut to) = tokio::io::split(stream);
         tokio::select! {
             ended = self.tell(&mut to, answers) => ended,
-            ended = self.hear(&mut from, place.number) => ended,
+            ended = self.hear(&mut from, registration.number) => ended,
         }
     }
 
-    fn enter(&self, who: Bearer) -> Result<Place<'_>, PeersError> {
+    fn enter(&self, who: Bearer) -> Result<Registration<'_>, PeersError> {
         let number = self.0.next.fetch_add(1, Ordering::Relaxed);
         let entered = self.0.present.send_if_modified(|present| {
             let room = present.len() < SUBSCRIBERS_MAX;
@@ -172,7 +172,7 @@ impl Subscribers {
             room
         });
         let full = PeersError::BadFrame("too many subscribe already");
-        if entered { Ok(Place { of: self, number }) } else { Err(full) }
+        if entered { Ok(Registration { of: self, number }) } else { Err(full) }
     }
 
     async fn tell(
@@ -195,9 +195,9 @@ impl Subscribers {
                 }
             }
             due = Instant::now() + KEEP_ALIVE;
-            let picture = newest.borrow_and_update().clone();
-            if let Some(picture) = picture.filter(|p| p.at.elapsed() < PICTURE_AGE_MAX) {
-                write(to, Frame { kind: Kind::Routes, body: picture.body }).await?;
+            let snapshot = newest.borrow_and_update().clone();
+            if let Some(snapshot) = snapshot.filter(|p| p.at.elapsed() < PICTURE_AGE_MAX) {
+                write(to, Frame { kind: Kind::Routes, body: snapshot.body }).await?;
             }
         }
     }

@@ -9,10 +9,10 @@ use cluster::NodeId;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
-use crate::error::PeersError;
+use crate::dial::{CONNECT_LIMIT, TlsStream, USER_TIMEOUT, connect};
+use crate::error::{PeersError, unreachable_at};
 use crate::frame::{self, Frame, Kind};
 use crate::identity::Identity;
-use crate::transport::{CONNECT_LIMIT, TlsStream, USER_TIMEOUT, connect, unreachable_at};
 
 /// An agent that told nothing for so long is lost: four keep-alives.
 pub const SILENCE: Duration = Duration::from_secs(1);

@@ -11,17 +11,17 @@ const AGAIN: Duration = Duration::from_secs(60);
 /// Peers that are remembered; with more, all are told again.
 const PEERS_MAX: usize = 256;
 
-static TOLD: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
+static LAST_WARNED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// Logs that `peer` is not believed, unless that was said lately.
-pub(crate) fn warn_now_and_then(peer: &str, why: &PeersError) {
-    let mut told = TOLD.lock().unwrap_or_else(PoisonError::into_inner);
-    if told.get(peer).is_some_and(|at| at.elapsed() < AGAIN) {
+pub(crate) fn warn_untrusted(peer: &str, why: &PeersError) {
+    let mut last_warned = LAST_WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if last_warned.get(peer).is_some_and(|at| at.elapsed() < AGAIN) {
         return;
     }
-    if told.len() >= PEERS_MAX {
-        told.clear();
+    if last_warned.len() >= PEERS_MAX {
+        last_warned.clear();
     }
-    told.insert(peer.to_string(), Instant::now());
+    last_warned.insert(peer.to_string(), Instant::now());
     tracing::warn!(%peer, %why, "a certificate is not believed");
 }

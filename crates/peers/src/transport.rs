@@ -7,38 +7,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster::NodeId;
-use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
-use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::admission::{Admission, Slot};
-use crate::certs::COMMON_NAME;
-use crate::error::{PeersError, of_handshake};
-use crate::frame::{self, Frame, Kind};
-use crate::identity::{Bearer, Identity, bearer_of, node_of};
-use crate::line::Line;
+use crate::connection::{PeerConnection, QUEUE_MAX, RECONNECT};
+use crate::dial::{CONNECT_LIMIT, connect, tune};
+use crate::error::{PeersError, of_handshake, unreachable_at};
+use crate::frame::{Frame, Kind};
+use crate::identity::{Bearer, Identity, WELCOME, bearer_of};
 use crate::metered::{Metered, established, limit_handshake};
 use crate::subscribers::Subscribers;
-use crate::told;
-use crate::welcome::{Door, Guest, WELCOME};
+use crate::welcome::{Guest, GuestQueue};
+use crate::{frame, throttled_log};
 
-/// Messages that may wait for one peer; more are dropped (Raft sends again).
-pub const QUEUE_MAX: usize = 512;
 /// Connections that may be coming in at a time.
 pub const INCOMING_MAX: usize = 256;
 /// Whoever has a connection open says something many times a second; one that is silent
 /// for so long lost its other end in a cut, which nothing else tells this one.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(30);
-/// Longest that connecting and the handshake may take.
-pub const CONNECT_LIMIT: Duration = Duration::from_millis(1000);
-/// Unacknowledged bytes break a connection after so long, so a silent cut is noticed.
-pub const USER_TIMEOUT: Duration = Duration::from_millis(2000);
-/// First and longest wait between two tries to connect.
-pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(150));
 /// Longest that a question may wait for its answer.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
@@ -69,7 +60,7 @@ pub struct Incoming {
 #[derive(Clone)]
 pub struct Peers {
     identity: Identity,
-    lines: Arc<Mutex<BTreeMap<NodeId, Line>>>,
+    connections: Arc<Mutex<BTreeMap<NodeId, PeerConnection>>>,
     listens_on: SocketAddr,
     guests: Arc<Mutex<Option<mpsc::Receiver<Guest>>>>,
 }
@@ -90,13 +81,14 @@ impl Peers {
         // `split` gives one piece at least.
         let listens_on = listeners[0].0;
         let (tx, rx) = mpsc::channel(QUEUE_MAX);
-        let (door, guests) = Door::open();
-        let inward = Inward { tx, subscribers: config.subscribers, identity: config.identity.clone(), door };
+        let (guest_queue, guests) = GuestQueue::open();
+        let inward =
+            Inward { tx, subscribers: config.subscribers, identity: config.identity.clone(), guest_queue };
         for (_, listener) in listeners {
             tokio::spawn(accept(listener, inward.clone()));
         }
         let guests = Arc::new(Mutex::new(Some(guests)));
-        Ok((Peers { identity: config.identity, lines: Arc::default(), listens_on, guests }, rx))
+        Ok((Peers { identity: config.identity, connections: Arc::default(), listens_on, guests }, rx))
     }
 
     /// Hosts without a certificate that ask something. Once; until then they wait.
@@ -119,35 +111,37 @@ impl Peers {
 
     /// Keeps one connection to each of these, and to nobody else.
     pub fn set_peers(&self, peers: &BTreeMap<NodeId, String>) {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.retain(|node, line| peers.get(node) == Some(&line.address));
+        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        connections.retain(|node, connection| peers.get(node) == Some(&connection.address));
         for (node, address) in peers.iter().filter(|(_, a)| !a.is_empty()) {
-            lines.entry(node.clone()).or_insert_with(|| Line::open(&self.identity, node, address));
+            connections
+                .entry(node.clone())
+                .or_insert_with(|| PeerConnection::open(&self.identity, node, address));
         }
     }
 
     /// Sends, or drops the message when too many wait.
     pub fn send(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = lines.get(to) {
-            line.send(Frame { kind, body });
+        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(connection) = connections.get(to) {
+            connection.send(Frame { kind, body });
         }
     }
 
     /// Sends with the next message to the same node, or at once where there has been none lately:
     /// each write costs both sides a wake-up.
     pub fn send_along(&self, to: &NodeId, kind: Kind, body: Bytes) {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = lines.get(to) {
-            line.send_along(Frame { kind, body });
+        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(connection) = connections.get(to) {
+            connection.send_along(Frame { kind, body });
         }
     }
 
     /// Sends to everybody.
     pub fn broadcast(&self, kind: Kind, body: &Bytes) {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        for line in lines.values() {
-            line.send(Frame { kind, body: body.clone() });
+        let connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        for connection in connections.values() {
+            connection.send(Frame { kind, body: body.clone() });
         }
     }
 
@@ -204,17 +198,13 @@ async fn ask(
     timeout(ANSWER_LIMIT, asking).await.map_err(|_| PeersError::Timeout(address.to_string()))?
 }
 
-pub(crate) fn unreachable_at(address: &str, why: impl ToString) -> PeersError {
-    PeersError::Unreachable { address: address.to_string(), why: why.to_string() }
-}
-
 /// Where what comes in goes.
 #[derive(Clone)]
 struct Inward {
     tx: mpsc::Sender<Incoming>,
     subscribers: Subscribers,
     identity: Identity,
-    door: Door,
+    guest_queue: GuestQueue,
 }
 
 async fn accept(listener: TcpListener, inward: Inward) {
@@ -230,7 +220,7 @@ async fn accept(listener: TcpListener, inward: Inward) {
             match slot.hold(serve(socket, inward, &slot)).await.unwrap_or(Ok(())) {
                 Ok(()) => {}
                 Err(why @ (PeersError::Expired { .. } | PeersError::OtherAuthority { .. })) => {
-                    told::warn_now_and_then(&from.ip().to_string(), &why);
+                    throttled_log::warn_untrusted(&from.ip().to_string(), &why);
                 }
                 Err(why) => tracing::debug!(%from, %why, "a connection that came in ended"),
             }
@@ -249,9 +239,9 @@ async fn receive(
         return begun.into_stream(inward.identity.server.clone()).await.map(established).map(Some);
     }
     let stream = established(begun.into_stream(inward.identity.welcome.clone()).await?);
-    let door = inward.door.clone();
+    let guest_queue = inward.guest_queue.clone();
     tokio::spawn(async move {
-        if let Err(why) = door.serve(stream).await {
+        if let Err(why) = guest_queue.serve(stream).await {
             tracing::debug!(%why, "a host that asked to be let in was not answered");
         }
     });
@@ -314,47 +304,4 @@ async fn answer(
     frame::write(stream, &Frame { kind: Kind::Answer, body })
         .await
         .map_err(|e| unreachable_at(from.as_str(), e))
-}
-
-/// A connection to another node that has proven its name.
-pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
-
-pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsStream, NodeId), PeersError> {
-    let gone = |e: std::io::Error| unreachable_at(address, e);
-    let socket = TcpStream::connect(address).await.map_err(gone)?;
-    tune(&socket);
-    let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
-    who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))
-}
-
-impl Identity {
-    /// Starts TLS on a connection to PostgreSQL. Also returns the member that the certificate names; one of the
-    /// operator's names none.
-    ///
-    /// # Errors
-    /// `Unreachable`: the certificate is not trusted.
-    pub async fn secure(
-        &self,
-        socket: TcpStream,
-        address: &str,
-    ) -> Result<(TlsStream, Option<NodeId>), PeersError> {
-        handshake(self.connector(), socket, address).await
-    }
-}
-
-async fn handshake(
-    connector: TlsConnector,
-    socket: TcpStream,
-    address: &str,
-) -> Result<(TlsStream, Option<NodeId>), PeersError> {
-    let name = ServerName::try_from(COMMON_NAME).map_err(|e| unreachable_at(address, e))?;
-    let stream = connector.connect(name, socket).await.map_err(|e| of_handshake(address, e))?;
-    let who = stream.get_ref().1.peer_certificates().and_then(|c| c.first()).and_then(node_of);
-    Ok((stream, who))
-}
-
-/// Small messages go at once, and a silent cut breaks the connection.
-fn tune(socket: &TcpStream) {
-    let _ = socket.set_nodelay(true);
-    let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(USER_TIMEOUT));
 }

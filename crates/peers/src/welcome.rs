@@ -27,12 +27,10 @@ use tokio_rustls::TlsConnector;
 
 use crate::authorities::{Print, print};
 use crate::certs::COMMON_NAME;
-use crate::error::PeersError;
-use crate::identity::material_error;
-use crate::transport::{CONNECT_LIMIT, unreachable_at};
+use crate::dial::CONNECT_LIMIT;
+use crate::error::{PeersError, material_error, unreachable_at};
+use crate::identity::WELCOME;
 
-/// The protocol that a host without a certificate asks for (ALPN).
-pub const WELCOME: &[u8] = b"tanist-welcome/1";
 /// Longest question. A request for a certificate has some 500 bytes.
 pub const QUESTION_BYTES_MAX: u64 = 8 << 10;
 /// Longest answer.
@@ -55,15 +53,15 @@ pub struct Guest {
 
 /// Where questions are taken in.
 #[derive(Clone)]
-pub(crate) struct Door {
+pub(crate) struct GuestQueue {
     places: Arc<Semaphore>,
     guests: mpsc::Sender<Guest>,
 }
 
-impl Door {
-    pub fn open() -> (Door, mpsc::Receiver<Guest>) {
+impl GuestQueue {
+    pub fn open() -> (GuestQueue, mpsc::Receiver<Guest>) {
         let (guests, asked) = mpsc::channel(GUESTS_MAX);
-        (Door { places: Arc::new(Semaphore::new(GUESTS_MAX)), guests }, asked)
+        (GuestQueue { places: Arc::new(Semaphore::new(GUESTS_MAX)), guests }, asked)
     }
 
     /// Serves one, if there is a place.

@@ -22,16 +22,17 @@ fn node(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
 }
 
-struct Shop {
+struct TestCluster {
     dir: tempfile::TempDir,
     authority: Authority,
 }
 
-impl Shop {
-    fn open() -> Shop {
-        let shop = Shop { dir: tempfile::tempdir().unwrap(), authority: Authority::create("shop").unwrap() };
-        shop.authority.save(shop.dir.path()).unwrap();
-        shop
+impl TestCluster {
+    fn open() -> TestCluster {
+        let setup =
+            TestCluster { dir: tempfile::tempdir().unwrap(), authority: Authority::create("shop").unwrap() };
+        setup.authority.save(setup.dir.path()).unwrap();
+        setup
     }
 
     fn identity(&self, name: &str, of: Option<&Authority>) -> Identity {
@@ -64,14 +65,14 @@ impl Shop {
 
 #[test]
 fn a_certificate_says_what_its_bearer_is() {
-    let shop = Shop::open();
-    assert_eq!(*shop.identity("n1", None).bearer(), Bearer::Node(node("n1")));
-    assert_eq!(*shop.identity("proxy-1", None).bearer(), Bearer::Proxy(node("proxy-1")));
+    let setup = TestCluster::open();
+    assert_eq!(*setup.identity("n1", None).bearer(), Bearer::Node(node("n1")));
+    assert_eq!(*setup.identity("proxy-1", None).bearer(), Bearer::Proxy(node("proxy-1")));
     let mode = |path: &Path| {
         use std::os::unix::fs::PermissionsExt;
         std::fs::metadata(path).unwrap().permissions().mode() & 0o777
     };
-    assert_eq!(mode(&shop.dir.path().join("proxy-1.key")), 0o600);
+    assert_eq!(mode(&setup.dir.path().join("proxy-1.key")), 0o600);
 }
 
 fn routes(body: &'static str) -> Said {
@@ -80,11 +81,11 @@ fn routes(body: &'static str) -> Said {
 
 #[tokio::test]
 async fn who_asks_for_a_lease_is_given_it_and_nobody_else() {
-    let shop = Shop::open();
+    let setup = TestCluster::open();
     let (subscribers, mut asks) = Subscribers::open();
-    let (address, _incoming) = shop.agent_with(&subscribers).await;
-    let (_, mut one, mut asks_one) = subscribe(&shop.identity("proxy-1", None), &address).await.unwrap();
-    let (_, mut other, mut asks_other) = subscribe(&shop.identity("proxy-2", None), &address).await.unwrap();
+    let (address, _incoming) = setup.agent_with(&subscribers).await;
+    let (_, mut one, mut asks_one) = subscribe(&setup.identity("proxy-1", None), &address).await.unwrap();
+    let (_, mut other, mut asks_other) = subscribe(&setup.identity("proxy-2", None), &address).await.unwrap();
     asks_one.ask_lease(Bytes::from("1")).await.unwrap();
     let first = timeout(PATIENCE, asks.recv()).await.unwrap().unwrap();
     asks_other.ask_lease(Bytes::from("2")).await.unwrap();
@@ -103,10 +104,10 @@ async fn who_asks_for_a_lease_is_given_it_and_nobody_else() {
 
 #[tokio::test]
 async fn a_subscriber_is_told_at_once_and_again_before_long() {
-    let shop = Shop::open();
-    let (subscribers, address, _incoming) = shop.agent().await;
+    let setup = TestCluster::open();
+    let (subscribers, address, _incoming) = setup.agent().await;
     subscribers.publish(Bytes::from("first"), true);
-    let (who, mut hearing, mut saying) = subscribe(&shop.identity("proxy-1", None), &address).await.unwrap();
+    let (who, mut hearing, mut saying) = subscribe(&setup.identity("proxy-1", None), &address).await.unwrap();
     assert_eq!(who, node("n1"));
     assert_eq!(hearing.next().await.unwrap(), routes("first"));
     subscribers.publish(Bytes::from("second"), true);
@@ -128,10 +129,10 @@ async fn a_subscriber_is_told_at_once_and_again_before_long() {
 
 #[tokio::test]
 async fn an_agent_that_stands_still_falls_silent() {
-    let shop = Shop::open();
-    let (subscribers, address, _incoming) = shop.agent().await;
+    let setup = TestCluster::open();
+    let (subscribers, address, _incoming) = setup.agent().await;
     subscribers.publish(Bytes::from("only"), true);
-    let (_, mut hearing, _saying) = subscribe(&shop.identity("proxy-1", None), &address).await.unwrap();
+    let (_, mut hearing, _saying) = subscribe(&setup.identity("proxy-1", None), &address).await.unwrap();
     let silence = async {
         loop {
             if let Err(why) = hearing.next().await {
@@ -152,10 +153,10 @@ async fn says(identity: &Identity, address: &str, kind: Kind) -> Option<Frame> {
 
 #[tokio::test]
 async fn a_proxy_is_no_agent() {
-    let shop = Shop::open();
-    let (subscribers, address, mut incoming) = shop.agent().await;
+    let setup = TestCluster::open();
+    let (subscribers, address, mut incoming) = setup.agent().await;
     subscribers.publish(Bytes::from("picture"), true);
-    let proxy = shop.identity("proxy-1", None);
+    let proxy = setup.identity("proxy-1", None);
     for kind in
         [Kind::Raft, Kind::Report, Kind::Request, Kind::Wal, Kind::Answer, Kind::Routes, Kind::Drained]
     {
@@ -172,7 +173,7 @@ async fn a_proxy_is_no_agent() {
     timeout(PATIENCE, closed).await.unwrap();
     assert!(incoming.try_recv().is_err(), "a subscriber's report got through");
     // A node may do both.
-    let other = shop.identity("n2", None);
+    let other = setup.identity("n2", None);
     assert_eq!(says(&other, &address, Kind::Watch).await.unwrap().body, "picture");
     let socket = TcpStream::connect(&address).await.unwrap();
     let (mut stream, _) = other.secure(socket, &address).await.unwrap();
@@ -183,23 +184,23 @@ async fn a_proxy_is_no_agent() {
 
 #[tokio::test]
 async fn nobody_listens_with_a_proxys_certificate() {
-    let shop = Shop::open();
+    let setup = TestCluster::open();
     let config = Config {
-        identity: shop.identity("proxy-1", None),
+        identity: setup.identity("proxy-1", None),
         listen: "127.0.0.1:0".to_string(),
         subscribers: Subscribers::default(),
     };
     let (peers, _incoming) = Peers::start(config).await.unwrap();
     let address = peers.listens_on().to_string();
-    assert!(subscribe(&shop.identity("n2", None), &address).await.is_err());
+    assert!(subscribe(&setup.identity("n2", None), &address).await.is_err());
 }
 
 #[tokio::test]
 async fn another_clusters_certificate_subscribes_to_nothing() {
-    let shop = Shop::open();
-    let (subscribers, address, _incoming) = shop.agent().await;
+    let setup = TestCluster::open();
+    let (subscribers, address, _incoming) = setup.agent().await;
     subscribers.publish(Bytes::from("picture"), true);
-    let stranger = shop.identity("proxy-2", Some(&Authority::create("other").unwrap()));
+    let stranger = setup.identity("proxy-2", Some(&Authority::create("other").unwrap()));
     // The refusal arrives after the handshake, from the client's point of view.
     if let Ok((_, mut hearing, _)) = subscribe(&stranger, &address).await {
         assert!(hearing.next().await.is_err());
@@ -209,10 +210,10 @@ async fn another_clusters_certificate_subscribes_to_nothing() {
 
 #[tokio::test]
 async fn subscribers_are_bounded() {
-    let shop = Shop::open();
-    let (subscribers, address, _incoming) = shop.agent().await;
+    let setup = TestCluster::open();
+    let (subscribers, address, _incoming) = setup.agent().await;
     subscribers.publish(Bytes::from("picture"), true);
-    let proxy = shop.identity("proxy-1", None);
+    let proxy = setup.identity("proxy-1", None);
     let mut all = Vec::new();
     for _ in 0..SUBSCRIBERS_MAX {
         let (_, mut hearing, saying) = subscribe(&proxy, &address).await.unwrap();

@@ -16,11 +16,11 @@
 //! Never decides who follows whom.
 
 pub mod hba;
-pub mod host;
-pub mod include;
+pub(crate) mod host;
+pub(crate) mod include;
 pub mod parameters;
 pub(crate) mod replica;
-pub mod upstream;
+pub(crate) mod upstream;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Conversations that the hands keep with a real server: one each, however often they
+//! Conversations that `LocalServer` keeps with a real server: one each, however often they
 //! ask, in nobody's way, and made anew after a restart.
 
 #![allow(clippy::unwrap_used)] // a panic in a test is its report
@@ -73,7 +73,7 @@ async fn two_conversations_are_kept_and_made_anew_after_a_restart() {
     assert_eq!(pids(ours(&server)), pids(before));
 }
 
-/// A deed that is broken off while it is asking leaves nothing behind that the next
+/// An action that is broken off while it is asking leaves nothing behind that the next
 /// would take for its own answer.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_that_is_broken_off_is_closed() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster::command::{Change, Registration};
 use cluster::{ClusterState, Command, NodeId, Refused};
 
-use crate::{Store, SubmitError};
+use crate::handle::{Store, SubmitError};
 
 /// Longest that any condition is waited for.
 pub const PATIENCE: Duration = Duration::from_secs(30);

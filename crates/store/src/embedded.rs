@@ -16,8 +16,8 @@ use consensus::{Machine, Snapshot, Tuning, Voters};
 use tokio::sync::{mpsc, watch};
 
 use crate::disk::{Disk, Identity};
-use crate::record::Scribe;
-use crate::{Health, Store};
+use crate::handle::{Health, Store};
+use crate::record::RecordCodec;
 
 pub use crate::disk::DiskError;
 pub use member::Wire;
@@ -70,7 +70,7 @@ pub fn found(
 ) -> Result<(), DiskError> {
     let mut disk = Disk::open(dir)?;
     let voters = Voters { voters: vec![raft_id], learners: Vec::new() };
-    let first = Snapshot { data: Scribe { level }.fold(state), index: 1, term: 1, voters };
+    let first = Snapshot { data: RecordCodec { level }.fold(state), index: 1, term: 1, voters };
     begin(&mut disk, cluster, raft_id, Some(first)).map(drop)
 }
 
@@ -95,7 +95,7 @@ pub fn open(
     say: impl Fn(Outgoing) + Send + 'static,
     level: u32,
 ) -> Result<(Store, Wire), DiskError> {
-    let scribe = Scribe { level };
+    let codec = RecordCodec { level };
     let mut disk = Disk::open(dir)?;
     let identity = match (disk.identity()?, start) {
         (Some(identity), _) => identity,
@@ -107,7 +107,7 @@ pub fn open(
     disk.check(&identity, cluster)?;
     let log = disk.load()?;
     // As of the snapshot; entries after it are applied again.
-    let state = Arc::new(scribe.unfold(&log.snapshot.data)?);
+    let state = Arc::new(codec.unfold(&log.snapshot.data)?);
     let machine = Machine::new(identity.raft_id, log, Tuning::default());
     let mut machine = machine.map_err(|e| DiskError::Unusable { path: dir.to_owned(), why: e.0 })?;
     if *start == Start::Restored {
@@ -118,7 +118,7 @@ pub fn open(
     let (health_tx, health) = watch::channel(Health { id: identity.raft_id, ..Health::default() });
     let wire = member::spawn(member::Parts {
         identity,
-        scribe,
+        codec,
         machine,
         disk,
         asks: asks_rx,

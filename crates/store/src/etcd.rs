@@ -11,13 +11,13 @@
 //! Never believes an etcd that has forgotten what was agreed: after the restore of an old snapshot nothing is
 //! read or written until an operator founds the store anew.
 
-mod copier;
+mod client;
 mod gateway;
-mod judge;
-mod keeper;
-mod link;
 mod local;
+mod persist;
+mod sync;
 mod value;
+mod verify;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -28,16 +28,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::disk::DiskError;
-use crate::record::Scribe;
-use crate::{Health, Store};
+use crate::handle::{Health, Store};
+use crate::record::RecordCodec;
 
-pub use judge::Broken;
-pub use link::{Config, Lost};
+pub use client::{Config, Lost};
 pub use local::exists;
+pub use verify::Broken;
 
-use keeper::Keeper;
-use link::{Answer, Link};
-use local::Seat;
+use client::{Answer, EtcdClient};
+use local::Membership;
+use sync::EtcdSync;
 use value::Value;
 
 /// How a node comes to its store.
@@ -63,7 +63,7 @@ pub fn open(
     start: &Start,
     level: u32,
 ) -> Result<Store, DiskError> {
-    let scribe = Scribe { level };
+    let codec = RecordCodec { level };
     if !exists(dir) {
         let bad = |e: std::io::Error| DiskError::Unusable { path: dir.to_owned(), why: e.to_string() };
         std::fs::create_dir_all(dir).map_err(bad)?;
@@ -73,15 +73,15 @@ pub fn open(
             Start::Again => (1, 0, ClusterState::default()),
         };
         let value = Value { state, ..Value::default() };
-        local::write(dir, &Seat::new(cluster, number, claim), &value, scribe)?;
+        local::write(dir, &Membership::new(cluster, number, claim), &value, codec)?;
     }
-    let (seat, value) = local::read(dir, cluster, scribe)?;
+    let (membership, value) = local::read(dir, cluster, codec)?;
     let (asks, asks_rx) = mpsc::unbounded_channel();
     let (state_tx, state) = watch::channel(Arc::new(value.state.clone()));
-    let (health_tx, health) = watch::channel(Health { id: seat.number, ..Health::default() });
-    let link = Link::new(config, cluster);
-    let keeper = Keeper::new(link, scribe, me.clone(), (seat, value), (state_tx, health_tx));
-    tokio::spawn(keeper::run(Arc::new(keeper), dir.to_owned(), asks_rx));
+    let (health_tx, health) = watch::channel(Health { id: membership.number, ..Health::default() });
+    let client = EtcdClient::new(config, cluster);
+    let sync = EtcdSync::new(client, codec, me.clone(), (membership, value), (state_tx, health_tx));
+    tokio::spawn(sync::run(Arc::new(sync), dir.to_owned(), asks_rx));
     Ok(Store { asks, state, health, elsewhere: true })
 }
 
@@ -90,7 +90,7 @@ pub fn open(
 /// # Errors
 /// Why etcd can't be used.
 pub async fn look(config: &Config, cluster: &str, limit: Duration) -> Result<Option<String>, Lost> {
-    let link = Link::new(config, cluster);
-    let found = link.read(None, Instant::now() + limit).await?;
-    Ok(matches!(found, Answer::Other(Some(_))).then(|| link.key().to_string()))
+    let client = EtcdClient::new(config, cluster);
+    let found = client.read(None, Instant::now() + limit).await?;
+    Ok(matches!(found, Answer::Other(Some(_))).then(|| client.key().to_string()))
 }

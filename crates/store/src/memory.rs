@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::ClusterState;
 use tokio::sync::{mpsc, watch};
 
-use crate::{Ask, Health, Store, SubmitError};
+use crate::handle::{Health, Store, StoreRequest, SubmitError};
 
 /// A store that lives as long as its handles.
 #[must_use]
@@ -17,17 +17,17 @@ pub fn open() -> Store {
         while let Some(ask) = rx.recv().await {
             let now = state_tx.borrow().clone();
             match ask {
-                Ask::Submit(command, answer) => {
+                StoreRequest::Submit(command, answer) => {
                     let judged = now.apply(&command).map(Arc::new).map_err(SubmitError::Refused);
                     if let Ok(next) = &judged {
                         state_tx.send_replace(next.clone());
                     }
                     let _ = answer.send(judged);
                 }
-                Ask::Read(answer) => {
+                StoreRequest::Read(answer) => {
                     let _ = answer.send(now);
                 }
-                Ask::Found(..) | Ask::Hear(_) => {}
+                StoreRequest::Found(..) | StoreRequest::Hear(_) => {}
             }
         }
     });

@@ -64,15 +64,15 @@ struct Proposal<C> {
 
 /// How one build reads and writes.
 #[derive(Clone, Copy, Debug)]
-pub struct Scribe {
+pub struct RecordCodec {
     /// What it understands.
     pub level: u32,
 }
 
 /// What became of an entry: whose it was, and the state after it or why it was refused.
-pub type Judged = (Head, Result<ClusterState, Refused>);
+pub type Applied = (Head, Result<ClusterState, Refused>);
 
-impl Scribe {
+impl RecordCodec {
     /// A command for the log.
     #[must_use]
     pub fn propose(self, boot: u64, number: u64, command: &Command) -> Vec<u8> {
@@ -123,7 +123,7 @@ impl Scribe {
     ///
     /// # Errors
     /// `Unfit`: this build can't tell what the others make of it.
-    pub fn judge(self, state: &ClusterState, entry: &[u8]) -> Result<Option<Judged>, Unfit> {
+    pub fn judge(self, state: &ClusterState, entry: &[u8]) -> Result<Option<Applied>, Unfit> {
         let unreadable = |e: serde_json::Error| Unfit::Unreadable {
             what: "an entry of the store's log",
             why: e.to_string(),
@@ -162,11 +162,11 @@ mod tests {
     use super::*;
     use crate::conformance::{by, claim};
 
-    const NOW: Scribe = Scribe { level: LEVEL };
-    const NEXT: Scribe = Scribe { level: LEVEL + 1 };
+    const NOW: RecordCodec = RecordCodec { level: LEVEL };
+    const NEXT: RecordCodec = RecordCodec { level: LEVEL + 1 };
 
-    fn after(scribe: Scribe, state: &ClusterState, entry: &[u8]) -> Result<ClusterState, Refused> {
-        scribe.judge(state, entry).unwrap().unwrap().1
+    fn after(codec: RecordCodec, state: &ClusterState, entry: &[u8]) -> Result<ClusterState, Refused> {
+        codec.judge(state, entry).unwrap().unwrap().1
     }
 
     fn claimed() -> ClusterState {
@@ -193,8 +193,8 @@ mod tests {
 
     #[test]
     fn what_needs_a_higher_level_is_refused_by_all_and_stops_nobody() {
-        for scribe in [NOW, NEXT] {
-            let refused = after(scribe, &claimed(), &unknown(LEVEL + 1)).unwrap_err();
+        for codec in [NOW, NEXT] {
+            let refused = after(codec, &claimed(), &unknown(LEVEL + 1)).unwrap_err();
             assert_eq!(refused, Refused::TooNew { level: LEVEL + 1, agreed: LEVEL });
         }
     }

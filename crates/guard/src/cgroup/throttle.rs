@@ -24,12 +24,12 @@ const LIMITS: (&str, &str) = ("blkio.throttle.write_iops_device", "io.max");
 /// A disk that is slow until `end`.
 #[derive(Debug)]
 pub struct Slow {
-    way: Way,
+    target: Target,
     device: String,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Way {
+enum Target {
     /// The server's own cgroup.
     Own(PathBuf),
     /// A group of ours, and whence its processes came.
@@ -41,15 +41,15 @@ enum Way {
 /// # Errors
 /// Why it can't be done here.
 pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<Slow, String> {
-    let slow = Slow { device: device(pgdata)?, way: way(postmaster)? };
+    let slow = Slow { device: device(pgdata)?, target: target(postmaster)? };
     let wrong = |path: &Path, e: std::io::Error| format!("{}: {e}", path.display());
-    match &slow.way {
-        Way::Own(group) => {
+    match &slow.target {
+        Target::Own(group) => {
             let path = group.join(LIMITS.1);
             let limit = format!("{} wiops={WRITES_A_SECOND}", slow.device);
             fs::write(&path, limit).map_err(|e| wrong(&path, e))?;
         }
-        Way::Beside { group, .. } => {
+        Target::Beside { group, .. } => {
             fs::create_dir_all(group).map_err(|e| wrong(group, e))?;
             let path = group.join(LIMITS.0);
             let limited = fs::write(&path, format!("{} {WRITES_A_SECOND}", slow.device));
@@ -66,11 +66,11 @@ pub fn slow(pgdata: &Path, postmaster: i32, pids: &[i32]) -> Result<Slow, String
 impl Slow {
     /// The disk is as it was.
     pub fn end(&mut self) {
-        match &self.way {
-            Way::Own(group) => {
+        match &self.target {
+            Target::Own(group) => {
                 let _ = fs::write(group.join(LIMITS.1), format!("{} wiops=max", self.device));
             }
-            Way::Beside { group, home } => {
+            Target::Beside { group, home } => {
                 let _ = fs::write(group.join(LIMITS.0), format!("{} 0", self.device));
                 let inside = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
                 move_to(home, &inside.lines().filter_map(|l| l.parse().ok()).collect::<Vec<i32>>());
@@ -107,7 +107,7 @@ pub fn why_not(pgdata: &Path) -> Option<String> {
     let Some(pid) = pid.lines().next().and_then(|l| l.trim().parse().ok()) else {
         return Some("no postmaster is running".to_string());
     };
-    device(pgdata).and_then(|_| way(pid)).err()
+    device(pgdata).and_then(|_| target(pid)).err()
 }
 
 /// The whole disk, as `major:minor`: limits are not given to partitions.
@@ -122,7 +122,7 @@ fn device(pgdata: &Path) -> Result<String, String> {
     Ok(told.trim().to_string())
 }
 
-fn way(postmaster: i32) -> Result<Way, String> {
+fn target(postmaster: i32) -> Result<Target, String> {
     let read = |path: &str| fs::read_to_string(path).map_err(|e| format!("{path}: {e}"));
     let mounts = read("/proc/self/mountinfo")?;
     let server = read(&format!("/proc/{postmaster}/cgroup"))?;
@@ -132,12 +132,12 @@ fn way(postmaster: i32) -> Result<Way, String> {
         dir.file_name().is_some_and(|n| ours(&n.to_string_lossy())) && dir.join(LIMITS.1).exists()
     });
     if let Some(own) = own {
-        return Ok(Way::Own(own));
+        return Ok(Target::Own(own));
     }
     let home = locate_v1("blkio", &read("/proc/self/cgroup")?, &mounts);
     let none = "the server's cgroup has no limits for disks: the host gives it no 'io' controller";
     let home = home.filter(|home| writable(&home.join("cgroup.procs"))).ok_or(none)?;
-    Ok(Way::Beside { group: home.join(format!("tanist-drill-{postmaster}")), home })
+    Ok(Target::Beside { group: home.join(format!("tanist-drill-{postmaster}")), home })
 }
 
 fn writable(path: &Path) -> bool {

@@ -33,7 +33,7 @@ pub fn cut(ms: u64, spared: Option<u16>) -> Result<Cut, String> {
 impl Cut {
     /// Ends it before its time.
     pub fn mend(&mut self) {
-        let _ = begin(&["-f", "-"], &anew());
+        let _ = begin(&["-f", "-"], &reset_table());
     }
 }
 
@@ -68,7 +68,7 @@ fn begin(arguments: &[&str], script: &str) -> Result<std::process::Child, String
 }
 
 /// Takes the table away, whether it was there or not.
-fn anew() -> String {
+fn reset_table() -> String {
     format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
@@ -83,7 +83,7 @@ fn script(ms: u64, spared: Option<u16>) -> String {
          tcp dport {{ {ports} }} accept; meta l4proto @gone drop; }}\n\
          chain go {{ type filter hook output priority -5; oifname \"lo\" accept; \
          tcp sport {{ {ports} }} accept; meta l4proto @gone drop; }}\n}}\n",
-        anew(),
+        reset_table(),
         gone.join(", ")
     )
 }

@@ -77,9 +77,9 @@ fn ethernet(from: Mac, to: Mac, carries: u16, body: &[u8]) -> Vec<u8> {
     [to.as_slice(), &from, &carries.to_be_bytes(), body].concat()
 }
 
-fn arp(deed: u8, from: Mac, sender: Ipv4Addr, card: Mac, target: Ipv4Addr) -> Vec<u8> {
+fn arp(operation: u8, from: Mac, sender: Ipv4Addr, card: Mac, target: Ipv4Addr) -> Vec<u8> {
     // Ethernet and IPv4, with addresses of 6 and 4 bytes.
-    let head = [0, 1, 8, 0, 6, 4, 0, deed];
+    let head = [0, 1, 8, 0, 6, 4, 0, operation];
     let body = [&head, from.as_slice(), &sender.octets(), &card, &target.octets()].concat();
     ethernet(from, EVERYBODY, ARP, &body)
 }

@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::{Duration, Instant};
 
-use super::log::say;
-use super::protocol::Hold;
-use super::sys::boottime_ms;
+use crate::log::say;
+use crate::protocol::Hold;
+use crate::sys::boottime_ms;
 
 /// The thread looks at everything at least this often.
 const TURN: Duration = Duration::from_millis(100);
@@ -107,7 +107,7 @@ impl Floating {
 
 /// What guard and thread share.
 #[derive(Debug, Default)]
-struct Word {
+struct Shared {
     /// Until when, by the boot clock; 0: not at all.
     until_ms: AtomicU64,
     /// The guard ends.
@@ -116,7 +116,7 @@ struct Word {
 
 /// The guard's hand on them.
 pub(super) struct Addresses {
-    word: Arc<Word>,
+    shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -127,11 +127,11 @@ impl Addresses {
     /// # Errors
     /// The system has no thread left.
     pub fn keep(floating: Option<Floating>, until_ms: u64) -> std::io::Result<Addresses> {
-        let word = Arc::new(Word { until_ms: until_ms.into(), over: false.into() });
-        let keeper = floating.map(|floating| Keeper::new(floating, word.clone()));
+        let shared = Arc::new(Shared { until_ms: until_ms.into(), over: false.into() });
+        let manager = floating.map(|floating| VipManager::new(floating, shared.clone()));
         let begin =
-            |keeper: Keeper| std::thread::Builder::new().name("address".into()).spawn(|| keeper.run());
-        Ok(Addresses { thread: keeper.map(begin).transpose()?, word })
+            |manager: VipManager| std::thread::Builder::new().name("address".into()).spawn(|| manager.run());
+        Ok(Addresses { thread: manager.map(begin).transpose()?, shared })
     }
 
     /// They are this host's for so long.
@@ -141,7 +141,7 @@ impl Addresses {
     pub fn hold(&self, hold: &Hold) -> Result<(), String> {
         self.thread.as_ref().ok_or("this guard was started without a virtual address")?;
         // The word of before is good as long as it lasts: it ended with any server that ended.
-        if hold.are_free || left_ms(&self.word).is_some() {
+        if hold.are_free || left_ms(&self.shared).is_some() {
             self.tell(hold.until_ms);
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Addresses {
 
     /// Until when they are, by the boot clock; 0: not at all.
     pub fn until_ms(&self) -> u64 {
-        self.word.until_ms.load(Ordering::SeqCst)
+        self.shared.until_ms.load(Ordering::SeqCst)
     }
 
     /// They are not, in a moment: nobody waits for that.
@@ -158,7 +158,7 @@ impl Addresses {
     }
 
     fn tell(&self, until_ms: u64) {
-        self.word.until_ms.store(until_ms, Ordering::SeqCst);
+        self.shared.until_ms.store(until_ms, Ordering::SeqCst);
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
@@ -166,7 +166,7 @@ impl Addresses {
 
     /// Takes them off, and the thread ends.
     pub fn end(&mut self) {
-        self.word.over.store(true, Ordering::SeqCst);
+        self.shared.over.store(true, Ordering::SeqCst);
         self.leave();
         let began = Instant::now();
         while self.thread.as_ref().is_some_and(|t| !t.is_finished()) && began.elapsed() < LEAVE_LIMIT {
@@ -176,7 +176,7 @@ impl Addresses {
 }
 
 /// One address, as the thread knows it.
-struct Seat {
+struct Vip {
     net: Net,
     /// Since when we have it, when it was renewed last, and how often announced.
     held: Option<(Instant, Instant, usize)>,
@@ -184,48 +184,48 @@ struct Seat {
     again: Instant,
 }
 
-struct Keeper {
+struct VipManager {
     interface: String,
-    seats: Vec<Seat>,
-    word: Arc<Word>,
+    vips: Vec<Vip>,
+    shared: Arc<Shared>,
 }
 
-impl Keeper {
-    fn new(floating: Floating, word: Arc<Word>) -> Keeper {
-        let seat = |net| Seat { net, held: None, again: Instant::now() };
-        let seats = floating.addresses.into_iter().map(seat).collect();
-        Keeper { interface: floating.interface, seats, word }
+impl VipManager {
+    fn new(floating: Floating, shared: Arc<Shared>) -> VipManager {
+        let vip = |net| Vip { net, held: None, again: Instant::now() };
+        let vips = floating.addresses.into_iter().map(vip).collect();
+        VipManager { interface: floating.interface, vips, shared }
     }
 
     fn run(mut self) {
-        for seat in &mut self.seats {
+        for vip in &mut self.vips {
             // Of the version before, or of a guard that was killed: to be kept or taken off as our own.
-            if matches!(link::find(seat.net.ip), Ok(Some(false))) {
-                seat.held = Some((Instant::now(), Instant::now(), 0));
+            if matches!(link::find(vip.net.ip), Ok(Some(false))) {
+                vip.held = Some((Instant::now(), Instant::now(), 0));
             }
         }
         loop {
-            for seat in &mut self.seats {
-                match left_ms(&self.word) {
-                    None => seat.leave(&self.interface),
-                    Some(_) if seat.held.is_some() => seat.stay(&self.interface, &self.word),
-                    Some(_) if Instant::now() >= seat.again => seat.take(&self.interface, &self.word),
+            for vip in &mut self.vips {
+                match left_ms(&self.shared) {
+                    None => vip.leave(&self.interface),
+                    Some(_) if vip.held.is_some() => vip.stay(&self.interface, &self.shared),
+                    Some(_) if Instant::now() >= vip.again => vip.take(&self.interface, &self.shared),
                     Some(_) => {}
                 }
             }
-            let gone = self.seats.iter().all(|seat| seat.held.is_none());
-            if gone && self.word.over.load(Ordering::SeqCst) {
+            let gone = self.vips.iter().all(|vip| vip.held.is_none());
+            if gone && self.shared.over.load(Ordering::SeqCst) {
                 return;
             }
-            let left = left_ms(&self.word).map_or(TURN, Duration::from_millis);
+            let left = left_ms(&self.shared).map_or(TURN, Duration::from_millis);
             park_timeout(left.min(TURN));
         }
     }
 }
 
 /// How long the addresses are ours from now on.
-fn left_ms(word: &Word) -> Option<u64> {
-    word.until_ms.load(Ordering::SeqCst).checked_sub(boottime_ms()).filter(|left| *left > 0)
+fn left_ms(shared: &Shared) -> Option<u64> {
+    shared.until_ms.load(Ordering::SeqCst).checked_sub(boottime_ms()).filter(|left| *left > 0)
 }
 
 /// Seconds that an address may live by itself where so much is left; none: what it has must do.
@@ -233,8 +233,8 @@ fn lifetime_s(left_ms: u64) -> Option<u32> {
     u32::try_from(left_ms.saturating_sub(SOONER_MS) / 1000).ok().filter(|s| *s > 0)
 }
 
-impl Seat {
-    fn take(&mut self, interface: &str, word: &Word) {
+impl Vip {
+    fn take(&mut self, interface: &str, shared: &Shared) {
         self.again = Instant::now() + AGAIN;
         let ip = self.net.ip;
         let taken = link::Segment::open(interface, ip).and_then(|segment| {
@@ -244,7 +244,7 @@ impl Seat {
                 return Ok(false);
             }
             // Asking took a while: the leadership may be over.
-            let Some(seconds) = left_ms(word).and_then(lifetime_s) else { return Ok(false) };
+            let Some(seconds) = left_ms(shared).and_then(lifetime_s) else { return Ok(false) };
             link::add(interface, self.net, seconds).map(|()| true)
         });
         match taken {
@@ -252,17 +252,17 @@ impl Seat {
                 say!("{ip} is on {interface} now");
                 self.held = Some((Instant::now(), Instant::now(), 0));
                 // This host may have stood still just before it was added.
-                if left_ms(word).is_some() { self.stay(interface, word) } else { self.leave(interface) }
+                if left_ms(shared).is_some() { self.stay(interface, shared) } else { self.leave(interface) }
             }
             Ok(false) => {}
             Err(why) => say!("TAN0522: {ip} can't be put on {interface}: {why}; it is tried again"),
         }
     }
 
-    fn stay(&mut self, interface: &str, word: &Word) {
+    fn stay(&mut self, interface: &str, shared: &Shared) {
         let Some((since, renewed, announced)) = &mut self.held else { return };
         if renewed.elapsed() >= RENEW
-            && let Some(seconds) = left_ms(word).and_then(lifetime_s)
+            && let Some(seconds) = left_ms(shared).and_then(lifetime_s)
         {
             // The guard stood still and the kernel took it off: somebody else may have it by now.
             if matches!(link::find(self.net.ip), Ok(None)) {

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use guard::address::{Floating, Net};
 use guard::cgroup::Cgroup;
 use guard::protocol::{Answer, Ask, Event, Start, Status};
+use guard::vip::{Floating, Net};
 use guard::{GuardConfig, tree};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, unshare};

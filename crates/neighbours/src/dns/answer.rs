@@ -65,27 +65,27 @@ fn answer(zone: &Zone, asked: &Message, turn: usize) -> Message {
             return message;
         }
     }
-    message.metadata.response_code = match said(zone, asked, turn) {
-        Ok(said) => {
+    message.metadata.response_code = match response(zone, asked, turn) {
+        Ok(response) => {
             message.metadata.authoritative = true;
-            message.answers = said.answers;
-            message.authorities = said.authorities;
-            message.additionals = said.additionals;
-            said.code
+            message.answers = response.answers;
+            message.authorities = response.authorities;
+            message.additionals = response.additionals;
+            response.code
         }
         Err(code) => code,
     };
     message
 }
 
-struct Said {
+struct Response {
     code: ResponseCode,
     answers: Vec<Record>,
     authorities: Vec<Record>,
     additionals: Vec<Record>,
 }
 
-fn said(zone: &Zone, asked: &Message, turn: usize) -> Result<Said, ResponseCode> {
+fn response(zone: &Zone, asked: &Message, turn: usize) -> Result<Response, ResponseCode> {
     match asked.metadata.op_code {
         OpCode::Query => {}
         OpCode::Update => return Err(ResponseCode::Refused),
@@ -97,7 +97,8 @@ fn said(zone: &Zone, asked: &Message, turn: usize) -> Result<Said, ResponseCode>
     if transfer || query.query_class() != DNSClass::IN || !zone.apex.zone_of(name) {
         return Err(ResponseCode::Refused);
     }
-    let denied = |code| Said { code, answers: Vec::new(), authorities: zone.soa(), additionals: Vec::new() };
+    let denied =
+        |code| Response { code, answers: Vec::new(), authorities: zone.soa(), additionals: Vec::new() };
     let entry = zone.names.get(name);
     if zone.unread && *name != zone.apex || zone.blind && entry.is_some_and(|e| e.moves) {
         return Err(ResponseCode::ServFail);
@@ -112,7 +113,7 @@ fn said(zone: &Zone, asked: &Message, turn: usize) -> Result<Said, ResponseCode>
     }
     let places = found.len();
     found.rotate_left(turn % places);
-    Ok(Said {
+    Ok(Response {
         code: ResponseCode::NoError,
         additionals: found.iter().flat_map(|data| beside(zone, data)).collect(),
         answers: found.into_iter().map(|data| zone.record(name, data.clone())).collect(),
@@ -170,15 +171,15 @@ mod tests {
 
     /// Code, answers, and whether the SOA record came with a denial.
     fn check(scene: &Scene, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
-        let said = asked(scene, name, kind, 0);
-        let found: Vec<String> = said.answers.iter().map(|r| r.data.to_string()).collect();
+        let response = asked(scene, name, kind, 0);
+        let found: Vec<String> = response.answers.iter().map(|r| r.data.to_string()).collect();
         assert_eq!(
-            (said.metadata.response_code, found),
+            (response.metadata.response_code, found),
             (code, answers.iter().map(ToString::to_string).collect())
         );
         let denied = code == ResponseCode::NXDomain || code == ResponseCode::NoError && answers.is_empty();
         assert_eq!(
-            said.authorities.iter().any(|r| r.record_type() == RecordType::SOA),
+            response.authorities.iter().any(|r| r.record_type() == RecordType::SOA),
             denied,
             "{name} {kind}"
         );
@@ -227,7 +228,7 @@ mod tests {
         let mut cut = answer.to_vec().unwrap();
         // It says that a question follows, and none does.
         cut[5] = 1;
-        let said = Message::from_vec(&reply(&zone, &cut, true, 0).unwrap()).unwrap();
-        assert_eq!((said.metadata.id, said.metadata.response_code), (7, ResponseCode::FormErr));
+        let response = Message::from_vec(&reply(&zone, &cut, true, 0).unwrap()).unwrap();
+        assert_eq!((response.metadata.id, response.metadata.response_code), (7, ResponseCode::FormErr));
     }
 }

@@ -65,13 +65,13 @@ impl Sockets {
     }
 }
 
-struct Desk {
+struct DnsState {
     zone: watch::Receiver<Zone>,
     turn: AtomicUsize,
     places: Arc<Semaphore>,
 }
 
-impl Desk {
+impl DnsState {
     fn reply(&self, asked: &[u8], over_udp: bool) -> Option<Vec<u8>> {
         reply(&self.zone.borrow(), asked, over_udp, self.turn.fetch_add(1, Ordering::Relaxed))
     }
@@ -79,22 +79,23 @@ impl Desk {
 
 /// Answers until what is returned is dropped.
 pub(super) fn answer_all(sockets: Sockets, zone: watch::Receiver<Zone>) -> JoinSet<()> {
-    let desk = Desk { zone, turn: AtomicUsize::new(0), places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
-    let desk = Arc::new(desk);
+    let state =
+        DnsState { zone, turn: AtomicUsize::new(0), places: Arc::new(Semaphore::new(CONNECTIONS_MAX)) };
+    let state = Arc::new(state);
     let mut tasks = JoinSet::new();
     for (udp, tcp) in sockets.0 {
-        tasks.spawn(datagrams(udp, desk.clone()));
-        tasks.spawn(connections(tcp, desk.clone()));
+        tasks.spawn(datagrams(udp, state.clone()));
+        tasks.spawn(connections(tcp, state.clone()));
     }
     tasks
 }
 
-async fn datagrams(socket: UdpSocket, desk: Arc<Desk>) {
+async fn datagrams(socket: UdpSocket, state: Arc<DnsState>) {
     let mut asked = vec![0; QUESTION_BYTES_MAX];
     loop {
         match socket.recv_from(&mut asked).await {
             Ok((length, from)) => {
-                if let Some(answer) = desk.reply(&asked[..length], true) {
+                if let Some(answer) = state.reply(&asked[..length], true) {
                     // Who gets none asks again.
                     let _ = socket.send_to(&answer, from).await;
                 }
@@ -106,26 +107,26 @@ async fn datagrams(socket: UdpSocket, desk: Arc<Desk>) {
     }
 }
 
-async fn connections(listener: TcpListener, desk: Arc<Desk>) {
+async fn connections(listener: TcpListener, state: Arc<DnsState>) {
     let mut talks = JoinSet::new();
     loop {
         while talks.try_join_next().is_some() {}
         // Never closed, so always an error that passes.
-        let Ok(place) = desk.places.clone().acquire_owned().await else { return };
+        let Ok(place) = state.places.clone().acquire_owned().await else { return };
         let Ok((stream, _)) = listener.accept().await else {
             sleep(AGAIN).await;
             continue;
         };
-        let desk = desk.clone();
+        let state = state.clone();
         talks.spawn(async move {
-            let _ = talk(stream, &desk).await;
+            let _ = talk(stream, &state).await;
             drop(place);
         });
     }
 }
 
 /// Questions and answers, each after its length (RFC 1035, 4.2.2).
-async fn talk(mut stream: TcpStream, desk: &Desk) -> io::Result<()> {
+async fn talk(mut stream: TcpStream, state: &DnsState) -> io::Result<()> {
     for _ in 0..QUESTIONS_MAX {
         let length = usize::from(timeout(SILENCE, stream.read_u16()).await??);
         if length > QUESTION_BYTES_MAX {
@@ -133,7 +134,7 @@ async fn talk(mut stream: TcpStream, desk: &Desk) -> io::Result<()> {
         }
         let mut asked = vec![0; length];
         timeout(SILENCE, stream.read_exact(&mut asked)).await??;
-        let Some(answer) = desk.reply(&asked, false) else { return Ok(()) };
+        let Some(answer) = state.reply(&asked, false) else { return Ok(()) };
         let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         let whole = [length.to_be_bytes().as_slice(), &answer].concat();
         timeout(SILENCE, stream.write_all(&whole)).await??;

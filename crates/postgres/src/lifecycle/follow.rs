@@ -185,7 +185,7 @@ impl Follower {
         self.pg.site.dir.passfile(term).exists()
     }
 
-    /// C-5: once `cut` has returned, the log grows no more, also not by a deed that is being broken off.
+    /// C-5: once `cut` has returned, the log grows no more, also not by an action that is being broken off.
     pub fn while_following(&self, term: Term, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let _held = self.feeding.lock().unwrap_or_else(PoisonError::into_inner);
         if self.follows_in(term) { change() } else { Err(Error::CalledOff("the term has ended".to_string())) }

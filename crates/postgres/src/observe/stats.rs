@@ -1,6 +1,6 @@
 //! Figures that people want of our server: sessions, commits, streams, slots, checkpoints.
 //!
-//! Asked in a conversation of its own: neither the probe nor a deed ever waits for it.
+//! Asked in a conversation of its own: neither the probe nor an action ever waits for it.
 //!
 //! One question, one answer: the server itself writes the JSON that people read
 //! (`api::vitals::Server`), so no figure is named a third time between the two.

@@ -78,7 +78,7 @@ impl Sources {
         Ok(Access { source: source.clone(), password: password.clone(), transport, passfile })
     }
 
-    /// From now on a deed that is given one of that source's addresses logs in so.
+    /// From now on an action that is given one of that source's addresses logs in so.
     pub fn set_access(&self, access: Option<Access>) {
         *self.access.lock().unwrap_or_else(PoisonError::into_inner) = access;
     }

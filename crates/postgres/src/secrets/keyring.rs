@@ -58,8 +58,8 @@ impl Keyring {
         self.with(|ring| ring.shows_other = other);
     }
 
-    fn with<T>(&self, deed: impl FnOnce(&mut Ring) -> T) -> T {
-        deed(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, f: impl FnOnce(&mut Ring) -> T) -> T {
+        f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

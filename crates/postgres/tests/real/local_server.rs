@@ -1,4 +1,4 @@
-//! An agent's hands on a real server that no guard has started.
+//! A `LocalServer` for a real server that no guard has started.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -14,8 +14,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{FOLD_ENTRIES, Outgoing, TICK};
 use crate::disk::{Disk, Identity, Step};
-use crate::record::{Scribe, Unfit};
-use crate::{Ask, Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, SubmitError};
+use crate::handle::{Health, READ_LIMIT, REPEAT, SUBMIT_LIMIT, StoreRequest, SubmitError, process_number};
+use crate::record::{RecordCodec, Unfit};
 
 /// Between two tries of a disk that would not write.
 const DISK_AGAIN: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const FORM: u8 = 1;
 
 enum Input {
     Message(NodeId, Box<Message>),
-    Ask(Ask),
+    StoreRequest(StoreRequest),
 }
 
 /// Where messages from other nodes' stores go in.
@@ -64,10 +64,10 @@ impl Wire {
 
 pub(super) struct Parts {
     pub identity: Identity,
-    pub scribe: Scribe,
+    pub codec: RecordCodec,
     pub machine: Machine,
     pub disk: Disk,
-    pub asks: mpsc::UnboundedReceiver<Ask>,
+    pub asks: mpsc::UnboundedReceiver<StoreRequest>,
     pub state: watch::Sender<Arc<ClusterState>>,
     pub health: watch::Sender<Health>,
     pub say: Box<dyn Fn(Outgoing) + Send>,
@@ -91,7 +91,7 @@ struct Reading {
 
 struct Member {
     identity: Identity,
-    scribe: Scribe,
+    codec: RecordCodec,
     machine: Machine,
     disk: Disk,
     state: watch::Sender<Arc<ClusterState>>,
@@ -113,25 +113,25 @@ struct Member {
 pub(super) fn spawn(parts: Parts) -> Wire {
     let (tx, rx) = channel();
     let (idle, answers) = sync_channel(IDLE_MAX);
-    let Parts { identity, scribe, machine, disk, mut asks, state, health, say } = parts;
+    let Parts { identity, codec, machine, disk, mut asks, state, health, say } = parts;
     let forward = tx.clone();
     tokio::spawn(async move {
         while let Some(ask) = asks.recv().await {
-            if forward.send(Input::Ask(ask)).is_err() {
+            if forward.send(Input::StoreRequest(ask)).is_err() {
                 return;
             }
         }
     });
     let member = Member {
         identity,
-        scribe,
+        codec,
         machine,
         disk,
         state,
         health,
         say,
         addresses: HashMap::new(),
-        boot: crate::process_number(),
+        boot: process_number(),
         number: 0,
         waiting: BTreeMap::new(),
         reading: BTreeMap::new(),
@@ -227,16 +227,17 @@ impl Member {
                 self.addresses.insert(message.from, from);
                 if message.to == self.identity.raft_id {
                     // An operator gave up what only we had: our state is not the group's any more.
-                    if self.machine.contradicting(&message).iter().any(|e| Scribe::accepts_loss(&e.data)) {
+                    if self.machine.contradicting(&message).iter().any(|e| RecordCodec::accepts_loss(&e.data))
+                    {
                         return Err(Unfit::Restored);
                     }
                     self.machine.step(&message);
                 }
             }
-            Input::Ask(Ask::Submit(command, answer)) => self.submit(*command, answer),
-            Input::Ask(Ask::Read(answer)) => self.read(answer),
+            Input::StoreRequest(StoreRequest::Submit(command, answer)) => self.submit(*command, answer),
+            Input::StoreRequest(StoreRequest::Read(answer)) => self.read(answer),
             // Its files are written beside it (`found`), and it hears of news from the group.
-            Input::Ask(Ask::Found(..) | Ask::Hear(_)) => {}
+            Input::StoreRequest(StoreRequest::Found(..) | StoreRequest::Hear(_)) => {}
         }
         Ok(())
     }
@@ -244,8 +245,8 @@ impl Member {
     fn submit(&mut self, command: Command, answer: Answer) {
         self.number += 1;
         let (number, now) = (self.number, Instant::now());
-        let bytes = self.scribe.propose(self.boot, number, &command);
-        if Scribe::accepts_loss(&bytes) {
+        let bytes = self.codec.propose(self.boot, number, &command);
+        if RecordCodec::accepts_loss(&bytes) {
             self.machine.accept_loss();
         }
         // Without a leader it is dropped, and proposed again.
@@ -320,7 +321,7 @@ impl Member {
             self.write(&step);
             if let Some(snapshot) = &work.snapshot {
                 self.applied = snapshot.index;
-                self.state.send_replace(Arc::new(self.scribe.unfold(&snapshot.data)?));
+                self.state.send_replace(Arc::new(self.codec.unfold(&snapshot.data)?));
             }
             self.apply(&work.committed)?;
             for (read, index) in work.reads {
@@ -377,7 +378,7 @@ impl Member {
                 // Whoever joins takes only a snapshot that names it.
                 self.fold_now = true;
             }
-            let Some((head, judged)) = self.scribe.judge(&state, &c.data)? else { continue };
+            let Some((head, judged)) = self.codec.judge(&state, &c.data)? else { continue };
             let judged = judged.map(Arc::new);
             if let Ok(next) = &judged {
                 state = next.clone();
@@ -416,7 +417,7 @@ impl Member {
             return;
         }
         self.fold_now = false;
-        let data = self.scribe.fold(&self.state.borrow());
+        let data = self.codec.fold(&self.state.borrow());
         let snapshot = self.machine.compact(self.applied, data);
         self.write(&Step { snapshot: Some(&snapshot), ..Step::default() });
     }
@@ -443,7 +444,7 @@ impl Member {
 }
 
 fn propose(machine: &mut Machine, entry: &[u8]) {
-    if !machine.awaits_operator() || Scribe::accepts_loss(entry) {
+    if !machine.awaits_operator() || RecordCodec::accepts_loss(entry) {
         let _ = machine.propose(entry.to_vec());
     }
 }

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::gateway::{Endpoint, Failure, Pieces, decode, encode, number};
 use super::value::Mark;
+use crate::handle::process_number;
 
 /// Longest that one endpoint may take to answer before the next is asked.
 pub const TRY: Duration = Duration::from_millis(500);
@@ -38,7 +39,7 @@ pub struct Config {
 
 /// A key's value, and the revision of etcd that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct StoredValue {
     /// The value.
     pub value: Vec<u8>,
     /// etcd's `mod_revision`.
@@ -63,16 +64,16 @@ pub enum Answer {
     /// It stands, and what was to be put has taken its place, at this revision of etcd.
     Stands(i64),
     /// Something else is there; also where an earlier try was taken and its answer lost.
-    Other(Option<Held>),
+    Other(Option<StoredValue>),
 }
 
 /// What a watch brings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum WatchEvent {
     /// It has begun.
     Begun,
     /// What was written since, oldest first; `None` where the key was removed.
-    Written(Vec<Option<Held>>),
+    Written(Vec<Option<StoredValue>>),
     /// It is over, and why.
     Over(String),
 }
@@ -88,7 +89,7 @@ pub struct Lost {
 }
 
 /// The connections.
-pub struct Link {
+pub struct EtcdClient {
     config: Config,
     key: String,
     endpoints: Vec<Endpoint>,
@@ -96,19 +97,19 @@ pub struct Link {
     turn: watch::Sender<usize>,
 }
 
-impl Link {
+impl EtcdClient {
     /// For the key of `cluster`. Nothing is connected yet.
     ///
     /// # Panics
     /// Without an endpoint.
     #[must_use]
-    pub fn new(config: &Config, cluster: &str) -> Link {
+    pub fn new(config: &Config, cluster: &str) -> EtcdClient {
         assert!(!config.endpoints.is_empty(), "a configuration names at least one");
         let key = format!("{}/{cluster}/state", config.prefix.trim_end_matches('/'));
         let endpoints: Vec<_> = config.endpoints.iter().map(|url| Endpoint::new(url)).collect();
         // Not everybody begins with the first.
-        let first = usize::try_from(crate::process_number() >> 10).unwrap_or(0) % endpoints.len();
-        Link { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
+        let first = usize::try_from(process_number() >> 10).unwrap_or(0) % endpoints.len();
+        EtcdClient { config: config.clone(), key, endpoints, turn: watch::Sender::new(first) }
     }
 
     /// The key that holds the cluster.
@@ -259,9 +260,9 @@ impl Link {
         }
         let mut watch = Watch(self.endpoint(turn).follow(&self.config, "/v3/watch", body).await?);
         match watch.next().await? {
-            News::Begun => Ok(watch),
-            News::Written(_) => Err(Failure::Other("it begins in the middle".into())),
-            News::Over(why) => Err(Failure::Other(format!("it does not watch: {why}"))),
+            WatchEvent::Begun => Ok(watch),
+            WatchEvent::Written(_) => Err(Failure::Other("it begins in the middle".into())),
+            WatchEvent::Over(why) => Err(Failure::Other(format!("it does not watch: {why}"))),
         }
     }
 
@@ -316,11 +317,11 @@ fn stands_at(key: &str, at: i64) -> Value {
     json!({ "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string() })
 }
 
-fn held(kv: &Value) -> Result<Option<Held>, Failure> {
+fn held(kv: &Value) -> Result<Option<StoredValue>, Failure> {
     if kv.is_null() {
         return Ok(None);
     }
-    Ok(Some(Held { value: decode(&kv["value"])?, at: number(&kv["mod_revision"]) }))
+    Ok(Some(StoredValue { value: decode(&kv["value"])?, at: number(&kv["mod_revision"]) }))
 }
 
 /// A watch of the key.
@@ -331,23 +332,23 @@ impl Watch {
     ///
     /// # Errors
     /// The connection broke.
-    pub async fn next(&mut self) -> Result<News, Failure> {
+    pub async fn next(&mut self) -> Result<WatchEvent, Failure> {
         loop {
-            let Some(said) = self.0.next().await? else { return Ok(News::Over("it ended".into())) };
+            let Some(said) = self.0.next().await? else { return Ok(WatchEvent::Over("it ended".into())) };
             let result = &said["result"];
             if result.is_null() || result["canceled"] == true {
                 // Compacted, no leader, or the login has run out.
                 let why = said["error"]["message"].as_str().or(result["cancel_reason"].as_str());
                 let why = why.and_then(|why| self.0.shown(why));
-                return Ok(News::Over(why.unwrap_or_else(|| "it was cancelled".into())));
+                return Ok(WatchEvent::Over(why.unwrap_or_else(|| "it was cancelled".into())));
             }
             if result["created"] == true {
-                return Ok(News::Begun);
+                return Ok(WatchEvent::Begun);
             }
             let events = result["events"].as_array().map(Vec::as_slice).unwrap_or_default();
             let written = |e: &Value| if e["type"] == "DELETE" { Ok(None) } else { held(&e["kv"]) };
             if !events.is_empty() {
-                return events.iter().map(written).collect::<Result<_, _>>().map(News::Written);
+                return events.iter().map(written).collect::<Result<_, _>>().map(WatchEvent::Written);
             }
         }
     }

@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::link::Config;
+use super::client::Config;
 
 /// Longest answer that is read; etcd takes no request above 1.5 MB unless told to.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
@@ -74,12 +74,12 @@ impl Failure {
     }
 }
 
-type Ask = SendRequest<Full<Bytes>>;
+type Connection = SendRequest<Full<Bytes>>;
 
 /// One of them.
 pub struct Endpoint {
     url: String,
-    idle: Mutex<Vec<Ask>>,
+    idle: Mutex<Vec<Connection>>,
     /// One at a time.
     login: tokio::sync::Mutex<Login>,
 }
@@ -171,7 +171,7 @@ impl Endpoint {
         config: &Config,
         path: &str,
         body: &Value,
-    ) -> Result<(Ask, Response<Incoming>), Failure> {
+    ) -> Result<(Connection, Response<Incoming>), Failure> {
         let token = self.login(config, None).await?;
         match self.exchange(config, path, body, token.as_deref()).await {
             Err(Failure::Login(_)) if config.user.is_some() => {
@@ -222,7 +222,7 @@ impl Endpoint {
         path: &str,
         body: &Value,
         token: Option<&str>,
-    ) -> Result<(Ask, Response<Incoming>), Failure> {
+    ) -> Result<(Connection, Response<Incoming>), Failure> {
         let mut ask = self.connection(config).await?;
         let mut request = Request::post(path)
             .header("Host", self.host())
@@ -246,7 +246,7 @@ impl Endpoint {
         }
     }
 
-    async fn connection(&self, config: &Config) -> Result<Ask, Failure> {
+    async fn connection(&self, config: &Config) -> Result<Connection, Failure> {
         loop {
             let kept = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
             let Some(mut kept) = kept else { break };
@@ -271,7 +271,7 @@ impl Endpoint {
     }
 }
 
-async fn converse<S>(stream: S) -> Result<Ask, Failure>
+async fn converse<S>(stream: S) -> Result<Connection, Failure>
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
 {
@@ -381,7 +381,7 @@ fn innermost(why: &dyn std::error::Error) -> String {
 /// An answer that goes on.
 pub struct Pieces {
     /// The connection lives as long as this.
-    _ask: Ask,
+    _ask: Connection,
     token: Option<String>,
     body: Incoming,
     unread: Vec<u8>,

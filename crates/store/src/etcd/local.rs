@@ -1,4 +1,4 @@
-//! What a member whose store is in etcd keeps on its own disk: its seat, and a copy of what was agreed.
+//! What a member whose store is in etcd keeps on its own disk: its membership, and a copy of what was agreed.
 //!
 //! The copy is what the agent goes on with when it is restarted while etcd does not answer, as a member of a
 //! Raft group has its log. And it is how a restored snapshot of etcd is noticed: it lacks what is written here.
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::value::Value;
 use crate::disk::DiskError;
-use crate::record::Scribe;
+use crate::record::RecordCodec;
 
 /// The form of the file.
 const FORM: u32 = 1;
@@ -19,7 +19,7 @@ const FILE: &str = "etcd.copy";
 
 /// Who this node is in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct Membership {
     form: u32,
     /// Name of the cluster.
     pub cluster: String,
@@ -43,13 +43,13 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// By the member in `seat`, whose disk has `value`.
+    /// By the member in `membership`, whose disk has `value`.
     #[must_use]
-    pub fn by(seat: &Seat, value: &Value) -> Reached {
+    pub fn by(membership: &Membership, value: &Value) -> Reached {
         let state = &value.state;
         // Before the claim is taken its number is known here already.
-        let store = if state.exists() { state.store.id } else { seat.claim };
-        Reached { seat: seat.number, store, revision: state.revision }
+        let store = if state.exists() { state.store.id } else { membership.claim };
+        Reached { seat: membership.number, store, revision: state.revision }
     }
 
     /// Whether a disk that has come so far once lacked what `before` says.
@@ -59,11 +59,11 @@ impl Reached {
     }
 }
 
-impl Seat {
+impl Membership {
     /// The seat of this number.
     #[must_use]
-    pub fn new(cluster: &str, number: u64, claim: u64) -> Seat {
-        Seat { form: FORM, cluster: cluster.to_string(), number, claim }
+    pub fn new(cluster: &str, number: u64, claim: u64) -> Membership {
+        Membership { form: FORM, cluster: cluster.to_string(), number, claim }
     }
 }
 
@@ -81,36 +81,45 @@ fn path(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// `Unusable`, `OtherCluster` or `Unfit`.
-pub fn read(dir: &Path, cluster: &str, scribe: Scribe) -> Result<(Seat, Value), DiskError> {
+pub fn read(dir: &Path, cluster: &str, codec: RecordCodec) -> Result<(Membership, Value), DiskError> {
     let path = path(dir);
     let bad = |why: String| DiskError::Unusable { path: path.clone(), why };
     let bytes = std::fs::read(&path).map_err(|e| bad(e.to_string()))?;
     let end = bytes.iter().position(|b| *b == b'\n').ok_or_else(|| bad("it has no first line".into()))?;
-    let seat: Seat = serde_json::from_slice(&bytes[..end]).map_err(|e| bad(e.to_string()))?;
-    if seat.form != FORM {
-        return Err(DiskError::OtherFormat { path, found: seat.form });
+    let membership: Membership = serde_json::from_slice(&bytes[..end]).map_err(|e| bad(e.to_string()))?;
+    if membership.form != FORM {
+        return Err(DiskError::OtherFormat { path, found: membership.form });
     }
-    if seat.cluster != cluster {
-        return Err(DiskError::OtherCluster { path, found: seat.cluster, expected: cluster.to_string() });
+    if membership.cluster != cluster {
+        return Err(DiskError::OtherCluster {
+            path,
+            found: membership.cluster,
+            expected: cluster.to_string(),
+        });
     }
     let rest = &bytes[end + 1..];
-    let value = if rest.is_empty() { Value::default() } else { Value::read(scribe, rest)? };
-    Ok((seat, value))
+    let value = if rest.is_empty() { Value::default() } else { Value::read(codec, rest)? };
+    Ok((membership, value))
 }
 
 /// Writes both, whole or not at all.
 ///
 /// # Errors
 /// `Unusable`.
-pub fn write(dir: &Path, seat: &Seat, value: &Value, scribe: Scribe) -> Result<(), DiskError> {
+pub fn write(
+    dir: &Path,
+    membership: &Membership,
+    value: &Value,
+    codec: RecordCodec,
+) -> Result<(), DiskError> {
     let (path, new) = (path(dir), path(dir).with_extension("new"));
     let written = || -> std::io::Result<()> {
         let mut file = crate::disk::open_private(&new)?;
         file.set_len(0)?;
-        file.write_all(&serde_json::to_vec(seat)?)?;
+        file.write_all(&serde_json::to_vec(membership)?)?;
         file.write_all(b"\n")?;
         if value.state.exists() {
-            file.write_all(&value.write(scribe))?;
+            file.write_all(&value.write(codec))?;
         }
         file.sync_all()?;
         std::fs::rename(&new, &path)?;
@@ -127,22 +136,22 @@ mod tests {
 
     #[test]
     fn a_copy_is_read_as_it_was_written_and_only_for_its_cluster() {
-        let (dir, scribe) = (tempfile::tempdir().unwrap(), Scribe { level: LEVEL });
+        let (dir, codec) = (tempfile::tempdir().unwrap(), RecordCodec { level: LEVEL });
         assert!(!exists(dir.path()));
-        let seat = Seat::new("shop", 3, 0);
-        write(dir.path(), &seat, &Value::default(), scribe).unwrap();
-        assert_eq!(read(dir.path(), "shop", scribe).unwrap(), (seat.clone(), Value::default()));
+        let membership = Membership::new("shop", 3, 0);
+        write(dir.path(), &membership, &Value::default(), codec).unwrap();
+        assert_eq!(read(dir.path(), "shop", codec).unwrap(), (membership.clone(), Value::default()));
         let mut state = ClusterState { revision: 9, ..ClusterState::default() };
         state.ctl.term = cluster::Term(2);
         let value = Value { state, ..Value::default() };
-        write(dir.path(), &seat, &value, scribe).unwrap();
-        assert_eq!(read(dir.path(), "shop", scribe).unwrap(), (seat, value));
-        let other = read(dir.path(), "another", scribe).unwrap_err().to_string();
+        write(dir.path(), &membership, &value, codec).unwrap();
+        assert_eq!(read(dir.path(), "shop", codec).unwrap(), (membership, value));
+        let other = read(dir.path(), "another", codec).unwrap_err().to_string();
         assert!(other.starts_with("TAN0204"), "{other}");
     }
     #[test]
     fn a_disk_lacks_only_what_the_same_store_had() {
-        let made = |claim| Reached::by(&Seat::new("shop", 1, claim), &Value::default());
+        let made = |claim| Reached::by(&Membership::new("shop", 1, claim), &Value::default());
         let before = Reached { revision: 812, ..made(77) };
         assert!(made(77).lacks(before), "put back to before the claim");
         assert!(!made(78).lacks(before), "a new cluster of the same name");

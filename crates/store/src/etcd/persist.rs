@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::keeper::Keeper;
 use super::local::{self, Reached};
+use super::sync::EtcdSync;
 
 /// Between the last of some changes and a word to etcd: not every change is worth one.
 const SETTLED: Duration = Duration::from_secs(3);
@@ -16,16 +16,16 @@ const SETTLED: Duration = Duration::from_secs(3);
 const WRITE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Until the store ends.
-pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf) {
-    let (mut state, mut seat) = (keeper.state.subscribe(), keeper.seat.subscribe());
-    let at = Reached::by(&keeper.seat.borrow(), &keeper.known());
+pub(super) async fn run(sync: Arc<EtcdSync>, dir: PathBuf) {
+    let (mut state, mut membership) = (sync.state.subscribe(), sync.membership.subscribe());
+    let at = Reached::by(&sync.membership.borrow(), &sync.known());
     let mut untold = Some(at).filter(|at| at.revision > 0);
     loop {
         let changed = tokio::select! {
             changed = state.changed() => changed,
-            changed = seat.changed() => changed,
+            changed = membership.changed() => changed,
             () = sleep(SETTLED), if untold.is_some() => {
-                if let Some(at) = untold && keeper.tell(at).await {
+                if let Some(at) = untold && sync.tell(at).await {
                     untold = None;
                 }
                 continue;
@@ -34,9 +34,9 @@ pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf) {
         if changed.is_err() {
             return;
         }
-        seat.mark_unchanged();
+        membership.mark_unchanged();
         state.mark_unchanged();
-        match copy(&keeper, &dir).await {
+        match copy(&sync, &dir).await {
             Some(at) => untold = Some(at),
             None => return,
         }
@@ -44,12 +44,13 @@ pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf) {
 }
 
 /// Tries until it is written; how far the disk has come then.
-async fn copy(keeper: &Keeper, dir: &Path) -> Option<Reached> {
+async fn copy(sync: &EtcdSync, dir: &Path) -> Option<Reached> {
     loop {
-        let (seat, value) = (keeper.seat.borrow().clone(), keeper.known());
-        let at = Reached::by(&seat, &value);
-        let (dir, scribe) = (dir.to_owned(), keeper.scribe);
-        let written = tokio::task::spawn_blocking(move || local::write(&dir, &seat, &value, scribe)).await;
+        let (membership, value) = (sync.membership.borrow().clone(), sync.known());
+        let at = Reached::by(&membership, &value);
+        let (dir, codec) = (dir.to_owned(), sync.codec);
+        let written =
+            tokio::task::spawn_blocking(move || local::write(&dir, &membership, &value, codec)).await;
         match written.ok()? {
             Ok(()) => return Some(at),
             Err(why) => tracing::error!(%why, "TAN0205: the copy of what is agreed can't be written"),

@@ -9,13 +9,13 @@ use cluster::{ClusterState, Command, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::copier;
-use super::judge::{Asked, Broken, Next, continues, next};
-use super::link::{Answer, Base, Held, Link, Lost, News, Watch};
-use super::local::{Reached, Seat};
+use super::client::{Answer, Base, EtcdClient, Lost, StoredValue, Watch, WatchEvent};
+use super::local::{Membership, Reached};
+use super::persist;
 use super::value::{Mark, Value, is_newer};
-use crate::record::{Head, Scribe, Unfit};
-use crate::{Ask, ELSEWHERE, Health, READ_LIMIT, SUBMIT_LIMIT, SubmitError};
+use super::verify::{Broken, Next, PendingCommand, continues, next};
+use crate::handle::{ELSEWHERE, Health, READ_LIMIT, SUBMIT_LIMIT, StoreRequest, SubmitError, process_number};
+use crate::record::{Head, RecordCodec, Unfit};
 
 /// Between two tries to open the watch, at first and at most.
 const AGAIN: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -57,14 +57,14 @@ fn base(value: &Value) -> Option<Base> {
 }
 
 /// One member's view of etcd.
-pub(super) struct Keeper {
-    link: Link,
-    pub(super) scribe: Scribe,
+pub(super) struct EtcdSync {
+    client: EtcdClient,
+    pub(super) codec: RecordCodec,
     me: NodeId,
     boot: u64,
     number: AtomicU64,
     known: Mutex<Arc<Value>>,
-    pub(super) seat: watch::Sender<Seat>,
+    pub(super) membership: watch::Sender<Membership>,
     pub(super) state: watch::Sender<Arc<ClusterState>>,
     health: watch::Sender<Health>,
     /// One change of ours at a time: two would only get in each other's way.
@@ -75,23 +75,23 @@ pub(super) struct Keeper {
     looking: tokio::sync::Mutex<()>,
 }
 
-impl Keeper {
+impl EtcdSync {
     pub(super) fn new(
-        link: Link,
-        scribe: Scribe,
+        client: EtcdClient,
+        codec: RecordCodec,
         me: NodeId,
-        (seat, value): (Seat, Value),
+        (membership, value): (Membership, Value),
         (state, health): (watch::Sender<Arc<ClusterState>>, watch::Sender<Health>),
-    ) -> Keeper {
+    ) -> EtcdSync {
         let known = Mutex::new(Arc::new(value));
-        Keeper {
-            link,
-            scribe,
+        EtcdSync {
+            client,
+            codec,
             me,
-            boot: crate::process_number(),
+            boot: process_number(),
             number: AtomicU64::new(0),
             known,
-            seat: watch::Sender::new(seat),
+            membership: watch::Sender::new(membership),
             state,
             health,
             turn: tokio::sync::Mutex::default(),
@@ -107,7 +107,7 @@ impl Keeper {
     /// What etcd holds at some moment after this call began.
     async fn read(&self, until: Instant) -> Result<Arc<Value>, Stop> {
         let before = self.known();
-        let found = match self.link.read(base(&before), until).await? {
+        let found = match self.client.read(base(&before), until).await? {
             Answer::Stands(_) => before,
             Answer::Other(held) => self.take(self.decode(held.as_ref())?, &before)?,
         };
@@ -116,13 +116,13 @@ impl Keeper {
     }
 
     /// What etcd holds, and the revision of etcd that wrote it.
-    fn decode(&self, held: Option<&Held>) -> Result<(Value, i64), Stop> {
+    fn decode(&self, held: Option<&StoredValue>) -> Result<(Value, i64), Stop> {
         let Some(held) = held else { return Ok((Value::default(), 0)) };
-        match Value::read(self.scribe, &held.value) {
+        match Value::read(self.codec, &held.value) {
             Ok(value) => Ok((value, held.at)),
             // All members see the same: if it stopped them, one stray write would end every server at once.
             Err(Unfit::Unreadable { why, .. }) if !is_newer(&held.value) => {
-                Err(Stop::Broken(Broken::Unreadable { key: self.link.key().to_string(), why }))
+                Err(Stop::Broken(Broken::Unreadable { key: self.client.key().to_string(), why }))
             }
             Err(why) => Err(why.into()),
         }
@@ -133,20 +133,20 @@ impl Keeper {
     async fn write_again(&self) {
         let known = self.known();
         let Some(base @ Base::Made(mark)) = base(&known) else { return };
-        let value = known.write(self.scribe);
-        let written = self.link.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
+        let value = known.write(self.codec);
+        let written = self.client.swap(base, (mark, &value), Instant::now() + READ_LIMIT).await;
         let mended = matches!(written, Ok(Answer::Stands(_)));
-        tracing::warn!(key = self.link.key(), mended, "somebody wrote over the state in etcd");
+        tracing::warn!(key = self.client.key(), mended, "somebody wrote over the state in etcd");
     }
 
     /// Takes in what was found by a question that was asked when `before` was known.
     fn take(&self, (value, at): (Value, i64), before: &Value) -> Result<Arc<Value>, Stop> {
-        let claim = self.seat.borrow().claim;
+        let claim = self.membership.borrow().claim;
         let ours = before.state.exists() || !value.state.exists() || value.state.store.id == claim;
         let judged = if ours {
             continues(before, &value)
         } else {
-            Err(Broken::Foreign { key: self.link.key().to_string() })
+            Err(Broken::Foreign { key: self.client.key().to_string() })
         };
         if let Err(why) = judged {
             self.trouble(&why.to_string());
@@ -165,7 +165,7 @@ impl Keeper {
         }
         let news = order(found) > order(&known);
         if found.state.store.generation > known.state.store.generation {
-            self.move_seat(&known.state, &found.state);
+            self.update_membership(&known.state, &found.state);
         }
         *known = found.clone();
         let at = u64::try_from(at).unwrap_or_default();
@@ -176,10 +176,10 @@ impl Keeper {
     }
 
     /// Where the store was founded anew, who goes on with its life has a new number.
-    fn move_seat(&self, old: &ClusterState, new: &ClusterState) {
+    fn update_membership(&self, old: &ClusterState, new: &ClusterState) {
         let (Some(was), Some(is)) = (old.members.get(&self.me), new.members.get(&self.me)) else { return };
         if is.has_seat() && is.incarnation == was.incarnation {
-            self.seat.send_modify(|s| s.number = is.raft_id);
+            self.membership.send_modify(|s| s.number = is.raft_id);
             self.health.send_modify(|h| h.id = is.raft_id);
         }
     }
@@ -225,11 +225,11 @@ impl Keeper {
         let until = Instant::now() + SUBMIT_LIMIT;
         let Ok(_turn) = timeout_at(until, self.turn.lock()).await else { return Err(SubmitError::Unknown) };
         if let Some(store) = command.change.claimed_store() {
-            *store = self.seat.borrow().claim;
+            *store = self.membership.borrow().claim;
         }
         let head = self.head();
-        let entry = self.scribe.propose(head.boot, head.number, &command);
-        let asked = Asked { head, entry, tried: None };
+        let entry = self.codec.propose(head.boot, head.number, &command);
+        let asked = PendingCommand { head, entry, tried: None };
         self.settle(asked, until).await.map_err(|stop| {
             self.stopped(&stop);
             match stop {
@@ -242,14 +242,14 @@ impl Keeper {
 
     async fn settle(
         &self,
-        mut asked: Asked,
+        mut asked: PendingCommand,
         until: Instant,
     ) -> Result<Result<Arc<ClusterState>, SubmitError>, Stop> {
         // What is known may be old: good enough to try on, but not to refuse on.
         let (mut found, mut fresh) = (self.known(), false);
         let mark = Mark::from(asked.head);
         loop {
-            let judged = next(self.scribe, &found, &asked)?;
+            let judged = next(self.codec, &found, &asked)?;
             let (value, base) = match (judged, base(&found)) {
                 (Next::Swap(value), Some(base)) => (value, base),
                 (Next::Swap(_) | Next::Settled(Err(_)), _) if !fresh => {
@@ -260,7 +260,7 @@ impl Keeper {
                 (Next::Unknown | Next::Swap(_), _) => return Ok(Err(SubmitError::Unknown)),
             };
             let began = Instant::now();
-            match self.link.swap(base, (mark, &value.write(self.scribe)), until).await? {
+            match self.client.swap(base, (mark, &value.write(self.codec)), until).await? {
                 Answer::Stands(at) => {
                     self.time(began.elapsed());
                     let found = Arc::new(*value);
@@ -273,7 +273,7 @@ impl Keeper {
                     // The very value that the swap was based on: only the mark beside it is missing.
                     if let (Base::Made(mark), Some(held)) = (base, held)
                         && found.trail.back() == Some(&mark)
-                        && !self.link.mark_again(mark, held.at, until).await?
+                        && !self.client.mark_again(mark, held.at, until).await?
                     {
                         sleep(AGAIN.0).await;
                     }
@@ -299,7 +299,7 @@ impl Keeper {
         let head = self.head();
         let value = Arc::new(Value::default().then(head, state));
         loop {
-            let Answer::Other(held) = self.link.read(None, until).await.map_err(text)? else {
+            let Answer::Other(held) = self.client.read(None, until).await.map_err(text)? else {
                 return Err("etcd gave no answer that can be understood".into());
             };
             let there = match self.decode(held.as_ref()) {
@@ -314,8 +314,8 @@ impl Keeper {
                 }
                 // Its mark may be missing, or of something else.
                 let base = held.as_ref().map_or(Base::Nothing, |h| Base::At(h.at));
-                let put = (Mark::from(head), value.write(self.scribe));
-                let swapped = self.link.swap(base, (put.0, &put.1), until).await.map_err(text)?;
+                let put = (Mark::from(head), value.write(self.codec));
+                let swapped = self.client.swap(base, (put.0, &put.1), until).await.map_err(text)?;
                 if let Answer::Other(_) = swapped {
                     continue; // Another was first, or the answer to an earlier try was lost.
                 }
@@ -344,7 +344,7 @@ impl Keeper {
     async fn follow(&self) -> Result<(), Unfit> {
         let mut pause = AGAIN.0;
         // What the disk had when it was opened.
-        let reached = Reached::by(&self.seat.borrow(), &self.known());
+        let reached = Reached::by(&self.membership.borrow(), &self.known());
         loop {
             let opened = async {
                 if !self.compared.load(Ordering::Relaxed) {
@@ -358,7 +358,7 @@ impl Keeper {
                     tokio::select! {
                         ended = self.listen(stream) => ended?,
                         // That endpoint did not answer somebody else.
-                        () = self.link.moved_on(turn) => {}
+                        () = self.client.moved_on(turn) => {}
                     }
                 }
                 Err(Stop::Unfit(why)) => return Err(why),
@@ -374,7 +374,7 @@ impl Keeper {
     /// Keeps etcd's versions up to date for `tanist doctor`. Never returns.
     async fn follow_versions(&self) {
         loop {
-            let versions = self.link.versions().await;
+            let versions = self.client.versions().await;
             let pause = if versions.is_empty() { VERSIONS.0 } else { VERSIONS.1 };
             self.health.send_modify(|h| h.etcd_versions = versions);
             sleep(pause).await;
@@ -383,7 +383,7 @@ impl Keeper {
 
     /// Whether the disk has all that it ever had: else it has forgotten promises as well.
     async fn compare(&self, reached: Reached) -> Result<(), Stop> {
-        let text = self.link.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
+        let text = self.client.remembered(self.me.as_str(), Instant::now() + READ_LIMIT).await?;
         let before = text.and_then(|t| serde_json::from_slice::<Reached>(&t).ok());
         if before.is_some_and(|before| reached.lacks(before)) {
             return Err(Unfit::Restored.into());
@@ -396,13 +396,13 @@ impl Keeper {
     pub(super) async fn tell(&self, reached: Reached) -> bool {
         let text = serde_json::to_vec(&reached).expect("numbers can be written into memory");
         self.compared.load(Ordering::Relaxed)
-            && self.link.remember(self.me.as_str(), &text, Instant::now() + READ_LIMIT).await.is_ok()
+            && self.client.remember(self.me.as_str(), &text, Instant::now() + READ_LIMIT).await.is_ok()
     }
 
     /// First the watch, then the read: nothing falls between them.
     async fn open_watch(&self) -> Result<(usize, Watch), Stop> {
         let until = Instant::now() + READ_LIMIT;
-        let opened = self.link.watch(until).await?;
+        let opened = self.client.watch(until).await?;
         self.read(until).await?;
         Ok(opened)
     }
@@ -411,9 +411,9 @@ impl Keeper {
     async fn listen(&self, mut watch: Watch) -> Result<(), Unfit> {
         loop {
             let written = match timeout(QUIET, watch.next()).await {
-                Ok(Ok(News::Written(written))) => written,
-                Ok(Ok(News::Begun)) => continue,
-                Ok(Ok(News::Over(_)) | Err(_)) => return Ok(()),
+                Ok(Ok(WatchEvent::Written(written))) => written,
+                Ok(Ok(WatchEvent::Begun)) => continue,
+                Ok(Ok(WatchEvent::Over(_)) | Err(_)) => return Ok(()),
                 Err(_) => match self.read(Instant::now() + READ_LIMIT).await {
                     Ok(_) => continue,
                     Err(_) => return Ok(()),
@@ -444,35 +444,35 @@ impl Keeper {
 }
 
 /// Until nobody has a handle on the store any more, or this build may not take part.
-pub(super) async fn run(keeper: Arc<Keeper>, dir: PathBuf, mut asks: mpsc::UnboundedReceiver<Ask>) {
-    let copying = tokio::spawn(copier::run(keeper.clone(), dir));
+pub(super) async fn run(sync: Arc<EtcdSync>, dir: PathBuf, mut asks: mpsc::UnboundedReceiver<StoreRequest>) {
+    let copying = tokio::spawn(persist::run(sync.clone(), dir));
     let unfit = {
         let serving = async {
             while let Some(ask) = asks.recv().await {
-                tokio::spawn(answer(keeper.clone(), ask));
+                tokio::spawn(answer(sync.clone(), ask));
             }
         };
         tokio::select! {
             () = serving => None,
-            () = keeper.follow_versions() => None,
-            ended = keeper.follow() => ended.err(),
+            () = sync.follow_versions() => None,
+            ended = sync.follow() => ended.err(),
         }
     };
     copying.abort();
     if let Some(why) = unfit {
-        keeper.stopped(&Stop::Unfit(why));
+        sync.stopped(&Stop::Unfit(why));
     }
 }
 
 /// Each ends by its own limit.
-async fn answer(keeper: Arc<Keeper>, ask: Ask) {
+async fn answer(sync: Arc<EtcdSync>, ask: StoreRequest) {
     match ask {
-        Ask::Submit(command, answer) => drop(answer.send(keeper.submit(*command).await)),
-        Ask::Read(answer) => match keeper.read(Instant::now() + READ_LIMIT).await {
+        StoreRequest::Submit(command, answer) => drop(answer.send(sync.submit(*command).await)),
+        StoreRequest::Read(answer) => match sync.read(Instant::now() + READ_LIMIT).await {
             Ok(found) => drop(answer.send(Arc::new(found.state.clone()))),
             Err(why) => tracing::debug!(?why, "the store can't be read"),
         },
-        Ask::Found(state, answer) => drop(answer.send(keeper.found(*state).await)),
-        Ask::Hear(revision) => keeper.hear(revision).await,
+        StoreRequest::Found(state, answer) => drop(answer.send(sync.found(*state).await)),
+        StoreRequest::Hear(revision) => sync.hear(revision).await,
     }
 }

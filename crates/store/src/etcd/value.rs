@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use cluster::ClusterState;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{Head, Scribe, Unfit};
+use crate::record::{Head, RecordCodec, Unfit};
 
 /// The form of the value.
 const FORM: u32 = 1;
@@ -81,7 +81,7 @@ impl Value {
 
     /// As bytes.
     #[must_use]
-    pub fn write(&self, scribe: Scribe) -> Vec<u8> {
+    pub fn write(&self, codec: RecordCodec) -> Vec<u8> {
         let ctl = &self.state.ctl;
         let title = Title {
             tanist: FORM,
@@ -94,7 +94,7 @@ impl Value {
         let mut bytes =
             serde_json::to_vec(&title).expect("words with names for keys can be written into memory");
         bytes.push(b'\n');
-        bytes.extend(miniz_oxide::deflate::compress_to_vec(&scribe.fold(&self.state), DEFLATE_LEVEL));
+        bytes.extend(miniz_oxide::deflate::compress_to_vec(&codec.fold(&self.state), DEFLATE_LEVEL));
         bytes
     }
 
@@ -102,7 +102,7 @@ impl Value {
     ///
     /// # Errors
     /// `Outdated` or `Unreadable`.
-    pub fn read(scribe: Scribe, bytes: &[u8]) -> Result<Value, Unfit> {
+    pub fn read(codec: RecordCodec, bytes: &[u8]) -> Result<Value, Unfit> {
         let what = "the cluster state in etcd";
         let unreadable = |why: String| Unfit::Unreadable { what, why };
         let end = bytes.iter().position(|b| *b == b'\n');
@@ -112,7 +112,7 @@ impl Value {
             return Err(unreadable(format!("its form is {}, and this build knows {FORM}", title.tanist)));
         }
         let state = miniz_oxide::inflate::decompress_to_vec_with_limit(&bytes[end + 1..], STATE_MAX);
-        let state = scribe.unfold(&state.map_err(|e| unreadable(e.to_string()))?)?;
+        let state = codec.unfold(&state.map_err(|e| unreadable(e.to_string()))?)?;
         Ok(Value { trail: title.trail, state })
     }
 }
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use cluster::state::LEVEL;
 
-    const SCRIBE: Scribe = Scribe { level: LEVEL };
+    const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
     fn head(number: u64) -> Head {
         Head { boot: 7, number, level: 1 }
@@ -146,9 +146,9 @@ mod tests {
     #[test]
     fn what_was_written_is_read_and_begins_with_a_line_for_people() {
         let value = Value::default().then(head(1), at(1));
-        let bytes = value.write(SCRIBE);
+        let bytes = value.write(CODEC);
         assert!(bytes.starts_with(br#"{"tanist":1,"cluster":"shop","revision":1"#));
-        assert_eq!(Value::read(SCRIBE, &bytes), Ok(value));
+        assert_eq!(Value::read(CODEC, &bytes), Ok(value));
     }
 
     #[test]
@@ -165,9 +165,9 @@ mod tests {
 
     #[test]
     fn junk_is_refused_and_never_taken_for_an_empty_cluster() {
-        let good = Value::default().then(head(1), at(1)).write(SCRIBE);
+        let good = Value::default().then(head(1), at(1)).write(CODEC);
         for bad in [&b""[..], b"junk", b"{}\n", &good[..good.len() - 3], br#"{"tanist":2,"cluster":""}"#] {
-            assert!(matches!(Value::read(SCRIBE, bad), Err(Unfit::Unreadable { .. })));
+            assert!(matches!(Value::read(CODEC, bad), Err(Unfit::Unreadable { .. })));
             assert_eq!(is_newer(bad), bad.starts_with(br#"{"tanist":2"#));
         }
     }

@@ -7,7 +7,7 @@ use cluster::state::Event;
 use cluster::{ClusterState, Refused};
 
 use super::value::{Mark, Value};
-use crate::record::{Head, Scribe, Unfit};
+use crate::record::{Head, RecordCodec, Unfit};
 
 /// Why what etcd holds is not believed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,7 +89,7 @@ fn recalls(theirs: &ClusterState, ours: &ClusterState) -> bool {
 
 /// A command on its way.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct PendingCommand {
     /// Whose it is.
     pub head: Head,
     /// As the log of a Raft group would have it.
@@ -116,9 +116,9 @@ pub enum Next {
 ///
 /// # Errors
 /// `Unfit`: this build can't tell.
-pub fn next(scribe: Scribe, found: &Value, asked: &Asked) -> Result<Next, Unfit> {
-    if let Some(tried) = asked.tried {
-        if found.trail.contains(&Mark::from(asked.head)) {
+pub fn next(codec: RecordCodec, found: &Value, pending: &PendingCommand) -> Result<Next, Unfit> {
+    if let Some(tried) = pending.tried {
+        if found.trail.contains(&Mark::from(pending.head)) {
             return Ok(Next::Settled(Ok(Arc::new(found.state.clone()))));
         }
         let since = found.state.revision.saturating_sub(tried);
@@ -126,7 +126,7 @@ pub fn next(scribe: Scribe, found: &Value, asked: &Asked) -> Result<Next, Unfit>
             return Ok(Next::Unknown);
         }
     }
-    Ok(match scribe.judge(&found.state, &asked.entry)? {
+    Ok(match codec.judge(&found.state, &pending.entry)? {
         Some((head, Ok(state))) => Next::Swap(Box::new(found.then(head, state))),
         Some((_, Err(why))) => Next::Settled(Err(why)),
         None => Next::Unknown,
@@ -142,22 +142,22 @@ mod tests {
     use cluster::state::LEVEL;
     use std::collections::BTreeSet;
 
-    const SCRIBE: Scribe = Scribe { level: LEVEL };
+    const CODEC: RecordCodec = RecordCodec { level: LEVEL };
 
-    fn asked(boot: u64, number: u64, command: &Command) -> Asked {
+    fn pending(boot: u64, number: u64, command: &Command) -> PendingCommand {
         let head = Head { boot, number, level: 1 };
-        Asked { head, entry: SCRIBE.propose(boot, number, command), tried: None }
+        PendingCommand { head, entry: CODEC.propose(boot, number, command), tried: None }
     }
 
     fn after(value: &Value, boot: u64, number: u64, change: Change) -> Value {
-        match next(SCRIBE, value, &asked(boot, number, &by("n1", change))) {
+        match next(CODEC, value, &pending(boot, number, &by("n1", change))) {
             Ok(Next::Swap(next)) => *next,
             other => panic!("not accepted: {other:?}"),
         }
     }
 
     fn claimed() -> Value {
-        match next(SCRIBE, &Value::default(), &asked(1, 1, &claim(&["n1", "n2"]))) {
+        match next(CODEC, &Value::default(), &pending(1, 1, &claim(&["n1", "n2"]))) {
             Ok(Next::Swap(next)) => *next,
             other => panic!("not accepted: {other:?}"),
         }
@@ -166,25 +166,25 @@ mod tests {
     #[test]
     fn a_lost_answer_is_found_in_the_trail_or_was_never_taken() {
         let claimed = claimed();
-        let pause = Asked { tried: Some(1), ..asked(2, 1, &by("n1", Change::Pause)) };
+        let pause = PendingCommand { tried: Some(1), ..pending(2, 1, &by("n1", Change::Pause)) };
         let taken = after(&claimed, 2, 1, Change::Pause);
         let later = after(&taken, 3, 1, Change::Resume);
-        assert!(matches!(next(SCRIBE, &taken, &pause), Ok(Next::Settled(Ok(s))) if s.ctl.paused));
-        assert!(matches!(next(SCRIBE, &later, &pause), Ok(Next::Settled(Ok(_)))), "another came after it");
-        assert!(matches!(next(SCRIBE, &claimed, &pause), Ok(Next::Swap(_))), "it never arrived");
+        assert!(matches!(next(CODEC, &taken, &pause), Ok(Next::Settled(Ok(s))) if s.ctl.paused));
+        assert!(matches!(next(CODEC, &later, &pause), Ok(Next::Settled(Ok(_)))), "another came after it");
+        assert!(matches!(next(CODEC, &claimed, &pause), Ok(Next::Swap(_))), "it never arrived");
         let another = after(&claimed, 3, 1, Change::Pause);
-        assert!(matches!(next(SCRIBE, &another, &pause), Ok(Next::Settled(Err(_)))), "another was first");
+        assert!(matches!(next(CODEC, &another, &pause), Ok(Next::Settled(Err(_)))), "another was first");
     }
 
     #[test]
     fn what_nobody_remembers_is_unknown() {
         let mut value = claimed();
-        let pause = Asked { tried: Some(1), ..asked(2, 1, &by("n1", Change::Pause)) };
+        let pause = PendingCommand { tried: Some(1), ..pending(2, 1, &by("n1", Change::Pause)) };
         for n in 0..20 {
             value = after(&value, 3, 2 * n, Change::Pause);
             value = after(&value, 3, 2 * n + 1, Change::Resume);
         }
-        assert_eq!(next(SCRIBE, &value, &pause), Ok(Next::Unknown));
+        assert_eq!(next(CODEC, &value, &pause), Ok(Next::Unknown));
     }
 
     #[test]
@@ -226,8 +226,8 @@ mod tests {
         let known = after(&claimed(), 1, 2, Change::Pause);
         let me = cluster::NodeId::new("n1").unwrap();
         let state = known.state.refounded(&me, &BTreeSet::new(), 1, 5).unwrap();
-        let anew = Value { state, ..Value::default() };
-        assert_eq!(continues(&known, &anew), Ok(()));
-        assert!(continues(&anew, &known).is_err(), "and never back");
+        let forced = Value { state, ..Value::default() };
+        assert_eq!(continues(&known, &forced), Ok(()));
+        assert!(continues(&forced, &known).is_err(), "and never back");
     }
 }

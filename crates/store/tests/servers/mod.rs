@@ -170,8 +170,8 @@ fn free_port() -> u16 {
 /// Another address of the etcd at `url`, where each login outlasts a try: what a high `--bcrypt-cost`
 /// does, whatever the processor.
 pub fn with_slow_logins(url: &str) -> String {
-    let door = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (ours, host) = (door.local_addr().unwrap(), url.strip_prefix("http://").unwrap().to_string());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (ours, host) = (listener.local_addr().unwrap(), url.strip_prefix("http://").unwrap().to_string());
     let relay = move |from: &TcpStream, to: &TcpStream| {
         let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
         std::thread::spawn(move || {
@@ -186,7 +186,7 @@ pub fn with_slow_logins(url: &str) -> String {
         });
     };
     std::thread::spawn(move || {
-        for client in door.incoming().flatten() {
+        for client in listener.incoming().flatten() {
             let Ok(server) = TcpStream::connect(&host) else { continue };
             relay(&client, &server);
             relay(&server, &client);
@@ -195,7 +195,7 @@ pub fn with_slow_logins(url: &str) -> String {
     format!("http://{ours}")
 }
 
-/// Longer than `link::TRY`. The time is the fault that is made here; nothing is expected of it.
+/// Longer than `client::TRY`. The time is the fault that is made here; nothing is expected of it.
 fn wait_until_a_try_is_over() {
     std::thread::sleep(Duration::from_millis(700));
 }

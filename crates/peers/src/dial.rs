@@ -1,0 +1,60 @@
+//! Opens outgoing connections and performs their TLS handshake.
+
+use std::time::Duration;
+
+use cluster::NodeId;
+use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::certs::COMMON_NAME;
+use crate::error::{PeersError, of_handshake, unreachable_at};
+use crate::identity::{Identity, node_of};
+
+/// Longest that connecting and the handshake may take.
+pub const CONNECT_LIMIT: Duration = Duration::from_millis(1000);
+/// Unacknowledged bytes break a connection after so long, so a silent cut is noticed.
+pub const USER_TIMEOUT: Duration = Duration::from_millis(2000);
+
+/// A connection to another node that has proven its name.
+pub type TlsStream = tokio_rustls::client::TlsStream<TcpStream>;
+
+pub(crate) async fn connect(identity: &Identity, address: &str) -> Result<(TlsStream, NodeId), PeersError> {
+    let gone = |e: std::io::Error| unreachable_at(address, e);
+    let socket = TcpStream::connect(address).await.map_err(gone)?;
+    tune(&socket);
+    let (stream, who) = handshake(TlsConnector::from(identity.client.clone()), socket, address).await?;
+    who.map(|who| (stream, who)).ok_or_else(|| unreachable_at(address, "its certificate names no node"))
+}
+
+impl Identity {
+    /// Starts TLS on a connection to PostgreSQL. Also returns the member that the certificate names; one of the
+    /// operator's names none.
+    ///
+    /// # Errors
+    /// `Unreachable`: the certificate is not trusted.
+    pub async fn secure(
+        &self,
+        socket: TcpStream,
+        address: &str,
+    ) -> Result<(TlsStream, Option<NodeId>), PeersError> {
+        handshake(self.connector(), socket, address).await
+    }
+}
+
+async fn handshake(
+    connector: TlsConnector,
+    socket: TcpStream,
+    address: &str,
+) -> Result<(TlsStream, Option<NodeId>), PeersError> {
+    let name = ServerName::try_from(COMMON_NAME).map_err(|e| unreachable_at(address, e))?;
+    let stream = connector.connect(name, socket).await.map_err(|e| of_handshake(address, e))?;
+    let who = stream.get_ref().1.peer_certificates().and_then(|c| c.first()).and_then(node_of);
+    Ok((stream, who))
+}
+
+/// Small messages go at once, and a silent cut breaks the connection.
+pub(crate) fn tune(socket: &TcpStream) {
+    let _ = socket.set_nodelay(true);
+    let _ = socket2::SockRef::from(socket).set_tcp_user_timeout(Some(USER_TIMEOUT));
+}
