@@ -1,0 +1,100 @@
+//! Has a new primary archive what `inherit_archiving` does not cover. A restore stops at either gap, silently:
+//!
+//! - History files. Say a backup is of timeline 2 and the primary is on 4, because elections skip
+//!   timelines: PostgreSQL asks for the history of 3, and without it takes 2 for the latest.
+//! - Segments of a former primary that did not report its archived position, such as one of an earlier
+//!   release. They can be found only where the archive can be read.
+//!
+//! Never writes to the archive: it marks files as ready, and the server's own archiver does the rest.
+
+use cluster::{Lsn, Timeline};
+use os::durable;
+use wal::control_file::ControlFile;
+use wal::history;
+
+use crate::archive::Archiver;
+use crate::archive::fetch::{fetch, file_name};
+use crate::config::replica::Means;
+use crate::error::Result;
+
+/// With so many files in a row in the archive, older ones are too. One would not do: some tools
+/// archive several at a time.
+const FOUND_IN_A_ROW: u32 = 16;
+/// Where a file goes that is only fetched to see that it is there.
+const PROBED: &str = "pg_wal/tanist.probed";
+
+impl Archiver {
+    /// For the primary that has opened `timeline`; `unarchived` is what `inherit_archiving` returned.
+    /// May be repeated.
+    ///
+    /// # Errors
+    /// `Os`, `Sql` and its kin.
+    pub async fn close_archive_gaps(
+        &self,
+        timeline: Timeline,
+        unarchived: Option<Lsn>,
+        replica: &Means,
+    ) -> Result<()> {
+        if self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
+            return Ok(());
+        }
+        let pgdata = self.pg.site.dir.pgdata();
+        let pg_wal = pgdata.join("pg_wal");
+        let (form, lineage) = (ControlFile::read(&pgdata)?.form()?, history::lineage(&pg_wal, timeline)?);
+        if replica.has_archive() {
+            let switch = lineage.ancestors.last().filter(|_| unarchived.is_none());
+            let numbers = 0..switch.map_or(0, |parent| form.segment_of(parent.end.0));
+            let segments = numbers.rev().map(|number| file_name(&lineage, &form, number));
+            self.offer(segments.take_while(|name| pg_wal.join(name).exists()).collect(), replica).await?;
+            let older = history::list(&pg_wal)?.into_iter().rev().filter(|t| *t < timeline);
+            return self.offer(older.map(history::file_name).collect(), replica).await;
+        }
+        // The archiver takes history files first, so a timeline with an archived segment has its history
+        // archived. No other election has the number just below this one.
+        let recent =
+            lineage.ancestors.windows(2).filter(|pair| unarchived.is_some_and(|lsn| lsn <= pair[0].end));
+        let skipped = Timeline(timeline.0.saturating_sub(1));
+        for earlier in recent.map(|pair| pair[1].timeline).filter(|earlier| *earlier != skipped) {
+            self.mark_ready(&history::file_name(earlier))?;
+        }
+        if pg_wal.join(format!("archive_status/{}.done", history::file_name(skipped))).exists() {
+            return Ok(());
+        }
+        // Elections that were aborted have skipped further numbers. If one of their histories did reach
+        // the archive and `archive_command` refuses the duplicate, the file is deferred.
+        let parent = lineage.ancestors.last().map_or(skipped, |parent| parent.timeline);
+        let first = parent.0.saturating_add(1).min(skipped.0);
+        (first..timeline.0).try_for_each(|number| self.mark_ready(&history::file_name(Timeline(number))))
+    }
+
+    /// Marks those of `names`, newest first, that the archive does not give.
+    async fn offer(&self, names: Vec<String>, replica: &Means) -> Result<()> {
+        let (pgdata, mut found) = (self.pg.site.dir.pgdata(), 0);
+        for name in names {
+            if let Ok(path) = fetch(&self.pg, replica, &pgdata, &name, PROBED).await {
+                durable::remove(&path)?;
+                found += 1;
+            } else {
+                self.mark_ready(&name)?;
+                found = 0;
+            }
+            if found == FOUND_IN_A_ROW {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn mark_ready(&self, name: &str) -> Result<()> {
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
+        if !pg_wal.join(name).exists() {
+            return Ok(());
+        }
+        tracing::info!("the archive lacks {name}, which this server archives now");
+        // In this order: the archiver may rename the one to the other at any moment.
+        durable::remove(&pg_wal.join(format!("archive_status/{name}.done")))?;
+        durable::replace(&pg_wal.join(format!("archive_status/{name}.ready")), b"", self.pg.site.run_as)?;
+        self.wake_archiver();
+        Ok(())
+    }
+}

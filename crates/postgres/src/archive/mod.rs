@@ -1,0 +1,265 @@
+//! Hands the archiver's backlog from one primary to the next.
+//!
+//! With `archive_mode = on` a standby marks every segment it receives as archived, so after a promotion
+//! nobody archives what the former primary had not. To close that gap:
+//!
+//! 1. The primary reports how far it has archived.
+//! 2. Each standby records that position and retains the WAL after it in a replication slot.
+//! 3. A new primary marks the segments from that position up to its switch point as ready.
+//!
+//! Nothing here writes to the archive: the server's own archiver does.
+
+pub mod fetch;
+mod gaps;
+mod ledger;
+mod retry;
+mod status;
+
+use std::fs;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use cluster::report::{Leading, ServerReport};
+use cluster::{Lsn, Timeline};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use os::durable;
+
+use crate::archive::ledger::{Ledger, gap_warning, record_gap};
+use crate::archive::status::WalDir;
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+
+pub use ledger::Archived;
+
+#[derive(Default)]
+struct State {
+    ledger: Option<Ledger>,
+    gaps: Option<String>,
+    /// The file on which the archiver is failing.
+    failing: Option<String>,
+    /// When deferred segments were last retried, and `failed_count` at that time.
+    retried: Option<(Instant, u64)>,
+}
+
+/// Resumes the archiver when dropped.
+pub struct PausedArchiver(Vec<i32>);
+
+impl Drop for PausedArchiver {
+    fn drop(&mut self) {
+        signal(&self.0, Signal::SIGCONT);
+    }
+}
+
+/// Tracks how far the WAL is archived and steers PostgreSQL's archiver process.
+pub struct Archiver {
+    pg: Arc<Instance>,
+    /// Never held during I/O, because probes read it.
+    state: Mutex<State>,
+    /// Held while changing the ledger or `archive_status`.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Archiver {
+    /// Reads what the previous agent recorded.
+    pub fn load(pg: Arc<Instance>) -> Archiver {
+        let dir = &pg.site.dir;
+        let state = State { ledger: Ledger::load(dir), gaps: gap_warning(dir), ..State::default() };
+        Archiver { pg, state: Mutex::new(state), turn: tokio::sync::Mutex::default() }
+    }
+
+    /// Whether the server archives only while it is the primary.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn archives_as_primary(&self) -> Result<bool> {
+        Ok(self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "on")
+    }
+
+    /// How far the WAL is known to be archived. A former primary knows it exactly.
+    pub async fn archived(&self) -> Option<Archived> {
+        let _turn = self.turn.lock().await;
+        let mut ledger = self.ledger()?;
+        if ledger.own_from.is_some()
+            && let Ok(wal) = WalDir::of(&self.pg.site.dir, ledger.archived.timeline)
+        {
+            wal.advance(&mut ledger, Lsn::ZERO);
+        }
+        Some(ledger.archived)
+    }
+
+    /// On a standby: records the primary's position, or forgets it if the primary does not archive.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub async fn follow_archiving(&self, archived: Option<Archived>) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        let ledger = archived.map(|archived| Ledger { archived, own_from: None, deferred: [].into() });
+        if ledger == self.ledger() {
+            return Ok(());
+        }
+        self.set_ledger(ledger)?;
+        // A former primary or a rewound server would archive these again after its next promotion.
+        let Some(Archived { timeline, lsn }) = archived else { return Ok(()) };
+        let Ok(wal) = WalDir::of(&self.pg.site.dir, timeline) else { return Ok(()) };
+        let stale = wal.ready().into_iter().filter(|(_, number)| *number < wal.form.segment_of(lsn.0));
+        stale.into_iter().try_for_each(|(name, _)| wal.mark(&name, "ready", "done"))
+    }
+
+    /// On the primary that has opened `timeline`: queues the segments that its predecessors left
+    /// unarchived, according to the `reported` positions. Returns the first
+    /// unarchived position, or `None` if no member knows it. May be repeated.
+    ///
+    /// # Errors
+    /// `Os`, `BadAnswer`.
+    pub async fn inherit_archiving(&self, timeline: Timeline, reported: &[Archived]) -> Result<Option<Lsn>> {
+        let _turn = self.turn.lock().await;
+        let (wal, own) = (WalDir::of(&self.pg.site.dir, timeline)?, self.ledger());
+        if let Some(own) = own.as_ref().filter(|own| own.is_own(timeline)) {
+            self.wake_archiver();
+            return Ok(Some(own.archived.lsn));
+        }
+        let known = reported.iter().filter_map(|archived| archived.within(&wal.lineage)).max();
+        let first_own = wal.first_own();
+        let mut first = known.map_or(first_own, |lsn| wal.form.segment_of(lsn.0).min(first_own));
+        let (present, missing): (Vec<u64>, Vec<u64>) = (first..first_own).partition(|n| wal.has(*n));
+        if let Some((from, to)) = missing.first().zip(missing.last()) {
+            let range =
+                if from == to { wal.name(*to) } else { format!("{}-{}", wal.name(*from), wal.name(*to)) };
+            record_gap(&self.pg.site.dir, &range, None, self.pg.site.run_as)?;
+            first = to + 1;
+        }
+        present.iter().try_for_each(|number| wal.mark_ready(&wal.name(*number), self.pg.site.run_as))?;
+        durable::sync_dir(&wal.pg_wal.join("archive_status"))?;
+        if !present.is_empty() {
+            tracing::info!(segments = present.len(), "archiving the WAL that the former primary left behind");
+        }
+        if known.is_none() {
+            // An adopted server brings its own backlog.
+            first = wal.ready().into_iter().map(|(_, number)| number).fold(first, u64::min);
+        }
+        let archived = Archived { timeline, lsn: Lsn(wal.form.segment_start(first)) };
+        self.wake_archiver();
+        let own_from = Some(Lsn(wal.form.segment_start(first_own)));
+        self.set_ledger(Some(Ledger { archived, own_from, deferred: [].into() }))?;
+        Ok(known)
+    }
+
+    /// On the primary of `timeline`, whose WAL ends at `end`: advances the archived position and keeps
+    /// inherited files from blocking the archiver.
+    ///
+    /// # Errors
+    /// `Os`, `Sql` and its kin.
+    pub async fn track_archiving(&self, timeline: Timeline, end: Lsn) -> Result<()> {
+        let _turn = self.turn.lock().await;
+        let Some(before) = self.ledger().filter(|l| l.is_own(timeline)) else {
+            return Ok(());
+        };
+        let (wal, mut ledger) = (WalDir::of(&self.pg.site.dir, timeline)?, before.clone());
+        ledger.deferred.retain(|name, deferred| !deferred.is_retried || wal.has_status(name, "ready"));
+        wal.advance(&mut ledger, end);
+        let is_behind = wal.form.segment_of(ledger.archived.lsn.0) < wal.form.segment_of(end.0);
+        let is_stuck = is_behind && ledger == before;
+        if ledger != before {
+            self.set_ledger(Some(ledger.clone()))?;
+        }
+        if is_stuck || !ledger.deferred.is_empty() {
+            return self.unblock_archiver(&wal, ledger).await;
+        }
+        self.state().failing = None;
+        Ok(())
+    }
+
+    /// Raises the warning after `inherit_archiving` has failed on the primary of `timeline`.
+    pub fn note_unknown_gap(&self, timeline: Timeline, why: &Error) {
+        tracing::warn!(%why, "the former primary's unarchived WAL could not be queued");
+        let name = format!("segments before timeline {timeline}");
+        if let Err(why) = record_gap(&self.pg.site.dir, &name, None, self.pg.site.run_as) {
+            tracing::warn!(%why, "the gap could not be recorded");
+        }
+    }
+
+    /// Rereads the recorded gaps, which the operator acknowledges by removing them.
+    pub fn refresh_archive_gaps(&self) {
+        let gaps = gap_warning(&self.pg.site.dir);
+        self.state().gaps = gaps;
+    }
+
+    /// Keeps the archiver from starting on another file. A shutdown completes a segment, and an
+    /// `archive_command` killed while copying it would leave a truncated file in the archive.
+    pub fn pause_archiver(&self) -> PausedArchiver {
+        let pids = if self.ledger().is_some() { self.archivers() } else { Vec::new() };
+        signal(&pids, Signal::SIGSTOP);
+        PausedArchiver(pids)
+    }
+
+    /// The position from which this server must retain WAL that PostgreSQL takes for archived.
+    pub fn unarchived_from(&self) -> Option<Lsn> {
+        let ledger = self.ledger()?;
+        Some(ledger.archived.lsn).filter(|lsn| ledger.own_from.is_none_or(|own| *lsn < own))
+    }
+
+    /// Adds the archived position and the warnings to a probe.
+    pub fn report_archiving(&self, server: &mut ServerReport, leading: Option<&mut Leading>) {
+        let state = self.state();
+        server.warnings.extend(state.gaps.clone());
+        let timeline = server.lineage.timeline;
+        let own = state.ledger.as_ref().filter(|l| l.is_own(timeline));
+        let Some((leading, own)) = leading.zip(own) else { return };
+        leading.archived = Some(own.archived.lsn);
+        let deferred = own.deferred.iter().find(|(_, deferred)| deferred.is_needed).map(|(name, _)| name);
+        let inherited = deferred.map(|name| {
+            format!(
+                "TAN0772: archive_command refuses {name}, which the former primary may have archived already. \
+                 If the archive has that file, make the command succeed for identical files; otherwise fix the \
+                 cause shown in the PostgreSQL log."
+            )
+        });
+        let failing = state.failing.as_ref().map(|name| {
+            format!("TAN0772: archive_command fails on {name}. Fix the cause shown in the PostgreSQL log.")
+        });
+        server.warnings.extend(inherited.or(failing));
+    }
+
+    fn ledger(&self) -> Option<Ledger> {
+        self.state().ledger.clone()
+    }
+
+    /// The ledger in memory changes even if the disk is full.
+    fn set_ledger(&self, ledger: Option<Ledger>) -> Result<()> {
+        self.state().ledger.clone_from(&ledger);
+        Ledger::store(ledger.as_ref(), &self.pg.site.dir, self.pg.site.run_as)
+    }
+
+    /// The archiver otherwise looks for new work only once a minute.
+    fn wake_archiver(&self) {
+        let pids = self.archivers();
+        // An agent may have died while it had the archiver paused.
+        signal(&pids, Signal::SIGCONT);
+        signal(&pids, Signal::SIGUSR1);
+    }
+
+    fn archivers(&self) -> Vec<i32> {
+        let is_archiver = |pid: &i32| {
+            let title = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            let title = String::from_utf8_lossy(&title).replace('\0', " ");
+            // "postgres: n1: archiver last was ...". A session of a user with that name names a host too.
+            let mut words = title.split_whitespace();
+            words.next() == Some("postgres:")
+                && words.nth(1) == Some("archiver")
+                && words.next().is_none_or(|word| ["archiving", "last", "failed"].contains(&word))
+        };
+        self.pg.processes_titled("archiver").into_iter().filter(is_archiver).collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn signal(pids: &[i32], signal: Signal) {
+    for pid in pids {
+        // A process that has exited needs no signal.
+        let _ = kill(Pid::from_raw(*pid), signal);
+    }
+}

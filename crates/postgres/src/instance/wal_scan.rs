@@ -1,0 +1,106 @@
+//! Finds the end of the server's WAL, reading each byte once.
+//!
+//! A standby may hold gigabytes of unreplayed WAL, and a failover asks for its end many times. The
+//! log only grows until the directory is rewound or cloned, so each scan resumes where the last ended.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cluster::Lsn;
+use wal::control_file::{ControlFile, DbState};
+use wal::{ScanStart, WalPosition};
+
+use crate::blocking::off_loop;
+use crate::error::Result;
+use crate::instance::{Instance, LastSeen};
+
+/// An election does not wait longer for a login that a catalog lock may be blocking.
+const LOGIN_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Finds and caches the end of the WAL.
+pub struct WalScanner {
+    pg: Arc<Instance>,
+    last_seen: Arc<LastSeen>,
+    /// The result of the last scan.
+    last: Mutex<Option<WalPosition>>,
+    /// Held during a scan, so that a second caller resumes from its result.
+    turn: tokio::sync::Mutex<()>,
+    /// The end of the WAL of a stopped server, which is read once.
+    stopped_end: Mutex<Option<WalPosition>>,
+}
+
+impl WalScanner {
+    pub fn new(pg: Arc<Instance>, last_seen: Arc<LastSeen>) -> WalScanner {
+        WalScanner {
+            pg,
+            last_seen,
+            last: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            stopped_end: Mutex::default(),
+        }
+    }
+
+    /// Where our log ends, on disk when this returns. Works with the server
+    /// down, and with it running while nothing is received.
+    ///
+    /// # Errors
+    /// What the scan says: the server then has no position.
+    pub async fn wal_end(&self) -> Result<WalPosition> {
+        let running = self.pg.site.guard.status().await?.postmaster.is_some();
+        let replayed = if running { self.replayed_at_least().await } else { None };
+        self.wal_end_from(replayed).await
+    }
+
+    /// As `wal_end`, of a server that has replayed so far.
+    pub async fn wal_end_from(&self, replayed: Option<Lsn>) -> Result<WalPosition> {
+        let _turn = self.turn.lock().await;
+        let (pgdata, from) = (self.pg.site.dir.pgdata(), self.scan_start(replayed));
+        let found = off_loop(move || {
+            let found = wal::scan_end(&pgdata, from).or_else(|_| wal::scan_end(&pgdata, ScanStart::Redo))?;
+            found.sync(&pgdata)?;
+            let control = ControlFile::read(&pgdata)?;
+            let recovers_from = if control.state == DbState::ShutDown { found.end } else { control.redo };
+            let replay = replayed.unwrap_or(recovers_from);
+            Ok(WalPosition { lineage: found.lineage, last_start: found.record.start, end: found.end, replay })
+        });
+        let found = found.await;
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = found.as_ref().ok().cloned();
+        found
+    }
+
+    /// The latest position at which a record is known to end.
+    pub fn scan_start(&self, replayed: Option<Lsn>) -> ScanStart {
+        replayed.max(self.last_scan().map(|scan| scan.end)).map_or(ScanStart::Redo, ScanStart::Replayed)
+    }
+
+    pub fn last_scan(&self) -> Option<WalPosition> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// To be called when the data directory has been rewound or replaced.
+    pub fn forget_scans(&self) {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// How far the running server has replayed; where it does not tell at once, how far it had at
+    /// the last probe.
+    pub async fn replayed_at_least(&self) -> Option<Lsn> {
+        match tokio::time::timeout(LOGIN_TIMEOUT, self.pg.replayed()).await {
+            Ok(Ok(replayed)) => Some(replayed),
+            Ok(Err(_)) | Err(_) => self.last_seen.last_replayed(),
+        }
+    }
+
+    pub fn forget_stopped_end(&self) {
+        *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    pub fn cached_stopped_end(&self) -> Option<WalPosition> {
+        self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Valid until the server starts or its files change.
+    pub fn cache_stopped_end(&self, end: WalPosition) {
+        *self.stopped_end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+    }
+}

@@ -1,0 +1,303 @@
+//! C5: from a standby with a past to a primary on the reserved timeline.
+//!
+//! SQL is used where the server accepts a login, but a promotion never depends on it. A standby
+//! refuses or blocks every login while it lacks a snapshot of the failed primary's transactions or
+//! holds that primary's lock on a catalog, and only the promotion ends either condition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster::{Lsn, Rule, Timeline};
+use guard::activity::{Activity, Worker};
+use nix::sys::signal::Signal;
+use os::durable;
+use tokio::time::timeout;
+use wal::control_file::{ControlFile, DbState};
+use wal::{WalPosition, between, history, partial, timelines};
+
+use crate::command::{command, run};
+use crate::config::include;
+use crate::error::{Error, Result};
+use crate::instance::{Instance, POLL, PROGRESS_EXPIRES, WalScanner};
+use crate::layout::TRIGGER_FILE;
+use crate::lifecycle::Lifecycle;
+use crate::programs::promotion::{PromotionMethod, offered, usual};
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::settings::Settings;
+use crate::sql::{Sql, read, text};
+
+/// A promotion is given up when neither replay nor the end of recovery has advanced for this long.
+pub const PROMOTE_STALL_LIMIT: Duration = Duration::from_secs(30);
+/// A standby that has reached its last WAL segment gets this long to accept a login.
+const LOGIN_GRACE: Duration = Duration::from_millis(300);
+
+const SIGHUP: i32 = 1;
+
+/// What to open.
+#[derive(Clone, Debug)]
+pub struct PromoteOrder {
+    /// The timeline reserved for this term.
+    pub timeline: Timeline,
+    /// The rule to open under.
+    pub rule: Rule,
+}
+
+/// Promotes the standby.
+pub struct Promoter {
+    pg: Arc<Instance>,
+    scanner: Arc<WalScanner>,
+    settings: Arc<Settings>,
+    sync: Arc<SyncStandbys>,
+    lifecycle: Arc<Lifecycle>,
+}
+
+impl Promoter {
+    pub fn new(
+        pg: Arc<Instance>,
+        scanner: Arc<WalScanner>,
+        settings: Arc<Settings>,
+        sync: Arc<SyncStandbys>,
+        lifecycle: Arc<Lifecycle>,
+    ) -> Promoter {
+        Promoter { pg, scanner, settings, sync, lifecycle }
+    }
+
+    /// Promotes: replay everything, put the rule in force, ask `validate` with
+    /// the next transaction id (it makes the vow and reads the store), promote,
+    /// verify timeline and history. A server that opened wrongly is killed.
+    ///
+    /// # Errors
+    /// `CalledOff`, `ReplayBehind`, `PromotionLate`, `WrongTimeline`, `WrongHistory`.
+    pub async fn promote<F, W>(&self, order: PromoteOrder, validate: F) -> Result<()>
+    where
+        F: FnOnce(u64) -> W,
+        W: Future<Output = Result<()>>,
+    {
+        let log = self.log_to_promote().await?;
+        let sql = self.replay_everything(log.end).await?;
+        let way = self.promotion_method().await?;
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
+        timelines::complete(&pg_wal, &log.lineage, order.timeline, self.pg.site.run_as)?;
+        let sql = self.offer_rule(sql, &order.rule).await?;
+        if let Err(why) = validate(self.next_xid(sql.as_ref()).await).await {
+            timelines::remove_dangling(&pg_wal)?;
+            self.sync.write_names(&self.pg.site.dir, None)?;
+            return Err(why);
+        }
+        self.request_promotion(way, sql.as_ref()).await?;
+        self.wait_promoted(sql).await?;
+        let verified = self.verify(order.timeline, &log);
+        match &verified {
+            Ok(()) => self.fill_between(order.timeline),
+            Err(_) => self.lifecycle.kill_tree().await?,
+        }
+        verified
+    }
+
+    /// Beside what follows: only a standby that is behind needs it, and it asks again.
+    fn fill_between(&self, timeline: Timeline) {
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        tokio::task::spawn_blocking(move || {
+            match between::fill(&pgdata, timeline, owner) {
+                Ok(made) => tracing::debug!(made, "timelines between have the segment that they share"),
+                Err(why) => tracing::warn!(%why, "a standby that is behind may have to be made anew"),
+            }
+            partial::restore_or_tell(&pgdata, owner);
+        });
+    }
+
+    /// The end of the log, on a server that has seen no timeline beyond the log's own: one
+    /// that has fetched the history of a leader that it never got a record of may follow
+    /// that already, and would be promoted from there. Such a one is restarted.
+    async fn log_to_promote(&self) -> Result<WalPosition> {
+        let log = self.scanner.wal_end().await?;
+        if !timelines::has_strays(&self.pg.site.dir.pgdata().join("pg_wal"), log.lineage.timeline)? {
+            return Ok(log);
+        }
+        tracing::warn!(timeline = %log.lineage.timeline, "restarting a server that knows of abandoned timelines");
+        self.lifecycle.kill_tree().await?;
+        self.lifecycle.start_cut().await?;
+        self.scanner.wal_end().await
+    }
+
+    /// Waits for as long as replay advances towards `needed`. Returns a connection if SQL confirmed
+    /// that it got there. Otherwise the promotion itself replays whatever is left.
+    async fn replay_everything(&self, needed: Lsn) -> Result<Option<Sql>> {
+        let pgdata = self.pg.site.dir.pgdata();
+        let segment_bytes = ControlFile::read(&pgdata)?.segment_bytes;
+        let (mut startup, mut kept, mut replayed) = (Activity::of(Worker::Startup), None, Lsn::ZERO);
+        loop {
+            let position = self.resume_and_read_replay(&mut kept).await;
+            let idle = startup.idle_time(&pgdata);
+            match position {
+                // A directory fresh from initdb has replayed nothing, and has nothing to.
+                Ok(position) if position.is_none_or(|at| at >= needed) => return Ok(kept),
+                Ok(Some(at)) if at > replayed => {
+                    replayed = at;
+                    startup.note_progress();
+                }
+                Ok(_) if idle >= PROMOTE_STALL_LIMIT => {
+                    return Err(Error::ReplayBehind { replayed, needed, limit: PROMOTE_STALL_LIMIT });
+                }
+                Ok(_) => {}
+                Err(Error::NotInRecovery) => return Err(Error::NotInRecovery),
+                Err(why) => {
+                    self.lifecycle.check_running().await?;
+                    let reached = startup.segment_start(segment_bytes).unwrap_or(0);
+                    let at_end = reached + u64::from(segment_bytes) >= needed.0;
+                    if idle >= if at_end { LOGIN_GRACE } else { PROGRESS_EXPIRES } {
+                        tracing::warn!(%why, "the server accepts no login and is promoted without one");
+                        return Ok(None);
+                    }
+                    tokio::time::sleep(POLL * 10).await;
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// The replay position. `kept` holds a connection afterwards only if it worked.
+    async fn resume_and_read_replay(&self, kept: &mut Option<Sql>) -> Result<Option<Lsn>> {
+        let sql = match kept.take() {
+            Some(sql) => sql,
+            None => self.pg.sql().await?,
+        };
+        let query = "SELECT pg_last_wal_replay_lsn() AS lsn, pg_is_in_recovery() AS standby, \
+            CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused";
+        let rows = sql.rows("tell how far it has replayed", query).await?;
+        let row = rows.first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        if text(row, "standby") != Some("t") {
+            return Err(Error::NotInRecovery);
+        }
+        if text(row, "paused") == Some("t") {
+            sql.rows("resume replay", "SELECT pg_wal_replay_resume()").await?;
+        }
+        *kept = Some(sql);
+        Ok(read(row, "lsn"))
+    }
+
+    /// The first transaction id of the new timeline; 0 if it cannot be asked for (C-17).
+    async fn next_xid(&self, sql: Option<&Sql>) -> u64 {
+        let query = if self.pg.differences().xid8 {
+            "SELECT pg_snapshot_xmax(pg_current_snapshot())"
+        } else {
+            "SELECT txid_snapshot_xmax(txid_current_snapshot())"
+        };
+        let Some(sql) = sql else { return 0 };
+        let xid = sql.value("tell its next transaction id", query).await;
+        xid.ok().and_then(|xid| xid.parse().ok()).unwrap_or(0)
+    }
+
+    /// Puts the opening rule in force, or only has it loaded where no login can confirm it. That is
+    /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
+    async fn offer_rule(&self, sql: Option<Sql>, rule: &Rule) -> Result<Option<Sql>> {
+        if sql.is_some() {
+            match self.sync.put_in_force(rule).await {
+                Err(Error::Sql { .. } | Error::Hung { .. }) => {}
+                confirmed => return confirmed.map(|()| sql),
+            }
+        }
+        include::strip_overrides(&self.pg.site.dir, self.pg.site.run_as)?;
+        self.sync.write_names(&self.pg.site.dir, Some(rule))?;
+        self.pg.site.guard.signal(SIGHUP).await?;
+        self.sync.note_in_force(rule);
+        Ok(sql)
+    }
+
+    /// Waits for as long as the end of recovery advances, which may include replay and a checkpoint.
+    async fn wait_promoted(&self, mut sql: Option<Sql>) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        let mut workers = [Worker::Startup, Worker::Checkpointer].map(Activity::of);
+        while !self.has_left_recovery(&mut sql).await? {
+            if workers.iter_mut().map(|worker| worker.idle_time(&pgdata)).min() > Some(PROMOTE_STALL_LIMIT) {
+                return Err(Error::PromotionLate(PROMOTE_STALL_LIMIT));
+            }
+            tokio::time::sleep(POLL / 2).await;
+        }
+        Ok(())
+    }
+
+    async fn has_left_recovery(&self, kept: &mut Option<Sql>) -> Result<bool> {
+        if kept.is_none() {
+            self.lifecycle.check_running().await?;
+            if ControlFile::read(&self.pg.site.dir.pgdata())?.state != DbState::InProduction {
+                return Ok(false);
+            }
+        }
+        let sql = match kept.take() {
+            Some(sql) => sql,
+            None => match self.pg.sql().await {
+                Ok(sql) => sql,
+                // The postmaster admits clients only once the startup process has exited.
+                Err(why) => return Ok(!matches!(why, Error::NotReady(_))),
+            },
+        };
+        let Ok(recovers) = sql.value("tell whether it recovers", "SELECT pg_is_in_recovery()").await else {
+            return Ok(false);
+        };
+        *kept = Some(sql);
+        Ok(recovers == "f")
+    }
+
+    /// C6: the timeline is the reserved one and its history says what it must.
+    fn verify(&self, expected: Timeline, log: &WalPosition) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        // The end-of-recovery record sets the second; the first checkpoint moves it to the first.
+        let control = ControlFile::read(&pgdata)?;
+        let found = control.timeline.max(control.min_recovery_timeline);
+        if found != expected {
+            return Err(Error::WrongTimeline { found, expected });
+        }
+        let text = history::read(&pgdata.join("pg_wal"), expected)?.ok_or(Error::WrongHistory(expected))?;
+        history::verify(expected, &text, &log.lineage, log.end).map_err(|why| {
+            tracing::error!(%why, "the history file is not what the election reserved");
+            Error::WrongHistory(expected)
+        })
+    }
+
+    /// The way that is chosen, made ready. A host that lacks it (it joined later, say) takes
+    /// another: a preference never stands in the way of a failover.
+    async fn promotion_method(&self) -> Result<PromotionMethod> {
+        let programs = &self.pg.site.programs;
+        let way = offered(self.pg.config().promotion, programs).unwrap_or_else(|| usual(programs));
+        if way == PromotionMethod::TriggerFile {
+            // It may have been chosen a moment ago, and the server not know the file's name yet.
+            self.settings.keep_configured(false).await?;
+        }
+        Ok(way)
+    }
+
+    /// Tells the server to leave recovery. Without a connection, or where the function fails, it is
+    /// sent the file and the signal that `pg_promote()` and `pg_ctl` both use.
+    async fn request_promotion(&self, way: PromotionMethod, sql: Option<&Sql>) -> Result<()> {
+        let (dir, owner) = (&self.pg.site.dir, self.pg.site.run_as);
+        tracing::info!(?way, "the server is promoted");
+        let Some(sql) = sql else { return self.signal_promotion().await };
+        match way {
+            PromotionMethod::Function => match sql.rows("be promoted", "SELECT pg_promote(false)").await {
+                Ok(_) => Ok(()),
+                Err(_) => self.signal_promotion().await,
+            },
+            PromotionMethod::PgCtl => {
+                let pgdata = format!("--pgdata={}", dir.pgdata().display());
+                let args = ["promote".to_string(), "--no-wait".to_string(), pgdata];
+                let asking =
+                    run("pg_ctl", command(&self.pg.site.programs.path("pg_ctl"), &args, owner, dir.dir()));
+                timeout(PROMOTE_STALL_LIMIT, asking)
+                    .await
+                    .map_err(|_| Error::PromotionLate(PROMOTE_STALL_LIMIT))?
+                    .map(drop)
+            }
+            PromotionMethod::TriggerFile => {
+                durable::replace(&dir.conf(TRIGGER_FILE), b"", owner)?;
+                // Wakes the startup process, which else looks only when its timer runs out.
+                Ok(self.pg.site.guard.signal(Signal::SIGHUP as i32).await?)
+            }
+        }
+    }
+
+    async fn signal_promotion(&self) -> Result<()> {
+        durable::replace(&self.pg.site.dir.pgdata().join("promote"), b"", self.pg.site.run_as)?;
+        Ok(self.pg.site.guard.signal(Signal::SIGUSR1 as i32).await?)
+    }
+}

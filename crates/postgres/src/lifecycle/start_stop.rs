@@ -1,0 +1,381 @@
+//! Starting, stopping, killing.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster::report::{Progress, ServerReport};
+use cluster::{Lineage, Lsn};
+use guard::activity::{Activity, Worker};
+use guard::protocol::Start;
+use guard::tree;
+use os::{RunAs, durable};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+use wal::control_file::{ControlFile, DbState};
+use wal::fetch::StagedWal;
+use wal::{WalPosition, timelines};
+
+use crate::blocking::off_loop;
+use crate::command::ENVIRONMENT;
+use crate::config::parameters::ON_COMMAND_LINE;
+use crate::config::{ServerConfig, Upstream, upstream};
+use crate::error::{Error, Result};
+use crate::instance::{Failures, Instance, LastSeen, POLL, WalScanner};
+use crate::layout::{NodeDir, TRIGGER_FILE, remove_empty_lost_and_found};
+use crate::replication::slot_copies::SlotCopies;
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::settings::Settings;
+
+/// A start fails when recovery has not advanced for this long.
+pub const START_STALL_LIMIT: Duration = Duration::from_secs(60);
+/// A standby that has been idle for this long has replayed all the WAL that it has.
+const RECOVERY_IDLE: Duration = Duration::from_secs(1);
+/// An orderly stop ends in a kill when its checkpoint has not advanced for this long.
+pub const STOP_STALL_LIMIT: Duration = Duration::from_secs(10);
+/// Longest that a shutdown for a switchover waits until all standbys have it: one
+/// that is slow or gone is no reason to stay away.
+pub const SENT_LIMIT: Duration = Duration::from_millis(500);
+/// A guard that has not killed the server after so long is not waited for: one that
+/// runs takes some milliseconds.
+pub const GUARD_KILLS: Duration = Duration::from_secs(1);
+
+const SIGINT: i32 = 2;
+
+/// Starts and stops the server, and guards its files while it is down.
+pub struct Lifecycle {
+    pg: Arc<Instance>,
+    failures: Arc<Failures>,
+    last_seen: Arc<LastSeen>,
+    scanner: Arc<WalScanner>,
+    settings: Arc<Settings>,
+    sync: Arc<SyncStandbys>,
+    slot_copies: Arc<SlotCopies>,
+    /// Held while the files of a stopped server are changed, also by an action that was cancelled. Until it
+    /// is released, nothing starts the server or replaces the directory.
+    data_dir: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Lifecycle {
+    pub fn new(
+        pg: Arc<Instance>,
+        failures: Arc<Failures>,
+        last_seen: Arc<LastSeen>,
+        scanner: Arc<WalScanner>,
+        settings: Arc<Settings>,
+        sync: Arc<SyncStandbys>,
+        slot_copies: Arc<SlotCopies>,
+    ) -> Lifecycle {
+        Lifecycle { pg, failures, last_seen, scanner, settings, sync, slot_copies, data_dir: Arc::default() }
+    }
+
+    /// Writes everything that a start relies on: a standby, cut off, whose
+    /// commits nobody can acknowledge (C-9, I10).
+    pub fn prepare_directory(&self) -> Result<()> {
+        self.prepare_in(&self.pg.site.dir)
+    }
+
+    pub fn prepare_in(&self, dir: &NodeDir) -> Result<()> {
+        let owner = self.pg.site.run_as;
+        upstream::make_standby(dir, self.pg.differences(), owner)?;
+        remove_empty_lost_and_found(&dir.pgdata());
+        // One that a killed server never saw would open the next without a term.
+        durable::remove(&dir.conf(TRIGGER_FILE))?;
+        self.sync.write_names(dir, None)?;
+        // What its WAL was written with binds a standby, whatever is agreed.
+        let floor = ControlFile::read(&dir.pgdata()).map(|c| c.limits).unwrap_or_default();
+        let config = ServerConfig { floor, ..self.pg.config() };
+        config.install(dir, self.pg.differences(), owner)?;
+        Ok(())
+    }
+
+    /// Starts the server as a standby that streams from nobody.
+    ///
+    /// # Errors
+    /// `StartFailed`, `PortTaken`, `Guard`, `Os`.
+    pub async fn start_cut(&self) -> Result<()> {
+        self.pg.remove_credentials(None)?;
+        self.set_upstream(None).await?;
+        self.start().await
+    }
+
+    pub async fn start(&self) -> Result<()> {
+        let started = self.start_and_wait().await;
+        if let Err(why) = &started {
+            self.failures.set_failure(why.to_string());
+        }
+        started
+    }
+
+    async fn start_and_wait(&self) -> Result<()> {
+        self.wait_for_data_dir().await;
+        let _held = self.settings.lock_files().await;
+        if self.pg.site.guard.status().await?.postmaster.is_none() {
+            self.pg.check_version()?;
+            self.slot_copies.remove_slots_unless_logical()?;
+            self.prepare_directory()?;
+            let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+            let restored = off_loop(move || {
+                wal::partial::restore_or_tell(&pgdata, owner);
+                Ok(())
+            });
+            restored.await?;
+            if let Err(why) = self.settle_timelines().await {
+                // A rewound directory's log ends before the point at which it is consistent
+                // until the rest has been streamed; the server itself judges what is there.
+                tracing::info!(%why, "the end of the log can't be told before this start");
+            }
+            self.scanner.forget_stopped_end();
+            self.last_seen.remember(&ServerReport::default());
+            let port = self.pg.config().port;
+            tree::remove_stale_socket(&self.pg.site.dir.pgdata(), self.pg.site.dir.sockets(), port);
+            let pgdata = self.pg.site.dir.pgdata().display().to_string();
+            let mut argv =
+                vec![self.pg.site.programs.path("postgres").display().to_string(), "-D".into(), pgdata];
+            argv.extend(ON_COMMAND_LINE.iter().flat_map(|(k, v)| ["-c".to_string(), format!("{k}={v}")]));
+            let env = ENVIRONMENT.iter().map(|(k, v)| ((*k).to_string(), (*v).to_string())).collect();
+            let (log, run_as) = (self.pg.site.log.clone(), self.pg.site.run_as);
+            self.pg.site.guard.start(Start { argv, env, log, run_as }).await?;
+        }
+        self.wait_ready().await
+    }
+
+    /// Waits until the server accepts connections, or has replayed all of its WAL without doing so.
+    /// A standby accepts none until it has a complete snapshot of the primary's transactions, which
+    /// may take WAL from the next primary, or its own promotion.
+    async fn wait_ready(&self) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        let (began, mut startup) = (Instant::now(), Activity::of(Worker::Startup));
+        loop {
+            match self.pg.sql().await {
+                // A server that refuses our login is running.
+                Ok(_) | Err(Error::Sql { .. }) if self.pg.pid_file_says_ready() => return Ok(()),
+                Ok(_) | Err(_) => {}
+            }
+            if self.pg.site.guard.status().await?.postmaster.is_none() {
+                return Err(self.failures.start_failure());
+            }
+            let idle = startup.idle_time(&pgdata);
+            let follows = |control: ControlFile| {
+                control.state == DbState::InArchiveRecovery
+                    && startup.segment_start(control.segment_bytes).is_some()
+            };
+            if idle >= RECOVERY_IDLE && ControlFile::read(&pgdata).is_ok_and(follows) {
+                return Ok(());
+            }
+            if idle >= START_STALL_LIMIT {
+                return Err(Error::Hung { what: "advance in its recovery", limit: START_STALL_LIMIT });
+            }
+            // Each refused login forks a backend and writes a line to the server's log.
+            tokio::time::sleep((began.elapsed() / 20).clamp(POLL * 3, POLL * 50)).await;
+        }
+    }
+
+    /// Kills everything of the server; returns when nothing is left. The
+    /// directory is made to start as a standby at once: a crash may come next.
+    ///
+    /// A guard that stands still (it was stopped, or waits for a disk) is not waited for:
+    /// what must not acknowledge any more is killed without it.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn kill_tree(&self) -> Result<()> {
+        self.scanner.forget_stopped_end();
+        match timeout(GUARD_KILLS, self.pg.site.guard.kill_tree()).await {
+            Ok(killed) => killed?,
+            Err(_) => self.kill_without_guard().await?,
+        }
+        // A directory of another major is left alone: 12 would not start with the file of 11.
+        if self.pg.has_data() && self.pg.check_version().is_ok() {
+            upstream::make_standby(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)?;
+        }
+        Ok(())
+    }
+
+    async fn kill_without_guard(&self) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        let killing = tokio::task::spawn_blocking(move || tree::kill_all(&pgdata));
+        let gone = killing.await.unwrap_or(false);
+        tracing::warn!(gone, "the guard does not answer: the server was killed without it");
+        if gone {
+            return Ok(());
+        }
+        let why =
+            format!("it does not answer, and after {:?} something of the server was left", tree::KILL_LIMIT);
+        Err(Error::Guard { deed: "kill the server", why })
+    }
+
+    /// Stops the server in order, or kills it when its shutdown stops advancing.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn stop(&self) -> Result<()> {
+        if self.pg.site.guard.status().await?.postmaster.is_some() {
+            // One that ended meanwhile needs no signal.
+            let _ = self.pg.site.guard.signal(SIGINT).await;
+            let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+            while checkpointer.idle_time(&pgdata) < STOP_STALL_LIMIT
+                && self.pg.site.guard.status().await?.postmaster.is_some()
+            {
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        self.kill_tree().await
+    }
+
+    /// Stops the server in order if `pid` is still its postmaster: whoever asks twice stops it
+    /// once. What it has in memory is written first, while it still serves.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn stop_that(&self, pid: u32, tell: impl Fn(Progress)) -> Result<()> {
+        let runs = self.pg.site.guard.status().await?.postmaster;
+        if runs.is_none_or(|p| p.unsigned_abs() != pid) {
+            return Ok(());
+        }
+        if let Err(why) = self.pg.prepare(tell).await {
+            tracing::info!(%why, "it is stopped without a checkpoint before");
+        }
+        let uncopied = self.slot_copies.ready_to_place();
+        self.stop().await?;
+        if let Err(why) = self.slot_copies.place_slot_copies(&uncopied).await {
+            tracing::warn!(%why, "it is started without new copies of logical slots");
+        }
+        Ok(())
+    }
+
+    /// P1 of a switchover: a fast shutdown, watched by the control file and not
+    /// by the postmaster's end, which waits for archiver and logger too. `None`
+    /// when the shutdown checkpoint did not advance for `stall_limit` and the tree was killed.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn shut_down_for_handover(&self, stall_limit: Duration) -> Result<Option<WalPosition>> {
+        self.pg.site.guard.signal(SIGINT).await?;
+        let (pgdata, mut checkpointer) = (self.pg.site.dir.pgdata(), Activity::of(Worker::Checkpointer));
+        let mut clean = None;
+        while clean.is_none() && checkpointer.idle_time(&pgdata) < stall_limit {
+            tokio::time::sleep(POLL).await;
+            // A control file that is being rewritten is looked at again.
+            clean = wal::clean_shutdown(&pgdata).ok().flatten();
+        }
+        // Walsenders send the shutdown checkpoint after the control file has it, and
+        // leave when it was flushed (PostgreSQL's walsender.c, WalSndDone).
+        let sent = Instant::now();
+        while sent.elapsed() < SENT_LIMIT && !self.pg.processes_titled("walsender").is_empty() {
+            tokio::time::sleep(POLL).await;
+        }
+        self.kill_tree().await?;
+        Ok(clean.map(|c| WalPosition {
+            replay: c.wal.end,
+            end: c.wal.end,
+            last_start: c.wal.record.start,
+            lineage: c.wal.lineage,
+        }))
+    }
+
+    /// Puts an upstream (`None`: cut) on disk. A server that reads it only when it starts is stopped
+    /// *before* the file changes: so the file always tells what a running one streams from, also
+    /// to the successor of an agent that died in between, and asking twice stops nothing.
+    pub async fn set_upstream(&self, to: Option<&Upstream>) -> Result<()> {
+        let (dir, differences) = (&self.pg.site.dir, self.pg.differences());
+        if !differences.upstream_reloads && !upstream::is_on_disk(dir, to, differences)? {
+            self.stop().await?;
+        }
+        upstream::write(dir, to, differences, self.pg.site.run_as).map(drop)
+    }
+
+    /// Stops the server for a new leader that it can't come to, and cuts off what it
+    /// would wait for: the record that its old leader never finished. The next start forgets
+    /// the timelines of which it has no record.
+    ///
+    /// # Errors
+    /// `Guard`, `Os`.
+    pub async fn stop_and_cut_off(&self) -> Result<()> {
+        self.stop().await?;
+        let pgdata = self.pg.site.dir.pgdata();
+        let keep = self.pg.site.dir.dir().join("lost").join("unfinished");
+        let held = self.lock_data_dir().await;
+        let cut = off_loop(move || {
+            let _held = held;
+            if tree::is_alive(&pgdata) {
+                return Err(Error::Orphans { count: tree::pids(&pgdata).len(), pgdata });
+            }
+            Ok(wal::unfinished::cut_off(&pgdata, &keep)?)
+        });
+        match cut.await {
+            Ok(true) => tracing::warn!("what followed the last whole record was cut off"),
+            Ok(false) => {}
+            // The server itself judges what is there.
+            Err(why) => tracing::warn!(%why, "what follows the last whole record could not be cut off"),
+        }
+        Ok(())
+    }
+
+    /// Puts WAL that was fetched into its place, up to `to` on `lineage`. Also where nobody
+    /// waits for it any more, nothing starts or replaces the directory meanwhile.
+    ///
+    /// # Errors
+    /// As `StagedWal::finish`.
+    pub async fn put_in_place(&self, stage: StagedWal, lineage: Lineage, to: Lsn) -> Result<()> {
+        let held = self.lock_data_dir().await;
+        let put = off_loop(move || {
+            let _held = held;
+            Ok(stage.finish(&lineage, to)?)
+        });
+        let put = put.await;
+        // Also after a failure: part of it may be there.
+        self.scanner.forget_stopped_end();
+        put
+    }
+
+    /// Prepares `pg_wal` for a start: PostgreSQL must find exactly the timeline on which the log
+    /// ends to be the latest. The server must be down.
+    async fn settle_timelines(&self) -> Result<()> {
+        let (pgdata, owner) = (self.pg.site.dir.pgdata(), self.pg.site.run_as);
+        let scan = self.scanner.wal_end_from(None).await;
+        off_loop(move || {
+            let pg_wal = pgdata.join("pg_wal");
+            let settled = scan.and_then(|scan| keep_only(&pgdata, &scan.lineage, owner));
+            timelines::remove_dangling(&pg_wal)?;
+            settled
+        })
+        .await
+    }
+
+    /// Has the next start of a promoted server be one of a standby, whoever makes it.
+    ///
+    /// # Errors
+    /// `Os`.
+    pub fn start_as_standby_next(&self) -> Result<()> {
+        upstream::make_standby_again(&self.pg.site.dir, self.pg.differences(), self.pg.site.run_as)
+    }
+
+    pub async fn check_running(&self) -> Result<()> {
+        self.pg.site.guard.status().await?.postmaster.map(drop).ok_or_else(|| self.failures.start_failure())
+    }
+
+    /// Keeps the server from starting and its directory from being replaced.
+    pub async fn lock_data_dir(&self) -> OwnedMutexGuard<()> {
+        self.data_dir.clone().lock_owned().await
+    }
+
+    /// Waits until a change to the files that is under way has ended.
+    pub async fn wait_for_data_dir(&self) {
+        drop(self.data_dir.lock().await);
+    }
+}
+
+/// Completes the histories of `lineage`, and removes those of newer timelines.
+fn keep_only(pgdata: &Path, lineage: &Lineage, owner: RunAs) -> Result<()> {
+    let (control, pg_wal) = (ControlFile::read(pgdata)?, pgdata.join("pg_wal"));
+    timelines::complete(&pg_wal, lineage, lineage.timeline, owner)?;
+    if !timelines::has_strays(&pg_wal, lineage.timeline)? {
+        return Ok(());
+    }
+    wal::half_streamed::set_aside(pgdata)?;
+    let newest = lineage.timeline.max(control.timeline).max(control.min_recovery_timeline);
+    let removed = timelines::forget_newer(&pg_wal, newest)?;
+    tracing::warn!(removed, "removed the history files of timelines of which the WAL has no record");
+    Ok(())
+}

@@ -1,0 +1,439 @@
+//! What our server is like right now.
+
+mod without_sql;
+
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
+use cluster::{Lsn, MemberId, Term, Timeline};
+use guard::tree;
+use tokio_postgres::SimpleQueryRow;
+use wal::WalPosition;
+use wal::control_file::ControlFile;
+
+use crate::archive::Archiver;
+use crate::blocking::off_loop;
+use crate::config::upstream;
+use crate::error::{Error, Result};
+use crate::instance::{Failures, Instance, LastSeen, WalScanner};
+use crate::layout::term_of_passfile;
+use crate::observe::recovery::RecoveryProgress;
+use crate::observe::reply_age::Replies;
+use crate::programs::installed::Installed;
+use crate::replication::failover_slots::FailoverSlots;
+use crate::replication::pacing::{APPLICATION, Pacer};
+use crate::replication::slot_copies::SlotCopies;
+use crate::replication::sync_standbys::SyncStandbys;
+use crate::roles;
+use crate::settings::pending::{PENDING, PendingRestart};
+use crate::sql::{Sql, read, text};
+
+/// What a probe found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Probe {
+    /// For everybody.
+    pub server: ServerReport,
+    /// While it is primary.
+    pub leading: Option<Leading>,
+    /// The postmaster is stopped, or neither accepts connections nor writes WAL.
+    pub hung: bool,
+    /// Milliseconds since the walreceiver last heard its leader.
+    pub wal_silent_ms: Option<u64>,
+    /// Host and port of the server that WAL comes from.
+    pub upstream: Option<(String, u16)>,
+}
+
+/// A new agent extends the guard's deadline only after its first probe, so that one does not wait
+/// for a login that a catalog lock blocks.
+const FIRST_PROBE_LIMIT: Duration = Duration::from_millis(500);
+
+const ONE: &str = "SELECT pg_is_in_recovery() AS standby, \
+    (SELECT system_identifier FROM pg_control_system()) AS sysid, \
+    current_setting('server_version_num') AS version, \
+    current_setting('synchronous_standby_names') AS rule, \
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END AS flushed, \
+    CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_lsn()) END AS file, \
+    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_receive_lsn() END AS received, \
+    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() END AS replayed, \
+    CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS paused, \
+    CASE WHEN pg_is_in_recovery() THEN (extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()) * 1000)::int8 END AS replay_age, \
+    w.status, w.received_tli, w.conninfo, \
+    a.wait_event AS waits, \
+    (w.last_msg_send_time <> w.last_msg_receipt_time OR w.last_msg_receipt_time > a.backend_start + interval '1 s') AS heard, \
+    (extract(epoch FROM clock_timestamp() - w.last_msg_receipt_time) * 1000)::int8 AS silent \
+    FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver w ON true \
+    LEFT JOIN LATERAL pg_stat_get_activity(coalesce(w.pid, 0)) AS a ON true";
+
+/// What a walreceiver waits for that gets no WAL yet: an answer about the stream, or (15.20
+/// and its like) that its upstream's log comes to the place it asks for, which may be never.
+/// In the spelling of 16 and older; newer ones differ in case.
+const BEFORE_THE_STREAM: [&str; 3] =
+    ["WalReceiverUpstreamCatchup", "LibPQWalReceiverReceive", "LibPQWalReceiverConnect"];
+
+const STANDBYS: &str = "SELECT r.application_name, r.state, r.sent_lsn, r.write_lsn, r.flush_lsn, r.replay_lsn, s.slot_name, \
+    r.pid, CASE WHEN r.sync_priority > 0 THEN r.usename END AS acknowledges_as, \
+    (extract(epoch FROM clock_timestamp() - {reply_time}) * 1000)::int8 AS reply_age, \
+    (extract(epoch FROM r.replay_lag) * 1000)::int8 AS replay_lag, \
+    (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep') AS waiters \
+    FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
+
+/// Ends the transactions that may block replay, if replay is blocked. Only a lock conflict names
+/// its holder; a snapshot or a buffer pin may belong to any open transaction. Before PostgreSQL 13
+/// a wait for a snapshot has no wait event, and `max_standby_streaming_delay` ends it.
+const END_CONFLICTS: &str = "SELECT pg_terminate_backend(c.pid) FROM pg_stat_activity s, pg_stat_activity c \
+    WHERE s.backend_type = 'startup' AND c.backend_type = 'client backend' \
+    AND c.pid <> pg_backend_pid() AND c.xact_start IS NOT NULL AND c.application_name <> 'tanist' \
+    AND (s.wait_event_type IN ('Lock', 'BufferPin') OR s.wait_event LIKE 'RecoveryConflict%') \
+    AND (s.wait_event_type <> 'Lock' OR c.pid IN (SELECT h.pid FROM pg_locks h JOIN pg_locks w USING (database, relation) \
+        WHERE w.pid = s.pid AND NOT w.granted AND h.granted))";
+
+/// The parts whose state a probe reports or updates.
+pub struct ProbedParts {
+    pub failures: Arc<Failures>,
+    pub last_seen: Arc<LastSeen>,
+    pub scanner: Arc<WalScanner>,
+    pub pending: Arc<PendingRestart>,
+    pub archiver: Arc<Archiver>,
+    pub slot_copies: Arc<SlotCopies>,
+    pub failover_slots: Arc<FailoverSlots>,
+    pub sync: Arc<SyncStandbys>,
+    pub pacer: Arc<Pacer>,
+}
+
+/// Probes the server.
+pub struct Prober {
+    pg: Arc<Instance>,
+    parts: ProbedParts,
+    recovery: RecoveryProgress,
+    installed: Installed,
+    /// The connection that is kept between probes.
+    probing: tokio::sync::Mutex<Option<Sql>>,
+    /// Held from the start of a probe until its result is delivered.
+    probe_order: tokio::sync::Mutex<()>,
+    /// A running server has been probed before.
+    has_probed: AtomicBool,
+    /// Pid of the postmaster that answered the last probe, or 0.
+    answered: AtomicI32,
+    /// When standbys last replied, where the server does not tell.
+    replies: Mutex<Replies>,
+}
+
+impl Prober {
+    pub fn new(pg: Arc<Instance>, parts: ProbedParts) -> Prober {
+        Prober {
+            recovery: RecoveryProgress::new(pg.clone()),
+            pg,
+            parts,
+            installed: Installed::default(),
+            probing: tokio::sync::Mutex::default(),
+            probe_order: tokio::sync::Mutex::default(),
+            has_probed: AtomicBool::new(false),
+            answered: AtomicI32::new(0),
+            replies: Mutex::default(),
+        }
+    }
+
+    /// Looks at the server; never fails, for not to be reached is a finding too.
+    pub async fn probe(&self) -> Probe {
+        let mut probe = self.look().await;
+        self.recovery.note_work(&mut probe.server);
+        self.parts.failures.recall_failure(&mut probe.server);
+        self.parts.archiver.report_archiving(&mut probe.server, probe.leading.as_mut());
+        probe.server.installed = self.installed.version(&self.pg.site.programs).await;
+        probe
+    }
+
+    /// Probes the server and passes the result on before the next probe begins. A report from before
+    /// a promotion that arrived after it would get the new primary killed.
+    pub async fn probe_in_order<T>(&self, deliver: impl FnOnce(Probe) -> T) -> T {
+        let _turn = self.probe_order.lock().await;
+        deliver(self.probe().await)
+    }
+
+    async fn look(&self) -> Probe {
+        // A question to the guard wakes three threads. None is needed while the postmaster that answered last
+        // sleeps, as one that is well does nearly always.
+        let last = self.answered.swap(0, Ordering::Relaxed);
+        let sleeps = last != 0 && tree::state_of(last) == Some('S');
+        let postmaster = if sleeps {
+            Some(last)
+        } else {
+            match self.pg.site.guard.status().await {
+                Ok(status) => status.postmaster,
+                Err(why) => return trouble(ServerState::Starting, 0, why.to_string()),
+            }
+        };
+        let Some(pid) = postmaster else { return self.probe_stopped().await };
+        let mut kept = self.probing.lock().await;
+        let was_connected = kept.is_some();
+        let mut asked = if self.has_probed.swap(true, Ordering::Relaxed) {
+            self.ask(&mut kept).await
+        } else {
+            let late = Error::Hung { what: "connect", limit: FIRST_PROBE_LIMIT };
+            tokio::time::timeout(FIRST_PROBE_LIMIT, self.ask(&mut kept)).await.unwrap_or(Err(late))
+        };
+        if was_connected && asked.as_ref().is_err_and(is_disconnect) {
+            // Only a new login tells a terminated session from a server that is going down.
+            *kept = None;
+            asked = self.ask(&mut kept).await;
+        }
+        self.answered.store(if asked.is_ok() { pid } else { 0 }, Ordering::Relaxed);
+        match asked {
+            Ok(mut probe) => {
+                probe.server.postmaster_pid = pid.unsigned_abs();
+                probe.hung = !sleeps && tree::state_of(pid) == Some('T');
+                self.parts.last_seen.remember(&probe.server);
+                probe
+            }
+            Err(why) => {
+                // A connection that still works is kept: the next one may find no free slot.
+                kept.take_if(|_| matches!(why, Error::Hung { .. } | Error::Unreachable(_)));
+                self.probe_without_sql(pid, &why).await
+            }
+        }
+    }
+
+    async fn ask(&self, kept: &mut Option<Sql>) -> Result<Probe> {
+        let differences = self.pg.differences();
+        kept.take_if(|sql| sql.is_closed());
+        if kept.is_none() {
+            let sql = self.pg.sql().await?;
+            // Planned once: views as these take ten times as long to plan as to read.
+            sql.prepare("tanist_one", ONE).await?;
+            let reply_time = if differences.reply_time { "r.reply_time" } else { "NULL::timestamptz" };
+            sql.prepare("tanist_standbys", &STANDBYS.replace("{reply_time}", reply_time)).await?;
+            sql.prepare("tanist_pending", PENDING).await?;
+            self.parts.pending.look_for_pending();
+            *kept = Some(sql);
+        }
+        let Some(sql) = kept else { return Err(Error::Unreachable("no connection".to_string())) };
+        let ruled = self.parts.sync.rule_in_force();
+        // Both in one question: each costs two processes a wake-up.
+        let rows = sql.rows("tell how it is", "EXECUTE tanist_one; EXECUTE tanist_standbys").await?;
+        let (row, standbys) = rows.split_first().ok_or_else(|| Error::BadAnswer("no row".to_string()))?;
+        // PostgreSQL counts whoever gives a member's name, whatever its role.
+        for pid in standbys.iter().filter(|r| is_impostor(r)).filter_map(|r| read::<u32>(r, "pid")) {
+            tracing::warn!(
+                pid,
+                "a link's role acknowledges commits under a member's name; its walsender is ended"
+            );
+            sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({pid})")).await?;
+        }
+        self.parts
+            .pacer
+            .pace(standbys.iter().filter(|r| sends_a_copy(r)).filter_map(|r| read(r, "pid")).collect());
+        let asked = if text(row, "standby") == Some("t") {
+            self.standby(row).await
+        } else {
+            self.primary(row, standbys)
+        };
+        let mut probe = asked?;
+        if probe.leading.is_some() {
+            let overridden =
+                self.parts.sync.keep_in_force(ruled, text(row, "rule").unwrap_or_default()).await;
+            probe.server.trouble = overridden.map(|why| why.to_string());
+        }
+        (probe.server.pending_restart, probe.server.limit_falls) =
+            self.parts.pending.pending_restart(sql).await?;
+        probe.server.unsynced_slots.clone_from(&self.parts.failover_slots.unsynced());
+        probe.server.pending_restart.extend(self.parts.slot_copies.uncopied_slots());
+        let by_recovery_conf = !differences.standby_signal && probe.server.streaming.is_some();
+        if by_recovery_conf
+            && upstream::has_delay(&self.pg.site.dir, self.pg.config().delay_s).is_ok_and(|has| !has)
+        {
+            probe.server.pending_restart.push("recovery_min_apply_delay".to_string());
+        }
+        Ok(probe)
+    }
+
+    async fn standby(&self, row: &SimpleQueryRow) -> Result<Probe> {
+        let replay: Lsn = read(row, "replayed").unwrap_or(Lsn::ZERO);
+        let streams = is_streaming(text(row, "status"), text(row, "waits"), text(row, "heard"));
+        // While nothing streams, the control file's timelines lag behind what
+        // was replayed, and only the log itself tells whose it is (C-1).
+        let (lineage, end) = if streams {
+            let received = Timeline(read(row, "received_tli").unwrap_or(0));
+            (self.pg.newest_lineage(received)?, read(row, "received").unwrap_or(Lsn::ZERO).max(replay))
+        } else {
+            let scanned = self.parts.scanner.wal_end_from((replay > Lsn::ZERO).then_some(replay)).await?;
+            (scanned.lineage, scanned.end)
+        };
+        let term = text(row, "conninfo").and_then(term_of_conninfo);
+        let upstream = text(row, "conninfo").filter(|_| streams).and_then(server_of_conninfo);
+        let caught_up = replay >= end;
+        let server = ServerReport {
+            state: ServerState::Standby,
+            sysid: read(row, "sysid").unwrap_or(0),
+            version: read(row, "version").unwrap_or(0),
+            lineage,
+            end,
+            replay,
+            replay_paused: text(row, "paused") == Some("t"),
+            replay_lag_ms: if caught_up { 0 } else { read(row, "replay_age").unwrap_or(0) },
+            streaming: term.filter(|_| streams),
+            ..ServerReport::default()
+        };
+        // A walreceiver that gets nothing counts from its own start.
+        let wal_silent_ms = read(row, "silent").filter(|_| streams);
+        Ok(Probe { server, leading: None, hung: false, wal_silent_ms, upstream })
+    }
+
+    fn primary(&self, row: &SimpleQueryRow, rows: &[SimpleQueryRow]) -> Result<Probe> {
+        let file = text(row, "file").and_then(|f| f.get(..8));
+        let tli = file.and_then(|t| u32::from_str_radix(t, 16).ok()).map_or(Timeline(0), Timeline);
+        let end = read(row, "flushed").unwrap_or(Lsn::ZERO);
+        let server = ServerReport {
+            state: ServerState::Primary,
+            sysid: read(row, "sysid").unwrap_or(0),
+            version: read(row, "version").unwrap_or(0),
+            lineage: self.pg.newest_lineage(tli)?,
+            end,
+            replay: end,
+            ..ServerReport::default()
+        };
+        let waiters = rows.first().and_then(|r| read(r, "waiters")).unwrap_or(0);
+        let mut standbys: Vec<StandbyProgress> =
+            rows.iter().filter(|r| !is_impostor(r)).filter_map(progress).collect();
+        if !self.pg.differences().reply_time {
+            self.replies
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .estimate(&mut standbys, Instant::now());
+        }
+        let leading = Leading { end, standbys, waiters, ..Leading::default() };
+        Ok(Probe { server, leading: Some(leading), ..Probe::default() })
+    }
+
+    /// A server that is down: read from its files, once until it starts again.
+    async fn probe_stopped(&self) -> Probe {
+        if !self.pg.has_data() {
+            return trouble(ServerState::Empty, 0, String::new());
+        }
+        let pgdata = self.pg.site.dir.pgdata();
+        let control = off_loop(move || Ok(ControlFile::read(&pgdata).ok())).await.ok().flatten();
+        let end = self.stopped_end().await;
+        // A directory that can't be started is for an operator, not to be tried or made anew.
+        let unfit = self.pg.check_version().err().map(|e| e.to_string());
+        let mut probe = trouble(ServerState::Down, 0, unfit.clone().unwrap_or_default());
+        probe.server.unfit = unfit.is_some();
+        probe.server.sysid = control.map_or(0, |c| c.sysid);
+        if let Some(end) = end {
+            (probe.server.lineage, probe.server.end, probe.server.replay) = (end.lineage, end.end, end.end);
+        }
+        probe
+    }
+
+    async fn stopped_end(&self) -> Option<WalPosition> {
+        let known = self.parts.scanner.cached_stopped_end();
+        if known.is_some() {
+            return known;
+        }
+        self.parts.failures.look_for_panic().await;
+        let found = self.parts.scanner.wal_end().await.ok()?;
+        self.parts.scanner.cache_stopped_end(found.clone());
+        Some(found)
+    }
+
+    /// Terminates the sessions whose queries block replay, and returns their number. Uses the
+    /// probe's connection, which also works when the connection table is full.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn end_recovery_conflicts(&self) -> Result<usize> {
+        let kept = self.probing.lock().await;
+        let Some(sql) = kept.as_ref() else { return Ok(0) };
+        Ok(sql.rows("end queries that block replay", END_CONFLICTS).await?.len())
+    }
+}
+
+/// SQLSTATE class 57P: the server ended the session.
+fn is_disconnect(why: &Error) -> bool {
+    matches!(why, Error::Unreachable(_))
+        || matches!(why, Error::Sql { sqlstate, .. } if sqlstate.starts_with("57P"))
+}
+
+fn is_impostor(row: &SimpleQueryRow) -> bool {
+    text(row, "acknowledges_as").is_some_and(roles::is_of_a_link)
+}
+
+/// To a member: backups of operators are not ours to slow down.
+fn sends_a_copy(row: &SimpleQueryRow) -> bool {
+    text(row, "state") == Some("backup") && text(row, "application_name") == Some(APPLICATION)
+}
+
+fn trouble(state: ServerState, postmaster_pid: u32, why: String) -> Probe {
+    let trouble = (!why.is_empty()).then_some(why);
+    Probe {
+        server: ServerReport { state, postmaster_pid, trouble, ..ServerReport::default() },
+        ..Probe::default()
+    }
+}
+
+/// Whether a walreceiver gets WAL. PostgreSQL calls it `streaming` from its start on: also
+/// one that only asks, and one that is refused once its stream has begun. Both have heard
+/// nothing since they started, when sent and received are set to one and the same moment.
+fn is_streaming(status: Option<&str>, waits: Option<&str>, heard: Option<&str>) -> bool {
+    let before = |wait: &str| BEFORE_THE_STREAM.iter().any(|name| name.eq_ignore_ascii_case(wait));
+    status == Some("streaming") && heard == Some("t") && !waits.is_some_and(before)
+}
+
+/// The term whose credential a conninfo refers to.
+fn term_of_conninfo(conninfo: &str) -> Option<Term> {
+    term_of_passfile(value_of(conninfo, "passfile=")?)
+}
+
+/// Host and port that a conninfo leads to.
+fn server_of_conninfo(conninfo: &str) -> Option<(String, u16)> {
+    let (host, port) = (value_of(conninfo, "host=")?, value_of(conninfo, "port=")?);
+    Some((host.to_string(), port.parse().ok()?))
+}
+
+fn value_of<'a>(conninfo: &'a str, key: &str) -> Option<&'a str> {
+    let value = conninfo.split_whitespace().find_map(|pair| pair.strip_prefix(key))?;
+    Some(value.trim_matches('\''))
+}
+
+fn progress(row: &SimpleQueryRow) -> Option<StandbyProgress> {
+    let member: MemberId = read(row, "application_name")?;
+    let own_slot = text(row, "slot_name") == Some(member.slot_name().as_str());
+    let lsn = |column| read(row, column).unwrap_or(Lsn::ZERO);
+    Some(StandbyProgress {
+        streaming: text(row, "state") == Some("streaming") && own_slot,
+        sent: lsn("sent_lsn"),
+        write: lsn("write_lsn"),
+        flush: lsn("flush_lsn"),
+        replay: lsn("replay_lsn"),
+        reply_age_ms: read(row, "reply_age").unwrap_or(0),
+        replay_lag_ms: read(row, "replay_lag").unwrap_or(0),
+        member,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conninfo_tells_whose_server_it_leads_to() {
+        let text = "user=x passfile='/n2/secrets/repl-t7.pass' host=10.0.0.1 port=5432 hostaddr=";
+        assert_eq!(server_of_conninfo(text), Some(("10.0.0.1".to_string(), 5432)));
+        assert_eq!(term_of_conninfo(text), Some(Term(7)));
+        assert_eq!(server_of_conninfo("host='::1'"), None);
+    }
+
+    #[test]
+    fn a_walreceiver_that_only_asks_does_not_stream() {
+        let streaming = |waits, heard| is_streaming(Some("streaming"), waits, heard);
+        assert!(streaming(Some("WalReceiverMain"), Some("t")));
+        assert!(streaming(None, Some("t")), "it is at work");
+        assert!(!streaming(Some("WalReceiverMain"), Some("f")), "it is about to be refused");
+        assert!(!streaming(None, None), "it has ended meanwhile");
+        assert!(!is_streaming(Some("waiting"), None, Some("t")) && !is_streaming(None, None, None));
+        // 11 to 16, and from 17 on; heard from when it followed an earlier timeline.
+        for wait in ["LibPQWalReceiverReceive", "LibpqwalreceiverReceive", "WalReceiverUpstreamCatchup"] {
+            assert!(!streaming(Some(wait), Some("t")), "{wait}");
+        }
+    }
+}

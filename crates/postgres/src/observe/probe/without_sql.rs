@@ -1,0 +1,103 @@
+//! Reports on a running server that cannot be queried.
+//!
+//! A full connection table, a catalog lock, a missing role or a lack of file descriptors keeps the
+//! agent out of a server that serves its clients well. Such a server keeps its role. It counts as
+//! hung only if its postmaster is stopped, or neither accepts connections nor writes WAL.
+
+use std::time::Duration;
+
+use cluster::report::{ServerReport, ServerState};
+use cluster::{Lsn, Timeline};
+use guard::tree;
+use os::durable;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+use crate::blocking::off_loop;
+use crate::config::upstream;
+use crate::error::Error;
+use crate::observe::probe::{Probe, Prober};
+
+/// Longest that a postmaster may take to answer a request that needs no login.
+const PING_LIMIT: Duration = Duration::from_secs(1);
+/// An SSLRequest, which a new backend answers before it reads any catalog or takes a slot.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+impl Prober {
+    /// The probe of postmaster `pid`, which could not be queried because of `why`.
+    pub(super) async fn probe_without_sql(&self, pid: i32, why: &Error) -> Probe {
+        let postmaster_pid = pid.unsigned_abs();
+        let last = self.parts.last_seen.report();
+        let last = Some(last).filter(|last| last.postmaster_pid == postmaster_pid);
+        let state = tree::state_of(pid);
+        let has_run = (last.is_some() || self.pg.pid_file_says_ready()) && state != Some('Z');
+        let no_socket = matches!(why, Error::Unreachable(_)) && !has_run;
+        if state != Some('T') && (matches!(why, Error::NotReady(_)) || no_socket) {
+            return Probe { server: self.starting(postmaster_pid), ..Probe::default() };
+        }
+        let last = last.unwrap_or_default();
+        let differences = self.pg.differences();
+        // Without a file descriptor the file tells nothing, and only a promotion puts a rule in force.
+        let unreadable =
+            durable::read_if_there(&self.pg.site.dir.conf(upstream::standby_file(differences))).is_err();
+        let promoted = upstream::is_promoted(&self.pg.site.dir, differences)
+            || (unreadable && self.parts.sync.rule_in_force().is_some());
+        let mut server = if last.state == ServerState::Primary {
+            last
+        } else if promoted {
+            let lineage = self.pg.newest_lineage(Timeline(0)).unwrap_or_default();
+            ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() }
+        } else {
+            self.standby_by_files(last).await
+        };
+        server.postmaster_pid = postmaster_pid;
+        server.trouble = Some(why.to_string());
+        let hung = state == Some('T') || (matches!(why, Error::Hung { .. }) && self.is_unresponsive().await);
+        Probe { server, hung, ..Probe::default() }
+    }
+
+    /// The other members need the history of an elected server to start their own recovery
+    /// alongside it.
+    fn starting(&self, postmaster_pid: u32) -> ServerReport {
+        let (lineage, end) =
+            self.parts.scanner.last_scan().map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+        ServerReport { state: ServerState::Starting, postmaster_pid, lineage, end, ..ServerReport::default() }
+    }
+
+    async fn standby_by_files(&self, last: ServerReport) -> ServerReport {
+        let scan = self.parts.scanner.wal_end_from((last.replay > Lsn::ZERO).then_some(last.replay)).await;
+        let (lineage, end) = scan.map(|scan| (scan.lineage, scan.end)).unwrap_or_default();
+        let term = upstream::term_on_disk(&self.pg.site.dir, self.pg.differences()).ok().flatten();
+        let streaming = term.filter(|_| self.pg.is_receiving());
+        ServerReport { state: ServerState::Standby, lineage, end, replay: Lsn::ZERO, streaming, ..last }
+    }
+
+    /// A ping that cannot be sent, for lack of a file descriptor for example, proves nothing.
+    async fn is_unresponsive(&self) -> bool {
+        let socket = self.pg.site.dir.sockets().join(format!(".s.PGSQL.{}", self.pg.port()));
+        let ping = async {
+            let mut stream = UnixStream::connect(socket).await?;
+            stream.write_all(&SSL_REQUEST).await?;
+            stream.read_u8().await
+        };
+        let unanswered = match timeout(PING_LIMIT, ping).await {
+            // The listen queue is full.
+            Ok(Err(e)) => e.kind() == std::io::ErrorKind::WouldBlock,
+            Ok(Ok(_)) => false,
+            Err(_) => true,
+        };
+        unanswered && !self.has_written_wal().await
+    }
+
+    /// Whether a WAL file was modified since this was last asked.
+    async fn has_written_wal(&self) -> bool {
+        let pg_wal = self.pg.site.dir.pgdata().join("pg_wal");
+        let newest = off_loop(move || {
+            let files = std::fs::read_dir(&pg_wal).map_err(Error::file("read", &pg_wal))?.flatten();
+            Ok(files.filter_map(|file| file.metadata().ok()?.modified().ok()).max())
+        });
+        let Ok(newest) = newest.await else { return true };
+        self.parts.last_seen.replace_wal_modified(newest) != newest
+    }
+}

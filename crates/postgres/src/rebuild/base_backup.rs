@@ -1,0 +1,108 @@
+//! `pg_basebackup` from the leader: all of the database, or what has changed since an older backup.
+//!
+//! Never with `-R`: whom a server follows is written by `config::upstream` alone.
+
+use std::path::{Path, PathBuf};
+
+use cluster::report::Progress;
+
+use crate::command::watchdog::{STALL_LIMIT, Watchdog};
+use crate::command::watched::{self, progress};
+use crate::error::{Error, Result};
+use crate::layout::remove_tree;
+use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::tablespaces::Tablespace;
+use crate::rebuild::{CopyOrder, Rebuilder};
+use crate::replication::pacing::APPLICATION;
+
+impl Rebuilder {
+    pub(super) async fn full_backup(
+        &self,
+        order: CopyOrder<'_>,
+        plan: &CopyPlan,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let mappings = plan.spaces.iter().map(|s| mapping(&s.theirs, &s.fresh()));
+        let args = mappings.chain(plan.volumes.waldir_option()).collect();
+        self.base_backup(order, &self.pg.site.dir.pgdata_new(), args, tell).await
+    }
+
+    /// The older backup is only read, so it serves again.
+    pub(super) async fn incremental_backup(
+        &self,
+        base: &str,
+        order: CopyOrder<'_>,
+        spaces: &[Tablespace],
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        if !self.pg.site.programs.path("pg_combinebackup").exists() {
+            let why = "an incremental one needs pg_combinebackup, of PostgreSQL 17 or newer";
+            return Err(Error::BadCopy(why.to_string()));
+        }
+        let increment = self.increment();
+        let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.theirs, &s.increment())).collect();
+        args.push(format!("--incremental={base}/backup_manifest"));
+        self.base_backup(order, &increment, args, tell).await?;
+        tell(progress("clone", None, "pg_combinebackup runs"));
+        let mut args: Vec<String> = spaces.iter().map(|s| mapping(&s.increment(), &s.fresh())).collect();
+        args.push(format!("--output={}", self.pg.site.dir.pgdata_new().display()));
+        args.extend([base.to_string(), increment.display().to_string()]);
+        watched::run_quiet("pg_combinebackup", self.pg.program("pg_combinebackup", &args), STALL_LIMIT)
+            .await?;
+        self.clear_increment(spaces)?;
+        // Nothing above notices a file of the older backup that was damaged where it lay.
+        let args = ["--no-parse-wal".to_string(), base.to_string()];
+        watched::run_quiet("pg_verifybackup", self.pg.program("pg_verifybackup", &args), STALL_LIMIT).await
+    }
+
+    pub(super) fn clear_increment(&self, spaces: &[Tablespace]) -> Result<()> {
+        spaces.iter().try_for_each(|space| remove_tree(&space.increment()))?;
+        remove_tree(&self.increment())
+    }
+
+    fn increment(&self) -> PathBuf {
+        self.pg.site.dir.pgdata_new().with_extension("increment")
+    }
+
+    async fn base_backup(
+        &self,
+        order: CopyOrder<'_>,
+        into: &Path,
+        mut args: Vec<String>,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        args.extend([
+            format!(
+                "--dbname={} application_name={APPLICATION}",
+                self.sources.replication_source(order.address)?
+            ),
+            format!("--pgdata={}", into.display()),
+        ]);
+        // In another cluster we have none, and `pg_basebackup` makes a temporary one.
+        if self.sources.access_to(order.address).is_none() {
+            args.push(format!("--slot={}", self.pg.me()?.slot_name()));
+        }
+        args.extend(
+            ["--wal-method=stream", "--checkpoint=fast", "--no-password", "--progress"].map(String::from),
+        );
+        if order.rate_mb > 0 {
+            args.push(format!("--max-rate={}M", order.rate_mb));
+        }
+        let watchdog = Watchdog::new(STALL_LIMIT);
+        let takes = |line: &str| {
+            // The primary's checkpoint cannot be observed from here. Keepalives detect a lost host.
+            let waits = line == "waiting for checkpoint";
+            watchdog.set_waiting(waits);
+            if waits {
+                tell(progress("clone", Some(0), "waiting for a checkpoint on the primary"));
+            }
+            waits || watched::progress_in("clone", line).map(tell).is_some()
+        };
+        watched::run("pg_basebackup", self.pg.program("pg_basebackup", &args), &watchdog, takes).await
+    }
+}
+
+fn mapping(from: &Path, to: &Path) -> String {
+    let escaped = |path: &Path| path.display().to_string().replace('=', "\\=");
+    format!("--tablespace-mapping={}={}", escaped(from), escaped(to))
+}

@@ -1,0 +1,196 @@
+//! Makes a copy of the database beside the data directory, by the first of the host's methods that works.
+//!
+//! A copy from a backup may be of another database, of a timeline that was given up, or older than
+//! any WAL that can be had. All that is found out here, while the next method can still be tried.
+//!
+//! The old data directory is not touched here, except by `prepare_copy` when both copies do not fit.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use cluster::report::Progress;
+use cluster::{Lsn, Timeline};
+use os::durable;
+use tokio::time::sleep;
+use wal::ScanStart;
+use wal::control_file::ControlFile;
+
+use crate::blocking::off_loop;
+use crate::command::watchdog::{STALL_LIMIT, Watchdog};
+use crate::command::watched::progress;
+use crate::command::{command, watched};
+use crate::config::replica::{Means, Method};
+use crate::error::{Error, Result};
+use crate::rebuild::Rebuilder;
+use crate::rebuild::plan::CopyPlan;
+use crate::rebuild::space::tree_bytes;
+use crate::rebuild::tablespaces::Tablespace;
+use crate::rebuild::volumes::Volumes;
+
+/// What a backup tool may leave that would steer the server instead of us.
+const NOT_OURS: [&str; 3] = ["recovery.signal", "recovery.conf", "postmaster.pid"];
+/// Between two words about a copy's size.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What is to be copied, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOrder<'a> {
+    /// The server that the copy is to follow, `host:port`.
+    pub address: &'a str,
+    /// The timeline of the current term; of another cluster its leader's, and 0 where it can't be asked.
+    pub timeline: Timeline,
+    /// The cluster's system identifier; 0: not known yet.
+    pub sysid: u64,
+    /// Most MB/s of a base backup; 0: as fast as it goes.
+    pub rate_mb: u32,
+    /// A commit rule counts on what we have: a backup, which lacks the last commits, must not replace it.
+    pub is_needed: bool,
+    /// The old copy may be deleted first if there is no room for both.
+    pub may_discard: bool,
+    /// What this host's configuration says.
+    pub replica: &'a Means,
+}
+
+impl Rebuilder {
+    /// Fills `pgdata_new`; the error is that of the last method.
+    pub(super) async fn make_copy(
+        &self,
+        order: CopyOrder<'_>,
+        plan: &CopyPlan,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let mut made = Err(Error::BadCopy("no method is configured".to_string()));
+        let from_leader = [Method::Basebackup];
+        let methods =
+            if order.is_needed && self.pg.has_data() { &from_leader[..] } else { &order.replica.methods };
+        for method in methods {
+            tell(progress("clone", Some(0), &format!("{} begins", method.name())));
+            made = self.copy_by(method, order, plan, tell).await;
+            let Err(why) = &made else {
+                tracing::info!("the copy was made by the method {}", method.name());
+                break;
+            };
+            tracing::warn!(%why, "the method {} made no copy", method.name());
+            self.clear_copy(plan)?;
+        }
+        made
+    }
+
+    async fn copy_by(
+        &self,
+        method: &Method,
+        order: CopyOrder<'_>,
+        plan: &CopyPlan,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
+        match method {
+            Method::Basebackup => self.full_backup(order, plan, tell).await?,
+            Method::Incremental(base) => self.incremental_backup(base, order, spaces, tell).await?,
+            Method::Pgbackrest(words) => {
+                let mut words = words.clone();
+                words.extend([format!("--pg1-path={}", fresh.display()), "--type=standby".to_string()]);
+                words.extend(spaces.iter().map(|s| format!("--tablespace-map={}", s.by_oid())));
+                words.push("restore".to_string());
+                self.restore("pgbackrest", &words, order, plan, tell).await?;
+            }
+            Method::Command(words) => self.restore("replica.command", words, order, plan, tell).await?,
+        }
+        let found = ControlFile::read(&fresh)?.sysid;
+        if order.sysid != 0 && found != order.sysid {
+            return Err(Error::WrongSystem { pgdata: fresh, found, expected: order.sysid });
+        }
+        self.change_volumes(&plan.volumes, Volumes::relocate_wal).await?;
+        match method {
+            Method::Basebackup | Method::Incremental(_) => Ok(()),
+            Method::Pgbackrest(_) | Method::Command(_) => self.complete(&fresh, order, tell).await,
+        }
+    }
+
+    /// Runs a program that is not PostgreSQL's, as the server's user.
+    async fn restore(
+        &self,
+        name: &'static str,
+        words: &[String],
+        order: CopyOrder<'_>,
+        plan: &CopyPlan,
+        tell: &impl Fn(Progress),
+    ) -> Result<()> {
+        let (program, args) =
+            words.split_first().ok_or_else(|| Error::BadCopy(format!("{name} is not configured")))?;
+        let (fresh, spaces) = (self.pg.site.dir.pgdata_new(), &plan.spaces);
+        plan.volumes.create_staging()?;
+        let mut command = command(Path::new(program), args, self.pg.site.run_as, self.pg.site.dir.dir());
+        command
+            .env("PGDATA", &fresh)
+            .env("TANIST_NAME", self.pg.config().node)
+            .env("TANIST_SOURCE", self.sources.replication_source(order.address)?)
+            .env("TANIST_TABLESPACES", spaces.iter().map(Tablespace::by_oid).collect::<Vec<_>>().join("\n"));
+        let folders = spaces.iter().map(Tablespace::fresh).chain([fresh]).collect();
+        let (watchdog, limit) = (Watchdog::new(STALL_LIMIT), order.replica.limit);
+        tokio::select! {
+            ended = watched::run(name, command, &watchdog, |_| false) => ended,
+            () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
+                let why = format!("it was killed after {:?} (replica.limit_s)", limit.unwrap_or_default());
+                Err(Error::ProgramFailed { program: name, why })
+            }
+            never = report_growth(name, (folders, plan.bytes), &watchdog, tell) => match never {},
+        }
+    }
+
+    /// Makes a restored directory one that can follow the leader, or says why it can't be.
+    async fn complete(&self, fresh: &Path, order: CopyOrder<'_>, tell: &impl Fn(Progress)) -> Result<()> {
+        for name in NOT_OURS {
+            durable::remove(&fresh.join(name))?;
+        }
+        for folder in ["", "pg_wal", "pg_wal/archive_status"] {
+            self.pg
+                .site
+                .run_as
+                .with_its_rights(|| durable::make_dir(&fresh.join(folder), 0o700, self.pg.site.run_as))?;
+        }
+        let control = ControlFile::read(fresh)?;
+        let remote = self.remote_wal(order, fresh, &control.form()?).await?;
+        let label = durable::text_if_there(&fresh.join("backup_label"))?;
+        let pgdata = fresh.to_owned();
+        // Most backups come without WAL.
+        let own = off_loop(move || Ok(wal::scan_end(&pgdata, ScanStart::Redo).ok())).await?;
+        let fits = remote.lineage.owner_of(control.checkpoint) == control.timeline
+            && own.as_ref().is_none_or(|own| own.lineage.can_follow(own.end, &remote.lineage));
+        if !fits {
+            let timeline = control.timeline;
+            return Err(Error::BadCopy(format!("its timeline {timeline} has left the leader's history")));
+        }
+        remote.install_histories(fresh, self.pg.site.run_as)?;
+        let from = own.map(|own| own.end).or_else(|| backup_start(&label)).unwrap_or(control.redo);
+        self.fetch_for_copy(fresh, from, &remote, order, tell).await?;
+        // A program of the operator's need not have made anything durable.
+        let args = ["--sync-only".to_string(), format!("--pgdata={}", fresh.display())];
+        watched::run_quiet("initdb", self.pg.program("initdb", &args), STALL_LIMIT).await
+    }
+}
+
+/// Where replay begins, by the text of a `backup_label`.
+fn backup_start(label: &str) -> Option<Lsn> {
+    label.strip_prefix("START WAL LOCATION: ")?.split_whitespace().next()?.parse().ok()
+}
+
+/// Reports the size of `folders` as the progress of a copy of about `total` bytes (0: unknown).
+async fn report_growth(
+    name: &str,
+    (folders, total): (Vec<PathBuf>, u64),
+    watchdog: &Watchdog,
+    tell: &impl Fn(Progress),
+) -> Infallible {
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let folders = folders.clone();
+        let bytes = off_loop(move || Ok(folders.iter().map(|f| tree_bytes(f)).sum::<u64>())).await;
+        let bytes = bytes.unwrap_or(0);
+        watchdog.set_output_bytes(bytes);
+        // A backup may be larger than the database is now.
+        let percent = (bytes * 100).checked_div(total).and_then(|p| u8::try_from(p.min(99)).ok());
+        tell(progress("clone", percent, &format!("{} MB copied by {name}", bytes >> 20)));
+    }
+}

@@ -1,0 +1,190 @@
+//! Making a directory agree with a leader's: by `pg_rewind` in place, or by a
+//! new copy beside it.
+
+mod base_backup;
+mod catch_up;
+mod clone;
+mod plan;
+mod space;
+mod tablespaces;
+mod volumes;
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use cluster::Lsn;
+use cluster::report::Progress;
+use wal::control_file::ControlFile;
+use wal::segment;
+
+use crate::command::watchdog::{STALL_LIMIT, Watchdog};
+use crate::command::watched::progress;
+use crate::command::{command, run, watched};
+use crate::config::upstream;
+use crate::error::{Error, Result};
+use crate::instance::{Instance, WalScanner};
+use crate::layout::remove_tree;
+use crate::lifecycle::{Follower, Lifecycle};
+use crate::replication::source::Sources;
+use crate::roles::REWIND;
+use crate::secrets::SUPERUSER_FILE;
+
+pub use clone::CopyOrder;
+
+/// Most bytes of diverged WAL that are kept aside for an audit.
+pub const KEPT_BYTES_MAX: u64 = 256 << 20;
+/// Most timelines of which diverged WAL is kept; the oldest goes first.
+pub const KEPT_TIMELINES_MAX: usize = 4;
+
+/// Creates, rewinds and re-clones the data directory.
+pub struct Rebuilder {
+    pg: Arc<Instance>,
+    scanner: Arc<WalScanner>,
+    sources: Arc<Sources>,
+    lifecycle: Arc<Lifecycle>,
+    follower: Arc<Follower>,
+}
+
+impl Rebuilder {
+    pub fn new(
+        pg: Arc<Instance>,
+        scanner: Arc<WalScanner>,
+        sources: Arc<Sources>,
+        lifecycle: Arc<Lifecycle>,
+        follower: Arc<Follower>,
+    ) -> Rebuilder {
+        Rebuilder { pg, scanner, sources, lifecycle, follower }
+    }
+
+    /// Rewinds our directory to the history of the leader at `address`, which
+    /// has checkpointed since it was promoted. Gives the system identifier.
+    ///
+    /// With `standby.signal` there, `pg_rewind` can't run its own recovery
+    /// (C-11): the server is started as a standby with no upstream and stopped
+    /// in order first.
+    ///
+    /// # Errors
+    /// `ProgramFailed`, `StartFailed`, `WrongSystem`; the directory must then be cloned.
+    pub async fn rewind(&self, address: &str, keep_from: Lsn, tell: impl Fn(Progress)) -> Result<u64> {
+        tell(progress("rewind", None, "stopping the server in order"));
+        self.lifecycle.start_cut().await?;
+        self.lifecycle.stop().await?;
+        if let Err(why) = self.keep_aside(keep_from) {
+            // It is for an audit only, and a full disk is no reason to stay away.
+            tracing::warn!(%why, "WAL that nobody else has could not be kept aside whole");
+        }
+        let program = self.pg.site.programs.rewind()?;
+        tell(progress("rewind", None, "pg_rewind runs"));
+        let pgdata = self.pg.site.dir.pgdata();
+        let source = self.sources.source(
+            address,
+            REWIND,
+            &self.pg.site.secrets.shown().rewind.passfile_line(REWIND),
+        )?;
+        let mut args =
+            vec![format!("--target-pgdata={}", pgdata.display()), format!("--source-server={source}")];
+        if self.pg.differences().rewind_recovers {
+            args.push("--no-ensure-shutdown".to_string());
+        }
+        args.push("--progress".to_string());
+        let command = command(&program, &args, self.pg.site.run_as, self.pg.site.dir.dir());
+        let takes = |line: &str| watched::progress_in("rewind", line).map(&tell).is_some();
+        watched::run("pg_rewind", command, &Watchdog::new(STALL_LIMIT), takes).await?;
+        self.after_rebuild(&pgdata)
+    }
+
+    /// Re-clones the data directory. The server is stopped only after the storage checks have passed, and
+    /// the old copy stays until the new one is complete, unless `order.may_discard` had to be used.
+    ///
+    /// # Errors
+    /// `ProgramFailed`, `WrongSystem`, `BadCopy`, `Archive`, `TablespaceTaken`, `NoRoom`, `BadVolume`, `Os`.
+    pub async fn copy_from(&self, order: CopyOrder<'_>, tell: impl Fn(Progress)) -> Result<u64> {
+        let plan = self.plan_copy(order, self.settled_volumes().await?).await?;
+        self.lifecycle.stop().await?;
+        self.prepare_copy(&plan).await?;
+        self.make_copy(order, &plan, &tell).await?;
+        upstream::make_standby(&self.pg.site.dir.being_made(), self.pg.differences(), self.pg.site.run_as)?;
+        tell(progress("clone", Some(100), "replacing the old data directory"));
+        self.install_copy(&plan).await?;
+        self.after_rebuild(&self.pg.site.dir.pgdata())
+    }
+
+    /// A rebuilt directory has the leader's files: ours again, its slots gone.
+    fn after_rebuild(&self, pgdata: &Path) -> Result<u64> {
+        self.scanner.forget_stopped_end();
+        self.scanner.forget_scans();
+        if let Ok(slots) = fs::read_dir(pgdata.join("pg_replslot")) {
+            for slot in slots.flatten() {
+                remove_tree(&slot.path())?;
+            }
+        }
+        upstream::write(&self.pg.site.dir, None, self.pg.differences(), self.pg.site.run_as)?;
+        self.lifecycle.prepare_directory()?;
+        Ok(ControlFile::read(pgdata)?.sysid)
+    }
+
+    /// Keeps WAL that nobody will have any more, for an audit.
+    fn keep_aside(&self, from: Lsn) -> Result<()> {
+        let pgdata = self.pg.site.dir.pgdata();
+        let control = ControlFile::read(&pgdata)?;
+        let pg_wal = pgdata.join("pg_wal");
+        let size = u64::from(control.segment_bytes);
+        let all = segment::list(&pg_wal, control.segment_bytes)?;
+        let lost = self.pg.site.dir.dir().join("lost").join(format!("timeline-{}", control.timeline));
+        let newest = all.iter().filter(|s| s.timeline == control.timeline && (s.number + 1) * size > from.0);
+        let mut room = KEPT_BYTES_MAX / size;
+        for s in newest {
+            if room == 0 {
+                tracing::warn!("more WAL diverged than is kept aside");
+                break;
+            }
+            room -= 1;
+            fs::create_dir_all(&lost).map_err(Error::file("create", &lost))?;
+            let name = s.file_name(control.segment_bytes);
+            fs::copy(pg_wal.join(&name), lost.join(&name))
+                .map_err(Error::file("copy", pg_wal.join(&name)))?;
+        }
+        forget_oldest(&self.pg.site.dir.dir().join("lost"))
+    }
+
+    /// Makes a fresh data directory that will only ever start as a standby. It
+    /// gets its name when it is whole: one that was left half made is no start.
+    ///
+    /// # Errors
+    /// `DirectoryExists`, `ProgramFailed`, `Os`.
+    pub async fn initdb(&self) -> Result<()> {
+        let (making, pgdata) = (self.pg.site.dir.being_made(), self.pg.site.dir.pgdata());
+        let volumes = self.settled_volumes().await?;
+        if !self.pg.site.dir.is_vacant() {
+            return Err(Error::DirectoryExists(pgdata));
+        }
+        volumes.clear_staging()?;
+        let path = |p: &std::path::Path| p.display().to_string();
+        let pwfile = self.pg.site.dir.secrets().join(SUPERUSER_FILE);
+        let mut args: Vec<String> =
+            ["--auth=scram-sha-256", "--data-checksums", "--encoding=UTF8", "--locale=C.UTF-8"]
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+        args.extend(["--username=postgres".into(), "--wal-segsize=4".into()]);
+        args.extend(self.pg.differences().initdb_quiet.then(|| "--no-instructions".into()));
+        args.extend([format!("--pwfile={}", path(&pwfile)), format!("--pgdata={}", path(&making.pgdata()))]);
+        args.extend(volumes.waldir_option());
+        let program = self.pg.site.programs.path("initdb");
+        run("initdb", command(&program, &args, self.pg.site.run_as, self.pg.site.dir.dir())).await?;
+        self.lifecycle.prepare_in(&making)?;
+        volumes.install()
+    }
+}
+
+/// Lets go of what was kept longest.
+fn forget_oldest(lost: &Path) -> Result<()> {
+    let Ok(entries) = fs::read_dir(lost) else { return Ok(()) };
+    let timeline = |p: &Path| p.file_name()?.to_str()?.strip_prefix("timeline-")?.parse::<u32>().ok();
+    let mut kept: Vec<(u32, std::path::PathBuf)> =
+        entries.flatten().filter_map(|e| Some((timeline(&e.path())?, e.path()))).collect();
+    kept.sort();
+    let surplus = kept.len().saturating_sub(KEPT_TIMELINES_MAX);
+    kept.iter().take(surplus).try_for_each(|(_, path)| remove_tree(path))
+}

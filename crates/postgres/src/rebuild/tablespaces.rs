@@ -1,0 +1,115 @@
+//! Tablespaces of a new copy. Each is made in a folder within its own location, which is mostly a
+//! mount point, and moved up when the whole copy is there: the old one stays until then.
+//!
+//! Never replaces files to which our own data directory has no link.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use os::durable;
+
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::layout::{STAGING, remove_tree, tablespace_links};
+use crate::rebuild::CopyOrder;
+use crate::rebuild::space::nearest_existing;
+use crate::rebuild::volumes::require_writable;
+use crate::replication::source::{Sources, split_address};
+
+/// With the folder that PostgreSQL makes in each (TABLESPACE_VERSION_DIRECTORY of relpath.h).
+const LIST: &str = "SELECT coalesce(json_agg(json_build_array(oid::text, spcname, pg_tablespace_location(oid), \
+    format('PG_%s_%s', current_setting('server_version_num')::int / 10000, (pg_control_system()).catalog_version_no))), '[]') \
+    FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'";
+
+/// One of the leader's.
+pub struct Tablespace {
+    pub oid: String,
+    /// Where it lies on the leader's host.
+    pub theirs: PathBuf,
+    ours: PathBuf,
+    /// The directory of our old copy that it replaces.
+    pub old: Option<PathBuf>,
+}
+
+impl Tablespace {
+    /// Where its copy is made.
+    pub fn fresh(&self) -> PathBuf {
+        self.ours.join(STAGING)
+    }
+
+    /// Where its part of an incremental backup goes.
+    pub fn increment(&self) -> PathBuf {
+        self.ours.join("tanist.increment")
+    }
+
+    /// `OID=FOLDER`, for a program that makes the copy.
+    pub fn by_oid(&self) -> String {
+        format!("{}={}", self.oid, self.fresh().display())
+    }
+}
+
+/// Each lies where the configuration says, else where we had it, else where the leader has it.
+pub async fn locate(pg: &Instance, sources: &Sources, order: CopyOrder<'_>) -> Result<Vec<Tablespace>> {
+    let rows: Vec<(String, String, PathBuf, String)> = match sources.query_remote(order.address, LIST).await {
+        Ok(rows) => rows,
+        // Most databases have none, and no method writes into a folder that is in use.
+        Err(why) if order.replica.tablespaces.is_empty() => {
+            tracing::info!(%why, "the leader's tablespaces are not known");
+            Vec::new()
+        }
+        Err(why) => return Err(why),
+    };
+    let host = split_address(order.address)?.0;
+    let same_host = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    // An earlier release leaves the second behind when its agent dies between two renames.
+    let had =
+        [tablespace_links(&pg.site.dir.pgdata()), tablespace_links(&pg.site.dir.dir().join("pgdata.old"))]
+            .concat();
+    let mut all = Vec::new();
+    for (oid, name, theirs, version) in rows {
+        let before = had.iter().find(|(link, _)| link.ends_with(&oid)).map(|(_, to)| to.clone());
+        let configured = order.replica.tablespaces.get(&name).map(PathBuf::from);
+        let ours = configured.or(before).unwrap_or_else(|| theirs.clone());
+        let linked = had.iter().any(|(_, to)| *to == ours) && !(same_host && ours == theirs);
+        if !linked && ours.join(&version).exists() {
+            return Err(Error::TablespaceTaken { name, path: ours.join(version) });
+        }
+        require_writable(nearest_existing(&ours), pg.site.run_as)?;
+        let old = linked.then(|| ours.join(version));
+        all.push(Tablespace { oid, theirs, ours, old });
+    }
+    Ok(all)
+}
+
+/// Moves each staged tablespace of the copy in `fresh` into place and points its link there. May be
+/// repeated after a crash.
+pub fn install(fresh: &Path) -> Result<()> {
+    for (link, to) in tablespace_links(fresh) {
+        let Some(place) = to.parent().filter(|_| to.ends_with(STAGING)) else { continue };
+        // From this file PostgreSQL would recreate the links as they are on the primary's host.
+        durable::remove(&fresh.join("tablespace_map"))?;
+        if to.exists() {
+            move_up(place)?;
+        }
+        let new_link = fresh.join("tanist.link");
+        durable::remove(&new_link)?;
+        std::os::unix::fs::symlink(place, &new_link).map_err(Error::file("create", &new_link))?;
+        fs::rename(&new_link, &link).map_err(Error::file("rename to", &link))?;
+        durable::sync_dir(&fresh.join("pg_tblspc"))?;
+    }
+    Ok(())
+}
+
+/// Replaces the tablespace at `place` by its new copy.
+fn move_up(place: &Path) -> Result<()> {
+    let fresh = place.join(STAGING);
+    for entry in fs::read_dir(&fresh).map_err(Error::file("list", &fresh))? {
+        let entry = entry.map_err(Error::file("list", &fresh))?;
+        let to = place.join(entry.file_name());
+        remove_tree(&to)?;
+        fs::rename(entry.path(), &to).map_err(Error::file("rename", entry.path()))?;
+    }
+    remove_tree(&fresh)?;
+    Ok(durable::sync_dir(place)?)
+}

@@ -1,0 +1,73 @@
+//! What the server that we are to follow has: its history, and which WAL.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use cluster::{Lineage, Timeline};
+use os::RunAs;
+use wal::history;
+use wal::page::Form;
+use wal::segment::Segment;
+
+use crate::archive::fetch::file_name;
+use crate::error::{Error, Result};
+
+/// The answer to `FILES`: names, and the texts of histories.
+pub type Files = Vec<(String, Option<String>)>;
+
+pub const FILES: &str = "SELECT json_agg(json_build_array(f, CASE WHEN f LIKE '%.history' \
+    THEN convert_from(pg_read_binary_file('pg_wal/' || f), getdatabaseencoding()) END) ORDER BY f DESC) \
+    FROM pg_ls_dir('pg_wal', false, false) AS f";
+
+/// Another server's `pg_wal`.
+pub struct RemoteWal {
+    /// The past of the current term's timeline.
+    pub lineage: Lineage,
+    /// Number of the oldest segment that it can still send.
+    pub oldest: u64,
+    /// No segment beyond this one had been written.
+    pub newest: u64,
+    /// Highest first, so that a server finds all or none.
+    pub histories: Vec<(Timeline, String)>,
+}
+
+impl RemoteWal {
+    /// Of the server at `address`, which is on `timeline` and has these files.
+    pub fn of(files: Files, address: &str, timeline: Timeline, form: &Form) -> Result<RemoteWal> {
+        let names: Vec<String> = files.iter().map(|(name, _)| name.clone()).collect();
+        let history = |(name, text): (String, Option<String>)| {
+            Some((Timeline(u32::from_str_radix(name.strip_suffix(".history")?, 16).ok()?), text?))
+        };
+        let histories: Vec<_> =
+            files.into_iter().filter_map(history).filter(|(t, _)| *t <= timeline).collect();
+        let Some((_, text)) = histories.iter().find(|(t, _)| *t == timeline) else {
+            return Err(Error::CalledOff(format!("{address} is not on timeline {timeline} yet")));
+        };
+        let lineage = history::parse(timeline, text.as_bytes())?;
+        let (oldest, newest) = unbroken(&names, &lineage, form);
+        Ok(RemoteWal { lineage, oldest, newest, histories })
+    }
+
+    /// Gives `pgdata` the history files that it lacks, as a walreceiver would.
+    pub fn install_histories(&self, pgdata: &Path, owner: RunAs) -> Result<()> {
+        let pg_wal = pgdata.join("pg_wal");
+        for (timeline, text) in &self.histories {
+            if history::read(&pg_wal, *timeline)?.is_none() {
+                history::install(&pg_wal, *timeline, text.as_bytes(), owner)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// First and last number of the newest segments of `lineage` that follow each other. Single
+/// older ones linger while they wait to be archived, and are of no use to a stream.
+fn unbroken(names: &[String], lineage: &Lineage, form: &Form) -> (u64, u64) {
+    let number = |name: &String| {
+        let number = Segment::from_file_name(name, form.segment_bytes)?.number;
+        (*name == file_name(lineage, form, number)).then_some(number)
+    };
+    let numbers: BTreeSet<u64> = names.iter().filter_map(number).collect();
+    let newest = numbers.last().copied().unwrap_or(0);
+    ((0..newest).rev().take_while(|n| numbers.contains(n)).last().unwrap_or(newest), newest)
+}

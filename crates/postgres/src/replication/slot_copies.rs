@@ -1,0 +1,254 @@
+//! Copies of the leader's logical slots on a standby, for PostgreSQL 11 to 16, which keep none themselves.
+//!
+//! ```text
+//!   the leader tells of a slot ▶ it waits for a restart ▶ its state file is put in place ▶ it is moved along
+//! ```
+//! A server reads `pg_replslot` only when it starts (`StartupReplicationSlots` in slot.c), hence the restart.
+//! The method is that of Patroni's permanent slots. What it can't promise: docs/handbook/logical-replication.md.
+//!
+//! Never moves a copy past what its subscriber has confirmed, and never touches a slot that no leader had.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use cluster::Lsn;
+use cluster::report::UNCOPIED_SLOT;
+use os::durable;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::SimpleQueryRow;
+
+use crate::error::{Error, Result};
+use crate::instance::Instance;
+use crate::layout::{SHARED_SLOT, remove_tree};
+use crate::settings::Settings;
+use crate::sql::{Sql, read, text};
+
+/// Those that are whole: one that is being made has confirmed nothing yet. The server reads the file, so
+/// that no link there can lead us to one that only root may read.
+const SLOTS: &str = "SELECT slot_name, database, plugin, active, confirmed_flush_lsn, restart_lsn, \
+    encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'base64') AS state \
+    FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL";
+const NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary \
+    AND confirmed_flush_lsn IS NOT NULL AND restart_lsn IS NOT NULL";
+const FAILOVER_NAMES: &str = "SELECT slot_name FROM pg_replication_slots WHERE failover AND NOT temporary \
+    AND confirmed_flush_lsn IS NOT NULL AND invalidation_reason IS NULL AND (synced OR NOT pg_is_in_recovery())";
+const STANDBY: &str = "SELECT pg_last_wal_replay_lsn() AS replay, \
+    current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS room \
+    WHERE pg_is_in_recovery()";
+/// Where the oldest segment in `pg_wal` begins (`XLogFileName` in xlog_internal.h).
+const OLDEST: &str = "SELECT substr(f, 1, 8) || '/' || to_hex(('x' || substr(f, 9))::bit(32)::int8 \
+    * pg_size_bytes(current_setting('wal_segment_size'))) AS oldest \
+    FROM (SELECT min(substr(name, 9) COLLATE \"C\") AS f FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$') w";
+
+/// The leader's slots that have no copy here, by name; each with what a restart would put in place, once
+/// our replay has come as far as that.
+type Uncopied = std::collections::BTreeMap<String, Option<LogicalSlot>>;
+
+/// A logical slot of the leader's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogicalSlot {
+    name: String,
+    database: String,
+    plugin: String,
+    confirmed: Lsn,
+    /// Its file `state`, which PostgreSQL replaces whole.
+    state: Vec<u8>,
+}
+
+impl LogicalSlot {
+    fn is_original_of(&self, row: &SimpleQueryRow) -> bool {
+        let own = [("slot_name", &self.name), ("database", &self.database), ("plugin", &self.plugin)];
+        own.iter().all(|(column, value)| text(row, column) == Some(value))
+    }
+
+    /// By PostgreSQL's own rule (`ReplicationSlotValidateName`): it comes from another host and becomes a path.
+    fn has_valid_name(&self) -> bool {
+        let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_';
+        (1..64).contains(&self.name.len()) && self.name.bytes().all(allowed)
+    }
+}
+
+/// Copies the leader's logical slots to a standby.
+pub struct SlotCopies {
+    pg: Arc<Instance>,
+    settings: Arc<Settings>,
+    /// The leader's logical slots of which the next restart makes copies.
+    uncopied: Mutex<Uncopied>,
+}
+
+impl SlotCopies {
+    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SlotCopies {
+        SlotCopies { pg, settings, uncopied: Mutex::default() }
+    }
+
+    /// The logical slots of our server as a leader. They are marked, to be kept as copies once it follows.
+    ///
+    /// # Errors
+    /// `Sql` and its kin, `Os`; `NotReady` on a standby, whose word would have good copies dropped.
+    pub async fn logical_slots(&self) -> Result<Vec<LogicalSlot>> {
+        let sql = self.pg.sql().await?;
+        if !sql.rows("tell its role", STANDBY).await?.is_empty() {
+            return Err(Error::NotReady("it does not lead".to_string()));
+        }
+        let rows = sql.rows("list its logical slots", SLOTS).await?;
+        let original = |row: &SimpleQueryRow| {
+            let [name, database, plugin] =
+                ["slot_name", "database", "plugin"].map(|c| text(row, c).unwrap_or_default().to_string());
+            let folder = self.pg.site.dir.slot(&name);
+            let state = BASE64_STANDARD.decode(text(row, "state").unwrap_or_default().replace('\n', ""));
+            let state = state.map_err(|e| Error::BadAnswer(format!("the state of slot {name}: {e}")))?;
+            durable::replace_if_other(&folder.join(SHARED_SLOT), b"", self.pg.site.run_as)?;
+            let confirmed = read(row, "confirmed_flush_lsn").unwrap_or(Lsn::ZERO);
+            Ok(LogicalSlot { name, database, plugin, confirmed, state })
+        };
+        rows.iter().filter(|row| !is_lost(row)).map(original).collect()
+    }
+
+    /// On a standby: moves copies along behind their `originals`, drops those that have none, and notes
+    /// which are to be made at the next restart.
+    ///
+    /// # Errors
+    /// `Sql` and its kin, of one copy; the others were seen to.
+    pub async fn keep_slot_copies(&self, originals: &[LogicalSlot]) -> Result<()> {
+        let sql = self.pg.sql().await?;
+        let Some(standby) = sql.rows("tell its role", STANDBY).await?.pop() else { return Ok(()) };
+        let replay = read(&standby, "replay").unwrap_or(Lsn::ZERO);
+        let rows = sql.rows("list its logical slots", SLOTS).await?;
+        self.note_uncopied(originals, replay, read(&standby, "room").unwrap_or(0));
+        let mut outcome = Ok(());
+        for row in rows.iter().filter(|row| text(row, "active") == Some("f")) {
+            let original = originals.iter().find(|slot| slot.is_original_of(row));
+            outcome = outcome.and(self.keep_copy(&sql, row, original, replay).await);
+        }
+        outcome
+    }
+
+    /// No more than there is `room` for: with more slots on disk a server does not start.
+    fn note_uncopied(&self, originals: &[LogicalSlot], replay: Lsn, room: usize) {
+        let mut uncopied = self.uncopied();
+        let lacking =
+            originals.iter().filter(|s| s.has_valid_name() && !self.pg.site.dir.slot(&s.name).exists());
+        // A busy subscriber is often a little ahead of our replay: then what was told before will do.
+        let replayed = |slot: &LogicalSlot| {
+            let before = uncopied.get(&slot.name).and_then(Option::as_ref);
+            (slot.name.clone(), Some(slot).filter(|s| s.confirmed <= replay).or(before).cloned())
+        };
+        *uncopied = lacking.map(replayed).take(room).collect();
+    }
+
+    async fn keep_copy(
+        &self,
+        sql: &Sql,
+        row: &SimpleQueryRow,
+        original: Option<&LogicalSlot>,
+        replay: Lsn,
+    ) -> Result<()> {
+        let name = text(row, "slot_name").unwrap_or_default();
+        let mark = self.pg.site.dir.slot(name).join(SHARED_SLOT);
+        if !mark.exists() {
+            return Ok(());
+        }
+        let why = match original {
+            None => "the leader has no such slot",
+            // PostgreSQL would notice only when the subscriber comes.
+            Some(_) if read(row, "restart_lsn") < Some(oldest_wal(sql).await?) => {
+                "WAL that it needs is not here"
+            }
+            Some(original) => return self.advance(row, original, replay).await,
+        };
+        tracing::warn!(slot = name, why, "the copy of a logical slot is dropped");
+        let drop_it = format!("SELECT pg_drop_replication_slot('{name}') WHERE pg_is_in_recovery()");
+        sql.rows("drop a slot", &drop_it).await.map(drop)
+    }
+
+    async fn advance(&self, copy: &SimpleQueryRow, original: &LogicalSlot, replay: Lsn) -> Result<()> {
+        let (name, to) = (&original.name, original.confirmed.min(replay));
+        if read(copy, "confirmed_flush_lsn").is_some_and(|at: Lsn| at >= to) {
+            return Ok(());
+        }
+        // Not kept open: it would be in the way of a DROP DATABASE.
+        let sql = Sql::connect_to(&self.pg.site.dir, self.pg.port(), &original.database).await?;
+        let advance =
+            format!("SELECT pg_replication_slot_advance('{name}', '{to}') WHERE pg_is_in_recovery()");
+        sql.rows("advance a slot", &advance).await.map(drop)
+    }
+
+    /// Forgets what waits for a restart: it was the word of a leader that we don't follow now.
+    pub fn forget_uncopied_slots(&self) {
+        self.uncopied().clear();
+    }
+
+    /// The names of the logical slots that are to outlive a change of leaders: of a leader the
+    /// originals, of a standby the copies that can be used.
+    ///
+    /// # Errors
+    /// `Sql` and its kin.
+    pub async fn slot_names(&self) -> Result<Vec<String>> {
+        let question = if self.pg.differences().failover_slots { FAILOVER_NAMES } else { NAMES };
+        let rows = self.pg.sql().await?.rows("list its logical slots", question).await?;
+        Ok(rows.iter().filter_map(|row| text(row, "slot_name")).map(ToString::to_string).collect())
+    }
+
+    /// What waits for a restart, in words.
+    pub fn uncopied_slots(&self) -> Vec<String> {
+        self.uncopied().keys().map(|name| format!("{UNCOPIED_SLOT} {name}")).collect()
+    }
+
+    fn uncopied(&self) -> MutexGuard<'_, Uncopied> {
+        self.uncopied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Puts copies of `slots` in place, between the stop of a standby and its start.
+    pub async fn place_slot_copies(&self, slots: &[LogicalSlot]) -> Result<()> {
+        let _no_start = self.settings.lock_files().await;
+        if self.pg.site.guard.status().await?.postmaster.is_some() {
+            return Ok(());
+        }
+        self.forget_uncopied_slots();
+        slots.iter().try_for_each(|slot| self.place(slot))
+    }
+
+    /// Before a start: with a logical slot and a lower `wal_level` the server would refuse it.
+    pub fn remove_slots_unless_logical(&self) -> Result<()> {
+        if self.pg.config().is_logical() {
+            return Ok(());
+        }
+        self.pg.site.dir.shared_slots().try_for_each(|slot| {
+            tracing::warn!(slot = %slot.display(), "a logical slot is dropped, as wal_level was lowered");
+            rename(slot.clone(), slot.with_extension("tmp"))
+        })
+    }
+
+    fn place(&self, slot: &LogicalSlot) -> Result<()> {
+        let (folder, owner) = (self.pg.site.dir.slot(&slot.name), self.pg.site.run_as);
+        let making = folder.with_extension("tmp");
+        remove_tree(&making)?;
+        durable::make_dir(&making, 0o700, owner)?;
+        durable::replace(&making.join("state"), &slot.state, owner)?;
+        durable::replace(&making.join(SHARED_SLOT), b"", owner)?;
+        rename(making, folder)
+    }
+
+    /// The slots that a restart can put in place.
+    pub fn ready_to_place(&self) -> Vec<LogicalSlot> {
+        self.uncopied().values().flatten().cloned().collect()
+    }
+}
+
+/// A slot is there whole or not at all: PostgreSQL removes folders named `*.tmp` when it starts.
+fn rename(from: PathBuf, to: PathBuf) -> Result<()> {
+    std::fs::rename(&from, &to).map_err(Error::file("rename", from))?;
+    Ok(to.parent().map_or(Ok(()), durable::sync_dir)?)
+}
+
+async fn oldest_wal(sql: &Sql) -> Result<Lsn> {
+    let rows = sql.rows("tell its oldest WAL", OLDEST).await?;
+    rows.first()
+        .and_then(|row| read(row, "oldest"))
+        .ok_or_else(|| Error::BadAnswer("no oldest WAL".to_string()))
+}
+
+fn is_lost(row: &SimpleQueryRow) -> bool {
+    text(row, "restart_lsn").is_none()
+}

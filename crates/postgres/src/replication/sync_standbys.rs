@@ -1,0 +1,241 @@
+//! The commit rule on a running leader: barriers, and changes proven by flush
+//! positions of walsenders, never by the return of a statement (C-7, C-9, (i)).
+//!
+//! Each probe also compares the server's rule with the one last set, because our own files may be edited.
+//! The rule itself is chosen elsewhere.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::{Lsn, MemberId, Rule};
+
+use crate::config::{write_nobody, write_rule};
+use crate::error::{Error, Result};
+use crate::instance::{Instance, POLL};
+use crate::layout::NodeDir;
+use crate::replication::slots::have_slots_of;
+use crate::settings::Settings;
+use crate::sql::{Sql, read, text};
+
+/// A walsender that lags behind a rule change for longer is ended.
+pub const LAGGING_LIMIT: Duration = Duration::from_secs(2);
+/// Longest that a rule change may take to be proven before it is judged again.
+pub const CHANGE_LIMIT: Duration = Duration::from_secs(15);
+
+struct Sender {
+    pid: u32,
+    member: Option<MemberId>,
+    flush: Lsn,
+}
+
+/// The rule that `tanist.sync.conf` was last given, once the server was seen to run with it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InForce {
+    rule: Rule,
+    /// The last probe found another.
+    overridden: bool,
+}
+
+/// Longest that a reload may take to be seen by new connections.
+const RELOAD_LIMIT: Duration = Duration::from_secs(5);
+/// One that is not seen after so long may be overridden; mostly it takes milliseconds.
+const OVERRIDDEN_AFTER: Duration = Duration::from_millis(100);
+
+const SIGHUP: i32 = 1;
+
+/// Sets, proves and enforces `synchronous_standby_names`.
+pub struct SyncStandbys {
+    pg: Arc<Instance>,
+    settings: Arc<Settings>,
+    /// The rule that the server must run with.
+    in_force: Mutex<Option<InForce>>,
+}
+
+impl SyncStandbys {
+    pub fn new(pg: Arc<Instance>, settings: Arc<Settings>) -> SyncStandbys {
+        SyncStandbys { pg, settings, in_force: Mutex::default() }
+    }
+
+    /// C6: a record that k members of the rule have flushed. Gives its end.
+    ///
+    /// # Errors
+    /// `Hung` when the limit passes first.
+    pub async fn barrier(&self, rule: &Rule, limit: Duration) -> Result<Lsn> {
+        let sql = self.pg.sql().await?;
+        let lsn = emit(&sql).await?;
+        let began = Instant::now();
+        while !acked(&senders(&sql).await?, rule, lsn) {
+            if began.elapsed() > limit {
+                return Err(Error::Hung {
+                    what: "be acknowledged by the standbys of the commit rule",
+                    limit,
+                });
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(lsn)
+    }
+
+    /// M2: puts `to` in force on every walsender and proves it. Gives the
+    /// position before which everything is on an ack set of `to`.
+    ///
+    /// The data barrier is written after the config barrier is proven. Say k goes
+    /// from 1 to 2, and n3's walsender stands still between reading the settings
+    /// and its replies: it may yet release by k = 1 what only n2 has, and that may
+    /// lie behind the config barrier's own record. (Found by `model`.)
+    ///
+    /// # Errors
+    /// `BarrierStuck`, `Hung`, `Overridden`.
+    pub async fn change_rule(&self, from: &Rule, to: &Rule) -> Result<Lsn> {
+        self.put_in_force(to).await?;
+        let sql = self.pg.sql().await?;
+        if from.is_leader_only() && !to.is_leader_only() {
+            // C-9: backends look at a flag that the checkpointer keeps.
+            self.pg.checkpoint().await?;
+        }
+        let named: BTreeSet<&MemberId> = from.standbys().union(to.standbys()).collect();
+        let began = Instant::now();
+        every_walsender_reads(&sql, &named, began).await?;
+        let lsn = emit(&sql).await?;
+        while !acked(&senders(&sql).await?, to, lsn) {
+            in_time(began)?;
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(lsn)
+    }
+
+    fn in_force(&self) -> MutexGuard<'_, Option<InForce>> {
+        self.in_force.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
+    /// writes an older rule over this one.
+    pub fn write_names(&self, dir: &NodeDir, rule: Option<&Rule>) -> Result<bool> {
+        *self.in_force() = None;
+        match rule {
+            Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
+            None => write_nobody(dir, self.pg.site.run_as),
+        }
+    }
+
+    pub fn note_in_force(&self, rule: &Rule) {
+        *self.in_force() = Some(InForce { rule: rule.clone(), overridden: false });
+    }
+
+    /// Puts our files right if `found`, the server's `synchronous_standby_names`, is not ours, and says so
+    /// then. `before` is `in_force` as of before the server was asked: a rule that changed meanwhile is no finding.
+    pub async fn keep_in_force(&self, before: Option<InForce>, found: &str) -> Option<Error> {
+        let before = before?;
+        let overridden = found != before.rule.to_setting();
+        self.in_force().as_mut().filter(|now| **now == before)?.overridden = overridden;
+        if !overridden {
+            return None;
+        }
+        let trouble = Error::Overridden { name: "synchronous_standby_names", found: found.to_string() };
+        if !before.overridden {
+            tracing::error!("{trouble}: our files are written anew");
+        }
+        if let Err(why) = self.rewrite_files().await {
+            tracing::debug!(%why, "the commit rule is not put back yet");
+        }
+        Some(trouble)
+    }
+
+    /// Reloads also where no file differs: the edit may have been undone without a reload.
+    async fn rewrite_files(&self) -> Result<()> {
+        if let Some(now) = &*self.in_force() {
+            write_rule(&self.pg.site.dir, &now.rule, self.pg.differences(), self.pg.site.run_as)?;
+        }
+        self.settings.keep_configured(true).await
+    }
+
+    /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
+    pub async fn put_in_force(&self, rule: &Rule) -> Result<()> {
+        let names = rule.to_setting();
+        have_slots_of(&self.pg, rule).await?;
+        self.write_names(&self.pg.site.dir, Some(rule))?;
+        // Also when the file says so already: whoever wrote it may have died before it signalled.
+        self.pg.site.guard.signal(SIGHUP).await?;
+        let (began, mut rewritten) = (Instant::now(), false);
+        loop {
+            let found = self.pg.sql().await?.value("show its rule", "SHOW synchronous_standby_names").await?;
+            if found == names {
+                break;
+            }
+            if began.elapsed() > RELOAD_LIMIT {
+                return Err(Error::Overridden { name: "synchronous_standby_names", found });
+            }
+            // Our reload may have brought an edit of `tanist.conf` to life that lay there unread.
+            if began.elapsed() > OVERRIDDEN_AFTER && !rewritten {
+                rewritten = self.settings.keep_configured(false).await.is_ok();
+            }
+            tokio::time::sleep(POLL).await;
+        }
+        // Forked after every child was signalled: the first may have been before (C-7).
+        self.pg.sql().await?;
+        self.note_in_force(rule);
+        Ok(())
+    }
+
+    pub fn rule_in_force(&self) -> Option<InForce> {
+        self.in_force().clone()
+    }
+}
+
+/// The config barrier: a walsender that replies to a record written after the reload has
+/// read the new settings. One that lags is ended, and a new one begins with them.
+async fn every_walsender_reads(sql: &Sql, named: &BTreeSet<&MemberId>, began: Instant) -> Result<()> {
+    let lsn = emit(sql).await?;
+    loop {
+        let all = senders(sql).await?;
+        let behind =
+            all.iter().find(|s| s.member.as_ref().is_some_and(|m| named.contains(m)) && s.flush < lsn);
+        match behind {
+            None => return Ok(()),
+            Some(s) if began.elapsed() > LAGGING_LIMIT => {
+                sql.rows("end a walsender", &format!("SELECT pg_terminate_backend({})", s.pid)).await?;
+            }
+            Some(_) => {}
+        }
+        in_time(began)?;
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn in_time(began: Instant) -> Result<()> {
+    if began.elapsed() > CHANGE_LIMIT {
+        return Err(Error::Hung { what: "put the new commit rule in force", limit: CHANGE_LIMIT });
+    }
+    Ok(())
+}
+
+fn acked(senders: &[Sender], rule: &Rule, lsn: Lsn) -> bool {
+    rule.is_acked_by(senders.iter().filter(|s| s.flush >= lsn).filter_map(|s| s.member.as_ref()))
+}
+
+/// Writes a record and gives a position behind its commit. It also makes
+/// standbys reply, which frees waiters after a change (finding 5).
+async fn emit(sql: &Sql) -> Result<Lsn> {
+    let what = "write a barrier";
+    sql.rows(what, "SELECT pg_logical_emit_message(true, 'tanist', 'barrier')").await?;
+    let rows = sql.rows(what, "SELECT pg_current_wal_insert_lsn() AS lsn").await?;
+    rows.first().and_then(|r| read(r, "lsn")).ok_or_else(|| Error::BadAnswer("no position".to_string()))
+}
+
+/// Walsenders that stream, each through its own slot (C-8).
+async fn senders(sql: &Sql) -> Result<Vec<Sender>> {
+    let query = "SELECT r.pid, r.application_name, r.flush_lsn, s.slot_name FROM pg_stat_replication r \
+                 LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid";
+    let rows = sql.rows("list its walsenders", query).await?;
+    let sender = |row| {
+        let member: Option<MemberId> = read(row, "application_name");
+        let own_slot = |m: &MemberId| text(row, "slot_name") == Some(m.slot_name().as_str());
+        Some(Sender {
+            pid: read(row, "pid")?,
+            member: member.filter(own_slot),
+            flush: read(row, "flush_lsn").unwrap_or(Lsn::ZERO),
+        })
+    };
+    Ok(rows.iter().filter_map(sender).collect())
+}

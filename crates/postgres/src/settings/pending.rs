@@ -1,0 +1,79 @@
+//! Which settings wait for a restart of our server, as `pg_settings` tells.
+//!
+//! That view costs ten times as much as all else in a probe, so it is read when something may
+//! have changed: after a reload of ours, with a new connection, and now and then, for somebody
+//! else may have had the server reload.
+
+use std::cmp::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use cluster::policy::{leader_goes_first, way_of_limit};
+use tokio_postgres::SimpleQueryRow;
+
+use crate::error::Result;
+use crate::instance::Instance;
+use crate::sql::{Sql, text};
+
+pub const PENDING: &str = "SELECT name, setting FROM pg_settings WHERE pending_restart ORDER BY name";
+
+/// Longest that what we know is taken for new.
+const AGE_MAX: Duration = Duration::from_secs(15);
+/// A reload reaches our connection some time after the signal.
+const AFTER_RELOAD: Duration = Duration::from_secs(3);
+
+/// What waits, and until when it is looked up again and again.
+#[derive(Debug, Default)]
+struct Pending {
+    names: Vec<String>,
+    limit_falls: bool,
+    seen: Option<Instant>,
+    reloaded: Option<Instant>,
+}
+
+/// Caches the settings that wait for a restart.
+pub struct PendingRestart {
+    pg: Arc<Instance>,
+    known: Mutex<Pending>,
+}
+
+impl PendingRestart {
+    pub fn new(pg: Arc<Instance>) -> PendingRestart {
+        PendingRestart { pg, known: Mutex::default() }
+    }
+
+    /// A reload has begun: what waits may be different from now on.
+    pub fn look_for_pending(&self) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).reloaded = Some(Instant::now());
+    }
+
+    /// The same, as last seen.
+    pub fn known_pending(&self) -> Vec<String> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).names.clone()
+    }
+
+    /// Names of settings that wait for a restart, and `ServerReport::limit_falls`.
+    pub async fn pending_restart(&self, sql: &Sql) -> Result<(Vec<String>, bool)> {
+        {
+            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let settled = known.reloaded.is_none_or(|at| at.elapsed() > AFTER_RELOAD);
+            if settled && known.seen.is_some_and(|at| at.elapsed() < AGE_MAX) {
+                return Ok((known.names.clone(), known.limit_falls));
+            }
+        }
+        let rows = sql.rows("tell what waits for a restart", "EXECUTE tanist_pending").await?;
+        let names: Vec<String> =
+            rows.iter().filter_map(|r| text(r, "name").map(ToString::to_string)).collect();
+        let limit_falls = leader_goes_first(rows.iter().filter_map(|row| self.way_of_limit(row)));
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        (known.names, known.limit_falls, known.seen) = (names.clone(), limit_falls, Some(Instant::now()));
+        Ok((names, limit_falls))
+    }
+
+    /// How the value to come compares with that in force, if the setting in `row` is a limit.
+    fn way_of_limit(&self, row: &SimpleQueryRow) -> Option<Ordering> {
+        let name = text(row, "name")?;
+        let wanted = self.pg.config().in_force(&self.pg.site.dir, self.pg.differences());
+        way_of_limit(name, text(row, "setting")?, wanted.get(name)?)
+    }
+}

@@ -1,0 +1,301 @@
+//! Has our own PostgreSQL judge settings before anybody agrees on them: one that it refuses would
+//! keep it from starting, or make it ignore every later reload.
+//!
+//! Each parameter that differs is asked for by itself, for a plain sentence; then all together,
+//! by a trial start. Lines of `pg_hba.conf` are read by the running server
+//! from the file itself, which is ours again a moment later.
+//!
+//! No server need run for parameters: that none does may be the fault of the ones in force.
+//!
+//! Never puts anything in force.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use cluster::policy::LIMITS;
+use cluster::redact::is_secret_rule;
+use serde::{Deserialize, Serialize};
+
+use crate::blocking::off_loop;
+use crate::config::hba::File;
+use crate::config::{Floor, ServerConfig, hba};
+use crate::error::{Error, Result};
+use crate::programs::promotion;
+use crate::quote::literal;
+use crate::settings::Settings;
+use crate::settings::trial_start::try_to_start;
+use crate::sql::{Sql, read, text};
+
+/// What a server says of settings that it may get.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Judgement {
+    /// What it refuses, a sentence each.
+    pub refused: Vec<String>,
+    /// What it would only take with its next start.
+    pub restart: Vec<Waits>,
+}
+
+/// A parameter that waits for a restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Waits {
+    /// Its name.
+    pub name: String,
+    /// As the server runs with it, in PostgreSQL's own unit.
+    pub from: String,
+    /// As it is to be; empty: as built.
+    pub to: String,
+}
+
+const STARTED_WITH: &str =
+    "SELECT lower(name) AS name, setting FROM pg_settings WHERE context = 'postmaster'";
+const LIBRARIES: &str = "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'";
+/// Libraries that a trial start does not load, and where they are looked for if not on `dynamic_library_path`.
+const OF_SESSIONS: [(&str, Option<&str>); 2] =
+    [("session_preload_libraries", None), ("local_preload_libraries", Some("$libdir/plugins"))];
+const HBA: &str = "SELECT line_number AS line, coalesce(type, '') AS kind, coalesce(array_to_json(database)::text, '[]') AS databases, \
+    coalesce(array_to_json(user_name)::text, '[]') AS users, coalesce(auth_method, '') AS method, \
+    coalesce(error, '') AS error FROM pg_hba_file_rules";
+const IDENT: &str = "SELECT line_number AS line, coalesce(error, '') AS error FROM pg_ident_file_mappings";
+
+impl Settings {
+    /// Judges the cluster's parameters and lines in `asked`.
+    ///
+    /// # Errors
+    /// Why it could not be asked.
+    pub async fn validate(&self, asked: ServerConfig) -> Result<Judgement> {
+        let one = |why: Error| Judgement { refused: vec![why.to_string()], ..Judgement::default() };
+        if let Err(why) =
+            asked.check().and_then(|()| promotion::check(asked.promotion, &self.pg.site.programs))
+        {
+            return Ok(one(why));
+        }
+        let asked = ServerConfig { floor: Floor::default(), ..asked };
+        let now = self.pg.config();
+        let changed = changed(&now.parameters, &asked.parameters);
+        let mut judgement = Judgement::default();
+        let mut plain = BTreeMap::new();
+        for name in &changed {
+            match self.plain_value(&asked, name).await {
+                Ok(value) => drop(plain.insert(name.clone(), value)),
+                Err(why @ Error::BadParameter { .. }) => judgement.refused.push(why.to_string()),
+                Err(why) => return Err(why),
+            }
+        }
+        let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
+        if !changed.is_empty() && judgement.refused.is_empty() {
+            let why = try_to_start(&self.pg, &all).await?;
+            judgement
+                .refused
+                .extend(why.map(|why| format!("TAN0409: a server could not start with them: {why}")));
+        }
+        if !judgement.refused.is_empty() {
+            return Ok(judgement);
+        }
+        let libraries =
+            OF_SESSIONS.iter().any(|(n, _)| changed.iter().any(|c| c == n) && all.contains_key(*n));
+        let access = asked.hba != now.hba || asked.ident != now.ident;
+        let sql = match self.pg.sql().await {
+            Ok(sql) => sql,
+            Err(why) if libraries || access => return Err(why),
+            // Nothing waits for the restart of one that does not run.
+            Err(_) => return Ok(judgement),
+        };
+        if libraries {
+            let folder = sql.value("tell where its libraries are", LIBRARIES).await?;
+            judgement.refused.extend(missing_libraries(&all, &folder));
+        }
+        if access {
+            judgement.refused.extend(self.validate_access(&sql, &asked).await?);
+        }
+        // What waits already is no news, and waits all the same.
+        for name in self.pending.known_pending().into_iter().filter(|name| !changed.contains(name)) {
+            let value = self.plain_value(&asked, &name).await?;
+            plain.insert(name, value);
+        }
+        // Limits decide the order of a restart, which may come before the server has seen that they wait.
+        for (name, value) in LIMITS.iter().filter_map(|name| all.get_key_value(*name)) {
+            plain.entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        judgement.restart = waiting(&sql, &plain).await?;
+        Ok(judgement)
+    }
+
+    /// A parameter as PostgreSQL would show it in its own unit; empty for one that is as built, or
+    /// that an extension judges once it is loaded.
+    async fn plain_value(&self, asked: &ServerConfig, name: &str) -> Result<String> {
+        let all = asked.in_force(&self.pg.site.dir, self.pg.differences());
+        match all.get(name) {
+            Some(value) if !name.contains('.') => {
+                self.pg.site.programs.plain_value(name, value, self.pg.site.run_as).await
+            }
+            Some(_) | None => Ok(String::new()),
+        }
+    }
+
+    /// Puts the lines where the server finds them, has it read them, and puts ours back.
+    async fn validate_access(&self, sql: &Sql, asked: &ServerConfig) -> Result<Vec<String>> {
+        let held = self.files.lock().await;
+        self.access_owed.store(true, Ordering::Release);
+        let (dir, owner) = (self.pg.site.dir.clone(), self.pg.site.run_as);
+        let candidate = asked.clone();
+        let differences = self.pg.differences();
+        let texts = candidate.access(differences, owner).map(|(_, text)| text);
+        let put = {
+            let dir = dir.clone();
+            off_loop(move || candidate.install_access(&dir, differences, owner)).await
+        };
+        let read = async {
+            put?;
+            let mut refused = refused_rules(sql, &texts[0], &asked.hba).await?;
+            refused.extend(self.refused_names(sql, &texts[1], &asked.ident).await?);
+            Ok(refused)
+        };
+        let refused: Result<Vec<String>> = read.await;
+        let now = self.pg.config();
+        off_loop(move || now.install_access(&dir, differences, owner)).await?;
+        self.access_owed.store(false, Ordering::Release);
+        drop(held);
+        // Somebody may have had the server reload just then.
+        self.reload_owed.store(true, Ordering::Release);
+        self.reload_if_owed().await?;
+        refused
+    }
+
+    async fn refused_names(&self, sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
+        if self.pg.differences().ident_view {
+            let rows = sql.rows("read pg_ident.conf", IDENT).await?;
+            let why = |row| text(row, "error").filter(|e| !e.is_empty()).map(ToString::to_string);
+            let refused = rows
+                .iter()
+                .filter_map(|row| Some(bad(File::Ident, line(file, read(row, "line")?), &why(row)?)));
+            return Ok(refused.collect());
+        }
+        // Older servers have no view of it, and leave out the whole file for one bad line.
+        let mut refused = Vec::new();
+        for l in lines.iter().filter(|l| !l.trim_start().starts_with('#')) {
+            let words: Vec<&str> = l.split_whitespace().collect();
+            if words.len() != 3 {
+                refused.push(bad(File::Ident, l, "it takes a map, a system's user and a role"));
+            } else if let Some(pattern) = words[1].strip_prefix('/')
+                && let Err(why) =
+                    sql.rows("try a pattern", &format!("SELECT '' ~ {}", literal(pattern))).await
+            {
+                refused.push(bad(File::Ident, l, &why.to_string()));
+            }
+        }
+        Ok(refused)
+    }
+}
+
+/// Those of `wanted` that the server takes only when it starts, and does not run with.
+async fn waiting(sql: &Sql, wanted: &BTreeMap<String, String>) -> Result<Vec<Waits>> {
+    let waits = |row| {
+        let (name, from) = (text(row, "name")?, text(row, "setting").unwrap_or_default());
+        let to = wanted.get(name).filter(|to| *to != from)?;
+        Some(Waits { name: name.into(), from: from.into(), to: to.clone() })
+    };
+    Ok(sql.rows("tell what it was started with", STARTED_WITH).await?.iter().filter_map(waits).collect())
+}
+
+async fn refused_rules(sql: &Sql, file: &str, lines: &[String]) -> Result<Vec<String>> {
+    let mut refused = Vec::new();
+    for row in sql.rows("read pg_hba.conf", HBA).await? {
+        let rule = line(file, read(&row, "line").unwrap_or(0));
+        let names = |column| {
+            serde_json::from_str::<Vec<String>>(text(&row, column).unwrap_or("[]")).unwrap_or_default()
+        };
+        let word = |column| text(&row, column).unwrap_or_default();
+        let error = Some(word("error")).filter(|e| !e.is_empty());
+        let ours = || hba::objection(word("kind"), &names("databases"), &names("users"), word("method"));
+        if let Some(why) = error.or_else(|| ours().filter(|_| lines.iter().any(|l| l == rule))) {
+            refused.push(bad(File::Hba, rule, why));
+        }
+    }
+    Ok(refused)
+}
+
+fn line(file: &str, number: usize) -> &str {
+    file.lines().nth(number.saturating_sub(1)).unwrap_or_default()
+}
+
+fn bad(file: File, line: &str, why: &str) -> String {
+    // PostgreSQL quotes the word that it cannot read, which may be part of a password. It quotes only known
+    // names after "authentication option" and "authentication method".
+    let is_safe = !is_secret_rule(line)
+        || ["authentication option \"", "authentication method \""]
+            .iter()
+            .any(|start| why.starts_with(start));
+    let why = match why.split_once([':', '"']).filter(|_| !is_safe) {
+        Some((what, _)) => {
+            format!("{}. A password with spaces or commas needs double quotes", what.trim_end())
+        }
+        None => why.to_string(),
+    };
+    Error::BadRule { file: file.name(), line: line.to_string(), why }.to_string()
+}
+
+/// Libraries that every session loads, and that are not there; `libdir` is what `$libdir` stands for.
+fn missing_libraries(all: &BTreeMap<String, String>, libdir: &str) -> Vec<String> {
+    let path = all.get("dynamic_library_path").map_or("$libdir", String::as_str);
+    let mut missing = Vec::new();
+    for (setting, folders) in OF_SESSIONS {
+        let is_there = |file: &str| {
+            let file = file.replace("$libdir", libdir);
+            Path::new(&file).is_file() || Path::new(&format!("{file}.so")).is_file()
+        };
+        let is_found = |name: &str| match name.contains('/') {
+            true => is_there(name),
+            false => folders.unwrap_or(path).split(':').any(|folder| is_there(&format!("{folder}/{name}"))),
+        };
+        let named = all.get(setting).map_or("", String::as_str);
+        let names = named.split(',').map(|n| n.trim().trim_matches('"')).filter(|n| !n.is_empty());
+        for name in names.filter(|name| !is_found(name)) {
+            let why = format!("the library '{name}' is not installed, and nobody could connect without it");
+            missing.push(Error::BadParameter { name: setting.into(), why }.to_string());
+        }
+    }
+    missing
+}
+
+/// Names whose values differ.
+fn changed(old: &BTreeMap<String, String>, new: &BTreeMap<String, String>) -> Vec<String> {
+    let mut names: Vec<String> =
+        old.keys().chain(new.keys()).filter(|n| old.get(*n) != new.get(*n)).cloned().collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_for_a_refusal_quotes_no_part_of_a_password() {
+        let reason = |line, why| bad(File::Hba, line, why).replace(line, "");
+        let secret = "host a a all ldap ldapbindpasswd=my hush";
+        for why in [
+            "authentication option not in name=value format: hush",
+            "unrecognized authentication option name: \"hush\"",
+            "could not parse LDAP URL \"ldap://u:hush@l\": Bad parameter",
+        ] {
+            assert!(
+                !reason(secret, why).contains("hush") && reason(secret, why).contains(&why[..20]),
+                "{why}"
+            );
+            assert!(reason("host a a all md5 x", why).ends_with(why));
+        }
+    }
+
+    #[test]
+    fn only_what_differs_is_asked_for() {
+        let map =
+            |pairs: &[(&str, &str)]| pairs.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
+        let old = map(&[("a", "1"), ("b", "1"), ("c", "1")]);
+        assert_eq!(changed(&old, &map(&[("b", "2"), ("c", "1"), ("d", "1")])), ["a", "b", "d"]);
+        assert_eq!(line("one\ntwo\n", 2), "two");
+    }
+}
