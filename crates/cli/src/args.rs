@@ -1,12 +1,23 @@
-//! Value parsers for the flags that plan something: the syntax of `api::times`, limited to a year.
+//! Flags and value parsers for times and durations, in the syntax of `api::times`.
+
+use std::time::Duration;
 
 use api::times;
 
+use crate::output::now_ms;
+
 const YEAR_MS: u64 = 366 * 86_400_000;
 
+#[derive(clap::Args)]
+pub struct WhenArgs {
+    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = future_time)]
+    pub at: Option<u64>,
+}
+
 /// Unix milliseconds of a time within the next year.
-pub fn parse(text: &str) -> Result<u64, String> {
-    let now = crate::when::now_ms();
+pub fn future_time(text: &str) -> Result<u64, String> {
+    let now = now_ms();
     let at = times::time(text, now)?;
     match at.checked_sub(now) {
         None if text.parse::<u64>().is_ok() => {
@@ -19,10 +30,23 @@ pub fn parse(text: &str) -> Result<u64, String> {
 }
 
 /// Milliseconds of a duration.
-pub fn span(text: &str) -> Result<u64, String> {
+pub fn duration_ms(text: &str) -> Result<u64, String> {
     let ms = u64::try_from(times::duration(text)?.as_millis()).ok();
     let allowed = ms.filter(|ms| (1..=YEAR_MS).contains(ms));
     allowed.ok_or_else(|| "the duration must be more than 0 and at most a year".to_string())
+}
+
+/// As long as RDS keeps events.
+const AWS_DURATION_MAX: Duration = Duration::from_secs(14 * 86_400);
+
+/// A duration that RDS and CloudWatch can look back over.
+pub fn aws_duration(text: &str) -> Result<Duration, String> {
+    let span = Duration::from_millis(duration_ms(text)?);
+    if span.is_zero() || span > AWS_DURATION_MAX {
+        Err("it must be more than 0, and 14 days at most".into())
+    } else {
+        Ok(span)
+    }
 }
 
 #[cfg(test)]
@@ -31,8 +55,8 @@ mod tests {
 
     #[test]
     fn plans_lie_within_the_next_year() {
-        assert!(span("0s").is_err() && span("10").is_err() && span("400d").is_err());
-        assert_eq!(span("10m"), Ok(600_000));
-        assert!(parse("1").is_err() && parse("+9000h").is_err() && parse("+1h").is_ok());
+        assert!(duration_ms("0s").is_err() && duration_ms("10").is_err() && duration_ms("400d").is_err());
+        assert_eq!(duration_ms("10m"), Ok(600_000));
+        assert!(future_time("1").is_err() && future_time("+9000h").is_err() && future_time("+1h").is_ok());
     }
 }

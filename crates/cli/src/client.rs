@@ -1,34 +1,27 @@
-//! Finds the cluster and the token, in the order that docs promise.
+//! Finds the cluster's agents and the API token, and fetches the status.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use api::address_book::each_once;
 use api::host_config::{HostConfig, each};
-use api::{Client, Trust};
+use api::{Client, ClientError, Status, Trust};
 use playground::Stage;
 
-use crate::verb::host;
-
+/// The default path of a host's configuration.
+pub const CONFIG: &str = "/etc/tanist/tanist.toml";
 const DEFAULT: &str = "http://127.0.0.1:8008";
 
-/// What the command line says about the cluster to use.
-pub struct Flags<'a> {
-    pub api: Option<&'a str>,
-    pub token_file: Option<&'a Path>,
-    pub ca_file: Option<&'a Path>,
-}
-
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
-pub fn client(flags: &Flags<'_>) -> Result<Client> {
+pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
     let playground = Stage::open(Path::new("./playground")).ok().map(|stage| stage.client());
     // A user who cannot read the file needs no more than the default.
-    let host = HostConfig::load(Path::new(host::CONFIG)).ok();
-    let named = flags.api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
+    let host = HostConfig::load(Path::new(CONFIG)).ok();
+    let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
     let mut client = match (named, playground) {
         (Some(list), playground) => named_client(&list, playground, host.as_ref()),
         (None, Some(playground)) => {
-            if Path::new(host::CONFIG).exists() {
+            if Path::new(CONFIG).exists() {
                 let name = host.map_or(String::new(), |host| format!(" \"{}\"", host.cluster));
                 eprintln!(
                     "note: using the playground in ./playground, not this host's cluster{name}. Change the directory to use that one"
@@ -38,11 +31,11 @@ pub fn client(flags: &Flags<'_>) -> Result<Client> {
         }
         (None, None) => host.as_ref().map_or_else(|| Client::of(DEFAULT.to_string()), of_host),
     };
-    if let Some(file) = token_file_named(flags.token_file) {
+    if let Some(file) = token_file_named(token_file) {
         client.token = Some(token(&file)?);
     }
     let from_environment = || std::env::var_os("TANIST_API_CA_FILE").map(PathBuf::from);
-    if let Some(file) = flags.ca_file.map(Path::to_path_buf).or_else(from_environment) {
+    if let Some(file) = ca_file.map(Path::to_path_buf).or_else(from_environment) {
         client.trust = Trust::Require(file);
     }
     Ok(client)
@@ -91,6 +84,11 @@ fn agents(host: &HostConfig) -> Vec<String> {
     let own = each(&host.listen.api).next().unwrap_or_default();
     let own = own.replace("[::]", "[::1]").replace("0.0.0.0", "127.0.0.1");
     each_once(std::iter::once(own).chain(known).chain(others).map(|a| format!("http://{a}")))
+}
+
+/// The status reported by the agent with the newest term and revision.
+pub async fn current_status(client: &Client) -> Result<Status, ClientError> {
+    client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! How a change of leaders ended: with whom it was asked for, or not.
+//! Waits for a switchover or failover, and checks that the requested member became the leader.
 //!
 //! A script that asked for n1 must not read a success when n3 leads.
 
@@ -9,39 +9,44 @@ use api::verbs::Done;
 use api::{Client, Status, history};
 use cluster::NodeId;
 
-use crate::verb::change::current;
+use crate::client::current_status;
 
 /// Longest that a change of leaders is waited for while no member reports progress.
 const SETTLED_LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Which change was asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Verb {
+pub enum LeaderChange {
     Switchover,
     Failover,
 }
 
-impl Verb {
-    fn word(self) -> &'static str {
+impl LeaderChange {
+    fn name(self) -> &'static str {
         match self {
-            Verb::Switchover => "switchover",
-            Verb::Failover => "failover",
+            LeaderChange::Switchover => "switchover",
+            LeaderChange::Failover => "failover",
         }
     }
 }
 
 /// Waits until a later term takes writes, or the switchover was called off.
-pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&NodeId>) -> Result<Done> {
-    let (began, what) = (Instant::now(), verb.word());
+pub async fn wait_for_leader(
+    client: &Client,
+    before: &Status,
+    change: LeaderChange,
+    to: Option<&NodeId>,
+) -> Result<Done> {
+    let (began, what) = (Instant::now(), change.name());
     let limit =
         before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
     let (mut waited, mut advanced) = (None, began);
     while advanced.elapsed() < limit {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // While leaders change an agent may have nothing to say.
-        let Ok(now) = current(client).await else { continue };
+        let Ok(now) = current_status(client).await else { continue };
         if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
             advanced = Instant::now();
         }
@@ -51,7 +56,7 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
             waited = Some(why.clone());
         }
         if now.term > before.term && now.writable {
-            let leader = led_by(before, &now, verb, to)?;
+            let leader = led_by(before, &now, change, to)?;
             let said = format!(
                 "{leader} leads and takes writes (term {}); asked {} ms ago",
                 now.term,
@@ -59,14 +64,14 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
             );
             return Ok(Done { said, term: now.term, dry_run: false });
         }
-        if verb == Verb::Switchover
+        if change == LeaderChange::Switchover
             && now.term == before.term
             && now.switchover.is_none()
             && now.writable
-            && began.elapsed() > LOOK * 4
+            && began.elapsed() > POLL_INTERVAL * 4
         {
-            let told = history::since(client, 0).await.unwrap_or_default();
-            let why = told.last().map_or(String::new(), |e| format!(": {}", e.what));
+            let events = history::since(client, 0).await.unwrap_or_default();
+            let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
                 "TAN0007: the {what} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"
             );
@@ -78,10 +83,10 @@ pub async fn settled(client: &Client, before: &Status, verb: Verb, to: Option<&N
 }
 
 /// Who leads `now`, if that is what was asked for.
-fn led_by(before: &Status, now: &Status, verb: Verb, to: Option<&NodeId>) -> Result<String> {
-    let (leader, what) = (now.leader.clone().unwrap_or_default(), verb.word());
+fn led_by(before: &Status, now: &Status, change: LeaderChange, to: Option<&NodeId>) -> Result<String> {
+    let (leader, what) = (now.leader.clone().unwrap_or_default(), change.name());
     // A forced failover may rightly end with the one that was, unless a promotion was meant.
-    if before.leader == now.leader && (verb == Verb::Switchover || now.rds.is_some()) {
+    if before.leader == now.leader && (change == LeaderChange::Switchover || now.rds.is_some()) {
         bail!(
             "TAN0008: after the {what} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
             now.term,
@@ -111,15 +116,15 @@ mod tests {
     #[test]
     fn only_the_leader_that_was_asked_for_is_a_success() {
         let n1 = NodeId::new("n1").expect("a good name");
-        let end = |verb, to, leader| led_by(&led("n2", 4), &led(leader, 5), verb, to);
-        for verb in [Verb::Switchover, Verb::Failover] {
-            assert_eq!(end(verb, Some(&n1), "n1").expect("as asked"), "n1");
-            assert_eq!(end(verb, None, "n3").expect("anybody"), "n3");
-            let why = end(verb, Some(&n1), "n3").expect_err("another leads").to_string();
+        let end = |change, to, leader| led_by(&led("n2", 4), &led(leader, 5), change, to);
+        for change in [LeaderChange::Switchover, LeaderChange::Failover] {
+            assert_eq!(end(change, Some(&n1), "n1").expect("as asked"), "n1");
+            assert_eq!(end(change, None, "n3").expect("anybody"), "n3");
+            let why = end(change, Some(&n1), "n3").expect_err("another leads").to_string();
             assert!(why.starts_with("TAN0010: ") && why.contains("it is n3 that leads"), "{why}");
         }
-        let again = end(Verb::Switchover, Some(&n1), "n2").expect_err("none of it").to_string();
+        let again = end(LeaderChange::Switchover, Some(&n1), "n2").expect_err("none of it").to_string();
         assert!(again.starts_with("TAN0008: "), "{again}");
-        assert_eq!(end(Verb::Failover, None, "n2").expect("it may rightly lead again"), "n2");
+        assert_eq!(end(LeaderChange::Failover, None, "n2").expect("it may rightly lead again"), "n2");
     }
 }

@@ -1,16 +1,37 @@
-//! Log lines as journald wants them: the priority first (`sd-daemon(3)`), and no time, as it has its own.
+//! Log setup. Under journald a line starts with its priority (`sd-daemon(3)`) and has no timestamp.
 //!
-//! They go by stderr like all others: journald's own socket would keep an agent waiting when it is full.
+//! Lines go to stderr there too: journald's own socket would keep an agent waiting when it is full.
 
 use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{Format, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 
-/// The usual lines, unless stderr is the journal.
-pub struct Lines;
+/// Logs through the guard. A blocked log must neither end nor delay the agent.
+pub fn log_to_guard() {
+    let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::Lossy).with_ansi(false);
+    let log = log.log_internal_errors(false).event_format(LogFormat).with_filter(log_filter());
+    tracing_subscriber::registry().with(log).init();
+}
 
-impl<S, N> FormatEvent<S, N> for Lines
+/// Logs to stderr, for the long-running commands other than the agent.
+pub fn log_to_stderr() {
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    tracing_subscriber::registry().with(log.event_format(LogFormat).with_filter(log_filter())).init();
+}
+
+/// What is logged: `$TANIST_LOG` as in `warn` or `info,store=debug`, else `info`.
+fn log_filter() -> Targets {
+    let info = Targets::new().with_default(LevelFilter::INFO);
+    std::env::var("TANIST_LOG").ok().and_then(|asked| asked.parse().ok()).unwrap_or(info)
+}
+
+/// The usual lines, unless stderr is the journal.
+struct LogFormat;
+
+impl<S, N> FormatEvent<S, N> for LogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,

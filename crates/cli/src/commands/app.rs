@@ -8,7 +8,8 @@ use drill::app::{App, AppError};
 use playground::Stage;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::say;
+use crate::globals::Globals;
+use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -23,7 +24,7 @@ pub struct Args {
     connections: u16,
 }
 
-pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let url = match &args.url {
         Some(url) => with_password(url, std::env::var("PGPASSWORD").ok().as_deref()),
         None => {
@@ -36,11 +37,11 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
     let app = App::open(&url, &args.listen, args.connections.into()).await?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let address = app.address()?;
-    if json {
-        say::out(&serde_json::json!({ "url": format!("http://{address}/api") }).to_string());
+    if globals.json {
+        output::print(&serde_json::json!({ "url": format!("http://{address}/api") }).to_string());
     } else {
-        say::out(&format!("GET reads and POST writes at http://{address}/api; Ctrl-C ends it."));
-        say::out(&format!("  ab -k -t 20 -n 1000000 -c 100 http://{address}/api"));
+        output::print(&format!("GET reads and POST writes at http://{address}/api; Ctrl-C ends it."));
+        output::print(&format!("  ab -k -t 20 -n 1000000 -c 100 http://{address}/api"));
     }
     app.serve(async {
         tokio::select! {

@@ -13,23 +13,22 @@ use api::verbs::Done;
 use cluster::NodeId;
 use peers::certs::Issued;
 
-use super::change::tell;
-use crate::say;
-use crate::when::Clock;
+use crate::globals::Globals;
+use crate::output::{self, Clock, print_done};
 
 /// As many letters of a print as tell authorities apart.
-const PRINT: usize = 12;
+const FINGERPRINT_LEN: usize = 12;
 /// Longest that new passwords are carried on to members that do not take them.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SECRETS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    deed: Deed,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum Deed {
+enum Command {
     /// When each member's ends, and whom it believes.
     Show,
     /// A new certificate for every member. Nobody fails over, and no client notices.
@@ -57,20 +56,27 @@ enum Deed {
     },
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
-    match &args.deed {
-        Deed::Show => {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    match &args.command {
+        Command::Show => {
             let all: Document = client.get("/v1/certificates").await?;
-            say::out(&if json { serde_json::to_string(&all)? } else { shown(&all, &Clock::here()) });
+            output::print(&if globals.json {
+                serde_json::to_string(&all)?
+            } else {
+                render(&all, &Clock::local())
+            });
             Ok(ExitCode::SUCCESS)
         }
-        Deed::Rotate { secrets: true, keep_superuser, .. } => secrets(client, *keep_superuser, json).await,
-        Deed::Rotate { authority, finish, .. } => {
+        Command::Rotate { secrets: true, keep_superuser, .. } => {
+            secrets(client, *keep_superuser, globals.json).await
+        }
+        Command::Rotate { authority, finish, .. } => {
             let body = RotateBody { authority: *authority, finish: *finish };
             let done: Done = client.send("POST", "/v1/certificates/rotate", &body).await?;
-            tell(&done, json)
+            print_done(&done, globals.json)
         }
-        Deed::Proxy { name, to } => proxy(client, name, to, json).await,
+        Command::Proxy { name, to } => proxy(client, name, to, globals.json).await,
     }
 }
 
@@ -79,16 +85,16 @@ async fn secrets(client: &Client, keep_superuser: bool, json: bool) -> Result<Ex
     let (body, began) = (SecretsBody { keep_superuser }, Instant::now());
     loop {
         match client.send::<Done>("POST", "/v1/secrets/rotate", &body).await {
-            Err(ClientError::Refused(why)) if why.code == HALF_WAY && began.elapsed() < PATIENCE => {}
-            answer => return tell(&answer?, json),
+            Err(ClientError::Refused(why)) if why.code == HALF_WAY && began.elapsed() < SECRETS_TIMEOUT => {}
+            answer => return print_done(&answer?, json),
         }
     }
 }
 
-fn shown(all: &Document, clock: &Clock) -> String {
+fn render(all: &Document, clock: &Clock) -> String {
     let mut rows =
         vec![["member", "certificate ends", "signed by", "believes"].map(ToString::to_string).to_vec()];
-    let short = |print: &str| print.chars().take(PRINT).collect::<String>();
+    let short = |print: &str| print.chars().take(FINGERPRINT_LEN).collect::<String>();
     rows.extend(all.iter().map(|(name, said)| match said {
         Ok(HostCertificate { until_ms, by, believed, .. }) => {
             let believed: Vec<String> = believed
@@ -102,7 +108,7 @@ fn shown(all: &Document, clock: &Clock) -> String {
     let half_way = |said: &Result<HostCertificate, String>| said.as_ref().is_ok_and(|c| c.replaces_secrets);
     let half_way: Vec<&str> =
         all.iter().filter(|(_, said)| half_way(said)).map(|(n, _)| n.as_str()).collect();
-    let mut text = say::table(&rows);
+    let mut text = output::table(&rows);
     if !half_way.is_empty() {
         let _ = write!(
             text,
@@ -127,14 +133,14 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     std::fs::write(folder.join("ca.crt"), &given.authorities).with_context(unwritten)?;
     std::fs::write(&config, text(&folder, &given)).with_context(unwritten)?;
     if json {
-        say::out(&serde_json::json!({ "config": config }).to_string());
+        output::print(&serde_json::json!({ "config": config }).to_string());
         return Ok(ExitCode::SUCCESS);
     }
-    say::out(&format!(
+    output::print(&format!(
         "Copy '{}' to the proxy's host, at the same path, and start it there:\n",
         folder.display()
     ));
-    say::out(&format!("tanist proxy --config {}", config.display()));
+    output::print(&format!("tanist proxy --config {}", config.display()));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -172,7 +178,7 @@ mod tests {
             ..HostCertificate::default()
         };
         let all = Document::from([("n1".into(), Ok(one)), ("n2".into(), Err("it can't be reached".into()))]);
-        let said = shown(&all, &Clock::utc(1_797_000_000_000));
+        let said = render(&all, &Clock::utc(1_797_000_000_000));
         assert!(said.contains("n1      2026-12-18        abababababab"), "{said}");
         assert!(
             said.contains("n2      not known                       it can't be reached")
@@ -180,7 +186,7 @@ mod tests {
             "{said}"
         );
         let between = HostCertificate { replaces_secrets: true, ..HostCertificate::default() };
-        let said = shown(&Document::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
+        let said = render(&Document::from([("n3".into(), Ok(between))]), &Clock::utc(1_797_000_000_000));
         assert!(said.contains("good still on n3"), "{said}");
     }
 }

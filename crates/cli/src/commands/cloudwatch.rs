@@ -6,13 +6,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::{Client, Status};
+use api::Status;
 use rds::{Aws, Datum};
 use serde_json::json;
 use tokio::time::MissedTickBehavior;
 
-use crate::say;
-use crate::verb::change::current;
+use crate::args::aws_duration;
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::logging::log_to_stderr;
+use crate::output;
 
 /// List prices in us-east-1, US dollars (aws.amazon.com/cloudwatch/pricing): a metric for a month, and a call.
 const PRICES: (f64, f64) = (0.30, 0.01 / 1000.0);
@@ -27,7 +30,7 @@ pub struct Args {
     #[arg(long, default_value = "Tanist")]
     namespace: String,
     /// Between two calls. CloudWatch keeps the least, most and mean of each minute.
-    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = super::rds::span)]
+    #[arg(long, default_value = "60s", value_name = "TIME", value_parser = aws_duration)]
     every: Duration,
     /// Publish once, and end.
     #[arg(long)]
@@ -38,25 +41,26 @@ pub struct Args {
 }
 
 /// The first round must succeed, so that what is set up wrongly is seen at once; later ones may fail.
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
-    let status = current(client).await?;
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let status = current_status(client).await?;
     let first = data(&status);
     if args.dry_run {
-        say::out(&told(&first, args, json));
+        output::print(&render(&first, args, globals.json));
         return Ok(ExitCode::SUCCESS);
     }
     let aws = Aws::load(args.region.as_deref()).await?;
     aws.publish(&args.namespace, &first).await?;
-    say::out(&told(&first, args, json));
+    output::print(&render(&first, args, globals.json));
     if args.once {
         return Ok(ExitCode::SUCCESS);
     }
-    super::run::log_to_stderr();
+    log_to_stderr();
     let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + args.every, args.every);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         rounds.tick().await;
-        let now = current(client).await.map(|now| data(&now)).unwrap_or_else(|why| {
+        let now = current_status(client).await.map(|now| data(&now)).unwrap_or_else(|why| {
             tracing::warn!("{why}");
             vec![datum(&status.cluster, None, ("Writable", "None", 0.0))]
         });
@@ -98,7 +102,7 @@ fn datum(
     Datum { name, dimensions: dimensions.collect(), unit, value }
 }
 
-fn told(data: &[Datum], args: &Args, json: bool) -> String {
+fn render(data: &[Datum], args: &Args, json: bool) -> String {
     let dollars = data.len() as f64 * PRICES.0 + MONTH.div_duration_f64(args.every) * PRICES.1;
     let (namespace, every) = (&args.namespace, args.every.as_secs());
     if json {
@@ -113,7 +117,7 @@ fn told(data: &[Datum], args: &Args, json: bool) -> String {
     };
     format!(
         "{}\n\n{} metrics in {namespace}, in one call every {every} s: about {dollars:.2} USD a month at the list prices of us-east-1.",
-        say::table(&data.iter().map(row).collect::<Vec<_>>()),
+        output::table(&data.iter().map(row).collect::<Vec<_>>()),
         data.len()
     )
 }

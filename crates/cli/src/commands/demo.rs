@@ -14,14 +14,15 @@ use playground::Stage;
 use playground::fault;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
 
-use crate::say;
+use crate::globals::Globals;
+use crate::output;
 
 /// Load runs alone before, between and after the events.
-const BREATH: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_secs(3);
 /// It ran, and a write was lost or the cluster did not heal.
 const LIMIT_NOT_MET: u8 = 3;
 /// Longest that anything is waited for.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -45,17 +46,17 @@ pub struct Args {
     keep: bool,
 }
 
-struct Show {
+struct Demo {
     stage: Stage,
     load: Load,
     json: bool,
     events: Vec<(&'static str, Duration, Duration)>,
 }
 
-pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
-    let tell = |text: &str| {
-        if !json {
-            say::out(text);
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let log = |text: &str| {
+        if !globals.json {
+            output::print(text);
         }
     };
     let began = Instant::now();
@@ -70,7 +71,7 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
         isolate: false,
         store: None,
     };
-    tell(&format!("Making a cluster of {} nodes...", args.nodes));
+    log(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
     let up = Stage::up(&options).await;
     // Also where it did not come up: what is left of it is ours.
@@ -80,22 +81,22 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
         std::fs::write(made.plan.dir.join(DEMO_MARK), "")?;
     }
     let stage = up?;
-    tell(&format!("It is whole after {}.", say::span(millis(began.elapsed()))));
+    log(&format!("It is whole after {}.", output::span(millis(began.elapsed()))));
     // Clients come in by the front door, as an application does.
     let url = stage.document().write_url;
     prepare(&url).await.map_err(|e| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs"))?;
     let load = Load::start(&url, CLIENTS)
         .map_err(|e| anyhow!("TAN0708: the cluster takes no writes: {e}. See its logs"))?;
-    let mut show = Show { stage, load, json, events: Vec::new() };
-    show.play().await?;
-    let Show { stage, load, events, .. } = show;
-    let healed = stage.wait_whole(PATIENCE).await.is_ok();
+    let mut demo = Demo { stage, load, json: globals.json, events: Vec::new() };
+    demo.play().await?;
+    let Demo { stage, load, events, .. } = demo;
+    let healed = stage.wait_whole(TIMEOUT).await.is_ok();
     let history = load.finish().await;
     let findings = examine(&stage, &history)
         .await
         .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
-    let told = history::since(&stage.client(), 0).await.unwrap_or_default();
-    let pass = report(&events, &history, &findings, healed, &told, json)?;
+    let entries = history::since(&stage.client(), 0).await.unwrap_or_default();
+    let pass = report(&events, &history, &findings, healed, &entries, globals.json)?;
     if !args.keep {
         stage.down(true)?;
         let _ = std::fs::remove_dir_all(&args.dir);
@@ -120,42 +121,42 @@ fn millis(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Show {
-    fn tell(&self, text: &str) {
+impl Demo {
+    fn log(&self, text: &str) {
         if !self.json {
-            say::out(&format!("{:>8}  {text}", say::span(millis(self.load.elapsed()))));
+            output::print(&format!("{:>8}  {text}", output::span(millis(self.load.elapsed()))));
         }
     }
 
     async fn play(&mut self) -> Result<()> {
-        tokio::time::sleep(BREATH).await;
+        tokio::time::sleep(PAUSE).await;
         let from = self.leader().await?;
-        self.tell(&format!("planned switchover away from {}", from.name));
+        self.log(&format!("planned switchover away from {}", from.name));
         let began = self.load.elapsed();
         let body = SwitchoverBody::default();
         let _: Done = self.stage.client().send("POST", "/v1/switchover", &body).await?;
         self.settle("switchover", began, &from).await?;
         let leader = self.leader().await?;
-        self.tell(&format!("kill -9 of the postmaster of {}", leader.name));
+        self.log(&format!("kill -9 of the postmaster of {}", leader.name));
         let began = self.load.elapsed();
         fault::kill_postmaster(&self.stage, &leader);
         self.settle("postmaster", began, &leader).await?;
         let leader = self.leader().await?;
-        self.tell(&format!("every process of {} killed at once", leader.name));
+        self.log(&format!("every process of {} killed at once", leader.name));
         let began = self.load.elapsed();
         fault::kill_node(&self.stage, &leader);
         self.settle("node", began, &leader).await?;
-        self.tell(&format!("{} is started again", leader.name));
+        self.log(&format!("{} is started again", leader.name));
         self.stage.start(&leader)?;
-        self.stage.wait_whole(PATIENCE).await?;
-        self.tell("the cluster is whole again");
-        tokio::time::sleep(BREATH).await;
+        self.stage.wait_whole(TIMEOUT).await?;
+        self.log("the cluster is whole again");
+        tokio::time::sleep(PAUSE).await;
         Ok(())
     }
 
     async fn leader(&self) -> Result<PlannedNode> {
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < TIMEOUT {
             let status = self.stage.status().await.filter(|s| s.writable);
             let node = status.and_then(|s| s.leader).and_then(|l| self.stage.plan.node(&l).cloned());
             if let Some(node) = node {
@@ -169,23 +170,23 @@ impl Show {
     /// Waits until another leads and writes flow, and lets the rest come back.
     async fn settle(&mut self, name: &'static str, began: Duration, old: &PlannedNode) -> Result<()> {
         let before = self.load.acknowledged();
-        let patience = Instant::now();
+        let waiting = Instant::now();
         loop {
             let leader = self.leader().await?;
             let moved = leader.name != old.name || name == "postmaster";
             if moved && self.load.acknowledged() > before + 20 {
-                self.tell(&format!("{} leads, writes flow", leader.name));
+                self.log(&format!("{} leads, writes flow", leader.name));
                 break;
             }
-            if patience.elapsed() > PATIENCE {
+            if waiting.elapsed() > TIMEOUT {
                 return Err(anyhow!("TAN0711: writes did not come back after '{name}'. See 'tanist status'"));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if name != "node" {
-            self.stage.wait_whole(PATIENCE).await?;
+            self.stage.wait_whole(TIMEOUT).await?;
         }
-        tokio::time::sleep(BREATH).await;
+        tokio::time::sleep(PAUSE).await;
         self.events.push((name, began, self.load.elapsed()));
         Ok(())
     }
@@ -196,7 +197,7 @@ fn report(
     history: &History,
     findings: &Findings,
     healed: bool,
-    told: &[Entry],
+    entries: &[Entry],
     json: bool,
 ) -> Result<bool> {
     let gaps: Vec<(&str, u64)> =
@@ -211,25 +212,31 @@ fn report(
             "errors": { "unknown": findings.unknown, "failed": findings.failed },
             "healed": healed, "verdict": verdict,
         });
-        say::out(&serde_json::to_string(&document)?);
+        output::print(&serde_json::to_string(&document)?);
         return Ok(pass);
     }
-    say::out("\nWhat the cluster says happened:");
-    for e in told {
-        say::out(&format!("  {}  term {:<3} {:<4} {}", say::clock(e.at_ms), e.term, e.by, e.what));
+    output::print("\nWhat the cluster says happened:");
+    for e in entries {
+        output::print(&format!(
+            "  {}  term {:<3} {:<4} {}",
+            output::time_of_day(e.at_ms),
+            e.term,
+            e.by,
+            e.what
+        ));
     }
-    say::out("\nWrites were away for:");
+    output::print("\nWrites were away for:");
     for (name, ms) in &gaps {
-        say::out(&format!("  {name:<12} {}", say::span(*ms)));
+        output::print(&format!("  {name:<12} {}", output::span(*ms)));
     }
-    say::out(&format!(
+    output::print(&format!(
         "\n{} writes acknowledged, {} of unknown fate, {} refused.",
         findings.acknowledged, findings.unknown, findings.failed
     ));
     for (member, lost) in &findings.lost {
-        say::out(&format!("  {member} lacks {lost} of the acknowledged ones"));
+        output::print(&format!("  {member} lacks {lost} of the acknowledged ones"));
     }
-    say::out(&format!(
+    output::print(&format!(
         "\nVerdict: {}",
         if pass { "PASS, no acknowledged write was lost and the cluster healed" } else { "FAIL" }
     ));

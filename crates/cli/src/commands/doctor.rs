@@ -10,14 +10,14 @@ use api::{Checkup, Client, ClientError};
 use doctor::{Diagnosis, Facts, Finding, Host, Level};
 use tokio::task::JoinSet;
 
-use crate::say;
-use crate::verb::change::current;
-use crate::when::now_ms;
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output::{self, now_ms};
 
 /// An agent examines itself for one at a time; so often it is asked for a turn.
 const ASKS_MAX: u32 = 3;
 const BUSY: &str = "TAN0782";
-/// What an agent says that is older than this verb.
+/// What an agent says that is older than this command.
 const UNKNOWN: &str = "TAN0614";
 /// It ran, and something would hurt.
 const HURTS: u8 = 3;
@@ -34,14 +34,15 @@ fn code(text: &str) -> Result<String, String> {
     number.map(|_| text.to_string()).ok_or_else(|| "a code is TAN and four digits, as in TAN0761".to_string())
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
-    let said = doctor::examine(&gather(client).await?).except(&args.except);
-    say::out(&if json { serde_json::to_string(&said)? } else { words(&said) });
-    Ok(if said.hurts { ExitCode::from(HURTS) } else { ExitCode::SUCCESS })
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let diagnosis = doctor::examine(&gather(client).await?).except(&args.except);
+    output::print(&if globals.json { serde_json::to_string(&diagnosis)? } else { render(&diagnosis) });
+    Ok(if diagnosis.hurts { ExitCode::from(HURTS) } else { ExitCode::SUCCESS })
 }
 
 async fn gather(client: &Client) -> Result<Facts> {
-    let before = current(client).await?;
+    let before = current_status(client).await?;
     if before.rds.is_some() {
         anyhow::bail!(
             "TAN0920: the servers of this cluster are Amazon's. 'tanist status' and 'tanist rds status' say what would hurt"
@@ -59,7 +60,7 @@ async fn gather(client: &Client) -> Result<Facts> {
             (name, Err(why)) => drop(facts.silent.insert(name, reason(&why))),
         }
     }
-    facts.status = current(client).await?;
+    facts.status = current_status(client).await?;
     facts.before = before;
     Ok(facts)
 }
@@ -88,23 +89,23 @@ fn reason(why: &ClientError) -> String {
     }
 }
 
-fn words(said: &Diagnosis) -> String {
-    let hurting = said.findings.iter().filter(|f| f.level != Level::Remark).count();
+fn render(diagnosis: &Diagnosis) -> String {
+    let hurting = diagnosis.findings.iter().filter(|f| f.level != Level::Remark).count();
     let found = match hurting {
         0 => "Nothing was found that would hurt".to_string(),
         1 => "One thing would hurt".to_string(),
         n => format!("{n} things would hurt"),
     };
     let leader =
-        said.leader.as_ref().map_or("which nobody leads".to_string(), |l| format!("which {l} leads"));
-    let mut out = vec![format!("{found} in the next failover of {}, {leader}.", said.cluster)];
-    out.extend(said.findings.iter().map(finding));
-    out.push(format!("\nWell: {}.", said.well.join("; ")));
-    if !said.excepted.is_empty() {
-        out.push(format!("Left out as asked: {}.", said.excepted.join(", ")));
+        diagnosis.leader.as_ref().map_or("which nobody leads".to_string(), |l| format!("which {l} leads"));
+    let mut out = vec![format!("{found} in the next failover of {}, {leader}.", diagnosis.cluster)];
+    out.extend(diagnosis.findings.iter().map(finding));
+    out.push(format!("\nWell: {}.", diagnosis.well.join("; ")));
+    if !diagnosis.excepted.is_empty() {
+        out.push(format!("Left out as asked: {}.", diagnosis.excepted.join(", ")));
     }
     out.push("Not checked:".to_string());
-    out.extend(said.unchecked.iter().map(|u| format!("  {}: {}", u.what, u.why)));
+    out.extend(diagnosis.unchecked.iter().map(|u| format!("  {}: {}", u.what, u.why)));
     out.join("\n")
 }
 

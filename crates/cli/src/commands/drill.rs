@@ -17,8 +17,9 @@ use drill::server::without_password;
 use playground::Stage;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::say;
-use crate::verb::change::current;
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output;
 
 /// It ran, and a stated limit was not met.
 const LIMIT_NOT_MET: u8 = 3;
@@ -96,40 +97,35 @@ fn share(text: &str) -> Result<f64, String> {
     good.ok_or_else(|| "it is a number from 0 to below 1, as the verdict rests on writes".to_string())
 }
 
-/// Plays a drill. `client` is the cluster that was named, if one was; `own_token`: with a token file.
-pub async fn run(
-    args: &Args,
-    (client, own_token): (impl FnOnce() -> Result<Client>, bool),
-    yes: bool,
-    json: bool,
-) -> Result<ExitCode> {
+/// Runs a drill.
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     if args.list {
-        list(json)?;
+        list(globals.json)?;
         return Ok(ExitCode::SUCCESS);
     }
     let plan = wanted(args)?;
     can_be_written(args)?;
-    let cluster = found(args, client()?, own_token).await?;
+    let cluster = find_cluster(args, globals.client()?, globals.has_token_file()).await?;
     let stand = ready(cluster, plan, args.plan.is_some()).await?;
     if args.dry_run {
-        foretell(&stand, json)?;
+        print_dry_run(&stand, globals.json)?;
         return Ok(ExitCode::SUCCESS);
     }
-    confirm(&stand, yes)?;
+    confirm(&stand, globals.yes)?;
     let (cluster, table) = (stand.cluster.clone(), stand.table.clone());
-    let tell = |progress: &Progress| {
-        if !json {
+    let on_progress = |progress: &Progress| {
+        if !globals.json {
             show(progress);
         }
     };
     let outcome = tokio::select! {
-        outcome = play(stand, command(), &tell) => outcome?,
-        () = told_to_end() => return Ok(broken_off(&cluster, &table).await),
+        outcome = play(stand, command(), &on_progress) => outcome?,
+        () = termination() => return Ok(abort(&cluster, &table).await),
     };
-    let written = write_down(args, &outcome);
+    let written = write_reports(args, &outcome);
     // A disk that is full by now takes nobody's verdict away.
-    if json {
-        say::out(&serde_json::to_string(&outcome)?);
+    if globals.json {
+        output::print(&serde_json::to_string(&outcome)?);
     } else {
         conclude(&outcome, args.report.as_deref().filter(|_| written.is_ok()));
     }
@@ -138,7 +134,7 @@ pub async fn run(
 }
 
 /// Ctrl-C, or a pipeline that ends us.
-async fn told_to_end() {
+async fn termination() {
     let Ok(mut terminate) = signal(SignalKind::terminate()) else { return std::future::pending().await };
     tokio::select! {
         _ = tokio::signal::ctrl_c() => {}
@@ -147,11 +143,11 @@ async fn told_to_end() {
 }
 
 /// Leaves nothing behind, unless it is told to end once more.
-async fn broken_off(cluster: &Cluster, table: &str) -> ExitCode {
+async fn abort(cluster: &Cluster, table: &str) -> ExitCode {
     eprintln!("\nbroken off; what was broken is being mended, 'tanist status' tells how far that is");
     let gone = tokio::select! {
         gone = leave(cluster, table) => gone,
-        () = told_to_end() => false,
+        () = termination() => false,
     };
     if !gone {
         eprintln!("the table of the drill is left: DROP TABLE {table}");
@@ -159,7 +155,7 @@ async fn broken_off(cluster: &Cluster, table: &str) -> ExitCode {
     ExitCode::from(1)
 }
 
-fn write_down(args: &Args, outcome: &Outcome) -> Result<(), DrillError> {
+fn write_reports(args: &Args, outcome: &Outcome) -> Result<(), DrillError> {
     files(args).try_for_each(|(path, text)| report::write(path, &text(outcome)))
 }
 
@@ -175,11 +171,11 @@ fn can_be_written(args: &Args) -> Result<(), DrillError> {
     Ok(())
 }
 
-type Text = fn(&Outcome) -> String;
+type Renderer = fn(&Outcome) -> String;
 
 /// Those that are asked for, and what goes into each.
-fn files(args: &Args) -> impl Iterator<Item = (&Path, Text)> {
-    let all: [(_, Text); 3] =
+fn files(args: &Args) -> impl Iterator<Item = (&Path, Renderer)> {
+    let all: [(_, Renderer); 3] =
         [(&args.report, report::page), (&args.junit, report::junit), (&args.operations, report::operations)];
     all.into_iter().filter_map(|(path, text)| Some((path.as_deref()?, text)))
 }
@@ -187,11 +183,11 @@ fn files(args: &Args) -> impl Iterator<Item = (&Path, Text)> {
 fn list(json: bool) -> Result<()> {
     let all = suite::all();
     if json {
-        say::out(&serde_json::to_string(&all)?);
+        output::print(&serde_json::to_string(&all)?);
         return Ok(());
     }
     let rows: Vec<Vec<String>> = all.iter().map(|p| vec![p.name.clone(), p.about.clone()]).collect();
-    say::out(&say::table(&rows));
+    output::print(&output::table(&rows));
     Ok(())
 }
 
@@ -213,7 +209,7 @@ fn wanted(args: &Args) -> Result<Plan, DrillError> {
 }
 
 /// The playground in its folder, unless another cluster was named.
-async fn found(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
+async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
     // Whoever names agents of the playground means it too.
     let meant = |s: &Stage| named.urls.iter().all(|u| s.client().urls.contains(u));
     let stage = match &args.dir {
@@ -223,7 +219,7 @@ async fn found(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
     };
     let Some(stage) = stage else {
         // That nobody answers is the more useful answer.
-        if current(&named).await?.rds.is_some() {
+        if current_status(&named).await?.rds.is_some() {
             anyhow::bail!(
                 "TAN0920: the servers of this cluster are Amazon's. 'tanist failover' and 'tanist rds failover' rehearse there"
             );
@@ -256,19 +252,19 @@ fn hits(stand: &Stand) -> Vec<String> {
     stand.plan.steps.iter().map(words).collect()
 }
 
-fn foretell(stand: &Stand, json: bool) -> Result<()> {
+fn print_dry_run(stand: &Stand, json: bool) -> Result<()> {
     if json {
         let document = serde_json::json!({ "dry_run": true, "plan": stand.plan, "left_out": stand.left_out });
-        say::out(&serde_json::to_string(&document)?);
+        output::print(&serde_json::to_string(&document)?);
         return Ok(());
     }
-    say::out(&format!(
+    output::print(&format!(
         "On {}, with {} clients at work:",
         stand.survey.status.cluster, stand.plan.load.clients
     ));
-    hits(stand).iter().for_each(|line| say::out(&format!("  {line}")));
-    stand.left_out.iter().for_each(|l| say::out(&format!("  left out: {}: {}", l.name, l.why)));
-    say::out("Nothing was touched.");
+    hits(stand).iter().for_each(|line| output::print(&format!("  {line}")));
+    stand.left_out.iter().for_each(|l| output::print(&format!("  left out: {}: {}", l.name, l.why)));
+    output::print("Nothing was touched.");
     Ok(())
 }
 
@@ -311,14 +307,14 @@ fn gap(ms: u64) -> String {
 }
 
 fn conclude(o: &Outcome, page: Option<&Path>) {
-    say::out("");
+    output::print("");
     let mut rows = vec![vec!["writes away for".to_string(), String::new(), "errors".to_string()]];
     rows.extend(o.steps.iter().map(|s| vec![format!("  {}", s.name), gap(s.gap_ms), s.errors.to_string()]));
     if !o.steps.is_empty() {
-        say::out(&say::table(&rows));
+        output::print(&output::table(&rows));
     }
-    o.left_out.iter().for_each(|l| say::out(&format!("  {} was left out: {}", l.name, l.why)));
-    say::out(&format!(
+    o.left_out.iter().for_each(|l| output::print(&format!("  {} was left out: {}", l.name, l.why)));
+    output::print(&format!(
         "\n{} writes acknowledged, {} lost; {} errors; answers within {} ms (p50) and {} ms (p99).",
         o.acknowledged,
         o.lost,
@@ -326,11 +322,11 @@ fn conclude(o: &Outcome, page: Option<&Path>) {
         o.write_latency.p50_ms,
         o.write_latency.p99_ms
     ));
-    o.misses.iter().for_each(|m| say::out(&format!("! {m}")));
+    o.misses.iter().for_each(|m| output::print(&format!("! {m}")));
     if let Some(page) = page {
-        say::out(&format!("The report is in {}.", page.display()));
+        output::print(&format!("The report is in {}.", page.display()));
     }
-    say::out(&format!("Verdict: {}", o.verdict.to_uppercase()));
+    output::print(&format!("Verdict: {}", o.verdict.to_uppercase()));
 }
 
 /// This command again, without what nobody else should read.

@@ -2,6 +2,7 @@
 //!
 //! Printed, never put anywhere: where it belongs is the operator's to say.
 
+mod patroni_yaml;
 mod prometheus;
 mod routers;
 mod systemd;
@@ -9,24 +10,24 @@ mod systemd;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::Client;
 
-use crate::say;
+use crate::globals::Globals;
+use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    neighbour: Neighbour,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum Neighbour {
+enum Command {
     /// A scrape configuration for every agent; with --json, targets for file_sd_configs.
     Prometheus(prometheus::Args),
     /// HAProxy's configuration: a port for those who write, another for those who read.
     Haproxy(routers::HaproxyArgs),
     /// A patroni.yml for this host, with the cluster's settings and without passwords.
-    PatroniYaml(crate::patroni::export::Args),
+    PatroniYaml(patroni_yaml::Args),
     /// Where PgBouncer's databases are, for '%include' in its pgbouncer.ini.
     Pgbouncer(routers::PgbouncerArgs),
     /// Connection strings that name every server: for psql, JDBC, .NET and Go.
@@ -35,15 +36,16 @@ enum Neighbour {
     Systemd(systemd::Args),
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
-    let text = match &args.neighbour {
-        Neighbour::Prometheus(args) => prometheus::text(client, args, json).await?,
-        Neighbour::Haproxy(args) => routers::haproxy(client, args, json).await?,
-        Neighbour::PatroniYaml(args) => crate::patroni::export::text(client, args, json).await?,
-        Neighbour::Pgbouncer(args) => routers::pgbouncer(client, args, json).await?,
-        Neighbour::Libpq(args) => routers::libpq(client, args, json).await?,
-        Neighbour::Systemd(args) => systemd::text(args, json)?,
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let text = match &args.command {
+        Command::Prometheus(args) => prometheus::text(client, args, globals.json).await?,
+        Command::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
+        Command::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
+        Command::Pgbouncer(args) => routers::pgbouncer(client, args, globals.json).await?,
+        Command::Libpq(args) => routers::libpq(client, args, globals.json).await?,
+        Command::Systemd(args) => systemd::text(args, globals.json)?,
     };
-    say::out(text.trim_end());
+    output::print(text.trim_end());
     Ok(ExitCode::SUCCESS)
 }

@@ -4,15 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::Client;
 use api::history::{self, Entry};
 
-use super::look::width;
-use crate::when::{Clock, lasted};
-use crate::{say, words};
+use crate::globals::Globals;
+use crate::output::{self, Clock, lasted, terminal};
 
 /// Between two questions of `--follow`.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -24,26 +22,30 @@ pub struct Args {
     follow: bool,
 }
 
-pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
     let mut since = args.since.unwrap_or(0);
-    let mut page = Page::new(width());
+    let mut printer = Printer::new(terminal::width());
     let mut entries = history::since(client, since).await?;
-    if json && !args.follow {
-        say::out(&serde_json::to_string(&entries)?);
+    if globals.json && !args.follow {
+        output::print(&serde_json::to_string(&entries)?);
         return Ok(ExitCode::SUCCESS);
     }
     loop {
-        let clock = Clock::here();
-        if json {
-            entries.iter().filter_map(|e| serde_json::to_string(e).ok()).for_each(|line| say::out(&line));
+        let clock = Clock::local();
+        if globals.json {
+            entries
+                .iter()
+                .filter_map(|e| serde_json::to_string(e).ok())
+                .for_each(|line| output::print(&line));
         } else {
-            page.lines(&entries, &clock).iter().for_each(|line| say::out(line));
+            printer.lines(&entries, &clock).iter().for_each(|line| output::print(line));
         }
         if !args.follow {
             return Ok(ExitCode::SUCCESS);
         }
         since = entries.last().map_or(since, |e| e.revision);
-        if tokio::time::timeout(LOOK, say::unheard()).await.is_ok() {
+        if tokio::time::timeout(POLL_INTERVAL, output::stdout_closed()).await.is_ok() {
             return Ok(ExitCode::SUCCESS);
         }
         // Agents that are away for a while are no reason to stop: that is when people follow.
@@ -52,21 +54,21 @@ pub async fn run(client: &Client, args: &Args, json: bool) -> Result<ExitCode> {
 }
 
 /// What was printed last: headings are printed once.
-struct Page {
+struct Printer {
     width: usize,
     term: Option<u64>,
     date: Option<String>,
 }
 
-impl Page {
-    fn new(width: usize) -> Page {
-        Page { width, term: None, date: None }
+impl Printer {
+    fn new(width: usize) -> Printer {
+        Printer { width, term: None, date: None }
     }
 
     fn lines(&mut self, entries: &[Entry], clock: &Clock) -> Vec<String> {
         let mut lines = Vec::new();
         if self.date.is_none() && !entries.is_empty() {
-            lines.push(clock.says());
+            lines.push(clock.zone_note());
         }
         let by = entries.iter().map(|e| e.by.chars().count()).max().unwrap_or(0);
         for (i, e) in entries.iter().enumerate() {
@@ -82,7 +84,7 @@ impl Page {
             self.date = Some(date);
             let start = format!("  {}  {:<by$}  ", clock.fine(e.at_ms), e.by);
             let indent = start.chars().count();
-            let text = words::wrap(&e.what, self.width.saturating_sub(indent));
+            let text = output::wrap(&e.what, self.width.saturating_sub(indent));
             let margin = |n: usize| if n == 0 { start.clone() } else { " ".repeat(indent) };
             lines.extend(text.iter().enumerate().map(|(n, l)| format!("{}{l}", margin(n))));
         }
@@ -106,13 +108,13 @@ fn heading(rest: &[Entry], seen: bool, clock: &Clock) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::top::tests::{AT, events};
+    use crate::fixtures::{AT, events};
 
     #[test]
     fn events_stand_below_their_term_and_their_day() {
-        let mut page = Page::new(60);
-        let said = page.lines(&events(), &Clock::utc(AT)).join("\n");
-        assert_eq!(said, include_str!("../top/frames/history.txt").trim_end(), "\n{said}");
-        assert!(page.lines(&[], &Clock::utc(AT)).is_empty());
+        let mut printer = Printer::new(60);
+        let said = printer.lines(&events(), &Clock::utc(AT)).join("\n");
+        assert_eq!(said, include_str!("testdata/history.txt").trim_end(), "\n{said}");
+        assert!(printer.lines(&[], &Clock::utc(AT)).is_empty());
     }
 }

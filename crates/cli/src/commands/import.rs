@@ -6,16 +6,17 @@ use std::process::ExitCode;
 use anyhow::{Result, anyhow};
 use neighbours::text::one_line;
 
-use crate::{patroni, say};
+use crate::globals::Globals;
+use crate::{output, patroni};
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    from: From,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum From {
+enum Command {
     /// PgBouncer's ini file, as a configuration of the proxy: TOML on stdout, what was left out on stderr.
     Pgbouncer {
         /// Its pgbouncer.ini.
@@ -44,14 +45,14 @@ enum Part {
 }
 
 /// Prints it.
-pub fn run(args: &Args, json: bool) -> Result<ExitCode> {
-    match &args.from {
-        From::Pgbouncer { file } => {
+pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    match &args.command {
+        Command::Pgbouncer { file } => {
             let import = proxy::pgbouncer::import(file)?;
             import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
             print!("{}", import.toml);
         }
-        From::Patroni(args) => of_patroni(args, json)?,
+        Command::Patroni(args) => of_patroni(args, globals.json)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -67,14 +68,14 @@ fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
         wrong(args.dynamic.as_ref().filter(|_| refusal.in_dynamic).unwrap_or(&args.file), refusal.why)
     })?;
     if json {
-        say::out(&serde_json::to_string(&import)?);
+        output::print(&serde_json::to_string(&import)?);
         return Ok(());
     }
     let (host, settings) = (import.host.trim_end(), import.settings.trim_end());
     match args.only {
-        Some(Part::Host) => say::out(host),
-        Some(Part::Settings) => say::out(settings),
-        None => say::out(&format!(
+        Some(Part::Host) => output::print(host),
+        Some(Part::Settings) => output::print(settings),
+        None => output::print(&format!(
             "#### tanist.toml (--only host)\n{host}\n\n#### For 'tanist settings edit FILE' (--only settings)\n{settings}"
         )),
     }

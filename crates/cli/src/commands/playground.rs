@@ -10,20 +10,21 @@ use playground::Stage;
 use playground::StageError;
 use playground::layout::{DEMO_MARK, Options};
 
-use crate::say;
+use crate::globals::Globals;
+use crate::output;
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    deed: Deed,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum Deed {
+enum Command {
     /// Make it where there is none, start what does not run, return when it is healthy.
     Up {
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
         /// Data nodes, 3 without it; 2 adds a witness.
         #[arg(long)]
         nodes: Option<u16>,
@@ -47,25 +48,25 @@ enum Deed {
         store: Option<Store>,
     },
     /// The same document again.
-    Status(At),
+    Status(DirArgs),
     /// Start a node, or all.
     Start {
         /// Which.
         node: Option<String>,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
     /// Stop a node in order, or all.
     Stop {
         /// Which.
         node: Option<String>,
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
     },
     /// Stop everything.
     Down {
         #[command(flatten)]
-        at: At,
+        at: DirArgs,
         /// And remove it.
         #[arg(long)]
         wipe: bool,
@@ -73,7 +74,7 @@ enum Deed {
 }
 
 #[derive(clap::Args)]
-struct At {
+struct DirArgs {
     /// The cluster's folder.
     #[arg(long, default_value = "./playground")]
     dir: PathBuf,
@@ -96,9 +97,9 @@ impl From<Mode> for Durability {
     }
 }
 
-pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
-    match &args.deed {
-        Deed::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    match &args.command {
+        Command::Up { at, nodes, wal_witness, base_port, pg_bin, durability, isolate, store } => {
             let options = Options {
                 dir: at.dir.clone(),
                 nodes: *nodes,
@@ -112,28 +113,28 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
             };
             let stage = Stage::up(&options).await?;
             adopt(&stage);
-            show(&stage, json)?;
+            show(&stage, globals.json)?;
         }
-        Deed::Status(at) => show(&Stage::open(&at.dir)?, json)?,
-        Deed::Start { node, at } => {
+        Command::Status(at) => show(&Stage::open(&at.dir)?, globals.json)?,
+        Command::Start { node, at } => {
             let stage = Stage::open(&at.dir)?;
             adopt(&stage);
             for node in chosen(&stage, node.as_deref())? {
                 stage.start(&node)?;
             }
             stage.start_proxy()?;
-            show(&stage, json)?;
+            show(&stage, globals.json)?;
         }
-        Deed::Stop { node, at } => {
+        Command::Stop { node, at } => {
             let stage = Stage::open(&at.dir)?;
             if node.is_none() {
                 stage.stop_all();
             } else {
                 chosen(&stage, node.as_deref())?.iter().for_each(|node| stage.stop(node));
             }
-            show(&stage, json)?;
+            show(&stage, globals.json)?;
         }
-        Deed::Down { at, wipe } => {
+        Command::Down { at, wipe } => {
             match Stage::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
@@ -143,8 +144,8 @@ pub async fn run(args: &Args, json: bool) -> Result<ExitCode> {
                     }
                 }
             }
-            if json {
-                say::out(&serde_json::json!({ "down": true, "wiped": wipe }).to_string());
+            if globals.json {
+                output::print(&serde_json::json!({ "down": true, "wiped": wipe }).to_string());
             }
         }
     }
@@ -167,12 +168,16 @@ fn chosen(stage: &Stage, name: Option<&str>) -> Result<Vec<playground::layout::P
 fn show(stage: &Stage, json: bool) -> Result<()> {
     let document = stage.document();
     if json {
-        say::out(&serde_json::to_string(&document)?);
+        output::print(&serde_json::to_string(&document)?);
         return Ok(());
     }
-    say::out(&format!("A local cluster of {} nodes in {}", document.nodes.len(), document.dir.display()));
-    say::out(&format!("  durability  {}", document.durability));
-    say::out(&format!("  write to    {}", document.write_url));
+    output::print(&format!(
+        "A local cluster of {} nodes in {}",
+        document.nodes.len(),
+        document.dir.display()
+    ));
+    output::print(&format!("  durability  {}", document.durability));
+    output::print(&format!("  write to    {}", document.write_url));
     for node in &document.nodes {
         let of_its_own = |netns: &String| format!(", in network namespace {netns}");
         let netns = node.netns.as_ref().map(of_its_own).unwrap_or_default();
@@ -180,14 +185,14 @@ fn show(stage: &Stage, json: bool) -> Result<()> {
             0 => "a witness".to_string(),
             port => format!("PostgreSQL {}:{port}", node.address),
         };
-        say::out(&format!("  {:<10}  {server}, API {}{netns}", node.name, node.api));
+        output::print(&format!("  {:<10}  {server}, API {}{netns}", node.name, node.api));
     }
     if std::fs::canonicalize("playground").ok() == std::fs::canonicalize(&document.dir).ok() {
-        say::out("  Next: 'tanist status', 'tanist switchover', 'tanist playground down'");
+        output::print("  Next: 'tanist status', 'tanist switchover', 'tanist playground down'");
     } else {
         let apis = document.nodes.iter().map(|node| node.api.as_str()).collect::<Vec<_>>().join(",");
         let token = document.token_file.display();
-        say::out(&format!("  For other commands, set TANIST_API={apis} and TANIST_TOKEN_FILE={token}"));
+        output::print(&format!("  For other commands, set TANIST_API={apis} and TANIST_TOKEN_FILE={token}"));
     }
     Ok(())
 }

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::globals::Globals;
+use crate::logging::log_to_stderr;
+
 /// Interval at which the proxy of a host that is joining looks for the cluster's settings.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -20,8 +23,8 @@ pub struct Args {
 }
 
 /// Serves clients until it is told to stop.
-pub fn run(args: &Args) -> Result<ExitCode> {
-    super::run::log_to_stderr();
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    log_to_stderr();
     let config = match args.host {
         true => {
             let host = api::HostConfig::load(&args.config)?;

@@ -1,20 +1,21 @@
 //! `rds`: instances that Amazon runs. All but `init` and `policy` ask AWS alone, and need no cluster of ours.
 
-mod follow;
-mod look;
-mod manage;
+mod execute;
 mod metrics;
+mod observers;
 mod plan;
+mod status;
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::Client;
 use cluster::rds::InstanceId;
 use rds::Aws;
 
-use follow::Manner;
+use self::execute::ExecuteArgs;
+use crate::args::aws_duration;
+use crate::globals::Globals;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -22,11 +23,11 @@ pub struct Args {
     #[arg(long, global = true)]
     region: Option<String>,
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum Verb {
+enum Command {
     /// The instances of a region.
     List,
     /// Instances with their replicas in all regions, what is under way, and what would hurt.
@@ -36,10 +37,10 @@ enum Verb {
     },
     /// Create, list, promote and delete read replicas.
     #[command(subcommand)]
-    Replica(Replica),
+    Replica(ReplicaCommand),
     /// A standby of RDS's own, in another zone.
     #[command(subcommand)]
-    MultiAz(MultiAz),
+    MultiAz(MultiAzCommand),
     /// Fail a Multi-AZ instance or DB cluster over, or promote a read replica.
     Failover {
         #[command(flatten)]
@@ -53,7 +54,7 @@ enum Verb {
         /// An instance: its identifier or ARN.
         id: String,
         /// How far back: 30m, 6h; 14 days at most.
-        #[arg(long, default_value = "1h", value_name = "TIME", value_parser = span)]
+        #[arg(long, default_value = "1h", value_name = "TIME", value_parser = aws_duration)]
         last: Duration,
     },
     /// What RDS has done and noticed.
@@ -61,17 +62,17 @@ enum Verb {
         /// Only of this instance or DB cluster.
         id: Option<String>,
         /// How far back; 14 days at most.
-        #[arg(long, default_value = "24h", value_name = "TIME", value_parser = span)]
+        #[arg(long, default_value = "24h", value_name = "TIME", value_parser = aws_duration)]
         last: Duration,
     },
     /// This host becomes the first observer of an instance and its replicas.
-    Init(Box<manage::InitArgs>),
+    Init(Box<observers::InitArgs>),
     /// Show or change how the observers log in, and when they promote.
-    Policy(manage::PolicyArgs),
+    Policy(observers::PolicyArgs),
 }
 
 #[derive(clap::Subcommand)]
-enum Replica {
+enum ReplicaCommand {
     /// Make one; in another region than its source with --source-region, or the source's ARN.
     Create(Box<plan::CreateArgs>),
     /// Those of this region's instances, wherever they are.
@@ -86,7 +87,7 @@ enum Replica {
 }
 
 #[derive(clap::Subcommand)]
-enum MultiAz {
+enum MultiAzCommand {
     /// RDS fails over by itself, and loses nothing; twice the price.
     Enable(Target),
     /// The standby is deleted.
@@ -98,27 +99,10 @@ struct Target {
     /// Its identifier or ARN.
     id: String,
     #[command(flatten)]
-    manner: Manner,
+    options: ExecuteArgs,
 }
 
-/// As long as RDS keeps events.
-const SPAN_MAX: Duration = Duration::from_secs(14 * 86_400);
-
-pub(super) fn span(text: &str) -> Result<Duration, String> {
-    let span = Duration::from_millis(super::moment::span(text)?);
-    if span.is_zero() || span > SPAN_MAX {
-        Err("it must be more than 0, and 14 days at most".into())
-    } else {
-        Ok(span)
-    }
-}
-
-pub async fn run(
-    args: &Args,
-    client: impl Fn() -> Result<Client>,
-    yes: bool,
-    json: bool,
-) -> Result<ExitCode> {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let aws = &Aws::load(args.region.as_deref()).await?;
     let id = async |text: &str| -> Result<InstanceId> {
         let id = identify(aws, text, aws.region()).await?;
@@ -133,26 +117,42 @@ pub async fn run(
         Some(text) => id(text).await.map(Some),
         None => Ok(None),
     };
-    let (plan, manner) = match &args.verb {
-        Verb::List => return look::list(aws, json).await,
-        Verb::Status { id } => return look::status(aws, maybe(id).await?, json).await,
-        Verb::Replica(Replica::List { id }) => return look::replicas(aws, maybe(id).await?, json).await,
-        Verb::Events { id, last } => return look::events(aws, maybe(id).await?, *last, json).await,
-        Verb::Metrics { id: text, last } => return metrics::show(aws, &id(text).await?, *last, json).await,
-        Verb::Init(init) => return manage::init(aws, &id(&init.primary).await?, init, json).await,
-        Verb::Policy(policy) => return manage::policy(&client()?, policy, json).await,
-        Verb::Replica(Replica::Create(c)) => (plan::create(aws, id(&c.name).await?, c).await?, &c.manner),
-        Verb::Replica(Replica::Promote(t)) => (plan::promote(aws, &id(&t.id).await?).await?, &t.manner),
-        Verb::Replica(Replica::Delete(t)) => (plan::delete(aws, &id(&t.id).await?).await?, &t.manner),
-        Verb::MultiAz(MultiAz::Enable(t)) => (plan::multi_az(aws, &id(&t.id).await?, true).await?, &t.manner),
-        Verb::MultiAz(MultiAz::Disable(t)) => {
-            (plan::multi_az(aws, &id(&t.id).await?, false).await?, &t.manner)
+    let (plan, options) = match &args.command {
+        Command::List => return status::list(aws, globals.json).await,
+        Command::Status { id } => return status::status(aws, maybe(id).await?, globals.json).await,
+        Command::Replica(ReplicaCommand::List { id }) => {
+            return status::replicas(aws, maybe(id).await?, globals.json).await;
         }
-        Verb::Failover { target: t, to } => {
-            (plan::failover(aws, &id(&t.id).await?, to.as_deref()).await?, &t.manner)
+        Command::Events { id, last } => {
+            return status::events(aws, maybe(id).await?, *last, globals.json).await;
+        }
+        Command::Metrics { id: text, last } => {
+            return metrics::show(aws, &id(text).await?, *last, globals.json).await;
+        }
+        Command::Init(init) => {
+            return observers::init(aws, &id(&init.primary).await?, init, globals.json).await;
+        }
+        Command::Policy(policy) => return observers::policy(&globals.client()?, policy, globals.json).await,
+        Command::Replica(ReplicaCommand::Create(c)) => {
+            (plan::create(aws, id(&c.name).await?, c).await?, &c.options)
+        }
+        Command::Replica(ReplicaCommand::Promote(t)) => {
+            (plan::promote(aws, &id(&t.id).await?).await?, &t.options)
+        }
+        Command::Replica(ReplicaCommand::Delete(t)) => {
+            (plan::delete(aws, &id(&t.id).await?).await?, &t.options)
+        }
+        Command::MultiAz(MultiAzCommand::Enable(t)) => {
+            (plan::multi_az(aws, &id(&t.id).await?, true).await?, &t.options)
+        }
+        Command::MultiAz(MultiAzCommand::Disable(t)) => {
+            (plan::multi_az(aws, &id(&t.id).await?, false).await?, &t.options)
+        }
+        Command::Failover { target: t, to } => {
+            (plan::failover(aws, &id(&t.id).await?, to.as_deref()).await?, &t.options)
         }
     };
-    follow::carry_out(aws, &plan, manner, yes, json).await
+    execute::execute(aws, &plan, options, globals.yes, globals.json).await
 }
 
 /// An ARN needs no default `region`. Calls go by name, so one of another account must not pass for its namesake here.

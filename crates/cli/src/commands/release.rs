@@ -15,8 +15,10 @@ use api::verbs::{Done, TagsBody};
 use api::{Client, HostConfig};
 use serde_json::json;
 
-use crate::say;
-use crate::verb::change::{confirm, current};
+use crate::client::{self, CONFIG, current_status};
+use crate::globals::Globals;
+use crate::output;
+use crate::output::terminal::confirm;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -28,30 +30,29 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// The host's configuration.
-    #[arg(long, value_name = "FILE", default_value = super::host::CONFIG)]
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
     config: PathBuf,
 }
 
-pub async fn run(args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let config = std::path::absolute(&args.config)?;
     let host = HostConfig::load(&config)?;
     let to = args.to.as_ref().map(std::path::absolute).transpose()?;
-    let client =
-        api::Client { token: Some(crate::find::token(&host.token_file)?), ..crate::find::of_host(&host) };
+    let client = api::Client { token: Some(client::token(&host.token_file)?), ..client::of_host(&host) };
     let look = async || -> Result<(Release, Status, bool)> {
         let release = Release::look(&host, &config, to.as_deref()).await?;
-        let status = current(&client).await?;
+        let status = current_status(&client).await?;
         let primary = release.server.as_ref().is_some_and(|s| !s.is_standby());
         may_go(&status, host.name.as_str(), primary).map_err(NotToRelease)?;
         Ok((release, status, primary))
     };
     let (release, status, _) = look().await?;
     let plan = plan(release.server.as_ref(), &status);
-    if !json {
-        say::out(&plan.join("\n"));
+    if !globals.json {
+        output::print(&plan.join("\n"));
     }
     if !args.dry_run {
-        if !yes {
+        if !globals.yes {
             confirm("Tanist ends on this host now")?;
         }
         // While somebody read that, another may have taken over.
@@ -61,7 +62,7 @@ pub async fn run(args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
         }
         release.stop().await.map_err(|why| release.undo(&why))?;
         let holds = |now: Status| now.term == status.term && now.paused;
-        if primary && status.members.len() > 1 && !current(&client).await.is_ok_and(holds) {
+        if primary && status.members.len() > 1 && !current_status(&client).await.is_ok_and(holds) {
             return Err(release.undo("no other member confirms that it still leads").into());
         }
         if let Some(server) = &release.server {
@@ -69,13 +70,13 @@ pub async fn run(args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
         }
     }
     let server = release.server.as_ref();
-    if json {
+    if globals.json {
         let (pgdata, unit) = (server.map(|s| &s.pgdata), server.and_then(Plain::unit));
-        say::out(
+        output::print(
             &json!({ "plan": plan, "released": !args.dry_run, "pgdata": pgdata, "unit": unit }).to_string(),
         );
     } else if !args.dry_run {
-        say::out(&format!(
+        output::print(&format!(
             "\n{} is released. {}",
             host.name,
             match server.map(Plain::is_standby) {

@@ -1,31 +1,29 @@
-//! `run`, `witness` and the agent below them.
+//! `run`: the guard, which is the parent of PostgreSQL and of the agent.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use api::HostConfig;
 use guard::GuardConfig;
 use guard::address::{Floating, Net};
 use guard::unit::Unit;
-use tokio::runtime::{Builder, Runtime};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::prelude::*;
 
-use crate::journal::Lines;
+use crate::client::CONFIG;
+use crate::globals::Globals;
 
 #[derive(clap::Args)]
 pub struct Args {
     /// The host's configuration, TOML.
-    #[arg(long, value_name = "FILE", default_value = super::host::CONFIG)]
-    config: PathBuf,
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
+    pub config: PathBuf,
     /// Only tell whether this program could run with that configuration.
     #[arg(long)]
     check: bool,
 }
 
-/// The guard: parent of PostgreSQL and of the agent.
-pub fn guard(args: &Args) -> Result<ExitCode> {
+/// The guard must be alone in its process: no runtime, and no thread but that of its log.
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let config = HostConfig::load(&args.config)?;
     if args.check {
         agent::preflight::check(&config)?;
@@ -63,15 +61,7 @@ pub fn guard(args: &Args) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The program of a unit in which PostgreSQL stays.
-pub fn postmaster(args: &Args) -> Result<ExitCode> {
-    let config = HostConfig::load(&args.config)?;
-    let refused = "TAN0841: this unit runs PostgreSQL only when Tanist asks for it ('systemctl start tanist', 'tanist restart')";
-    let in_order = unit(&config).context(refused)?.serve(&agent::start::pgdata(&config)).context(refused)?;
-    Ok(if in_order { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn unit(config: &HostConfig) -> Option<Unit> {
+pub fn unit(config: &HostConfig) -> Option<Unit> {
     let name = config.postgres.as_ref()?.unit.clone()?;
     Some(Unit { name, socket: agent::start::guard_socket(config).with_file_name("unit.sock") })
 }
@@ -82,39 +72,4 @@ fn own_program() -> Result<PathBuf> {
     let name = std::env::args_os().next().map(PathBuf::from);
     let given = name.filter(|p| p.is_absolute() && p.is_file());
     Ok(given.map_or_else(std::env::current_exe, Ok)?)
-}
-
-/// What is logged: `$TANIST_LOG` as in `warn` or `info,store=debug`, else `info`.
-fn log_filter() -> Targets {
-    let info = Targets::new().with_default(LevelFilter::INFO);
-    std::env::var("TANIST_LOG").ok().and_then(|asked| asked.parse().ok()).unwrap_or(info)
-}
-
-/// The log of what runs beside agents, for whoever started it.
-pub(super) fn log_to_stderr() {
-    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
-    tracing_subscriber::registry().with(log.event_format(Lines).with_filter(log_filter())).init();
-}
-
-/// The agent, as the guard starts it.
-pub fn agent(args: &Args) -> Result<ExitCode> {
-    // A log that takes nothing must not end the agent, nor keep it waiting.
-    let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::Lossy).with_ansi(false);
-    let log = log.log_internal_errors(false).event_format(Lines).with_filter(log_filter());
-    tracing_subscriber::registry().with(log).init();
-    let config = HostConfig::load(&args.config)?;
-    // Heartbeats keep to one thread, which costs least at rest; what may wait
-    // for a disk or a server runs on others and never delays them.
-    // Two of them, so that a deed which blocks keeps neither the probe nor the next deed.
-    let (beats, deeds) = (runtime("agent", 1)?, runtime("deeds", 2)?);
-    let agent = agent::start::run(config, deeds.handle().clone(), proxy::live::member::check);
-    let ended = beats.block_on(async { beats.spawn(agent).await });
-    guard::log::wait_until_written();
-    ended??;
-    Ok(ExitCode::SUCCESS)
-}
-
-fn runtime(name: &str, threads: usize) -> Result<Runtime> {
-    let mut builder = Builder::new_multi_thread();
-    Ok(builder.thread_name(name).worker_threads(threads).enable_all().build()?)
 }

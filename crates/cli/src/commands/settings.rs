@@ -1,6 +1,10 @@
 //! `settings`: the cluster's settings, in one place for all members. Whatever changes them goes
 //! the same way: read, change, have every member's PostgreSQL judge it, agree.
 
+mod assign;
+mod editor;
+mod hba;
+
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
@@ -10,20 +14,19 @@ use cluster::Settings;
 use cluster::policy::CATCH_ALL_OFF;
 use postgres::config::hba::File;
 
-use super::settings_assign::assign;
-use super::settings_hba;
-use super::settings_text::edited;
-use crate::say;
-use crate::when::Clock;
+use self::assign::assign;
+use self::editor::edited;
+use crate::globals::Globals;
+use crate::output::{self, Clock};
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    deed: Deed,
+    command: Command,
 }
 
 #[derive(clap::Subcommand)]
-enum Deed {
+enum Command {
     /// All of them, as text that 'edit' and 'diff' take.
     Show,
     /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3s proxy.pool.size=40. An empty value undoes one.
@@ -32,14 +35,14 @@ enum Deed {
         #[arg(required = true, value_name = "NAME=VALUE")]
         pairs: Vec<String>,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
     /// Change them in $EDITOR.
     Edit {
         /// Take the text of this file instead.
         file: Option<String>,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
     /// What the last change did, a revision's settings differ in, or a file would change.
     Diff {
@@ -53,40 +56,40 @@ enum Deed {
         /// As 'settings history' lists it.
         revision: Option<u64>,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
     /// Who may connect: the rules of pg_hba.conf, for every member and proxy.
     Hba(HbaArgs),
     /// Which system's user is which role: lines of pg_ident.conf for every member.
-    Ident(LineArgs),
+    Ident(IdentArgs),
 }
 
 #[derive(Clone, Copy, clap::Args)]
-struct How {
+struct ChangeArgs {
     /// Only say what would happen.
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(clap::Args)]
-struct LineArgs {
+struct IdentArgs {
     #[command(subcommand)]
-    deed: Option<LineDeed>,
+    command: Option<LineCommand>,
 }
 
 #[derive(clap::Args)]
 struct HbaArgs {
     #[command(subcommand)]
-    deed: Option<HbaDeed>,
+    command: Option<HbaCommand>,
     /// With --json, list the built-in rules too.
     #[arg(long)]
     all: bool,
 }
 
 #[derive(clap::Subcommand)]
-enum HbaDeed {
+enum HbaCommand {
     #[command(flatten)]
-    Line(LineDeed),
+    Line(LineCommand),
     /// Whether a client that matches no rule may log in with its password.
     CatchAll {
         /// on or off.
@@ -94,12 +97,12 @@ enum HbaDeed {
         #[arg(value_name = "on|off", hide_possible_values = true)]
         on: bool,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
 }
 
 #[derive(clap::Subcommand)]
-enum LineDeed {
+enum LineCommand {
     /// Add a line after the others.
     Add {
         /// As it stands in the file.
@@ -108,27 +111,28 @@ enum LineDeed {
         #[arg(long)]
         first: bool,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
     /// Take a line out.
     Remove {
         /// As it stands in the file.
         line: String,
         #[command(flatten)]
-        how: How,
+        change: ChangeArgs,
     },
 }
 
-pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
     // Who is cut off answers with what it knew.
     let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
-    match &args.deed {
-        Deed::Show if json => say::out(&serde_json::to_string(&now)?),
-        Deed::Show => show(&now),
-        Deed::Diff { with } => diff(&now, with.as_deref(), json)?,
-        Deed::History if json => say::out(&serde_json::to_string(&now.old)?),
-        Deed::History => history(&now),
-        Deed::Set { pairs, how } => {
+    match &args.command {
+        Command::Show if globals.json => output::print(&serde_json::to_string(&now)?),
+        Command::Show => show(&now),
+        Command::Diff { with } => diff(&now, with.as_deref(), globals.json)?,
+        Command::History if globals.json => output::print(&serde_json::to_string(&now.old)?),
+        Command::History => history(&now),
+        Command::Set { pairs, change } => {
             let mut wanted = now.settings.clone();
             let mut remarks = Vec::new();
             for pair in pairs {
@@ -136,16 +140,16 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
                 remarks.extend(remark.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?);
             }
             check_level(&now, &wanted)?;
-            let mut taken = put(client, wanted, now.since, *how).await?;
+            let mut taken = put(client, wanted, now.since, *change).await?;
             taken.remarks.extend(remarks);
-            tell(&taken, json)?;
+            print_result(&taken, globals.json)?;
         }
-        Deed::Edit { file, how } => {
-            let Some(text) = edited(&now, file.as_deref(), yes)? else {
-                say::out("Nothing was changed.");
+        Command::Edit { file, change } => {
+            let Some(text) = edited(&now, file.as_deref(), globals.yes)? else {
+                output::print("Nothing was changed.");
                 return Ok(ExitCode::SUCCESS);
             };
-            if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !yes) {
+            if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !globals.yes) {
                 bail!(
                     "TAN0129: the first line of '{file}' says that it was made from revision {}, and {} is in force. Nothing was changed; 'tanist settings diff {file}' shows what it would change, and --yes takes it",
                     text.from,
@@ -153,11 +157,11 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
                 );
             }
             check_level(&now, &text.settings)?;
-            let asked = put(client, text.settings.clone(), now.since, *how).await;
-            tell(&asked.map_err(|why| text.kept(&why))?, json)?;
+            let asked = put(client, text.settings.clone(), now.since, *change).await;
+            print_result(&asked.map_err(|why| text.kept(&why))?, globals.json)?;
             text.forget();
         }
-        Deed::Undo { revision, how } => {
+        Command::Undo { revision, change } => {
             let wanted = match revision {
                 Some(revision) => of_revision(&now, *revision)?.clone(),
                 None => match now.old.last() {
@@ -165,18 +169,18 @@ pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<
                     None => bail!("TAN0032: there are no settings to go back to. Nothing was changed"),
                 },
             };
-            tell(&put(client, wanted, now.since, *how).await?, json)?;
+            print_result(&put(client, wanted, now.since, *change).await?, globals.json)?;
         }
-        Deed::Hba(args) => hba(client, &now, args, json).await?,
-        Deed::Ident(args) => lines(client, &now, File::Ident, args.deed.as_ref(), json).await?,
+        Command::Hba(args) => hba(client, &now, args, globals.json).await?,
+        Command::Ident(args) => lines(client, &now, File::Ident, args.command.as_ref(), globals.json).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn show(now: &Document) {
-    say::out(settings::to_text(&now.settings, now.since).trim_end());
+    output::print(settings::to_text(&now.settings, now.since).trim_end());
     for (node, why) in &now.proxies_pending {
-        say::out(&format!("# Proxy of {node}: {} (TAN0631)", why.replace('\n', " ")));
+        output::print(&format!("# Proxy of {node}: {} (TAN0631)", why.replace('\n', " ")));
     }
 }
 
@@ -190,30 +194,35 @@ fn check_level(now: &Document, wanted: &Settings) -> Result<()> {
     }
 }
 
-async fn put(client: &Client, settings: Settings, from: u64, how: How) -> Result<Taken, api::ClientError> {
-    let body = Body { settings, from: Some(from), dry_run: how.dry_run };
+async fn put(
+    client: &Client,
+    settings: Settings,
+    from: u64,
+    change: ChangeArgs,
+) -> Result<Taken, api::ClientError> {
+    let body = Body { settings, from: Some(from), dry_run: change.dry_run };
     client.send("PUT", "/v1/settings", &body).await
 }
 
 async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Result<()> {
-    match &args.deed {
-        None if json && !args.all => say::out(&serde_json::to_string(&now.settings.hba)?),
+    match &args.command {
+        None if json && !args.all => output::print(&serde_json::to_string(&now.settings.hba)?),
         None => {
-            let mut all = settings_hba::listing(client, &now.settings).await?;
+            let mut all = hba::listing(client, &now.settings).await?;
             all.retain(|line| !json || !line.starts_with('#'));
-            say::out(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
+            output::print(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
         }
-        Some(HbaDeed::Line(deed)) => lines(client, now, File::Hba, Some(deed), json).await?,
-        Some(HbaDeed::CatchAll { on, how }) => {
+        Some(HbaCommand::Line(command)) => lines(client, now, File::Hba, Some(command), json).await?,
+        Some(HbaCommand::CatchAll { on, change }) => {
             let mut wanted = now.settings.clone();
             wanted.hba.retain(|line| line != CATCH_ALL_OFF);
             wanted.hba.extend((!on).then(|| CATCH_ALL_OFF.to_string()));
             check_level(now, &wanted)?;
-            tell(&put(client, wanted, now.since, *how).await?, json)?;
+            print_result(&put(client, wanted, now.since, *change).await?, json)?;
         }
     }
-    if args.deed.is_some() && !json {
-        settings_hba::warn(client).await;
+    if args.command.is_some() && !json {
+        hba::warn(client).await;
     }
     Ok(())
 }
@@ -223,33 +232,33 @@ async fn lines(
     client: &Client,
     now: &Document,
     file: File,
-    deed: Option<&LineDeed>,
+    command: Option<&LineCommand>,
     json: bool,
 ) -> Result<()> {
     let mut wanted = now.settings.clone();
     let lines = if file == File::Hba { &mut wanted.hba } else { &mut wanted.ident };
     let mut warning = None;
-    let how = match deed {
+    let change = match command {
         None if json => {
-            say::out(&serde_json::to_string(lines)?);
+            output::print(&serde_json::to_string(lines)?);
             return Ok(());
         }
         None => {
-            lines.iter().for_each(|line| say::out(line));
+            lines.iter().for_each(|line| output::print(line));
             return Ok(());
         }
-        Some(LineDeed::Add { line, first, how }) => {
+        Some(LineCommand::Add { line, first, change }) => {
             let line = line.trim().to_string();
             if lines.contains(&line) {
                 bail!("TAN0033: that line is there already. Nothing was changed");
             }
             let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
             let at = if *first { 0 } else { end };
-            warning = settings_hba::shadowed(&lines[..at], &line).filter(|_| file == File::Hba);
+            warning = hba::shadowed(&lines[..at], &line).filter(|_| file == File::Hba);
             lines.insert(at, line);
-            *how
+            *change
         }
-        Some(LineDeed::Remove { line, how }) => {
+        Some(LineCommand::Remove { line, change }) => {
             // However it is spaced.
             let words = |text: &str| text.split_whitespace().map(ToString::to_string).collect::<Vec<_>>();
             let before = lines.len();
@@ -259,12 +268,12 @@ async fn lines(
                     "TAN0033: the cluster has no such line. 'tanist settings hba' and 'tanist settings ident' list them. Nothing was changed"
                 );
             }
-            *how
+            *change
         }
     };
-    let mut taken = put(client, wanted, now.since, how).await?;
+    let mut taken = put(client, wanted, now.since, change).await?;
     taken.remarks.extend(warning);
-    tell(&taken, json)
+    print_result(&taken, json)
 }
 
 fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
@@ -282,7 +291,7 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
     let changes = match with.map(|with| (with, with.parse::<u64>())) {
         None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
         Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
-        Some((file, Err(_))) => now.settings.all_differences(&super::settings_text::read(file, now)?),
+        Some((file, Err(_))) => now.settings.all_differences(&editor::read(file, now)?),
     };
     if changes.iter().any(|line| line.contains(api::settings::HIDDEN)) {
         eprintln!(
@@ -290,18 +299,18 @@ fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
         );
     }
     if json {
-        say::out(&serde_json::to_string(&changes)?);
+        output::print(&serde_json::to_string(&changes)?);
     } else if changes.is_empty() {
-        say::out("Nothing differs.");
+        output::print("Nothing differs.");
     } else {
-        changes.iter().for_each(|line| say::out(line));
+        changes.iter().for_each(|line| output::print(line));
     }
     Ok(())
 }
 
 /// Newest first.
 fn history(now: &Document) {
-    let clock = Clock::here();
+    let clock = Clock::local();
     let mut rows = vec![["REVISION", "SINCE", "BY", "CHANGED"].map(ToString::to_string).to_vec()];
     let next =
         now.old.iter().skip(1).map(|old| (old.since, &old.settings)).chain([(now.since, &now.settings)]);
@@ -318,28 +327,31 @@ fn history(now: &Document) {
     let first = now.old.first().map_or(now.since, |old| old.since);
     rows.extend(all.into_iter().rev());
     rows.push(vec![first.to_string(), String::new(), String::new(), "the oldest that is kept".to_string()]);
-    say::out(&say::table(&rows));
+    output::print(&output::table(&rows));
 }
 
-fn tell(taken: &Taken, json: bool) -> Result<()> {
+fn print_result(taken: &Taken, json: bool) -> Result<()> {
     if json {
-        say::out(&serde_json::to_string(taken)?);
+        output::print(&serde_json::to_string(taken)?);
         return Ok(());
     }
-    say::out(&format!("{}.", crate::words::sentence(&taken.said).trim_end_matches('.')));
-    taken.changes.iter().for_each(|line| say::out(&format!("  {line}")));
-    taken.remarks.iter().for_each(|line| say::out(line));
+    output::print(&format!("{}.", output::sentence(&taken.said).trim_end_matches('.')));
+    taken.changes.iter().for_each(|line| output::print(&format!("  {line}")));
+    taken.remarks.iter().for_each(|line| output::print(line));
     for (node, why) in &taken.unasked {
-        say::out(&format!("{node} could not be asked ({why}). It gets them when it is back."));
+        output::print(&format!("{node} could not be asked ({why}). It gets them when it is back."));
     }
     if !taken.restart.is_empty() {
-        say::out("PostgreSQL takes these only when it starts, so they wait for a restart:");
-        say::out(settings::restart_words(&taken.restart).trim_end());
-        say::out(advice(&taken.restart));
+        output::print("PostgreSQL takes these only when it starts, so they wait for a restart:");
+        output::print(settings::restart_words(&taken.restart).trim_end());
+        output::print(advice(&taken.restart));
     }
     if !taken.proxy_restart.is_empty() {
-        say::out(&format!("These take effect when a proxy is restarted: {}", taken.proxy_restart.join(", ")));
-        say::out("Run 'systemctl restart tanist' on one host after the other.");
+        output::print(&format!(
+            "These take effect when a proxy is restarted: {}",
+            taken.proxy_restart.join(", ")
+        ));
+        output::print("Run 'systemctl restart tanist' on one host after the other.");
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 //! is seen by who has no vote, and that changes on the way: so the first step leaves the names of
 //! the servers in a tag, by which a move that was broken off goes on, and the last takes it away.
 
-pub mod standby;
+mod standby;
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -20,9 +20,10 @@ use api::verbs::{Done, SwitchoverBody, TagsBody};
 use api::{Client, ClientError, Status};
 use cluster::NodeId;
 
-use crate::say;
-use crate::verb::change::{current, tell};
-use crate::verb::settled::{Verb, settled};
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::leader_change::{LeaderChange, wait_for_leader};
+use crate::output::{self, print_done};
 
 /// Longest that the second site's members may take to acknowledge commits.
 const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(60);
@@ -30,16 +31,16 @@ const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(60);
 const MOVING_TO: &str = "moving_to";
 /// The code of a change that is made already.
 const NOTHING_TO_DO: &str = "TAN0122";
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    deed: Option<Deed>,
+    command: Option<Command>,
 }
 
 #[derive(clap::Subcommand)]
-enum Deed {
+enum Command {
     /// Who stands where, and how far behind; the same as 'tanist site'.
     Show,
     /// The second site becomes the first, with nothing lost, and the first the second.
@@ -59,26 +60,27 @@ enum Deed {
     Promote(standby::PromoteArgs),
 }
 
-pub async fn run(client: &Client, args: &Args, yes: bool, json: bool) -> Result<ExitCode> {
-    let status = current(client).await?;
-    match &args.deed {
-        None | Some(Deed::Show) => {
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let status = current_status(client).await?;
+    match &args.command {
+        None | Some(Command::Show) => {
             let [first, second] = sites(&status);
             if let Some(source) = &status.source {
-                say::out(&standby::shown(&status, source, json));
-            } else if json {
+                output::print(&standby::render(&status, source, globals.json));
+            } else if globals.json {
                 let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
                 let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
-                say::out(&all.to_string());
+                output::print(&all.to_string());
             } else {
-                say::out(&shown(&first, &second));
+                output::print(&render(&first, &second));
             }
             Ok(ExitCode::SUCCESS)
         }
-        Some(Deed::Link(args)) => standby::link(client, &status, args, json).await,
-        Some(Deed::Follow(args)) => standby::follow(client, args, yes, json).await,
-        Some(Deed::Promote(args)) => standby::promote(client, args, yes, json).await,
-        Some(Deed::Move { to, dry_run }) => exchange(client, &status, to, *dry_run, json).await,
+        Some(Command::Link(args)) => standby::link(client, &status, args, globals.json).await,
+        Some(Command::Follow(args)) => standby::follow(client, args, globals.yes, globals.json).await,
+        Some(Command::Promote(args)) => standby::promote(client, args, globals.yes, globals.json).await,
+        Some(Command::Move { to, dry_run }) => exchange(client, &status, to, *dry_run, globals.json).await,
     }
 }
 
@@ -88,7 +90,7 @@ fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
     [first, second]
 }
 
-fn shown(first: &[MemberStatus], second: &[MemberStatus]) -> String {
+fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
     if second.is_empty() {
         return "This cluster has one site. 'tanist member add NAME --no-vote' begins a second one, 'tanist site link' a standby cluster; those that follow already are in pg_stat_replication.".into();
     }
@@ -103,7 +105,7 @@ fn shown(first: &[MemberStatus], second: &[MemberStatus]) -> String {
             vec![site.into(), m.name.clone(), m.role.clone(), m.state.clone(), lacks]
         }));
     }
-    say::table(&rows)
+    output::table(&rows)
 }
 
 fn names(members: &[MemberStatus]) -> String {
@@ -142,7 +144,10 @@ async fn exchange(
     }
     let what = format!("{} become the first site, {} the second", names(&second), names(&first));
     if dry_run {
-        return tell(&Done { said: format!("it would be done: {what}"), term: before.term, dry_run }, json);
+        return print_done(
+            &Done { said: format!("it would be done: {what}"), term: before.term, dry_run },
+            json,
+        );
     }
     let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
     let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
@@ -160,7 +165,7 @@ async fn exchange(
         retire(client, &m.name).await?;
     }
     set(client, carrier, &moving(Vec::new())).await?;
-    tell(&Done { said: format!("{}; {what}", done.said), ..done }, json)
+    print_done(&Done { said: format!("{}; {what}", done.said), ..done }, json)
 }
 
 /// Why these could not be the first site, where it takes `needed` servers to lead and acknowledge.
@@ -196,7 +201,7 @@ async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Resu
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };
     client.send::<Done>("POST", "/v1/switchover", &body).await?;
-    settled(client, before, Verb::Switchover, Some(&leader)).await
+    wait_for_leader(client, before, LeaderChange::Switchover, Some(&leader)).await
 }
 
 async fn set(client: &Client, name: &str, tags: &TagsBody) -> Result<()> {
@@ -211,7 +216,7 @@ async fn retire(client: &Client, name: &str) -> Result<()> {
     let began = Instant::now();
     loop {
         match set(client, name, &TagsBody { no_vote: Some(true), ..TagsBody::default() }).await {
-            Err(_) if began.elapsed() < ACKNOWLEDGE_LIMIT => tokio::time::sleep(LOOK).await,
+            Err(_) if began.elapsed() < ACKNOWLEDGE_LIMIT => tokio::time::sleep(POLL_INTERVAL).await,
             done => return done,
         }
     }
@@ -221,12 +226,12 @@ async fn retire(client: &Client, name: &str) -> Result<()> {
 async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String> {
     let began = Instant::now();
     while began.elapsed() < ACKNOWLEDGE_LIMIT {
-        let now = current(client).await?;
+        let now = current_status(client).await?;
         let there = |m: &&MemberStatus| m.sync && second.iter().any(|s| s.name == m.name);
         if let Some(found) = now.members.iter().find(there) {
             return Ok(found.name.clone());
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
         "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move' goes on, 'tanist member set NAME --no-vote' goes back"

@@ -22,6 +22,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
+use crate::globals::Globals;
+use crate::logging::log_to_stderr;
+
 /// Longest that we stay after the order to end, for PgBouncer's clients not to be left on hold.
 const END_LIMIT: Duration = Duration::from_secs(6);
 /// How often we look whether our certificate was renewed.
@@ -38,7 +41,7 @@ pub struct Args {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Config {
-    cluster: Known,
+    cluster: ClusterSource,
     haproxy: Option<haproxy::Backend>,
     pgbouncer: Option<pgbouncer::PgBouncer>,
     dns: Option<dns::Dns>,
@@ -48,16 +51,16 @@ struct Config {
 /// The cluster, as it stands in a proxy's configuration: there, or here.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Known {
-    By(PathBuf),
-    As(Box<Cluster>),
+enum ClusterSource {
+    File(PathBuf),
+    Inline(Box<Cluster>),
 }
 
-impl Known {
+impl ClusterSource {
     fn cluster(self) -> Result<Cluster> {
         let path = match self {
-            Known::As(cluster) => return Ok(*cluster),
-            Known::By(path) => path,
+            ClusterSource::Inline(cluster) => return Ok(*cluster),
+            ClusterSource::File(path) => path,
         };
         let why = "it has no [cluster]: 'tanist certs proxy' writes one that does";
         proxy::Config::load(&path)?.cluster.ok_or_else(|| ConfigError::wrong(&path, why).into())
@@ -108,8 +111,8 @@ impl Config {
 }
 
 /// Tells them until it is told to end.
-pub async fn run(args: &Args) -> Result<ExitCode> {
-    super::run::log_to_stderr();
+pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    log_to_stderr();
     let config = Config::load(&args.config)?;
     let name_server = config.name_server()?;
     let cluster = config.cluster.cluster()?;

@@ -1,7 +1,6 @@
-//! Moments as people read them: by the clock on their wall, with the date where
-//! the time of day alone would mislead, and the zone said beside it.
+//! Times in the local zone, with the date where the time of day alone would mislead.
 //!
-//! The moment "now" is handed in, so that what is printed can be tested.
+//! A `Clock` holds the current time, so that output can be tested.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -20,7 +19,7 @@ pub struct Clock {
 
 impl Clock {
     /// The system's zone, and now; UTC where the system does not say.
-    pub fn here() -> Clock {
+    pub fn local() -> Clock {
         Clock { zone: TimeZone::try_system().unwrap_or(TimeZone::UTC), now_ms: now_ms() }
     }
 
@@ -72,7 +71,7 @@ impl Clock {
     }
 
     /// Which times these are, in a sentence.
-    pub fn says(&self) -> String {
+    pub fn zone_note(&self) -> String {
         match self.zone(self.now_ms).as_str() {
             "UTC" => "Times are UTC.".to_string(),
             zone => format!("Times are local: {zone}, UTC{}.", self.print(self.now_ms, "%:z")),
@@ -101,6 +100,11 @@ pub fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// Unix milliseconds as the local time of day.
+pub fn time_of_day(at_ms: u64) -> String {
+    Clock::local().fine(at_ms)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -114,7 +118,7 @@ mod tests {
         assert_eq!(Clock::utc(AT + DAY_MS).time(AT), "2026-12-18 14:03:22");
         assert_eq!(Clock::utc(AT).fine(AT), "14:03:22.412");
         assert_eq!(Clock::utc(AT + DAY_MS).brief(AT), "2026-12-18");
-        assert_eq!(Clock::utc(AT).says(), "Times are UTC.");
+        assert_eq!(Clock::utc(AT).zone_note(), "Times are UTC.");
     }
 
     #[test]
@@ -122,7 +126,7 @@ mod tests {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
         let clock = Clock { zone, now_ms: AT };
         assert_eq!(format!("{} {}", clock.time(AT), clock.zone(AT)), "15:03:22 CET");
-        assert_eq!(clock.says(), "Times are local: CET, UTC+01:00.");
+        assert_eq!(clock.zone_note(), "Times are local: CET, UTC+01:00.");
     }
 
     #[test]

@@ -1,21 +1,30 @@
-//! Numbers and times as people read them, and tables that line up.
+//! What commands print: lines on stdout, tables, times and the summary of a status.
 
-use std::io::Write;
+mod clock;
+pub mod summary;
+pub mod terminal;
+mod text;
+
+use std::io::{ErrorKind, Write};
 use std::os::fd::AsFd;
+use std::process::ExitCode;
 
+use anyhow::{Context, Result};
+use api::verbs::Done;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
 pub use api::units::{bytes, span};
+pub use clock::{Clock, lasted, now_ms, time_of_day};
+pub use text::{sentence, sparkline, table, wrap};
 
-/// Prints a line. Whoever reads us may have had enough, which is no failure of
-/// ours: what was begun goes on.
-pub fn out(line: &str) {
+/// Prints a line. A closed pipe is ignored, so that an operation in progress continues.
+pub fn print(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }
 
-/// Until whoever reads us by a pipe has gone; never where nobody can, as with a file.
-pub async fn unheard() {
+/// Returns when the reader of a pipe on stdout has closed it; never if stdout is a file.
+pub async fn stdout_closed() {
     let copy = std::io::stdout().as_fd().try_clone_to_owned();
     // Only watched, never written to: that it blocks does not matter.
     if let Ok(out) = copy.and_then(Sender::from_owned_fd_unchecked)
@@ -26,19 +35,22 @@ pub async fn unheard() {
     std::future::pending().await
 }
 
-/// A Unix moment as the local time of day.
-pub fn clock(at_ms: u64) -> String {
-    crate::when::Clock::here().fine(at_ms)
+/// Prints the result of a mutating request, as text or JSON.
+pub fn print_done(done: &Done, json: bool) -> Result<ExitCode> {
+    if json {
+        print(&serde_json::to_string(done)?);
+    } else {
+        print(&format!("{}.", done.said));
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Rows in columns as wide as their widest word.
-pub fn table(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |c: usize| rows.iter().filter_map(|r| r.get(c)).map(|w| w.chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |row: &Vec<String>| {
-        let words: Vec<String> = row.iter().zip(&widths).map(|(w, width)| format!("{w:<width$}")).collect();
-        words.join("  ").trim_end().to_string()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+/// Flushes stdout after a write. A closed pipe is not an error, but a full disk is.
+pub fn flush(written: std::io::Result<()>) -> Result<ExitCode> {
+    match written.and_then(|()| std::io::stdout().flush()) {
+        Err(why) if why.kind() != ErrorKind::BrokenPipe => {
+            Err(why).context("TAN0049: the text can't be written")
+        }
+        Ok(()) | Err(_) => Ok(ExitCode::SUCCESS),
+    }
 }

@@ -1,5 +1,4 @@
-//! The first answers in words, the same in `status` and in `top`: can we write
-//! right now, and what would the next failure cost.
+//! Sentences that summarise a status, shared by `status` and `top`.
 
 use api::Status;
 use api::proxies::ProxyStatus;
@@ -8,7 +7,7 @@ use api::status::MemberStatus;
 use api::upkeep::PlanStatus;
 use api::verbs::Problem;
 
-use crate::when::Clock;
+use crate::output::{Clock, sentence};
 
 /// Nobody acknowledges what the leader commits (errors/TAN0626.md).
 const UNACKNOWLEDGED: &str = "TAN0626";
@@ -16,7 +15,7 @@ const UNACKNOWLEDGED: &str = "TAN0626";
 const SAID_FIRST: &str = "TAN0610";
 
 /// Whether writes are taken, who leads, since when.
-pub fn lead(s: &Status, clock: &Clock) -> String {
+pub fn headline(s: &Status, clock: &Clock) -> String {
     if let Some(source) = &s.source {
         return follows(source);
     }
@@ -71,7 +70,7 @@ pub fn outlook(s: &Status) -> Option<String> {
 }
 
 /// Whom commits wait for.
-pub fn rule(s: &Status) -> String {
+pub fn sync_rule(s: &Status) -> String {
     if let Some(policy) = &s.rds {
         return format!(
             "Over RDS: commits wait for no read replica (loss bound {} s).",
@@ -89,7 +88,7 @@ pub fn rule(s: &Status) -> String {
 }
 
 /// What is being done and what is to be done later, a line each.
-pub fn upkeep(s: &Status, clock: &Clock) -> Vec<String> {
+pub fn operations(s: &Status, clock: &Clock) -> Vec<String> {
     let restarts =
         (!s.restarts.is_empty()).then(|| format!("Still to be restarted: {}.", s.restarts.join(", ")));
     let plan = |p: &PlanStatus| {
@@ -112,43 +111,20 @@ pub fn problem(s: &Status, p: &Problem) -> (Option<String>, String) {
     (Some(what).filter(|_| p.code != SAID_FIRST), format!("{} ({})", sentence(&p.advice), p.code))
 }
 
-/// With its first letter large and a full stop: advice begins small, as it follows a code.
-pub fn sentence(text: &str) -> String {
-    let mut letters = text.chars();
-    let first: String = letters.next().map(|c| c.to_uppercase().collect()).unwrap_or_default();
-    format!("{first}{}.", letters.as_str())
-}
-
-/// Text in lines of at most `width` characters, broken between words where it can be.
-pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    let mut used = 0;
-    for word in text.split_whitespace() {
-        let long = word.chars().count();
-        if used > 0 && used + 1 + long > width {
-            lines.push(String::new());
-            used = 0;
-        }
-        let line = lines.last_mut().expect("it begins with one");
-        if used > 0 {
-            line.push(' ');
-            used += 1;
-        }
-        line.push_str(word);
-        used += long;
-    }
-    lines
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn said(writable: bool, phase: &str, leader: Option<&str>, change: impl Fn(&mut Status)) -> String {
+    fn headline_of(
+        writable: bool,
+        phase: &str,
+        leader: Option<&str>,
+        change: impl Fn(&mut Status),
+    ) -> String {
         let mut status = Status { writable, phase: phase.into(), term: 7, ..Status::default() };
         (status.leader, status.since_ms) = (leader.map(Into::into), 50_602_000);
         change(&mut status);
-        lead(&status, &Clock::utc(50_614_000))
+        headline(&status, &Clock::utc(50_614_000))
     }
 
     #[test]
@@ -163,31 +139,24 @@ mod tests {
         };
         let n2 = Some("n2");
         assert_eq!(
-            said(true, "open", n2, plain),
+            headline_of(true, "open", n2, plain),
             "Writable. n2 leads since 14:03:22 UTC (term 7), for 12 s."
         );
-        assert!(said(false, "open", n2, deaf).starts_with("Not known whether writes are taken: n2"));
-        assert!(said(false, "open", n2, alone).ends_with("too few standbys acknowledge its commits."));
-        assert!(said(false, "open", n2, plain).ends_with("its server takes no writes now."));
+        assert!(headline_of(false, "open", n2, deaf).starts_with("Not known whether writes are taken: n2"));
+        assert!(headline_of(false, "open", n2, alone).ends_with("too few standbys acknowledge its commits."));
+        assert!(headline_of(false, "open", n2, plain).ends_with("its server takes no writes now."));
         let left = |s: &mut Status| {
             let member = |state: &str| MemberStatus { state: state.into(), ..Default::default() };
             s.members = ["running", "unreachable", "unreachable"].map(member).into();
         };
-        assert!(said(false, "open", n2, left).ends_with("now; only 1 of 3 voters are heard."));
+        assert!(headline_of(false, "open", n2, left).ends_with("now; only 1 of 3 voters are heard."));
         assert!(
-            said(false, "elected", n2, plain)
+            headline_of(false, "elected", n2, plain)
                 .ends_with("n2 was elected (term 7) and opens its server, for 12 s.")
         );
         assert_eq!(
-            said(false, "revoking", None, plain),
+            headline_of(false, "revoking", None, plain),
             "Not writable: choosing a leader (term 7), for 12 s."
         );
-    }
-
-    #[test]
-    fn text_is_broken_between_words() {
-        assert_eq!(wrap("one two three", 8), ["one two", "three"]);
-        assert_eq!(wrap("incomprehensibilities are", 8), ["incomprehensibilities", "are"]);
-        assert_eq!(wrap("", 8), [""]);
     }
 }

@@ -1,13 +1,10 @@
-//! `export patroni-yaml`: a `patroni.yml` for one member, for whoever goes back to Patroni.
+//! Renders a `patroni.yml` for one member, for a migration back to Patroni.
 //!
 //! What it lacks is said in comments at its top. Never has a password.
 
-use std::path::PathBuf;
-
-use anyhow::{Result, bail};
-use api::settings::{Document, HIDDEN};
+use api::HostConfig;
+use api::settings::HIDDEN;
 use api::status::MemberStatus;
-use api::{Client, HostConfig};
 use cluster::policy::has_catch_all;
 use cluster::{Durability, Settings};
 use neighbours::text::{self, one_line};
@@ -18,42 +15,8 @@ use yaml_rust2::{Yaml, YamlEmitter};
 
 use super::document::SECRET;
 use super::secrets;
-use crate::verb::change::current;
 
-#[derive(clap::Args)]
-pub struct Args {
-    /// The configuration of the member whose file it is to be.
-    #[arg(long, value_name = "FILE", default_value = "/etc/tanist/tanist.toml")]
-    config: PathBuf,
-    /// The etcd that Patroni is to use, separated by commas.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
-    etcd: Vec<String>,
-}
-
-/// The file's text.
-pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
-    let config = HostConfig::load(&args.config)?;
-    let status = current(client).await?;
-    let member = status.members.iter().find(|m| m.name == config.name.as_str());
-    let Some(member) = member.filter(|_| config.postgres.is_some() && status.cluster == config.cluster)
-    else {
-        bail!(
-            "TAN0091: {} is no member with a database of cluster '{}'. Give --config of one that is",
-            config.name,
-            status.cluster
-        );
-    };
-    let agreed: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
-    let text = render(&config, member, &agreed.settings, &args.etcd);
-    Ok(if json { serde_json::to_string(&text)? } else { text })
-}
-
-pub(super) fn render(
-    config: &HostConfig,
-    member: &MemberStatus,
-    settings: &Settings,
-    etcd: &[String],
-) -> String {
+pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, etcd: &[String]) -> String {
     let mut left = Vec::new();
     let (addresses, server) = (config.addresses(), config.postgres.as_ref());
     // Patroni takes no name for every address but this one.

@@ -2,8 +2,8 @@
 
 use super::cells::{Line, Tone};
 use super::frame::Scene;
-use super::pulse::{Point, sparkline};
-use crate::say;
+use super::pulse::Point;
+use crate::output::{self, sparkline};
 
 /// From this width on two measures share a line.
 const TWO_ABREAST: usize = 76;
@@ -47,7 +47,7 @@ pub fn measures(scene: &Scene, width: usize, thrift: u8) -> Vec<Line> {
 fn wal(v: f64) -> String {
     match v.round() as u64 {
         0 => "0 B/s".to_string(),
-        bytes => format!("{}/s", say::bytes(bytes)),
+        bytes => format!("{}/s", output::bytes(bytes)),
     }
 }
 

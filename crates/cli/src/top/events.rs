@@ -2,7 +2,7 @@
 
 use super::cells::{Line, Tone};
 use super::frame::Scene;
-use crate::words;
+use crate::output;
 
 /// From this width on the term has a column of its own.
 const WITH_TERM: usize = 76;
@@ -19,7 +19,7 @@ pub fn rows(scene: &Scene, width: usize, tall: usize) -> Vec<Line> {
     let indent = 1 + wide + 2 + term;
     let (mut lines, mut shown, mut before) = (Vec::new(), 0, None);
     for event in newest_first() {
-        let mut text = words::wrap(&event.what, width.saturating_sub(indent + 1)).into_iter();
+        let mut text = output::wrap(&event.what, width.saturating_sub(indent + 1)).into_iter();
         let at = format!(" {:<wide$}  ", scene.clock.brief(event.at_ms));
         let began = term > 0 && before != Some(event.term);
         let began = if began { format!("term {}", event.term) } else { String::new() };

@@ -13,8 +13,7 @@ use api::verbs::{Notice, Problem};
 use super::cells::{Line, Tone};
 use super::pulse::Pulse;
 use super::{doing, events, servers};
-use crate::when::Clock;
-use crate::words;
+use crate::output::{self, Clock, summary};
 
 /// Smallest window that shows anything.
 pub const WIDTH_MIN: usize = 40;
@@ -149,7 +148,7 @@ fn answers(scene: &Scene, status: &Status, width: usize, thrift: u8) -> Vec<Line
         lines.extend(paragraph(&words, width, 2, Tone::Alarm));
     }
     let tone = if status.writable { Tone::Strong } else { Tone::Alarm };
-    lines.extend(paragraph(&words::lead(status, clock), width, 2, tone));
+    lines.extend(paragraph(&summary::headline(status, clock), width, 2, tone));
     if thrift < 3 && !status.why.is_empty() {
         lines.extend(paragraph(
             &format!("Why: {}.", status.why),
@@ -159,14 +158,14 @@ fn answers(scene: &Scene, status: &Status, width: usize, thrift: u8) -> Vec<Line
         ));
     }
     let at_risk = status.outlook.at_risk_bytes > 0;
-    if let Some(words) = words::outlook(status) {
+    if let Some(words) = summary::outlook(status) {
         lines.extend(paragraph(&words, width, 2, if at_risk { Tone::Alarm } else { Tone::Plain }));
     }
     if let Some(d) = scene.drill.as_ref().filter(|d| d.verdict.is_none()) {
         let words = format!("Drill {} runs, step {} of {}: {}.", d.plan, d.at, d.of, d.step);
         lines.extend(paragraph(&words, width, 1, Tone::Accent));
     }
-    let upkeep = words::upkeep(status, clock);
+    let upkeep = summary::operations(status, clock);
     let shown = if thrift == 0 { UPKEEP_MAX } else { 1 };
     lines.extend(upkeep.iter().take(shown).flat_map(|words| paragraph(words, width, 1, Tone::Accent)));
     lines.extend(problems(status, width, thrift));
@@ -177,7 +176,7 @@ fn answers(scene: &Scene, status: &Status, width: usize, thrift: u8) -> Vec<Line
 fn problems(status: &Status, width: usize, thrift: u8) -> Vec<Line> {
     let (shown, tall) = if thrift < 2 { (PROBLEMS_MAX, 3) } else { (1, if thrift < 4 { 2 } else { 1 }) };
     let one = |p: &Problem| {
-        let (what, advice) = words::problem(status, p);
+        let (what, advice) = summary::problem(status, p);
         let what = what.map_or(String::new(), |w| w + " ");
         paragraph(&format!("! {what}{advice}"), width, tall, Tone::Plain)
     };
@@ -200,7 +199,7 @@ pub fn paragraph(text: &str, width: usize, tall: usize, tone: Tone) -> Vec<Line>
         return vec![Line::of(&format!(" {text}"), tone)];
     }
     // The first line begins two columns before the others.
-    let mut lines = words::wrap(text, inner.saturating_sub(2));
+    let mut lines = output::wrap(text, inner.saturating_sub(2));
     if lines.len() > tall {
         lines.truncate(tall);
         lines.iter_mut().last().into_iter().for_each(|l| l.push_str(".."));

@@ -6,12 +6,14 @@
 mod cells;
 mod doing;
 mod events;
-pub mod frame;
+mod frame;
 mod paint;
-pub mod pulse;
-pub mod run;
-pub mod screen;
+mod pulse;
+mod run;
+mod screen;
 mod servers;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 mod watch;
+
+pub use run::{once, run};

@@ -69,23 +69,6 @@ fn rate(old: &Vitals, new: &Vitals, count: fn(&Server) -> u64) -> Option<f64> {
     Some(grown as f64 * 1000.0 / passed_ms as f64)
 }
 
-/// The newest values as blocks, as many as `width`, the highest one full; blank where nothing is known.
-pub fn sparkline(values: impl DoubleEndedIterator<Item = Option<f64>>, width: usize, plain: bool) -> String {
-    let blocks = if plain { "_.,:;|!#" } else { "▁▂▃▄▅▆▇█" };
-    let blocks: Vec<char> = blocks.chars().collect();
-    let mut newest: Vec<Option<f64>> = values.rev().take(width).collect();
-    newest.reverse();
-    let top = newest.iter().flatten().fold(0.0_f64, |a, b| a.max(*b));
-    let steps = (blocks.len() - 1) as f64;
-    let block = |v: &Option<f64>| match v {
-        Some(v) if top > 0.0 => blocks[(v / top * steps).round().clamp(0.0, steps) as usize],
-        Some(_) => blocks[0],
-        None => ' ',
-    };
-    let drawn: String = newest.iter().map(block).collect();
-    format!("{drawn:>width$}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,13 +90,5 @@ mod tests {
         assert_eq!(commits, [None, Some(200.0), None, None, None], "{:?}", pulse.points);
         assert_eq!(pulse.points[0].sessions, Some(4.0));
         assert_eq!(pulse.points[3], Point::default());
-    }
-
-    #[test]
-    fn the_newest_value_stands_at_the_right() {
-        let values = [Some(9.0), None, Some(0.0), Some(7.0), Some(3.5)];
-        assert_eq!(sparkline(values.into_iter(), 4, false), " ▁█▅");
-        assert_eq!(sparkline(values.into_iter(), 7, true), "  # _|:");
-        assert_eq!(sparkline([Some(0.0)].into_iter(), 1, false), "▁");
     }
 }

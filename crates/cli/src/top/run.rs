@@ -14,9 +14,7 @@ use tokio::time::MissedTickBehavior;
 use super::frame::{Scene, frame};
 use super::screen::{self, Key, Screen};
 use super::watch::{ROUND, Round, Watch};
-use crate::say;
-use crate::when::Clock;
-use crate::words::sentence;
+use crate::output::{self, Clock, sentence, terminal};
 
 /// Events that one key passes, and a page of them.
 const STEP: usize = 1;
@@ -26,16 +24,9 @@ const SAID_MS: u64 = 8_000;
 /// Answers that may wait: one question is asked at a time.
 const ANSWERS_MAX: usize = 4;
 
-#[derive(clap::Args)]
-pub struct Args {
-    /// Print one frame as text and end.
-    #[arg(long)]
-    once: bool,
-}
-
 /// What a key may ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Deed {
+enum Action {
     Switchover,
     Pause,
     Resume,
@@ -44,15 +35,13 @@ enum Deed {
 /// What came of asking.
 enum Answer {
     /// It would be done so.
-    Foretold(Deed, String),
+    Foretold(Action, String),
     /// It was done, or refused.
     Told(String),
 }
 
-pub async fn run(client: Client, args: &Args, json: bool) -> Result<ExitCode> {
-    if args.once || json {
-        return once(client, json).await;
-    }
+/// Runs the interactive dashboard until the user quits.
+pub async fn run(client: Client) -> Result<ExitCode> {
     if !screen::is_there() {
         bail!(
             "TAN0020: there is no terminal here that 'tanist top' could draw on. 'tanist top --once' prints one frame as text"
@@ -67,8 +56,8 @@ pub async fn run(client: Client, args: &Args, json: bool) -> Result<ExitCode> {
 }
 
 /// One frame as text. Rates take two looks.
-async fn once(client: Client, json: bool) -> Result<ExitCode> {
-    let mut scene = Scene::new(Clock::here(), screen::is_plain());
+pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
+    let mut scene = Scene::new(Clock::local(), screen::is_plain());
     scene.keys = false;
     let mut watch = Watch::new(client);
     let first = watch.round().await;
@@ -87,12 +76,12 @@ async fn once(client: Client, json: bool) -> Result<ExitCode> {
             scene.status.iter().flat_map(|s| &s.members).filter_map(|m| scene.pulse.of(&m.name)).collect();
         let document =
             serde_json::json!({ "status": scene.status, "history": scene.events, "vitals": vitals });
-        say::out(&document.to_string());
+        output::print(&document.to_string());
         return Ok(ExitCode::SUCCESS);
     }
-    let (width, height) = screen::size();
+    let (width, height) = terminal::size();
     let lines = frame(&scene, width, height);
-    say::out(lines.iter().map(|l| l.text()).collect::<Vec<_>>().join("\n").trim_end());
+    output::print(lines.iter().map(|l| l.text()).collect::<Vec<_>>().join("\n").trim_end());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -119,7 +108,7 @@ struct Top {
     client: Client,
     scene: Scene,
     /// What `y` would do.
-    asked: Option<Deed>,
+    asked: Option<Action>,
     /// When the last words were said, Unix milliseconds: what was under way then may be done.
     said_ms: u64,
     answers: (mpsc::Sender<Answer>, mpsc::Receiver<Answer>),
@@ -127,7 +116,7 @@ struct Top {
 
 impl Top {
     fn new(client: Client) -> Top {
-        let scene = Scene::new(Clock::here(), screen::is_plain());
+        let scene = Scene::new(Clock::local(), screen::is_plain());
         Top { client, scene, asked: None, said_ms: 0, answers: mpsc::channel(ANSWERS_MAX) }
     }
 
@@ -170,16 +159,18 @@ impl Top {
         (self.scene.asked, self.scene.said) = (None, None);
         match (key, asked) {
             (Key::Quit, _) => return false,
-            (Key::Letter('y' | 'Y'), Some(deed)) => self.begin(deed, false),
+            (Key::Letter('y' | 'Y'), Some(action)) => self.begin(action, false),
             (_, Some(_)) => self.say("Nothing was changed."),
             (Key::Escape, None) if self.scene.help => self.scene.help = false,
             (Key::Escape | Key::Letter('q'), None) => return false,
             (Key::Letter('?' | 'h'), None) => self.scene.help = !self.scene.help,
-            (Key::Letter('s'), None) => self.begin(Deed::Switchover, true),
-            (Key::Letter('p'), None) if paused => self.ask(Deed::Resume, "Automatic failover goes on again."),
+            (Key::Letter('s'), None) => self.begin(Action::Switchover, true),
+            (Key::Letter('p'), None) if paused => {
+                self.ask(Action::Resume, "Automatic failover goes on again.")
+            }
             (Key::Letter('p'), None) => {
                 self.ask(
-                    Deed::Pause,
+                    Action::Pause,
                     "Automatic failover stops: if the leader fails, writes stay away until somebody acts.",
                 );
             }
@@ -198,26 +189,26 @@ impl Top {
         (self.scene.said, self.said_ms) = (Some(what.to_string()), self.scene.clock.now_ms);
     }
 
-    fn ask(&mut self, deed: Deed, what: &str) {
-        self.asked = Some(deed);
+    fn ask(&mut self, action: Action, what: &str) {
+        self.asked = Some(action);
         self.scene.asked = Some(format!("{what} Do it?"));
     }
 
     /// Sends it on its way, as a rehearsal or for real; the answer comes to `hear`.
-    fn begin(&mut self, deed: Deed, dry_run: bool) {
+    fn begin(&mut self, action: Action, dry_run: bool) {
         self.say("Asking the agent.");
         let (client, to) = (self.client.clone(), self.answers.0.clone());
         tokio::spawn(async move {
-            let done: Result<Done, ClientError> = match deed {
-                Deed::Switchover => {
+            let done: Result<Done, ClientError> = match action {
+                Action::Switchover => {
                     let body = SwitchoverBody { dry_run, ..SwitchoverBody::default() };
                     client.send("POST", "/v1/switchover", &body).await
                 }
-                Deed::Pause => client.send("POST", "/v1/pause", &()).await,
-                Deed::Resume => client.send("POST", "/v1/resume", &()).await,
+                Action::Pause => client.send("POST", "/v1/pause", &()).await,
+                Action::Resume => client.send("POST", "/v1/resume", &()).await,
             };
             let answer = match done {
-                Ok(done) if dry_run => Answer::Foretold(deed, sentence(&done.said)),
+                Ok(done) if dry_run => Answer::Foretold(action, sentence(&done.said)),
                 Ok(done) => Answer::Told(sentence(&done.said)),
                 Err(why) => Answer::Told(format!("{why}.")),
             };
@@ -228,7 +219,7 @@ impl Top {
     fn hear(&mut self, answer: Answer) {
         self.scene.said = None;
         match answer {
-            Answer::Foretold(deed, what) => self.ask(deed, &what),
+            Answer::Foretold(action, what) => self.ask(action, &what),
             Answer::Told(what) => self.say(&what),
         }
     }

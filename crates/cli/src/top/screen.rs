@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 
 use super::cells::Line;
 use super::paint;
+use crate::output::terminal::size;
 
 /// Another screen, no cursor; and back.
 const TAKE: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
@@ -54,14 +55,6 @@ pub struct Screen {
 pub fn is_there() -> bool {
     let dumb = std::env::var_os("TERM").is_none_or(|t| t.is_empty() || t == "dumb");
     io::stdin().is_terminal() && io::stdout().is_terminal() && !dumb
-}
-
-/// Width and height; of a classic terminal where there is none.
-pub fn size() -> (usize, usize) {
-    match terminal::size() {
-        Ok((width, height)) if width > 0 && height > 0 => (width.into(), height.into()),
-        Ok(_) | Err(_) => (80, 24),
-    }
 }
 
 /// Whether the locale says that the terminal knows ASCII only; without a word it is taken to know more.

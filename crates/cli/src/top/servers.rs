@@ -5,7 +5,7 @@ use api::status::MemberStatus;
 
 use super::cells::{Line, Tone};
 use super::frame::{Scene, paragraph};
-use crate::{say, words};
+use crate::output::{self, summary};
 
 /// Blocks of the longest bar.
 const BAR: usize = 8;
@@ -56,7 +56,7 @@ fn proxies(status: &Status, width: usize) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     for p in all.iter().take(PROXIES_MAX) {
         let tone = if p.held > 0 { Tone::Strong } else { Tone::Plain };
-        lines.extend(paragraph(&format!("  {}", words::proxy(p)), width, 1, tone));
+        lines.extend(paragraph(&format!("  {}", summary::proxy(p)), width, 1, tone));
     }
     if let Some(more @ 1..) = all.len().checked_sub(PROXIES_MAX) {
         lines.push(Line::of(&format!("   and {more} more proxies"), Tone::Faint));
@@ -96,11 +96,11 @@ fn row(scene: &Scene, c: &Columns, m: &MemberStatus) -> Line {
     let lag = m.lag_bytes.filter(|_| m.state != "unreachable");
     let known =
         |text: Option<String>| if stands_by { text.unwrap_or("-".to_string()) } else { String::new() };
-    let mut line = line.figure(&known(lag.map(say::bytes)), 8, tone);
+    let mut line = line.figure(&known(lag.map(output::bytes)), 8, tone);
     if c.width >= WITH_BAR {
         line = line.cell(&bar(lag.filter(|_| stands_by), scene.plain), BAR, Tone::Accent);
     }
-    let behind = m.replay_lag_ms.filter(|_| lag.is_some()).map(say::span);
+    let behind = m.replay_lag_ms.filter(|_| lag.is_some()).map(output::span);
     let behind = if m.role == "standby" { known(behind) } else { String::new() };
     line = line.figure(&behind, 8, tone);
     if c.width >= WITH_BAR {
@@ -114,7 +114,7 @@ fn row(scene: &Scene, c: &Columns, m: &MemberStatus) -> Line {
 fn vitals(scene: &Scene, line: Line, m: &MemberStatus, tone: Tone) -> Line {
     let told = scene.pulse.of(&m.name);
     let sessions = told.and_then(|v| v.server.as_ref()).map(|s| format!("{}/{}", s.sessions, s.sessions_max));
-    let disk = told.and_then(|v| v.disk).map(|d| say::bytes(d.free_bytes));
+    let disk = told.and_then(|v| v.disk).map(|d| output::bytes(d.free_bytes));
     let dash = || "-".to_string();
     line.figure(&sessions.unwrap_or_else(dash), 9, tone).figure(&disk.unwrap_or_else(dash), 10, tone)
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::pulse::Measured;
-use crate::verb::change::current;
+use crate::client::current_status;
 
 /// Between two rounds of questions.
 pub const ROUND: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ impl Watch {
 
     /// Asks everybody once.
     pub async fn round(&mut self) -> Round {
-        let status = current(&self.client).await;
+        let status = current_status(&self.client).await;
         // Without an answer to the first question the others would only take time.
         let Ok(known) = &status else {
             return Round { status, events: Vec::new(), measured: Measured::new(), drill: None };

@@ -5,7 +5,7 @@ use api::{Client, Status};
 use neighbours::text::{one_line, yaml};
 use serde::Serialize;
 
-use crate::verb::change::current;
+use crate::client::current_status;
 
 /// The rules, so that the program alone is enough to have them.
 const ALERTS: &str = include_str!("../../../../../packaging/prometheus/alerts.yml");
@@ -31,7 +31,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
         (true, _) => ALERTS.to_string(),
         (_, true) => DASHBOARD.to_string(),
         (false, false) => {
-            let status = current(client).await?;
+            let status = current_status(client).await?;
             let groups = groups(&status, &args.proxy);
             if json { serde_json::to_string(&groups)? } else { scrape(&status, &groups) }
         }

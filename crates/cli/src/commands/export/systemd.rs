@@ -9,14 +9,14 @@ use anyhow::Result;
 pub struct Args {
     /// For what.
     #[arg(default_value = "member")]
-    what: What,
+    what: Service,
     /// Its configuration, where that is not the usual file in /etc/tanist.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, clap::ValueEnum)]
-enum What {
+enum Service {
     /// tanist.service: a database host or a witness.
     Member,
     /// tanist-proxy.service: the proxy alone.
@@ -29,10 +29,10 @@ enum What {
 
 pub fn text(args: &Args, json: bool) -> Result<String> {
     let packaged = match args.what {
-        What::Member => unit::MEMBER,
-        What::Proxy => unit::PROXY,
-        What::Steer => unit::STEER,
-        What::Postgres => unit::POSTGRES,
+        Service::Member => unit::MEMBER,
+        Service::Proxy => unit::PROXY,
+        Service::Steer => unit::STEER,
+        Service::Postgres => unit::POSTGRES,
     };
     let config = args.config.as_ref().map(std::path::absolute).transpose()?;
     let text = unit::text(packaged, config.as_deref())?;

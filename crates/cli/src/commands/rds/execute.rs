@@ -15,20 +15,21 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::plan::Plan;
-use crate::verb::change::confirm;
-use crate::{say, words};
+use crate::args::aws_duration;
+use crate::output;
+use crate::output::terminal::confirm;
 
 /// How far back events tell of an operation that may still be under way.
 pub const RECENT: Duration = Duration::from_secs(3600);
 /// Between two looks, at first and at most.
-const LOOK: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
 /// The state that is shown when RDS accepts a failover and then abandons it.
 const ABANDONED: &str = "failover-abandoned";
 /// The state that is shown when a recovery that was already in progress ends without a failover.
 const RECOVERED: &str = "recovered-without-failover";
 
 #[derive(clap::Args)]
-pub struct Manner {
+pub struct ExecuteArgs {
     /// Only say what would happen, and what it costs.
     #[arg(long)]
     dry_run: bool,
@@ -36,32 +37,38 @@ pub struct Manner {
     #[arg(long)]
     no_wait: bool,
     /// Longest wait, such as 90s or 2h [default: 5m for a failover, 30m to promote or delete, else 2h].
-    #[arg(long, value_name = "TIME", value_parser = super::span)]
+    #[arg(long, value_name = "TIME", value_parser = aws_duration)]
     timeout: Option<Duration>,
 }
 
-pub async fn carry_out(aws: &Aws, plan: &Plan, manner: &Manner, yes: bool, json: bool) -> Result<ExitCode> {
+pub async fn execute(
+    aws: &Aws,
+    plan: &Plan,
+    options: &ExecuteArgs,
+    yes: bool,
+    json: bool,
+) -> Result<ExitCode> {
     let what = plan.order.to_string();
-    let told = match plan.is_begun {
+    let description = match plan.is_begun {
         true => {
             format!("RDS seems to have been told already to {what}: nothing is ordered, and it is followed.")
         }
-        false => format!("{}\n  Time: {}\n  Data: {}", words::sentence(&what), plan.time, plan.data),
+        false => format!("{}\n  Time: {}\n  Data: {}", output::sentence(&what), plan.time, plan.data),
     };
     // Whoever is asked must have seen it.
     if json {
-        eprintln!("{told}")
+        eprintln!("{description}")
     } else {
-        say::out(&told)
+        output::print(&description)
     }
-    if !manner.dry_run && !plan.is_begun {
+    if !options.dry_run && !plan.is_begun {
         if !yes {
             confirm("RDS is told now")?;
         }
         aws.order(&plan.order, || true).await?;
     }
     let mut states = Vec::new();
-    let said = match (manner.dry_run, manner.no_wait) {
+    let said = match (options.dry_run, options.no_wait) {
         (true, _) => "Nothing was changed".to_string(),
         (false, true) if plan.is_begun && matches!(plan.order.deed, Deed::Promote(_) | Deed::FailOver) => {
             bail!(
@@ -69,13 +76,13 @@ pub async fn carry_out(aws: &Aws, plan: &Plan, manner: &Manner, yes: bool, json:
             )
         }
         (false, true) => "RDS has it; 'tanist rds status' shows how far it is".to_string(),
-        (false, false) => wait(aws, plan, manner.timeout, &mut states).await?,
+        (false, false) => wait(aws, plan, options.timeout, &mut states).await?,
     };
     let document = json!({
         "what": what, "time": plan.time, "data": plan.data, "states": states, "said": said,
-        "dry_run": manner.dry_run, "ordered": !manner.dry_run && !plan.is_begun, "done": !manner.dry_run && !manner.no_wait,
+        "dry_run": options.dry_run, "ordered": !options.dry_run && !plan.is_begun, "done": !options.dry_run && !options.no_wait,
     });
-    say::out(&if json { document.to_string() } else { format!("{said}.") });
+    output::print(&if json { document.to_string() } else { format!("{said}.") });
     Ok(ExitCode::SUCCESS)
 }
 
@@ -97,7 +104,7 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
     let watching = async {
         loop {
             // RDS goes on while it does not answer us.
-            let (state, done) = look(aws, plan).await.unwrap_or_else(|why| (why.to_string(), None));
+            let (state, done) = poll(aws, plan).await.unwrap_or_else(|why| (why.to_string(), None));
             if states.last() != Some(&state) {
                 eprintln!("{:>6} s  {state}", began.elapsed().as_secs());
                 states.push(state.clone());
@@ -111,7 +118,7 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
             if done.is_some() || was_other || has_failed && plan.order.deed != Deed::Delete {
                 return done;
             }
-            sleep((began.elapsed() / 10).clamp(LOOK.0, LOOK.1)).await;
+            sleep((began.elapsed() / 10).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
         }
     };
     if let Ok(Some(said)) = timeout(limit, watching).await {
@@ -140,7 +147,7 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
 }
 
 /// RDS's state, and what to say if it is done.
-async fn look(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error> {
+async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error> {
     let (id, deed) = (&plan.order.id, &plan.order.deed);
     if let Deed::FailOverCluster(to) = deed {
         let now = aws.cluster(id).await?;

@@ -8,9 +8,7 @@ use cluster::rds::InstanceId;
 use rds::{Aws, Point};
 use serde_json::json;
 
-use crate::say;
-use crate::top::pulse::sparkline;
-use crate::when::{lasted, now_ms};
+use crate::output::{self, lasted, now_ms, sparkline};
 
 const MINUTE: Duration = Duration::from_secs(60);
 /// Of a plot, at most.
@@ -19,7 +17,7 @@ const LAG: &str = "ReplicaLag";
 
 /// By CloudWatch, if it has a value of the last minutes. RDS says -1 while it does not know.
 pub async fn lag_seconds(aws: &Aws, id: &InstanceId) -> Option<f64> {
-    let newest = super::look::soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
+    let newest = super::status::soon(aws.series(id, LAG, MINUTE * 5, MINUTE)).await.ok()?.pop()?;
     Some(newest.value).filter(|seconds| *seconds >= 0.0)
 }
 
@@ -30,7 +28,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
     });
     let period_s = last.as_secs().div_ceil(60 * COLUMNS) * 60;
     if !json {
-        say::out(&format!(
+        output::print(&format!(
             "{id} is {health}. The worst of each {}, oldest first:\n",
             lasted(period_s * 1000)
         ));
@@ -44,9 +42,10 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
         let asked = aws.series(of, metric, last, Duration::from_secs(period_s));
         let points = match of.region == id.region {
             true => asked.await?,
-            false => {
-                super::look::soon(asked).await.inspect_err(|why| eprintln!("{of}: {why}")).unwrap_or_default()
-            }
+            false => super::status::soon(asked)
+                .await
+                .inspect_err(|why| eprintln!("{of}: {why}"))
+                .unwrap_or_default(),
         };
         let title = if of == id { metric.to_string() } else { format!("{metric} {}", of.name) };
         rows.push(
@@ -56,7 +55,7 @@ pub async fn show(aws: &Aws, id: &InstanceId, last: Duration, json: bool) -> Res
     }
     let document =
         json!({ "instance": id, "health": health, "period_seconds": period_s, "metrics": documents });
-    say::out(&if json { document.to_string() } else { say::table(&rows) });
+    output::print(&if json { document.to_string() } else { output::table(&rows) });
     Ok(ExitCode::SUCCESS)
 }
 
@@ -75,7 +74,7 @@ fn plotted(metric: &str, points: &[Point], columns: u64, period_s: u64) -> Vec<S
                 (_, None) => "unknown".into(),
                 (LAG, Some(value)) => format!("{value:.1} s"),
                 ("CPUUtilization", Some(value)) => format!("{value:.0} %"),
-                ("FreeStorageSpace", Some(value)) => say::bytes(value as u64),
+                ("FreeStorageSpace", Some(value)) => output::bytes(value as u64),
                 (_, Some(value)) => format!("{value:.0}"),
             }
         });

@@ -11,9 +11,10 @@ use rds::Aws;
 use rds::probe::Login;
 
 use super::plan::unfit;
-use crate::say;
-use crate::verb::change::current;
-use crate::verb::{host, moment};
+use crate::args::duration_ms;
+use crate::client::current_status;
+use crate::commands::init;
+use crate::output;
 
 #[derive(clap::Args)]
 #[group(id = "rds-init")]
@@ -23,7 +24,7 @@ pub struct InitArgs {
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
-    host: host::InitArgs,
+    host: init::Args,
 }
 
 #[derive(clap::Args)]
@@ -44,13 +45,13 @@ pub struct PolicyArgs {
     #[arg(long, conflicts_with = "password_file")]
     iam: bool,
     /// No replica is promoted unasked that may lack commits of a longer time [at first: 30s].
-    #[arg(long, value_name = "TIME", value_parser = moment::span)]
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     loss_bound: Option<u64>,
     /// A primary that answers nothing for so long is missed [at first: 3s].
-    #[arg(long, value_name = "TIME", value_parser = moment::span)]
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     gone_after: Option<u64>,
     /// How long RDS has to begin the failover of a Multi-AZ primary [at first: 5m].
-    #[arg(long, value_name = "TIME", value_parser = moment::span)]
+    #[arg(long, value_name = "TIME", value_parser = duration_ms)]
     patience: Option<u64>,
     /// A security group without rules, for a deposed primary; once for each region. 'REGION=' takes it away.
     #[arg(long, value_name = "REGION=GROUP", value_parser = pair)]
@@ -112,18 +113,18 @@ pub async fn init(aws: &Aws, id: &InstanceId, args: &InitArgs, json: bool) -> Re
     })?;
     let fleet =
         Fleet::of(policy, primary.instance, name).ok_or_else(|| unfit(format!("{id} has no usable name")))?;
-    let ended = host::init(&args.host, Some(&fleet), json)?;
+    let ended = init::init(&args.host, Some(&fleet), json)?;
     if !json {
-        say::out(&format!(
+        output::print(&format!(
             "\nIt observes {id}, and acts once there are three observers.\n{}",
-            told(&fleet.policy)
+            render(&fleet.policy)
         ));
     }
     Ok(ended)
 }
 
 pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<ExitCode> {
-    let old = current(client)
+    let old = current_status(client)
         .await?
         .rds
         .ok_or_else(|| unfit("this cluster runs servers of its own: see 'tanist settings'".into()))?;
@@ -131,11 +132,11 @@ pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<Ex
     if new != old {
         let _: Done = client.send("PUT", "/v1/rds/policy", &new).await?;
     }
-    say::out(&if json { serde_json::to_string(&new)? } else { told(&new) });
+    output::print(&if json { serde_json::to_string(&new)? } else { render(&new) });
     Ok(ExitCode::SUCCESS)
 }
 
-fn told(policy: &Policy) -> String {
+fn render(policy: &Policy) -> String {
     let proof =
         policy.password_file.as_ref().map_or("IAM tokens".into(), |file| format!("the password in {file}"));
     let groups: Vec<String> =
@@ -156,5 +157,5 @@ fn told(policy: &Policy) -> String {
         ("login", format!("{} in {}, with {proof}", policy.user, policy.database)),
         ("roots", policy.ca_file.clone()),
     ];
-    say::table(&rows.map(|(name, value)| vec![name.to_string(), value]))
+    output::table(&rows.map(|(name, value)| vec![name.to_string(), value]))
 }

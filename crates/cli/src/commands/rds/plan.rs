@@ -1,4 +1,4 @@
-//! What a changing verb would order and what that costs, by how things are at RDS. Changes nothing.
+//! What a mutating command would order and what that costs, by how things are at RDS. Changes nothing.
 //!
 //! Nothing is remembered between two runs: that an operation is under way, or done, is read from RDS.
 
@@ -12,9 +12,9 @@ use failover::rds::status::{Condition, condition};
 use rds::Aws;
 use tokio::task::JoinSet;
 
-use super::follow::{Manner, RECENT};
-use super::look::soon;
+use super::execute::{ExecuteArgs, RECENT};
 use super::metrics::lag_seconds;
+use super::status::soon;
 
 /// One change.
 pub struct Plan {
@@ -60,7 +60,7 @@ pub struct CreateArgs {
     #[arg(long)]
     deletion_protection: bool,
     #[command(flatten)]
-    pub manner: Manner,
+    pub options: ExecuteArgs,
 }
 
 /// What is refused before RDS is asked.

@@ -14,10 +14,9 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::metrics::lag_seconds;
-use crate::say;
-use crate::when::Clock;
+use crate::output::{self, Clock};
 
-/// Longest wait for what a verb can do without.
+/// Longest wait for what a command can do without.
 const SOON: Duration = Duration::from_secs(5);
 /// Of sources and replicas that are followed from one instance: RDS cascades three deep.
 const HOPS_MAX: usize = 6;
@@ -142,15 +141,15 @@ fn differences(replica: &Description, source: &Description) -> Vec<String> {
 
 fn print(rows: &[Row], problems: &[String], none: &str, json: bool) -> ExitCode {
     if json {
-        say::out(&json!({ "instances": rows, "problems": problems }).to_string());
+        output::print(&json!({ "instances": rows, "problems": problems }).to_string());
         return ExitCode::SUCCESS;
     }
     let head = ["instance", "role", "status", "zone", "Multi-AZ", "class", "engine", "endpoint"]
         .map(String::from)
         .to_vec();
     let table: Vec<_> = std::iter::once(head).chain(rows.iter().map(cells)).collect();
-    say::out(&if rows.is_empty() { none.to_string() } else { say::table(&table) });
-    problems.iter().for_each(|problem| say::out(&format!("! {}.", problem.trim_end_matches('.'))));
+    output::print(&if rows.is_empty() { none.to_string() } else { output::table(&table) });
+    problems.iter().for_each(|problem| output::print(&format!("! {}.", problem.trim_end_matches('.'))));
     ExitCode::SUCCESS
 }
 
@@ -183,7 +182,7 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
         // A name that is mistyped must not read as a quiet night.
         named(aws, id.as_ref()).await?;
     }
-    let clock = Clock::here();
+    let clock = Clock::local();
     let line = |e: &rds::Event| {
         vec![
             format!("{} {}", clock.moment(e.at_ms), clock.zone(e.at_ms)),
@@ -191,10 +190,10 @@ pub async fn events(aws: &Aws, id: Option<InstanceId>, last: Duration, json: boo
             e.message.clone(),
         ]
     };
-    say::out(&match events.is_empty() {
+    output::print(&match events.is_empty() {
         _ if json => json!({ "events": events }).to_string(),
         true => format!("No event in {region} in that time."),
-        false => say::table(&events.iter().map(line).collect::<Vec<_>>()),
+        false => output::table(&events.iter().map(line).collect::<Vec<_>>()),
     });
     Ok(ExitCode::SUCCESS)
 }

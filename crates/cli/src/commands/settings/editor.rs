@@ -13,7 +13,7 @@ use api::settings::{Document, from_text_over, is_blank, revision_of, to_text};
 use cluster::Settings;
 
 /// Settings from a text.
-pub struct Text {
+pub struct EditedSettings {
     /// What it says.
     pub settings: Settings,
     /// The revision that it was made from.
@@ -25,12 +25,17 @@ pub struct Text {
 
 /// The text of `file`, or what an editor makes of the settings in force; `None`: it left them.
 /// A blank text is refused unless `yes` is set.
-pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<Text>> {
+pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<EditedSettings>> {
     if let Some(file) = file {
         let text = load(file)?;
         refuse_blank(&text, yes)?;
         let from = revision_of(&text).unwrap_or(now.since);
-        return Ok(Some(Text { settings: parsed(&text, file, now)?, from, path: file.into(), ours: false }));
+        return Ok(Some(EditedSettings {
+            settings: parsed(&text, file, now)?,
+            from,
+            path: file.into(),
+            ours: false,
+        }));
     }
     let path = std::env::temp_dir().join(format!("tanist-settings-{}.toml", std::process::id()));
     let before = to_text(&now.settings, now.since);
@@ -55,7 +60,7 @@ pub fn edited(now: &Document, file: Option<&str>, yes: bool) -> Result<Option<Te
         return blank.map(|()| None);
     }
     let settings = parsed(&text, &name, now).map_err(|why| anyhow!("{why}. {}", again(&name)))?;
-    Ok(Some(Text { settings, from: now.since, path, ours: true }))
+    Ok(Some(EditedSettings { settings, from: now.since, path, ours: true }))
 }
 
 /// The settings that a file says.
@@ -86,7 +91,7 @@ fn again(file: &str) -> String {
     format!("Your text is kept; 'tanist settings edit {file}' takes it when it is mended")
 }
 
-impl Text {
+impl EditedSettings {
     /// What to say where it was refused.
     pub fn kept(&self, why: &ClientError) -> anyhow::Error {
         anyhow!("{why}. {}", again(&self.path.display().to_string()))

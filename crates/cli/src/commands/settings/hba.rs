@@ -6,7 +6,7 @@ use cluster::Settings;
 use os::is_loopback;
 use postgres::config::hba;
 
-use crate::say;
+use crate::output;
 
 /// The listing, with comments that tell the built-in rules from the cluster's.
 pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>> {
@@ -27,7 +27,7 @@ pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>
 /// Warns after a change about the proxies that it does not reach.
 pub async fn warn(client: &Client) {
     if let Ok(status) = client.get::<Status>("/v1/status").await {
-        warnings(&status).for_each(|warning| say::out(&warning));
+        warnings(&status).for_each(|warning| output::print(&warning));
     }
 }
 

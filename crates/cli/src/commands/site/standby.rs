@@ -5,7 +5,7 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,11 @@ use api::standby::{FollowBody, LOSES, Link, LinkBody, NOT_YET, PromoteBody, Sour
 use api::verbs::Done;
 use api::{Client, ClientError, Status};
 
-use super::LOOK;
-use crate::verb::change::{confirm, current, tell};
-use crate::{say, words};
+use super::POLL_INTERVAL;
+use crate::client::current_status;
+use crate::link_file::{read_link, unusable};
+use crate::output::terminal::confirm;
+use crate::output::{self, print_done, summary};
 
 /// Longest that a member, or WAL which is on its way, is waited for.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
@@ -69,18 +71,6 @@ pub struct PromoteArgs {
     dry_run: bool,
 }
 
-fn unusable(path: &Path, why: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!("TAN0092: '{}' can't be used for a link: {why}. Nothing was changed", path.display())
-}
-
-pub fn read_link(path: &Path) -> Result<Link> {
-    let text = text_file::read(path).map_err(|e| unusable(path, e))?;
-    let link =
-        serde_json::from_str(&text).map_err(|_| unusable(path, "'tanist site link' did not write it"))?;
-    agent::standby::check(&link).map_err(|e| unusable(path, e))?;
-    Ok(link)
-}
-
 pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool) -> Result<ExitCode> {
     let more =
         args.proxy_ca.as_ref().map(|ca| text_file::read(ca).map_err(|e| unusable(ca, e))).transpose()?;
@@ -106,7 +96,7 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
         args.name,
         status.cluster
     );
-    tell(&Done { said, term: status.term, dry_run: false }, json)
+    print_done(&Done { said, term: status.term, dry_run: false }, json)
 }
 
 pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -> Result<ExitCode> {
@@ -115,7 +105,7 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
     if args.dry_run || !yes {
         let foreseen: Done = client.send("POST", "/v1/site/follow", &body).await?;
         if args.dry_run {
-            return tell(&foreseen, json);
+            return print_done(&foreseen, json);
         }
         confirm(&foreseen.said)?;
     }
@@ -127,7 +117,7 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
     };
     let now =
         wait_until(client, "demotion", |s| s.term >= done.term && s.source.is_some() && answers(s)).await?;
-    tell(&Done { term: now.term, ..done }, json)
+    print_done(&Done { term: now.term, ..done }, json)
 }
 
 pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool) -> Result<ExitCode> {
@@ -138,12 +128,12 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
             Err(ClientError::Refused(p))
                 if NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT =>
             {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(ClientError::Refused(p))
                 if p.what.contains(UNCONFIRMED) && began.elapsed() < CONFIRM_LIMIT =>
             {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(ClientError::Refused(p)) if p.code == LOSES && !body.accept_loss => {
                 if !yes {
@@ -156,7 +146,7 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
         }
     };
     if done.dry_run {
-        return tell(&done, json);
+        return print_done(&done, json);
     }
     let follows = |s: &Status| s.source.as_ref().is_some_and(|source| !source.promoting);
     let now = wait_until(client, "promotion", |s| s.term >= done.term && (s.writable || follows(s))).await?;
@@ -166,16 +156,19 @@ pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool)
         );
     }
     let (leader, loss) = (now.leader.unwrap_or_default(), now.promoted.unwrap_or_default());
-    tell(&Done { said: format!("{leader} leads and takes writes; {loss}"), term: now.term, ..done }, json)
+    print_done(
+        &Done { said: format!("{leader} leads and takes writes; {loss}"), term: now.term, ..done },
+        json,
+    )
 }
 
 async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool) -> Result<Status> {
     let began = Instant::now();
     while began.elapsed() < OUTCOME_LIMIT {
-        if let Some(status) = current(client).await.ok().filter(&holds) {
+        if let Some(status) = current_status(client).await.ok().filter(&holds) {
             return Ok(status);
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     bail!(
         "TAN0093: the {what} is agreed, and not complete after {OUTCOME_LIMIT:?}. It goes on; 'tanist status' shows what it waits for"
@@ -183,7 +176,7 @@ async fn wait_until(client: &Client, what: &str, holds: impl Fn(&Status) -> bool
 }
 
 /// `tanist site` in a standby cluster.
-pub fn shown(status: &Status, source: &SourceStatus, json: bool) -> String {
+pub fn render(status: &Status, source: &SourceStatus, json: bool) -> String {
     if json {
         return serde_json::json!({ "source": source, "members": status.members }).to_string();
     }
@@ -192,5 +185,5 @@ pub fn shown(status: &Status, source: &SourceStatus, json: bool) -> String {
         let lacks = m.lag_bytes.map_or("not known".into(), |bytes| format!("{bytes} bytes"));
         vec![m.name.clone(), m.state.clone(), m.timeline.to_string(), m.lsn.clone(), lacks]
     }));
-    format!("{}: {}\n\n{}", status.cluster, words::follows(source), say::table(&rows))
+    format!("{}: {}\n\n{}", status.cluster, summary::follows(source), output::table(&rows))
 }

@@ -1,0 +1,38 @@
+//! `export patroni-yaml`: a `patroni.yml` for this host.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use api::settings::Document;
+use api::{Client, HostConfig};
+
+use crate::client::current_status;
+use crate::patroni::export::render;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The configuration of the member whose file it is to be.
+    #[arg(long, value_name = "FILE", default_value = "/etc/tanist/tanist.toml")]
+    config: PathBuf,
+    /// The etcd that Patroni is to use, separated by commas.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
+    etcd: Vec<String>,
+}
+
+/// The file's text.
+pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
+    let config = HostConfig::load(&args.config)?;
+    let status = current_status(client).await?;
+    let member = status.members.iter().find(|m| m.name == config.name.as_str());
+    let Some(member) = member.filter(|_| config.postgres.is_some() && status.cluster == config.cluster)
+    else {
+        bail!(
+            "TAN0091: {} is no member with a database of cluster '{}'. Give --config of one that is",
+            config.name,
+            status.cluster
+        );
+    };
+    let agreed: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    let text = render(&config, member, &agreed.settings, &args.etcd);
+    Ok(if json { serde_json::to_string(&text)? } else { text })
+}

@@ -1,0 +1,50 @@
+//! `failover`: a forced change of leader.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::verbs::{Done, FailoverBody};
+use cluster::NodeId;
+
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::leader_change::{LeaderChange, wait_for_leader};
+use crate::output::print_done;
+use crate::output::terminal::confirm;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// To whom.
+    #[arg(long)]
+    to: Option<NodeId>,
+    /// Nodes that are gone for good, with what only they had.
+    #[arg(long, value_delimiter = ',', value_name = "NODE")]
+    accept_loss: Vec<NodeId>,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait until it is done.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    // The term is read first: should the request arrive twice, the second ends nothing.
+    let before = current_status(client).await?;
+    let (to, accept_loss) = (args.to.clone(), args.accept_loss.clone());
+    let mut body = FailoverBody { term: Some(before.term), to, accept_loss, dry_run: true };
+    if !args.dry_run && (!args.accept_loss.is_empty() || before.rds.is_some()) && !globals.yes {
+        let foreseen: Done = client.send("POST", "/v1/failover", &body).await?;
+        confirm(&foreseen.said)?;
+    }
+    body.dry_run = args.dry_run;
+    let done: Done = client.send("POST", "/v1/failover", &body).await?;
+    if args.dry_run || args.no_wait {
+        return print_done(&done, globals.json);
+    }
+    print_done(
+        &wait_for_leader(client, &before, LeaderChange::Failover, args.to.as_ref()).await?,
+        globals.json,
+    )
+}

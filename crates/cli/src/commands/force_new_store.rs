@@ -1,0 +1,36 @@
+//! `force-new-store`: replaces a store that has lost its majority.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::verbs::{Done, FoundingBody};
+use cluster::NodeId;
+
+use crate::globals::Globals;
+use crate::output::print_done;
+use crate::output::terminal::confirm;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Those who are gone for good: exactly the members that are not heard any more.
+    #[arg(long, value_delimiter = ',', value_name = "NODE")]
+    dead: Vec<NodeId>,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Always starts with a dry run, whose result the user confirms.
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let mut body = FoundingBody { dead: args.dead.clone(), dry_run: true };
+    let foreseen: Done = client.send("POST", "/v1/store/new", &body).await?;
+    if args.dry_run {
+        return print_done(&foreseen, globals.json);
+    }
+    if !globals.yes {
+        confirm(&foreseen.said)?;
+    }
+    body.dry_run = false;
+    print_done(&client.send("POST", "/v1/store/new", &body).await?, globals.json)
+}

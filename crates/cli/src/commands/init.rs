@@ -1,0 +1,58 @@
+//! `init`: creates a cluster on this host.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use agent::host::{self, Place};
+use anyhow::Result;
+use cluster::NodeId;
+use cluster::rds::Fleet;
+use serde_json::json;
+
+use crate::globals::Globals;
+use crate::link_file::read_link;
+use crate::output;
+use crate::setup::{HostArgs, StoreArgs, cluster_name, hand_over_unit, start_command};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// This host's name in the cluster.
+    #[arg(long)]
+    pub name: NodeId,
+    /// The cluster's name.
+    #[arg(long, default_value = "main", value_parser = cluster_name)]
+    cluster: String,
+    /// A standby cluster, which follows the one on which 'tanist site link' wrote this file.
+    #[arg(long, value_name = "FILE")]
+    follow: Option<PathBuf>,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    init(args, None, globals.json)
+}
+
+/// With a `fleet`, this host is its first observer.
+pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> {
+    let place = Place { store: args.store.store()?, ..args.host.place(None)? };
+    let path = match (fleet, &args.follow) {
+        (Some(_), Some(_)) => {
+            anyhow::bail!("TAN0905: --follow is for servers of our own. Nothing was changed")
+        }
+        (Some(fleet), None) => host::init_over_rds(&place, &args.cluster, &args.name, fleet)?,
+        (None, Some(file)) => host::init_standby(&place, &args.cluster, &args.name, &read_link(file)?)?,
+        (None, None) => host::init(&place, &args.cluster, &args.name)?,
+    };
+    hand_over_unit(&path)?;
+    if json {
+        output::print(&json!({ "config": path, "start": start_command(&path) }).to_string());
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::print(&format!("Cluster '{}' begins on this host, as {}.\n", args.cluster, args.name));
+    output::print(&format!("Start it:         {}", start_command(&path)));
+    output::print("Add another host: tanist member add NAME");
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,72 @@
+//! `join`: adds this host to a cluster.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use agent::host;
+use agent::host::adopt::{self, Running};
+use agent::token::Token;
+use anyhow::Result;
+use serde_json::json;
+
+use crate::globals::Globals;
+use crate::output;
+use crate::output::terminal::confirm;
+use crate::setup::{HostArgs, hand_over_unit, start_command, takeover_plan};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// What 'tanist member add' printed on a member; '-' reads it from standard input.
+    #[arg(long)]
+    token: String,
+    /// Only a new certificate for this host, which is a member.
+    #[arg(long, conflicts_with_all = ["data_dir", "pg_bin", "listen", "zone", "no_proxy", "unit"])]
+    renew: bool,
+    /// A standby of this cluster's database runs here already, in this data directory: nothing is copied.
+    #[arg(long, value_name = "DIR")]
+    pgdata: Option<PathBuf>,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let token = token(&args.token)?;
+    if args.renew {
+        let name = host::renew(&args.host.dir, &token).await?;
+        let said = format!("{name} has a new certificate; its agent takes it within seconds, if it runs");
+        output::print(&if globals.json { json!({ "said": said }).to_string() } else { format!("{said}.") });
+        return Ok(ExitCode::SUCCESS);
+    }
+    let place = args.host.place(args.pgdata.as_deref())?;
+    let (config, path) = match &args.pgdata {
+        Some(pgdata) => {
+            let running = Running::look(pgdata)?;
+            if !globals.json {
+                output::print(&takeover_plan(&running, &place).join("\n"));
+            }
+            if !globals.yes {
+                confirm("It is restarted now")?;
+            }
+            adopt::join(&running, &place, &token).await?
+        }
+        None => host::join(&place, &token).await?,
+    };
+    hand_over_unit(&path)?;
+    if globals.json {
+        output::print(&json!({ "config": path, "start": start_command(&path) }).to_string());
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::print(&format!("This host is {} of cluster '{}' now.\n", config.name, config.cluster));
+    output::print(&format!("Start it: {}", start_command(&path)));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn token(given: &str) -> Result<Token> {
+    let mut text = given.to_string();
+    if given == "-" {
+        text.clear();
+        std::io::stdin().take(8 << 10).read_to_string(&mut text)?;
+    }
+    Ok(text.parse()?)
+}

@@ -1,0 +1,92 @@
+//! `maintenance`: starts or ends maintenance of a member.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use api::upkeep::MaintenanceBody;
+use api::verbs::Done;
+use api::{Client, Status, history};
+use cluster::NodeId;
+
+use crate::args::{duration_ms, future_time};
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output::print_done;
+
+/// Interval between two status requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest that maintenance takes to begin: another has to take over from a leader first.
+const BEGIN_LIMIT: Duration = Duration::from_secs(90);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Which member.
+    node: NodeId,
+    /// Whether it begins or ends.
+    #[arg(value_enum, id = "deed", value_name = "DEED")]
+    state: OnOff,
+    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = future_time)]
+    at: Option<u64>,
+    /// It ends by itself after so long: 90s, 10m, 2h.
+    #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
+    lasts: Option<u64>,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait until it has begun.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum OnOff {
+    On,
+    Off,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let on = args.state == OnOff::On;
+    let body = MaintenanceBody { on, at_ms: args.at, for_ms: args.lasts, dry_run: args.dry_run };
+    let path = format!("/v1/members/{}/maintenance", args.node);
+    let mut done: Done = client.send("POST", &path, &body).await?;
+    if on && !args.dry_run && !args.no_wait && args.at.is_none() {
+        done = wait_until_begun(client, &args.node).await?;
+    }
+    print_done(&done, globals.json)
+}
+
+/// Waits until whatever is done to the member hurts nobody.
+async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<Done> {
+    let began = Instant::now();
+    while began.elapsed() < BEGIN_LIMIT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Ok(now) = current_status(client).await else { continue };
+        let member = now.members.iter().find(|m| m.name == node.as_str());
+        let free = member.is_some_and(|m| m.maintenance && !m.sync && m.role != "leader");
+        if free && (now.writable || now.source.is_some()) {
+            let said =
+                format!("maintenance of {node} has begun: it may be stopped, and nothing waits for it");
+            return Ok(Done { said, term: now.term, dry_run: false });
+        }
+        if !free && !is_underway(&now, node) {
+            let events = history::since(client, 0).await.unwrap_or_default();
+            let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
+            bail!(
+                "TAN0048: maintenance of {node} did not begin{why}. Nothing was lost; 'tanist status' tells how things are"
+            );
+        }
+    }
+    bail!(
+        "TAN0048: maintenance of {node} has not begun within {BEGIN_LIMIT:?}. It may still; 'tanist maintenance {node} off' calls it off"
+    )
+}
+
+/// Agreed, or still planned for as soon as another leads.
+fn is_underway(now: &Status, node: &NodeId) -> bool {
+    let begins = cluster::plan::Task::Maintain { node: node.clone(), on: true }.to_string();
+    let agreed = now.members.iter().any(|m| m.name == node.as_str() && m.maintenance);
+    agreed || now.plans.iter().any(|p| p.what == begins)
+}

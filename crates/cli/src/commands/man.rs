@@ -1,0 +1,31 @@
+//! `man`: the manual pages, generated from the command-line definition.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use clap::CommandFactory;
+
+use super::Cli;
+use crate::globals::Globals;
+use crate::output;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// One page for each verb into this folder, such as /usr/local/share/man/man1.
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+}
+
+/// Prints the manual, or writes one page for each command.
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    let command = Cli::command();
+    let Some(dir) = &args.to else {
+        return output::flush(clap_mangen::Man::new(command).render(&mut std::io::stdout()));
+    };
+    let unwritten =
+        || format!("TAN0049: the pages can't be written to '{}'. Name a folder that can", dir.display());
+    std::fs::create_dir_all(dir).with_context(unwritten)?;
+    clap_mangen::generate_to(command, dir).with_context(unwritten)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,25 @@
+//! `pause`: turns automatic failover off.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::upkeep::WhenBody;
+
+use crate::args::{WhenArgs, duration_ms};
+use crate::globals::Globals;
+use crate::output::print_done;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    when: WhenArgs,
+    /// It ends by itself after so long: 90s, 10m, 2h.
+    #[arg(long = "for", value_name = "TIME", value_parser = duration_ms)]
+    lasts: Option<u64>,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let body = WhenBody { at_ms: args.when.at, for_ms: args.lasts };
+    print_done(&client.send("POST", "/v1/pause", &body).await?, globals.json)
+}

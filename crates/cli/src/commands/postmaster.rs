@@ -1,0 +1,17 @@
+//! `postmaster`: runs PostgreSQL inside its own systemd unit. Hidden.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use api::HostConfig;
+
+pub use super::run::Args;
+use super::run::unit;
+use crate::globals::Globals;
+
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    let config = HostConfig::load(&args.config)?;
+    let refused = "TAN0841: this unit runs PostgreSQL only when Tanist asks for it ('systemctl start tanist', 'tanist restart')";
+    let in_order = unit(&config).context(refused)?.serve(&agent::start::pgdata(&config)).context(refused)?;
+    Ok(if in_order { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}

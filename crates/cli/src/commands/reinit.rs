@@ -1,0 +1,20 @@
+//! `reinit`: re-clones a member.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use cluster::NodeId;
+
+use crate::globals::Globals;
+use crate::output::print_done;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Whose copy.
+    node: NodeId,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    print_done(&client.send("POST", &format!("/v1/reinit/{}", args.node), &()).await?, globals.json)
+}

@@ -1,0 +1,18 @@
+//! `resume`: turns automatic failover on again.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::upkeep::WhenBody;
+
+use crate::args::WhenArgs;
+use crate::globals::Globals;
+use crate::output::print_done;
+
+pub type Args = WhenArgs;
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let body = WhenBody { at_ms: args.at, for_ms: None };
+    print_done(&client.send("POST", "/v1/resume", &body).await?, globals.json)
+}

@@ -1,0 +1,67 @@
+//! `schedule`: lists and cancels scheduled operations.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::upkeep::PlanStatus;
+
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output::{self, Clock, print_done};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Call one off.
+    Cancel {
+        /// Its number, or 'switchover'.
+        id: String,
+    },
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    if let Some(Command::Cancel { id }) = &args.command {
+        let path = if id == "switchover" { "/v1/switchover".into() } else { format!("/v1/plans/{id}") };
+        return print_done(&client.send("DELETE", &path, &()).await?, globals.json);
+    }
+    let plans = current_status(client).await?.plans;
+    if globals.json {
+        output::print(&serde_json::to_string(&plans)?);
+    } else if plans.is_empty() {
+        output::print("Nothing is planned.");
+    } else {
+        output::print(&output::table(&rows(&plans, &Clock::local())));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn rows(plans: &[PlanStatus], clock: &Clock) -> Vec<Vec<String>> {
+    let head = vec!["number".to_string(), format!("when ({})", clock.zone(clock.now_ms)), "what".to_string()];
+    let row = |p: &PlanStatus| {
+        let id = p.id.map_or("switchover".to_string(), |id| id.to_string());
+        vec![id, clock.moment(p.at_ms), p.what.clone()]
+    };
+    std::iter::once(head).chain(plans.iter().map(row)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plans_stand_in_a_table() {
+        let plans = [
+            PlanStatus { id: Some(3), at_ms: 50_602_000, what: "restart n1".into() },
+            PlanStatus { id: None, at_ms: 90_000_000, what: "switch over to n2".into() },
+        ];
+        let said = output::table(&rows(&plans, &Clock::utc(50_000_000)));
+        assert!(said.contains("3           1970-01-01 14:03:22  restart n1"), "{said}");
+        assert!(said.contains("switchover  1970-01-02 01:00:00  switch over to n2"), "{said}");
+    }
+}

@@ -1,0 +1,49 @@
+//! `switchover`: a planned change of leader, without data loss.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::verbs::{Done, SwitchoverBody};
+use cluster::NodeId;
+
+use crate::args::future_time;
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::leader_change::{LeaderChange, wait_for_leader};
+use crate::output::print_done;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// To whom; without it the leader chooses.
+    #[arg(long)]
+    to: Option<NodeId>,
+    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = future_time)]
+    at: Option<u64>,
+    /// Call the planned one off.
+    #[arg(long)]
+    cancel: bool,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait until it is done.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    if args.cancel {
+        return print_done(&client.send("DELETE", "/v1/switchover", &()).await?, globals.json);
+    }
+    let before = current_status(client).await?;
+    let body = SwitchoverBody { to: args.to.clone(), at_ms: args.at, dry_run: args.dry_run };
+    let done: Done = client.send("POST", "/v1/switchover", &body).await?;
+    if args.dry_run || args.no_wait || args.at.is_some() {
+        return print_done(&done, globals.json);
+    }
+    print_done(
+        &wait_for_leader(client, &before, LeaderChange::Switchover, args.to.as_ref()).await?,
+        globals.json,
+    )
+}

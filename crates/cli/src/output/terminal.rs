@@ -1,0 +1,30 @@
+//! The size of the terminal, and confirmation prompts.
+
+use std::io::IsTerminal;
+
+use anyhow::{Result, bail};
+
+/// Width and height; of a classic terminal where there is none.
+pub fn size() -> (usize, usize) {
+    match crossterm::terminal::size() {
+        Ok((width, height)) if width > 0 && height > 0 => (width.into(), height.into()),
+        Ok(_) | Err(_) => (80, 24),
+    }
+}
+
+/// The width to wrap lines at: that of the terminal, or unlimited in a pipe.
+pub fn width() -> usize {
+    if std::io::stdout().is_terminal() { size().0 } else { usize::MAX }
+}
+
+/// Asks the person at the terminal; refuses where there is none.
+pub fn confirm(what: &str) -> Result<()> {
+    let refused = "this was not confirmed. Nothing was changed; --yes confirms it";
+    if !std::io::stdin().is_terminal() {
+        bail!("TAN0009: {refused}");
+    }
+    eprint!("{what}.\nDo it? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if answer.trim().eq_ignore_ascii_case("y") { Ok(()) } else { bail!("TAN0009: {refused}") }
+}
