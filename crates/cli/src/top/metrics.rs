@@ -1,8 +1,10 @@
 //! The fifth answer: commits and reads a second, WAL, sessions, with their last minutes.
 
-use super::cells::{Line, Tone};
-use super::frame::Scene;
-use super::pulse::Point;
+use ratatui::text::Line;
+
+use super::frame::State;
+use super::line::{ACCENT, LineExt, PLAIN};
+use super::rates::Point;
 use crate::output::{self, sparkline};
 
 /// From this width on two measures share a line.
@@ -21,24 +23,24 @@ const MEASURES: [Measure; 4] = [
 ];
 
 /// Its lines: all four measures, fewer where lines are short.
-pub fn measures(scene: &Scene, width: usize, thrift: u8) -> Vec<Line> {
+pub fn measures(state: &State, width: usize, compaction: u8) -> Vec<Line<'static>> {
     let abreast = if width >= TWO_ABREAST { 2 } else { 1 };
-    let rows = match (thrift, abreast) {
+    let rows = match (compaction, abreast) {
         (0 | 1, 1) => 4,
         (0..=3, 2) => 2,
         (2..=4, _) => 1,
         _ => 0,
     };
     let each = (width - 1) / abreast;
-    let one = |line: Line, (name, value, say): &Measure| {
-        let now = scene.pulse.points.back().and_then(value).map_or("-".to_string(), *say);
-        let history = scene.pulse.points.iter().map(value);
+    let one = |line: Line<'static>, (name, value, format): &Measure| {
+        let now = state.rates.points.back().and_then(value).map_or("-".to_string(), *format);
+        let history = state.rates.points.iter().map(value);
         let room = each.saturating_sub(LABEL + FIGURE + 4);
-        line.add(" ", Tone::Plain)
-            .cell(name, LABEL, Tone::Accent)
-            .figure(&now, FIGURE, Tone::Plain)
-            .add(&sparkline(history, room, scene.plain), Tone::Accent)
-            .add(" ", Tone::Plain)
+        line.append(" ", PLAIN)
+            .cell(name, LABEL, ACCENT)
+            .number(&now, FIGURE, PLAIN)
+            .append(&sparkline(history, room, state.plain), ACCENT)
+            .append(" ", PLAIN)
     };
     MEASURES.chunks(abreast).take(rows).map(|pair| pair.iter().fold(Line::default(), one)).collect()
 }

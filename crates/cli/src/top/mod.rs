@@ -1,19 +1,18 @@
-//! `top`: the dashboard's five answers in a terminal.
+//! `top`: the dashboard in a terminal.
 //!
-//! `watch` asks the agents, `frame` lays out what they said as a pure function,
-//! `paint` sends what changed, and `screen` has the terminal and gives it back.
+//! `poll` queries the agents, `frame` draws the `State` into a ratatui buffer as a pure function, and
+//! `screen` owns the terminal and sends it what changed. `run` is the event loop.
 
-mod cells;
-mod doing;
 mod events;
 mod frame;
-mod paint;
-mod pulse;
+mod line;
+mod metrics;
+mod poll;
+mod rates;
 mod run;
 mod screen;
 mod servers;
 #[cfg(test)]
 mod tests;
-mod watch;
 
 pub use run::{once, run};

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::pulse::Measured;
+use super::rates::VitalsByName;
 use crate::client::current_status;
 
 /// Between two rounds of questions.
@@ -33,22 +33,22 @@ pub struct Round {
     /// Events that are new.
     pub events: Vec<Entry>,
     /// What members measured.
-    pub measured: Measured,
+    pub vitals: VitalsByName,
     /// A drill that runs.
     pub drill: Option<Notice>,
 }
 
 /// Whom to ask, and what is known already.
-pub struct Watch {
+pub struct Poller {
     client: Client,
     members: Vec<String>,
     revision: u64,
 }
 
-impl Watch {
+impl Poller {
     /// Nothing is known yet.
-    pub fn new(client: Client) -> Watch {
-        Watch { client, members: Vec::new(), revision: 0 }
+    pub fn new(client: Client) -> Poller {
+        Poller { client, members: Vec::new(), revision: 0 }
     }
 
     /// Rounds without end, until nobody takes them.
@@ -72,18 +72,18 @@ impl Watch {
         let status = current_status(&self.client).await;
         // Without an answer to the first question the others would only take time.
         let Ok(known) = &status else {
-            return Round { status, events: Vec::new(), measured: Measured::new(), drill: None };
+            return Round { status, events: Vec::new(), vitals: VitalsByName::new(), drill: None };
         };
         self.learn(known);
         let drill = self.client.get::<Option<Notice>>("/v1/drill");
-        let (events, measured, drill) = tokio::join!(
+        let (events, vitals, drill) = tokio::join!(
             history::since(&self.client, self.revision),
             measure(&self.client, &self.members),
             drill
         );
         let events = events.unwrap_or_default();
         self.revision = events.last().map_or(self.revision, |e| e.revision);
-        Round { status, events, measured, drill: drill.unwrap_or_default() }
+        Round { status, events, vitals, drill: drill.unwrap_or_default() }
     }
 
     /// Where every agent is.
@@ -99,17 +99,17 @@ impl Watch {
 }
 
 /// What each member says of itself; nothing of those that do not answer.
-async fn measure(client: &Client, members: &[String]) -> Measured {
+async fn measure(client: &Client, members: &[String]) -> VitalsByName {
     let mut asked = JoinSet::new();
     for url in members {
         let one = client.only(url.clone());
         asked.spawn(async move { timeout(VITALS_LIMIT, one.get_public::<Vitals>("/v1/vitals")).await });
     }
-    let mut measured = Measured::new();
+    let mut all = VitalsByName::new();
     while let Some(done) = asked.join_next().await {
         if let Ok(Ok(Ok(vitals))) = done {
-            measured.insert(vitals.node.clone(), vitals);
+            all.insert(vitals.node.clone(), vitals);
         }
     }
-    measured
+    all
 }

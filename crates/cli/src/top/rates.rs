@@ -12,7 +12,7 @@ use api::vitals::Server;
 pub const POINTS_MAX: usize = 240;
 
 /// What each member measured last, by name.
-pub type Measured = BTreeMap<String, Vitals>;
+pub type VitalsByName = BTreeMap<String, Vitals>;
 
 /// The cluster at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -29,15 +29,15 @@ pub struct Point {
 
 /// Points, oldest first.
 #[derive(Clone, Debug, Default)]
-pub struct Pulse {
-    last: Measured,
+pub struct Rates {
+    last: VitalsByName,
     /// What was made of them.
     pub points: VecDeque<Point>,
 }
 
-impl Pulse {
+impl Rates {
     /// Takes what members measured now, while `leader` leads.
-    pub fn take(&mut self, now: Measured, leader: Option<&str>) {
+    pub fn take(&mut self, now: VitalsByName, leader: Option<&str>) {
         let grown = |node: &str, count: fn(&Server) -> u64| rate(self.last.get(node)?, now.get(node)?, count);
         let of_leader = |count| leader.and_then(|l| grown(l, count));
         let reads: Vec<f64> = now.keys().filter_map(|node| grown(node, |s| s.rows_read)).collect();
@@ -73,22 +73,22 @@ fn rate(old: &Vitals, new: &Vitals, count: fn(&Server) -> u64) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn measured(at_ms: u64, commits: u64) -> Measured {
+    fn vitals(at_ms: u64, commits: u64) -> VitalsByName {
         let server = Some(Server { commits, sessions: 4, ..Server::default() });
         BTreeMap::from([("n1".into(), Vitals { node: "n1".into(), at_ms, server, ..Vitals::default() })])
     }
 
     #[test]
     fn rates_come_from_two_looks_and_never_from_a_guess() {
-        let mut pulse = Pulse::default();
-        pulse.take(measured(1_000, 100), Some("n1"));
-        pulse.take(measured(3_000, 500), Some("n1"));
-        pulse.take(measured(4_000, 7), Some("n1"));
-        pulse.take(Measured::new(), Some("n1"));
-        pulse.take(measured(5_000, 9), None);
-        let commits: Vec<Option<f64>> = pulse.points.iter().map(|p| p.commits).collect();
-        assert_eq!(commits, [None, Some(200.0), None, None, None], "{:?}", pulse.points);
-        assert_eq!(pulse.points[0].sessions, Some(4.0));
-        assert_eq!(pulse.points[3], Point::default());
+        let mut rates = Rates::default();
+        rates.take(vitals(1_000, 100), Some("n1"));
+        rates.take(vitals(3_000, 500), Some("n1"));
+        rates.take(vitals(4_000, 7), Some("n1"));
+        rates.take(VitalsByName::new(), Some("n1"));
+        rates.take(vitals(5_000, 9), None);
+        let commits: Vec<Option<f64>> = rates.points.iter().map(|p| p.commits).collect();
+        assert_eq!(commits, [None, Some(200.0), None, None, None], "{:?}", rates.points);
+        assert_eq!(rates.points[0].sessions, Some(4.0));
+        assert_eq!(rates.points[3], Point::default());
     }
 }

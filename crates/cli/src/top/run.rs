@@ -11,18 +11,18 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::frame::{Scene, frame};
+use super::frame::{State, frame, text};
+use super::poll::{Poller, ROUND, Round};
 use super::screen::{self, Key, Screen};
-use super::watch::{ROUND, Round, Watch};
 use crate::output::{self, Clock, sentence, terminal};
 
 /// Events that one key passes, and a page of them.
 const STEP: usize = 1;
 const PAGE: usize = 8;
 /// How long words stand that were true when they were said.
-const SAID_MS: u64 = 8_000;
+const MESSAGE_MS: u64 = 8_000;
 /// Answers that may wait: one question is asked at a time.
-const ANSWERS_MAX: usize = 4;
+const REPLIES_MAX: usize = 4;
 
 /// What a key may ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,11 +33,11 @@ enum Action {
 }
 
 /// What came of asking.
-enum Answer {
+enum Reply {
     /// It would be done so.
-    Foretold(Action, String),
+    DryRun(Action, String),
     /// It was done, or refused.
-    Told(String),
+    Done(String),
 }
 
 /// Runs the interactive dashboard until the user quits.
@@ -57,93 +57,92 @@ pub async fn run(client: Client) -> Result<ExitCode> {
 
 /// One frame as text. Rates take two looks.
 pub async fn once(client: Client, json: bool) -> Result<ExitCode> {
-    let mut scene = Scene::new(Clock::local(), screen::is_plain());
-    scene.keys = false;
-    let mut watch = Watch::new(client);
-    let first = watch.round().await;
-    let measures = !first.measured.is_empty();
+    let mut state = State::new(Clock::local(), screen::is_plain());
+    state.keys = false;
+    let mut poller = Poller::new(client);
+    let first = poller.round().await;
+    let measures = !first.vitals.is_empty();
     if let Err(why) = first.status {
         return Err(why.into());
     }
-    take(&mut scene, first);
+    take(&mut state, first);
     if measures {
         tokio::time::sleep(ROUND).await;
-        take(&mut scene, watch.round().await);
+        take(&mut state, poller.round().await);
     }
-    scene.clock = scene.clock.tick();
+    state.clock = state.clock.tick();
     if json {
         let vitals: Vec<_> =
-            scene.status.iter().flat_map(|s| &s.members).filter_map(|m| scene.pulse.of(&m.name)).collect();
+            state.status.iter().flat_map(|s| &s.members).filter_map(|m| state.rates.of(&m.name)).collect();
         let document =
-            serde_json::json!({ "status": scene.status, "history": scene.events, "vitals": vitals });
+            serde_json::json!({ "status": state.status, "history": state.events, "vitals": vitals });
         output::print(&document.to_string());
         return Ok(ExitCode::SUCCESS);
     }
     let (width, height) = terminal::size();
-    let lines = frame(&scene, width, height);
-    output::print(lines.iter().map(|l| l.text()).collect::<Vec<_>>().join("\n").trim_end());
+    output::print(text(&frame(&state, width, height)).join("\n").trim_end());
     Ok(ExitCode::SUCCESS)
 }
 
 /// Puts news into the scene.
-fn take(scene: &mut Scene, round: Round) {
-    scene.clock = scene.clock.tick();
+fn take(state: &mut State, round: Round) {
+    state.clock = state.clock.tick();
     match round.status {
         Ok(status) => {
-            scene.pulse.take(round.measured, status.leader.as_deref());
-            (scene.status, scene.heard_ms, scene.drill) = (Some(status), scene.clock.now_ms, round.drill);
+            state.rates.take(round.vitals, status.leader.as_deref());
+            (state.status, state.updated_ms, state.drill) = (Some(status), state.clock.now_ms, round.drill);
         }
-        Err(why) => scene.trouble = format!("{why}."),
+        Err(why) => state.error = format!("{why}."),
     }
     // Who reads old events goes on reading them.
-    if scene.back > 0 {
-        scene.back += round.events.len();
+    if state.scroll > 0 {
+        state.scroll += round.events.len();
     }
-    scene.events.extend(round.events);
-    let many = scene.events.len().saturating_sub(cluster::state::HISTORY_MAX);
-    scene.events.drain(..many);
+    state.events.extend(round.events);
+    let many = state.events.len().saturating_sub(cluster::state::HISTORY_MAX);
+    state.events.drain(..many);
 }
 
 struct Top {
     client: Client,
-    scene: Scene,
+    state: State,
     /// What `y` would do.
-    asked: Option<Action>,
+    pending: Option<Action>,
     /// When the last words were said, Unix milliseconds: what was under way then may be done.
-    said_ms: u64,
-    answers: (mpsc::Sender<Answer>, mpsc::Receiver<Answer>),
+    message_ms: u64,
+    replies: (mpsc::Sender<Reply>, mpsc::Receiver<Reply>),
 }
 
 impl Top {
     fn new(client: Client) -> Top {
-        let scene = Scene::new(Clock::local(), screen::is_plain());
-        Top { client, scene, asked: None, said_ms: 0, answers: mpsc::channel(ANSWERS_MAX) }
+        let state = State::new(Clock::local(), screen::is_plain());
+        Top { client, state, pending: None, message_ms: 0, replies: mpsc::channel(REPLIES_MAX) }
     }
 
     /// Until somebody has seen enough, or the terminal is gone.
     async fn live(&mut self, screen: &mut Screen) -> Result<()> {
         let mut keys = screen::keys();
-        let mut rounds = Watch::new(self.client.clone()).start();
+        let mut rounds = Poller::new(self.client.clone()).start();
         let mut ends = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()].map(signal);
         let [Ok(terminate), Ok(hangup), Ok(interrupt)] = &mut ends else { bail!("signals can't be had") };
         let mut second = tokio::time::interval(ROUND);
         second.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
-            self.scene.clock = self.scene.clock.tick();
-            if self.scene.clock.now_ms.saturating_sub(self.said_ms) > SAID_MS {
-                self.scene.said = None;
+            self.state.clock = self.state.clock.tick();
+            if self.state.clock.now_ms.saturating_sub(self.message_ms) > MESSAGE_MS {
+                self.state.message = None;
             }
-            let (width, height) = screen.size();
-            screen.show(frame(&self.scene, width, height))?;
+            let (width, height) = terminal::size();
+            screen.show(frame(&self.state, width, height))?;
             tokio::select! {
                 key = keys.recv() => match key {
                     None => bail!("TAN0020: the terminal gives no keys any more. 'tanist top --once' prints one frame as text"),
-                    Some(Key::Resized) => screen.measure(),
+                    Some(Key::Resized) => screen.invalidate(),
                     Some(key) if !self.press(key) => return Ok(()),
                     Some(_) => {}
                 },
-                Some(round) = rounds.recv() => take(&mut self.scene, round),
-                Some(answer) = self.answers.1.recv() => self.hear(answer),
+                Some(round) = rounds.recv() => take(&mut self.state, round),
+                Some(reply) = self.replies.1.recv() => self.on_reply(reply),
                 _ = second.tick() => {}
                 _ = terminate.recv() => return Ok(()),
                 _ = hangup.recv() => return Ok(()),
@@ -154,16 +153,16 @@ impl Top {
 
     /// Does what a key means; `false` ends us.
     fn press(&mut self, key: Key) -> bool {
-        let asked = self.asked.take();
-        let (before, paused) = (self.scene.back, self.scene.status.as_ref().is_some_and(|s| s.paused));
-        (self.scene.asked, self.scene.said) = (None, None);
-        match (key, asked) {
+        let pending = self.pending.take();
+        let (before, paused) = (self.state.scroll, self.state.status.as_ref().is_some_and(|s| s.paused));
+        (self.state.prompt, self.state.message) = (None, None);
+        match (key, pending) {
             (Key::Quit, _) => return false,
             (Key::Letter('y' | 'Y'), Some(action)) => self.begin(action, false),
-            (_, Some(_)) => self.say("Nothing was changed."),
-            (Key::Escape, None) if self.scene.help => self.scene.help = false,
+            (_, Some(_)) => self.show_message("Nothing was changed."),
+            (Key::Escape, None) if self.state.help => self.state.help = false,
             (Key::Escape | Key::Letter('q'), None) => return false,
-            (Key::Letter('?' | 'h'), None) => self.scene.help = !self.scene.help,
+            (Key::Letter('?' | 'h'), None) => self.state.help = !self.state.help,
             (Key::Letter('s'), None) => self.begin(Action::Switchover, true),
             (Key::Letter('p'), None) if paused => {
                 self.ask(Action::Resume, "Automatic failover goes on again.")
@@ -174,30 +173,30 @@ impl Top {
                     "Automatic failover stops: if the leader fails, writes stay away until somebody acts.",
                 );
             }
-            (Key::Up | Key::Letter('k'), None) => self.scene.back = before.saturating_sub(STEP),
-            (Key::Down | Key::Letter('j'), None) => self.scene.back = before + STEP,
-            (Key::PageUp, None) => self.scene.back = before.saturating_sub(PAGE),
-            (Key::PageDown, None) => self.scene.back = before + PAGE,
-            (Key::Home, None) => self.scene.back = 0,
+            (Key::Up | Key::Letter('k'), None) => self.state.scroll = before.saturating_sub(STEP),
+            (Key::Down | Key::Letter('j'), None) => self.state.scroll = before + STEP,
+            (Key::PageUp, None) => self.state.scroll = before.saturating_sub(PAGE),
+            (Key::PageDown, None) => self.state.scroll = before + PAGE,
+            (Key::Home, None) => self.state.scroll = 0,
             (Key::Letter(_) | Key::Resized, None) => {}
         }
-        self.scene.back = self.scene.back.min(self.scene.events.len().saturating_sub(1));
+        self.state.scroll = self.state.scroll.min(self.state.events.len().saturating_sub(1));
         true
     }
 
-    fn say(&mut self, what: &str) {
-        (self.scene.said, self.said_ms) = (Some(what.to_string()), self.scene.clock.now_ms);
+    fn show_message(&mut self, what: &str) {
+        (self.state.message, self.message_ms) = (Some(what.to_string()), self.state.clock.now_ms);
     }
 
     fn ask(&mut self, action: Action, what: &str) {
-        self.asked = Some(action);
-        self.scene.asked = Some(format!("{what} Do it?"));
+        self.pending = Some(action);
+        self.state.prompt = Some(format!("{what} Do it?"));
     }
 
-    /// Sends it on its way, as a rehearsal or for real; the answer comes to `hear`.
+    /// Sends it on its way, as a rehearsal or for real; the answer comes to `on_reply`.
     fn begin(&mut self, action: Action, dry_run: bool) {
-        self.say("Asking the agent.");
-        let (client, to) = (self.client.clone(), self.answers.0.clone());
+        self.show_message("Asking the agent.");
+        let (client, to) = (self.client.clone(), self.replies.0.clone());
         tokio::spawn(async move {
             let done: Result<Done, ClientError> = match action {
                 Action::Switchover => {
@@ -207,20 +206,20 @@ impl Top {
                 Action::Pause => client.send("POST", "/v1/pause", &()).await,
                 Action::Resume => client.send("POST", "/v1/resume", &()).await,
             };
-            let answer = match done {
-                Ok(done) if dry_run => Answer::Foretold(action, sentence(&done.said)),
-                Ok(done) => Answer::Told(sentence(&done.said)),
-                Err(why) => Answer::Told(format!("{why}.")),
+            let reply = match done {
+                Ok(done) if dry_run => Reply::DryRun(action, sentence(&done.said)),
+                Ok(done) => Reply::Done(sentence(&done.said)),
+                Err(why) => Reply::Done(format!("{why}.")),
             };
-            let _ = to.send(answer).await;
+            let _ = to.send(reply).await;
         });
     }
 
-    fn hear(&mut self, answer: Answer) {
-        self.scene.said = None;
-        match answer {
-            Answer::Foretold(action, what) => self.ask(action, &what),
-            Answer::Told(what) => self.say(&what),
+    fn on_reply(&mut self, reply: Reply) {
+        self.state.message = None;
+        match reply {
+            Reply::DryRun(action, what) => self.ask(action, &what),
+            Reply::Done(what) => self.show_message(&what),
         }
     }
 }

@@ -3,6 +3,9 @@
 //!
 //! Everything is written in one piece a frame. A terminal that is gone shows
 //! itself as an error of writing, or by SIGHUP; either ends us.
+//!
+//! ratatui's `Terminal` is not used: it draws nothing on a terminal that reports no size, its `clear`
+//! waits for a cursor report, and its destructor panics after a hangup.
 
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,19 +13,18 @@ use std::time::Duration;
 
 use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use crossterm::terminal;
+use ratatui::backend::{Backend, CrosstermBackend};
+use ratatui::buffer::Buffer;
+use ratatui::style::{Color, Modifier};
 use tokio::sync::mpsc;
-
-use super::cells::Line;
-use super::paint;
-use crate::output::terminal::size;
 
 /// Another screen, no cursor; and back.
 const TAKE: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
 const GIVE_BACK: &str = "\x1b[?2026l\x1b[0m\x1b[?25h\x1b[?1049l";
 /// Keys that may wait; more are those of somebody who leans on the keyboard.
 const KEYS_MAX: usize = 16;
-/// Between two looks at whether somebody still wants keys.
-const LOOK: Duration = Duration::from_millis(250);
+/// Interval at which the key reader checks that it is still needed.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Looks that may fail before there are no keys any more.
 const FAILURES_MAX: u32 = 20;
@@ -46,8 +48,7 @@ pub enum Key {
 
 /// The terminal, ours until this is dropped.
 pub struct Screen {
-    shown: Option<Vec<Line>>,
-    size: (usize, usize),
+    shown: Option<Buffer>,
     colour: bool,
 }
 
@@ -75,29 +76,49 @@ impl Screen {
         }));
         terminal::enable_raw_mode()?;
         TAKEN.store(true, Ordering::Relaxed);
-        let screen = Screen { shown: None, size: size(), colour: wants_colour() };
-        send(TAKE)?;
+        let screen = Screen { shown: None, colour: wants_colour() };
+        send(TAKE.as_bytes())?;
         Ok(screen)
     }
 
-    /// Its width and height.
-    pub fn size(&self) -> (usize, usize) {
-        self.size
+    /// Makes the next frame a full redraw, as after a resize.
+    pub fn invalidate(&mut self) {
+        self.shown = None;
     }
 
-    /// Its size changed: whatever it shows now is not what we drew.
-    pub fn measure(&mut self) {
-        (self.size, self.shown) = (size(), None);
-    }
-
-    /// Shows a frame.
-    ///
-    /// # Errors
-    /// The terminal is gone.
-    pub fn show(&mut self, frame: Vec<Line>) -> io::Result<()> {
-        send(&paint::changes(self.shown.as_deref(), &frame, self.colour))?;
+    /// Shows a frame. Fails if the terminal is gone.
+    pub fn show(&mut self, mut frame: Buffer) -> io::Result<()> {
+        if !self.colour {
+            remove_colour(&mut frame);
+        }
+        send(&changes(self.shown.as_ref(), &frame)?)?;
         self.shown = Some(frame);
         Ok(())
+    }
+}
+
+/// The bytes that turn `old` into `new`, as one synchronized update so that nothing flickers.
+pub fn changes(old: Option<&Buffer>, new: &Buffer) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if old == Some(new) {
+        return Ok(bytes);
+    }
+    let mut backend = CrosstermBackend::new(&mut bytes);
+    crossterm::queue!(backend, terminal::BeginSynchronizedUpdate)?;
+    let cells = match old.filter(|old| old.area == new.area) {
+        Some(old) => old.diff(new),
+        None => backend.clear().map(|()| Buffer::empty(new.area).diff(new))?,
+    };
+    backend.draw(cells.into_iter())?;
+    crossterm::queue!(backend, terminal::EndSynchronizedUpdate)?;
+    Ok(bytes)
+}
+
+/// Replaces the alarm colour by reverse video, and the accent by bold.
+pub fn remove_colour(frame: &mut Buffer) {
+    for cell in frame.content.iter_mut().filter(|cell| cell.fg != Color::Reset) {
+        cell.modifier = if cell.fg == Color::Red { Modifier::REVERSED } else { Modifier::BOLD };
+        cell.fg = Color::Reset;
     }
 }
 
@@ -110,14 +131,14 @@ impl Drop for Screen {
 fn give_back() {
     if TAKEN.swap(false, Ordering::Relaxed) {
         // If it is gone, nobody needs it back.
-        let _ = send(GIVE_BACK);
+        let _ = send(GIVE_BACK.as_bytes());
         let _ = terminal::disable_raw_mode();
     }
 }
 
-fn send(text: &str) -> io::Result<()> {
+fn send(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes())?;
+    out.write_all(bytes)?;
     out.flush()
 }
 
@@ -132,7 +153,7 @@ pub fn keys() -> mpsc::Receiver<Key> {
     std::thread::spawn(move || {
         let mut failures = 0;
         while !to.is_closed() && failures < FAILURES_MAX {
-            let event = match event::poll(LOOK) {
+            let event = match event::poll(POLL_INTERVAL) {
                 Ok(true) => event::read(),
                 Ok(false) => continue,
                 Err(why) => Err(why),
@@ -140,7 +161,7 @@ pub fn keys() -> mpsc::Receiver<Key> {
             // Without keys there is no way to quit: the channel that closes then ends us.
             let Ok(event) = event else {
                 failures += 1;
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
                 continue;
             };
             // Full: that key is one too many, but a new size is never lost for long, as each frame asks for it.
@@ -154,7 +175,7 @@ fn key(event: &Event) -> Option<Key> {
     let key = match event {
         Event::Resize(..) => return Some(Key::Resized),
         Event::Key(key) if key.kind != KeyEventKind::Release => key,
-        Event::Key(_) | Event::FocusGained | Event::FocusLost | Event::Mouse(_) => return None,
+        _ => return None,
     };
     let control = key.modifiers.contains(KeyModifiers::CONTROL);
     Some(match key.code {

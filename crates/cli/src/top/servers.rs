@@ -2,9 +2,11 @@
 
 use api::Status;
 use api::status::MemberStatus;
+use ratatui::style::Style;
+use ratatui::text::Line;
 
-use super::cells::{Line, Tone};
-use super::frame::{Scene, paragraph};
+use super::frame::{State, paragraph};
+use super::line::{ACCENT, FAINT, LineExt, PLAIN, STRONG, styled};
 use crate::output::{self, summary};
 
 /// Blocks of the longest bar.
@@ -28,95 +30,98 @@ struct Columns {
 }
 
 /// A heading and a row for each member.
-pub fn table(scene: &Scene, status: &Status, width: usize, thrift: u8) -> Vec<Line> {
+pub fn table(state: &State, status: &Status, width: usize, compaction: u8) -> Vec<Line<'static>> {
     let widest = |word: fn(&MemberStatus) -> &String| {
         status.members.iter().map(|m| word(m).chars().count()).max().unwrap_or(0)
     };
     let columns =
         Columns { name: widest(|m| &m.name).clamp(6, NAME_MAX), role: widest(|m| &m.role).max(7), width };
     let mut lines = Vec::new();
-    if thrift < 4 {
+    if compaction < 4 {
         lines.push(heading(&columns));
     }
-    let most = if thrift < 2 { usize::MAX } else { ROWS_SHORT };
-    lines.extend(status.members.iter().take(most).map(|m| row(scene, &columns, m)));
+    let most = if compaction < 2 { usize::MAX } else { ROWS_SHORT };
+    lines.extend(status.members.iter().take(most).map(|m| row(state, &columns, m)));
     if let Some(more @ 1..) = status.members.len().checked_sub(most) {
-        lines.push(Line::of(&format!("   and {more} more"), Tone::Faint));
+        lines.push(styled(&format!("   and {more} more"), FAINT));
     }
-    if thrift < 3 {
+    if compaction < 3 {
         lines.extend(proxies(status, width));
     }
     lines
 }
 
 /// Who is in front. Those whose clients wait come first, as there is room for a few.
-fn proxies(status: &Status, width: usize) -> Vec<Line> {
+fn proxies(status: &Status, width: usize) -> Vec<Line<'static>> {
     let mut all: Vec<_> = status.proxies.iter().collect();
     all.sort_by_key(|p| p.held + p.waiting == 0);
-    let mut lines: Vec<Line> = Vec::new();
+    let mut lines: Vec<Line<'static>> = Vec::new();
     for p in all.iter().take(PROXIES_MAX) {
-        let tone = if p.held > 0 { Tone::Strong } else { Tone::Plain };
-        lines.extend(paragraph(&format!("  {}", summary::proxy(p)), width, 1, tone));
+        let style = if p.held > 0 { STRONG } else { PLAIN };
+        lines.extend(paragraph(&format!("  {}", summary::proxy(p)), width, 1, style));
     }
     if let Some(more @ 1..) = all.len().checked_sub(PROXIES_MAX) {
-        lines.push(Line::of(&format!("   and {more} more proxies"), Tone::Faint));
+        lines.push(styled(&format!("   and {more} more proxies"), FAINT));
     }
     lines
 }
 
-fn heading(c: &Columns) -> Line {
-    let tone = Tone::Accent;
-    let mut line =
-        Line::of("   ", tone).cell("server", c.name, tone).cell("role", c.role, tone).cell("state", 11, tone);
-    line = line.figure("lag", 8, tone);
+fn heading(c: &Columns) -> Line<'static> {
+    let style = ACCENT;
+    let mut line = styled("   ", style)
+        .cell("server", c.name, style)
+        .cell("role", c.role, style)
+        .cell("state", 11, style);
+    line = line.number("lag", 8, style);
     if c.width >= WITH_BAR {
-        line = line.cell("", BAR, tone);
+        line = line.cell("", BAR, style);
     }
-    line = line.figure("behind", 8, tone);
+    line = line.number("behind", 8, style);
     if c.width >= WITH_BAR {
-        line = line.cell("acks", 4, tone);
+        line = line.cell("acks", 4, style);
     }
     if c.width >= WITH_VITALS {
-        line = line.figure("sessions", 9, tone).figure("disk free", 10, tone);
+        line = line.number("sessions", 9, style).number("disk free", 10, style);
     }
     line
 }
 
-fn row(scene: &Scene, c: &Columns, m: &MemberStatus) -> Line {
+fn row(state: &State, c: &Columns, m: &MemberStatus) -> Line<'static> {
     let leads = m.role == "leader";
-    let tone = if leads { Tone::Strong } else { Tone::Plain };
+    let style = if leads { STRONG } else { PLAIN };
     let mark = if leads { " > " } else { "   " };
-    let line = Line::of(mark, Tone::Accent).cell(&m.name, c.name, tone).cell(&m.role, c.role, tone);
-    let line = line.cell(&m.state, 11, tone);
+    let line = styled(mark, ACCENT).cell(&m.name, c.name, style).cell(&m.role, c.role, style);
+    let line = line.cell(&m.state, 11, style);
     // What it is busy with matters more than figures that mean little meanwhile.
     if let Some(busy) = m.progress.as_ref().or(m.trouble.as_ref()) {
-        return line.add(&format!(" {busy}"), Tone::Plain);
+        return line.append(&format!(" {busy}"), PLAIN);
     }
     let stands_by = m.role == "standby" || m.role == "wal-witness";
     let lag = m.lag_bytes.filter(|_| m.state != "unreachable");
     let known =
         |text: Option<String>| if stands_by { text.unwrap_or("-".to_string()) } else { String::new() };
-    let mut line = line.figure(&known(lag.map(output::bytes)), 8, tone);
+    let mut line = line.number(&known(lag.map(output::bytes)), 8, style);
     if c.width >= WITH_BAR {
-        line = line.cell(&bar(lag.filter(|_| stands_by), scene.plain), BAR, Tone::Accent);
+        line = line.cell(&bar(lag.filter(|_| stands_by), state.plain), BAR, ACCENT);
     }
     let behind = m.replay_lag_ms.filter(|_| lag.is_some()).map(output::span);
     let behind = if m.role == "standby" { known(behind) } else { String::new() };
-    line = line.figure(&behind, 8, tone);
+    line = line.number(&behind, 8, style);
     if c.width >= WITH_BAR {
-        line = line.cell(if m.sync { "yes" } else { "" }, 4, tone);
+        line = line.cell(if m.sync { "yes" } else { "" }, 4, style);
     }
-    let line = if c.width >= WITH_VITALS { vitals(scene, line, m, tone) } else { line };
-    if m.note.is_empty() { line } else { line.add(&format!("  {}", m.note), Tone::Faint) }
+    let line = if c.width >= WITH_VITALS { vitals(state, line, m, style) } else { line };
+    if m.note.is_empty() { line } else { line.append(&format!("  {}", m.note), FAINT) }
 }
 
 /// What the member measures of itself.
-fn vitals(scene: &Scene, line: Line, m: &MemberStatus, tone: Tone) -> Line {
-    let told = scene.pulse.of(&m.name);
-    let sessions = told.and_then(|v| v.server.as_ref()).map(|s| format!("{}/{}", s.sessions, s.sessions_max));
-    let disk = told.and_then(|v| v.disk).map(|d| output::bytes(d.free_bytes));
+fn vitals(state: &State, line: Line<'static>, m: &MemberStatus, style: Style) -> Line<'static> {
+    let vitals = state.rates.of(&m.name);
+    let sessions =
+        vitals.and_then(|v| v.server.as_ref()).map(|s| format!("{}/{}", s.sessions, s.sessions_max));
+    let disk = vitals.and_then(|v| v.disk).map(|d| output::bytes(d.free_bytes));
     let dash = || "-".to_string();
-    line.figure(&sessions.unwrap_or_else(dash), 9, tone).figure(&disk.unwrap_or_else(dash), 10, tone)
+    line.number(&sessions.unwrap_or_else(dash), 9, style).number(&disk.unwrap_or_else(dash), 10, style)
 }
 
 /// One block more for each ten times more bytes.

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use api::Status;
 use api::vitals::{Server, Vitals};
+use ratatui::buffer::Buffer;
 
-use super::frame::{BLIND_MS, Scene, frame};
+use super::frame::{STALE_MS, State, frame, text};
+use super::line::{ACCENT, ALARM, FAINT, PLAIN, STRONG, styled};
+use super::screen::{changes, remove_colour};
 use crate::fixtures::{AT, events, healthy, one_away};
 use crate::output::Clock;
 
-fn scene(status: Status) -> Scene {
-    let mut scene = Scene::new(Clock::utc(AT), false);
-    (scene.status, scene.events) = (Some(status), events());
+fn state(status: Status) -> State {
+    let mut state = State::new(Clock::utc(AT), false);
+    (state.status, state.events) = (Some(status), events());
     for second in 0..20 {
         let server = |lead: u64| Server {
             commits: second * second * 40 * lead,
@@ -27,34 +30,34 @@ fn scene(status: Status) -> Scene {
             server: Some(server(lead)),
             ..Vitals::default()
         };
-        let measured = BTreeMap::from([("n2".into(), vitals("n2", 1)), ("n3".into(), vitals("n3", 0))]);
-        scene.pulse.take(measured, Some("n2"));
+        let vitals = BTreeMap::from([("n2".into(), vitals("n2", 1)), ("n3".into(), vitals("n3", 0))]);
+        state.rates.take(vitals, Some("n2"));
     }
-    scene
+    state
 }
 
-fn drawn(scene: &Scene, width: usize, height: usize) -> String {
-    let lines = frame(scene, width, height);
+fn drawn(state: &State, width: usize, height: usize) -> String {
+    let lines = text(&frame(state, width, height));
     assert_eq!(lines.len(), height);
-    assert!(lines.iter().all(|l| l.0.len() <= width));
-    lines.iter().map(|l| l.text()).collect::<Vec<_>>().join("\n")
+    assert!(lines.iter().all(|l| l.chars().count() <= width));
+    lines.join("\n")
 }
 
 #[test]
 fn five_answers_in_a_classic_terminal() {
-    let said = drawn(&scene(healthy()), 80, 24);
+    let said = drawn(&state(healthy()), 80, 24);
     assert_eq!(said, include_str!("frames/80x24.txt").trim_end_matches('\n'), "\n{said}");
 }
 
 #[test]
 fn a_small_window_keeps_the_first_answers() {
-    let said = drawn(&scene(one_away()), 60, 15);
+    let said = drawn(&state(one_away()), 60, 15);
     assert_eq!(said, include_str!("frames/60x15.txt").trim_end_matches('\n'), "\n{said}");
 }
 
 #[test]
 fn a_large_window_shows_what_members_measure() {
-    let said = drawn(&scene(one_away()), 120, 40);
+    let said = drawn(&state(one_away()), 120, 40);
     assert_eq!(said, include_str!("frames/120x40.txt").trim_end_matches('\n'), "\n{said}");
 }
 
@@ -62,23 +65,23 @@ fn a_large_window_shows_what_members_measure() {
 fn every_size_has_its_keys_and_its_first_answer() {
     for (width, height) in [(40, 8), (41, 9), (60, 10), (79, 12), (200, 60)] {
         for status in [healthy(), one_away()] {
-            let said = drawn(&scene(status), width, height);
+            let said = drawn(&state(status), width, height);
             assert!(
                 said.contains("Writable. n2 leads") && said.contains("q quit"),
                 "{width}x{height}\n{said}"
             );
         }
     }
-    assert_eq!(frame(&scene(healthy()), 39, 24).len(), 1);
+    assert_eq!(text(&frame(&state(healthy()), 39, 24)).len(), 1);
 }
 
 #[test]
 fn blind_it_says_since_when() {
-    let mut scene = scene(healthy());
-    scene.heard_ms = AT - BLIND_MS - 1_000;
-    let said = drawn(&scene, 80, 24);
+    let mut state = state(healthy());
+    state.updated_ms = AT - STALE_MS - 1_000;
+    let said = drawn(&state, 80, 24);
     assert!(said.contains("No agent answers since 14:03:17, for 5 s."), "{said}");
-    let quiet = drawn(&Scene::new(Clock::utc(AT), false), 80, 24);
+    let quiet = drawn(&State::new(Clock::utc(AT), false), 80, 24);
     assert!(quiet.starts_with(" Asking the agents."), "{quiet}");
 }
 
@@ -89,9 +92,46 @@ fn columns_stand_still_while_figures_move() {
     busy.members[0].replay_lag_ms = Some(59_000);
     busy.members[2].state = "unreachable".into();
     let column = |status| {
-        let said = drawn(&scene(status), 80, 24);
+        let said = drawn(&state(status), 80, 24);
         let row = said.lines().find(|l| l.contains(" n1 ")).unwrap().to_string();
         row.split("yes").next().unwrap().chars().count()
     };
     assert_eq!(column(before), column(busy));
+}
+
+#[test]
+fn untrusted_text_cannot_control_the_terminal_or_shift_columns() {
+    assert_eq!(styled("a\x1b[2J\n\u{9b}\u{202e}界é", PLAIN).to_string(), "a?[2J????é");
+    let all: String = ('\0'..='\u{2fff}').collect();
+    assert_eq!(styled(&all, PLAIN).width(), all.chars().count());
+}
+
+/// The update without its colour resets, whose form depends on NO_COLOR in the test's environment.
+fn sent(old: Option<&Buffer>, new: &Buffer) -> String {
+    let update = String::from_utf8(changes(old, new).unwrap()).unwrap();
+    ["\x1b[39m", "\x1b[49m", "\x1b[59m", "\x1b[m"].iter().fold(update, |text, reset| text.replace(reset, ""))
+}
+
+#[test]
+fn only_what_changed_is_drawn() {
+    let frame = |seconds| Buffer::with_lines([styled("n2 leads", STRONG), styled(seconds, STRONG)]);
+    let (old, new) = (frame("for 12 s"), frame("for 13 s"));
+    assert_eq!(sent(Some(&old), &old), "");
+    assert_eq!(sent(Some(&old), &new), "\x1b[?2026h\x1b[2;6H\x1b[1m3\x1b[0m\x1b[?2026l");
+    let all = sent(None, &new);
+    assert!(all.contains("\x1b[2J") && all.contains("n2 leads") && all.contains("for 13 s"), "{all:?}");
+}
+
+#[test]
+fn what_is_gone_is_wiped() {
+    let (old, new) = (Buffer::with_lines(["two", "rows"]), Buffer::with_lines(["t   ", ""]));
+    assert_eq!(sent(Some(&old), &new), "\x1b[?2026h\x1b[1;2H  \x1b[2;1H    \x1b[0m\x1b[?2026l");
+}
+
+#[test]
+fn without_colour_there_is_none() {
+    let mut frame = Buffer::with_lines([PLAIN, STRONG, FAINT, ACCENT, ALARM].map(|style| styled("x", style)));
+    remove_colour(&mut frame);
+    let expected = [PLAIN, STRONG, FAINT, STRONG, PLAIN.reversed()].map(|style| styled("x", style));
+    assert_eq!(frame, Buffer::with_lines(expected));
 }
