@@ -1,0 +1,118 @@
+//! Finds the cluster's agents and the API token, and fetches the status.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use api::address_book::each_once;
+use api::host_config::{HostConfig, each};
+use api::{Client, ClientError, Status, Trust};
+use playground::Stage;
+
+/// The default path of a host's configuration.
+pub const CONFIG: &str = "/etc/tanist/tanist.toml";
+const DEFAULT: &str = "http://127.0.0.1:8008";
+
+/// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
+pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
+    let playground = Stage::open(Path::new("./playground")).ok().map(|stage| stage.client());
+    // A user who cannot read the file needs no more than the default.
+    let host = HostConfig::load(Path::new(CONFIG)).ok();
+    let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
+    let mut client = match (named, playground) {
+        (Some(list), playground) => named_client(&list, playground, host.as_ref()),
+        (None, Some(playground)) => {
+            if Path::new(CONFIG).exists() {
+                let name = host.map_or(String::new(), |host| format!(" \"{}\"", host.cluster));
+                eprintln!(
+                    "note: using the playground in ./playground, not this host's cluster{name}. Change the directory to use that one"
+                );
+            }
+            playground
+        }
+        (None, None) => host.as_ref().map_or_else(|| Client::of(DEFAULT.to_string()), of_host),
+    };
+    if let Some(file) = token_file_named(token_file) {
+        client.token = Some(token(&file)?);
+    }
+    let from_environment = || std::env::var_os("TANIST_API_CA_FILE").map(PathBuf::from);
+    if let Some(file) = ca_file.map(Path::to_path_buf).or_else(from_environment) {
+        client.trust = Trust::Require(file);
+    }
+    Ok(client)
+}
+
+/// Agents that the user named. This host's CA can be demanded only of those known to be in its cluster.
+fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig>) -> Client {
+    let urls: Vec<String> = list.split(',').map(|url| url.trim().to_string()).collect();
+    let own = host.map(of_host).unwrap_or_default();
+    let are_among = |client: &Client| urls.iter().all(|url| client.has(url));
+    let client = match (playground, own) {
+        (Some(playground), own) if are_among(&playground) || !are_among(&own) => playground,
+        (_, own) if are_among(&own) => own,
+        (_, Client { token, trust: Trust::Verify(ca) | Trust::Require(ca), .. }) => {
+            Client { token, trust: Trust::PreferWith(ca), ..Client::default() }
+        }
+        (_, own) => own,
+    };
+    Client { urls, ..client }
+}
+
+/// The client of this host's cluster, with the strongest token that this user can read.
+pub fn of_host(host: &HostConfig) -> Client {
+    let mut files = std::iter::once(&host.token_file).chain(&host.api.read_token_file);
+    let trust = if std::fs::File::open(&host.tls.ca).is_ok() { host.trust() } else { Trust::Prefer };
+    Client { urls: agents(host), token: files.find_map(|file| token(file).ok()), trust }
+}
+
+/// The token in `file`.
+pub fn token(file: &Path) -> Result<String> {
+    text_file::read_token(file)
+        .with_context(|| format!("TAN0006: the token file '{}' can't be read. Name another", file.display()))
+}
+
+/// By the flag, else by the environment.
+pub fn token_file_named(flag: Option<&Path>) -> Option<PathBuf> {
+    flag.map(Path::to_path_buf).or_else(|| std::env::var_os("TANIST_TOKEN_FILE").map(PathBuf::from))
+}
+
+/// Its own agent, then those of the others, should that one be down: as they are now, and as they were
+/// when the host was set up.
+fn agents(host: &HostConfig) -> Vec<String> {
+    let known = host.address_book().into_values().map(|a| a.api).filter(|a| !a.is_empty());
+    let port = host.listen.api.rsplit_once(':').map_or("8008", |(_, port)| port);
+    let others = host.join.iter().filter_map(|a| a.rsplit_once(':')).map(|(h, _)| format!("{h}:{port}"));
+    let own = each(&host.listen.api).next().unwrap_or_default();
+    let own = own.replace("[::]", "[::1]").replace("0.0.0.0", "127.0.0.1");
+    each_once(std::iter::once(own).chain(known).chain(others).map(|a| format!("http://{a}")))
+}
+
+/// The status reported by the agent with the newest term and revision.
+pub async fn current_status(client: &Client) -> Result<Status, ClientError> {
+    client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_asks_the_members_of_today_before_those_of_its_first_day() {
+        let at = tempfile::tempdir().unwrap();
+        let text = format!(
+            "cluster = 'shop'\nname = 'db1'\naddress = 'db1'\ndata_dir = '/d'\ntoken_file = '/t'\njoin = ['old:8009', 'db3:8009']\n\
+             kind = 'witness'\nlisten = {{ api = '0.0.0.0:8008', peers = '0.0.0.0:8009' }}\n\
+             tls = {{ ca = '{0}/ca', cert = '{0}/cert', key = '{0}/key' }}\n",
+            at.path().display()
+        );
+        let path = at.path().join("tanist.toml");
+        std::fs::write(&path, text).unwrap();
+        let host = HostConfig::load(&path).unwrap();
+        let first = ["http://127.0.0.1:8008", "http://old:8008", "http://db3:8008"];
+        assert_eq!(agents(&host), first);
+        let book = r#"{"db2":{"peers":"db2:9","api":"db2:18008","postgres":""},"db3":{"peers":"db3:8009","api":"db3:8008","postgres":""}}"#;
+        std::fs::write(host.address_book_file(), book).unwrap();
+        let now = ["http://127.0.0.1:8008", "http://db2:18008", "http://db3:8008", "http://old:8008"];
+        assert_eq!(agents(&host), now);
+        assert_eq!(host.agents_to_ask(), ["db2:9", "db3:8009", "old:8009"]);
+    }
+}

@@ -1,0 +1,51 @@
+//! `export`: what a neighbour must know of the cluster, in the neighbour's own words.
+//!
+//! Printed, never put anywhere: where it belongs is the operator's to say.
+
+mod patroni_yaml;
+mod prometheus;
+mod routers;
+mod systemd;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+
+use crate::globals::Globals;
+use crate::output;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// A scrape configuration for every agent; with --json, targets for file_sd_configs.
+    Prometheus(prometheus::Args),
+    /// HAProxy's configuration: a port for those who write, another for those who read.
+    Haproxy(routers::HaproxyArgs),
+    /// A patroni.yml for this host, with the cluster's settings and without passwords.
+    PatroniYaml(patroni_yaml::Args),
+    /// Where PgBouncer's databases are, for '%include' in its pgbouncer.ini.
+    Pgbouncer(routers::PgbouncerArgs),
+    /// Connection strings that name every server: for psql, JDBC, .NET and Go.
+    Libpq(routers::LibpqArgs),
+    /// A unit for systemd, as the package has it.
+    Systemd(systemd::Args),
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let text = match &args.command {
+        Command::Prometheus(args) => prometheus::text(client, args, globals.json).await?,
+        Command::Haproxy(args) => routers::haproxy(client, args, globals.json).await?,
+        Command::PatroniYaml(args) => patroni_yaml::text(client, args, globals.json).await?,
+        Command::Pgbouncer(args) => routers::pgbouncer(client, args, globals.json).await?,
+        Command::Libpq(args) => routers::libpq(client, args, globals.json).await?,
+        Command::Systemd(args) => systemd::text(args, globals.json)?,
+    };
+    output::print(text.trim_end());
+    Ok(ExitCode::SUCCESS)
+}

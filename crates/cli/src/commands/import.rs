@@ -1,0 +1,85 @@
+//! `import`: the configuration of something else, in our terms.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Result, anyhow};
+use neighbours::text::one_line;
+
+use crate::globals::Globals;
+use crate::{output, patroni};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// PgBouncer's ini file, as a configuration of the proxy: TOML on stdout, what was left out on stderr.
+    Pgbouncer {
+        /// Its pgbouncer.ini.
+        file: PathBuf,
+    },
+    /// A patroni.yml, as a host's configuration and the cluster's settings: TOML on stdout, what was left out on stderr.
+    Patroni(PatroniArgs),
+}
+
+#[derive(clap::Args)]
+struct PatroniArgs {
+    /// One host's patroni.yml, or its configuration directory.
+    file: PathBuf,
+    /// What 'patronictl show-config' printed; it takes the place of bootstrap.dcs.
+    #[arg(long, value_name = "FILE")]
+    dynamic: Option<PathBuf>,
+    /// Only one of the two, to be put into a file.
+    #[arg(long)]
+    only: Option<Part>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Part {
+    Host,
+    Settings,
+}
+
+/// Prints it.
+pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    match &args.command {
+        Command::Pgbouncer { file } => {
+            let import = proxy::pgbouncer::import(file)?;
+            import.warnings.iter().for_each(|warning| eprintln!("left out: {warning}"));
+            print!("{}", import.toml);
+        }
+        Command::Patroni(args) => of_patroni(args, globals.json)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn of_patroni(args: &PatroniArgs, json: bool) -> Result<()> {
+    let wrong = |file: &Path, why: String| {
+        let problem = one_line(&format!("'{}' can't be imported: {why}", file.display()));
+        anyhow!("TAN0090: {problem}. Correct a copy of the file and import that")
+    };
+    let read = |file: &Path| patroni::Configuration::read(file).map_err(|why| wrong(file, why));
+    let import = patroni::import(read(&args.file)?, args.dynamic.as_deref().map(read).transpose()?);
+    let import = import.map_err(|refusal| {
+        wrong(args.dynamic.as_ref().filter(|_| refusal.in_dynamic).unwrap_or(&args.file), refusal.why)
+    })?;
+    if json {
+        output::print(&serde_json::to_string(&import)?);
+        return Ok(());
+    }
+    let (host, settings) = (import.host.trim_end(), import.settings.trim_end());
+    match args.only {
+        Some(Part::Host) => output::print(host),
+        Some(Part::Settings) => output::print(settings),
+        None => output::print(&format!(
+            "#### tanist.toml (--only host)\n{host}\n\n#### For 'tanist settings edit FILE' (--only settings)\n{settings}"
+        )),
+    }
+    import.left_out.iter().for_each(|what| eprintln!("left out: {what}"));
+    import.notes.iter().for_each(|note| eprintln!("note: {note}"));
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! `member`: adds, tags and removes members.
+
+mod tags;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::Client;
+use api::hosts::{InviteBody, Invited};
+use api::verbs::{Done, MemberBody};
+use cluster::NodeId;
+use cluster::command::{Addresses, Kind, Registration, Tags};
+
+use self::tags::TagArgs;
+use crate::globals::Globals;
+use crate::output::{self, print_done};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Let a host join: prints a token that is good once, for an hour, and what to run there.
+    Add {
+        /// Its name.
+        name: NodeId,
+        /// For one that has a certificate of this cluster already: where its agent listens for
+        /// others, host:port. It is let in without a token.
+        address: Option<String>,
+        /// A voter without PostgreSQL.
+        #[arg(long)]
+        witness: bool,
+        /// A voter without PostgreSQL that keeps WAL and acknowledges it.
+        #[arg(long, conflicts_with = "witness")]
+        wal_witness: bool,
+        #[command(flatten)]
+        tags: TagArgs,
+    },
+    /// Say what a member may do: whether it leads, acknowledges, lags, and from whom it streams.
+    Set {
+        /// Its name.
+        name: NodeId,
+        #[command(flatten)]
+        tags: TagArgs,
+    },
+    /// Take a node out.
+    Remove {
+        /// Its name.
+        name: NodeId,
+    },
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let done: Done = match &args.command {
+        Command::Add { name, address, witness, wal_witness, tags } => {
+            let kind = match (witness, wal_witness) {
+                (_, true) => Kind::WalWitness,
+                (true, false) => Kind::Witness,
+                (false, false) => Kind::Data,
+            };
+            let tags = tags.body().onto(&Tags::default())?;
+            let Some(address) = address else {
+                return invite(client, name, &InviteBody { kind, tags }, globals.json).await;
+            };
+            let addresses = Addresses { peers: address.clone(), ..Addresses::default() };
+            let registration = Registration { kind, addresses, tags };
+            client.send("POST", "/v1/members", &MemberBody { name: name.clone(), registration }).await?
+        }
+        Command::Set { name, tags } => {
+            client.send("POST", &format!("/v1/members/{name}/tags"), &tags.body()).await?
+        }
+        Command::Remove { name } => client.send("DELETE", &format!("/v1/members/{name}"), &()).await?,
+    };
+    print_done(&done, globals.json)
+}
+
+async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -> Result<ExitCode> {
+    let path = format!("/v1/members/{name}/token");
+    let invited: Invited = client.send("POST", &path, body).await?;
+    if json {
+        output::print(&serde_json::to_string(&invited)?);
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::print(&format!(
+        "{name} may join until {}. On that host:\n",
+        output::time_of_day(invited.until_ms)
+    ));
+    output::print(&format!("tanist join --address HOST --token {}\n", invited.token));
+    output::print(&format!("HOST is how the others reach {name}. The token is good once."));
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,48 @@
+//! `proxy`: the front door, on a database host or alone on an application's.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::globals::Globals;
+use crate::logging::log_to_stderr;
+
+/// Interval at which the proxy of a host that is joining looks for the cluster's settings.
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The proxy's configuration: TOML, or PgBouncer's if its name ends in `.ini`.
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// The file is a database host's.
+    #[arg(long, hide = true)]
+    host: bool,
+}
+
+/// Serves clients until it is told to stop.
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    log_to_stderr();
+    let config = match args.host {
+        true => {
+            let host = api::HostConfig::load(&args.config)?;
+            wait_until_settings_are_known(&host);
+            proxy::live::member::load(host, &args.config)?
+        }
+        false => proxy::Config::load(&args.config)?,
+    };
+    proxy::run(config)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn wait_until_settings_are_known(host: &api::HostConfig) {
+    if agent::settings::proxy::are_known(host) {
+        return;
+    }
+    tracing::info!("the proxy starts when this host has joined the cluster");
+    while !api::settings::proxy::file(host).exists() {
+        std::thread::sleep(POLL);
+    }
+}

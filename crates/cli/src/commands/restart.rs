@@ -1,0 +1,129 @@
+//! `restart`: a rolling restart of PostgreSQL.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use api::Client;
+use api::history::{self, Entry};
+use api::upkeep::RestartBody;
+use api::verbs::Done;
+use cluster::{NodeId, Reason};
+
+use crate::args::future_time;
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output::{self, print_done};
+
+/// Between two looks.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Longest that nothing new is heard of a restart before we stop looking: a server may have
+/// much to recover.
+const NEWS_LIMIT: Duration = Duration::from_secs(600);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Whose servers; all if none is named.
+    nodes: Vec<NodeId>,
+    /// Not before this moment: +90s, +10m, +2h, 2026-11-24T02:00:00Z or Unix milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = future_time)]
+    at: Option<u64>,
+    /// The leader's first: where a limit such as max_connections falls.
+    #[arg(long)]
+    leader_first: bool,
+    /// Those that have not been restarted yet are not to be.
+    #[arg(long, conflicts_with_all = ["at", "nodes", "leader_first"])]
+    cancel: bool,
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait until it is done.
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    if args.cancel {
+        return print_done(&client.send("DELETE", "/v1/restart", &()).await?, globals.json);
+    }
+    let before = current_status(client).await?;
+    let body = RestartBody {
+        nodes: args.nodes.iter().cloned().collect(),
+        leader_first: args.leader_first,
+        anyway: globals.yes,
+        at_ms: args.at,
+        dry_run: args.dry_run,
+    };
+    let done: Done = client.send("POST", "/v1/restart", &body).await?;
+    if args.dry_run || args.no_wait || args.at.is_some() {
+        return print_done(&done, globals.json);
+    }
+    if !globals.json {
+        output::print(&format!("{}.", done.said));
+    }
+    print_done(&wait_for_restart(client, before.revision, globals.json).await?, globals.json)
+}
+
+/// Follows a restart to its end, and tells each step as it happens.
+async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<Done> {
+    let (began, mut news) = (Instant::now(), Instant::now());
+    let (mut asked, mut done) = (BTreeSet::new(), BTreeSet::new());
+    let mut last = String::new();
+    while news.elapsed() < NEWS_LIMIT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // While leaders change an agent may have nothing to say.
+        let Ok(now) = current_status(client).await else { continue };
+        let Ok(events) = history::since(client, seen).await else { continue };
+        if now.members.iter().any(|m| m.progress.is_some()) {
+            news = Instant::now();
+        }
+        asked.extend(now.restarts.iter().cloned());
+        asked.extend(events.iter().filter_map(whose_restart));
+        done.extend(events.iter().filter_map(whose_restart));
+        for entry in &events {
+            (seen, news, last) = (entry.revision, Instant::now(), entry.what.clone());
+            if !json {
+                output::print(&format!("  {}  {}", output::time_of_day(entry.at_ms), entry.what));
+            }
+        }
+        if !now.restarts.is_empty() || asked.is_empty() {
+            continue;
+        }
+        if asked != done {
+            bail!(
+                "TAN0047: not every server was restarted: {last}. Nothing was lost; once 'tanist status' shows every server up, 'tanist restart' goes on with the rest"
+            );
+        }
+        let names = done.into_iter().collect::<Vec<String>>().join(", ");
+        let said = format!(
+            "restarted {names} in {}",
+            output::span(u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX))
+        );
+        return Ok(Done { said, term: now.term, dry_run: false });
+    }
+    bail!(
+        "TAN0047: nothing has been heard of the restart for {NEWS_LIMIT:?}. It may go on; 'tanist status' tells"
+    )
+}
+
+/// Whose server an event says was restarted.
+fn whose_restart(entry: &Entry) -> Option<String> {
+    let name = entry.what.strip_prefix("the server of ")?.split(' ').next()?;
+    let node = NodeId::new(name).ok()?;
+    (entry.what == Reason::Restarted(node).to_string()).then(|| name.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restart_that_was_done_counts() {
+        let entry = |what: &str| Entry { what: what.to_string(), ..Entry::default() };
+        assert_eq!(whose_restart(&entry("the server of n2 was restarted")), Some("n2".to_string()));
+        assert_eq!(whose_restart(&entry("the servers of n1, n2 are to be restarted")), None);
+        assert_eq!(whose_restart(&entry("the server of n2 was killed")), None);
+    }
+}

@@ -1,0 +1,75 @@
+//! `run`: the guard, which is the parent of PostgreSQL and of the agent.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::HostConfig;
+use guard::GuardConfig;
+use guard::address::{Floating, Net};
+use guard::unit::Unit;
+
+use crate::client::CONFIG;
+use crate::globals::Globals;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// The host's configuration, TOML.
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
+    pub config: PathBuf,
+    /// Only tell whether this program could run with that configuration.
+    #[arg(long)]
+    check: bool,
+}
+
+/// The guard must be alone in its process: no runtime, and no thread but that of its log.
+pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
+    let config = HostConfig::load(&args.config)?;
+    if args.check {
+        agent::preflight::check(&config)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let program = own_program()?.display().to_string();
+    let file = args.config.canonicalize()?.display().to_string();
+    let socket = agent::start::guard_socket(&config);
+    std::fs::create_dir_all(&config.data_dir)?;
+    if let Some(dir) = socket.parent() {
+        std::fs::create_dir_all(dir)?;
+    }
+    if config.durability == cluster::Durability::QuorumRelaxed {
+        eprintln!(
+            "durability quorum-relaxed: commits may wait for the leader alone while its standbys are gone"
+        );
+    }
+    let command = |words: &[&str]| -> Vec<String> {
+        let own = |word: &&str| (*word).to_string();
+        std::iter::once(program.clone()).chain(words.iter().map(own)).chain([file.clone()]).collect()
+    };
+    let beside = config.proxy.as_ref().is_some_and(|p| p.enabled);
+    let proxy = if beside { command(&["proxy", "--host", "--config"]) } else { Vec::new() };
+    let agent = command(&["agent", "--config"]);
+    let trial = command(&["run", "--check", "--config"]);
+    let pgdata = agent::start::pgdata(&config);
+    let net = |n: &api::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
+    let floating = config.virtual_ip.as_ref().map(|v| Floating {
+        interface: v.interface.clone(),
+        addresses: v.addresses.iter().map(net).collect(),
+    });
+    let unit = unit(&config);
+    let HostConfig { data_dir: dir, allow_drills, .. } = config;
+    guard::run(GuardConfig { dir, socket, pgdata, agent, proxy, trial, allow_drills, floating, unit })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+pub fn unit(config: &HostConfig) -> Option<Unit> {
+    let name = config.postgres.as_ref()?.unit.clone()?;
+    Some(Unit { name, socket: agent::start::guard_socket(config).with_file_name("unit.sock") })
+}
+
+/// What the agent is started from: the name that we were started by, so that
+/// an upgrade which moves a link is followed without restarting the guard.
+fn own_program() -> Result<PathBuf> {
+    let name = std::env::args_os().next().map(PathBuf::from);
+    let given = name.filter(|p| p.is_absolute() && p.is_file());
+    Ok(given.map_or_else(std::env::current_exe, Ok)?)
+}

@@ -1,0 +1,363 @@
+//! `settings`: the cluster's settings, in one place for all members. Whatever changes them goes
+//! the same way: read, change, have every member's PostgreSQL judge it, agree.
+
+mod assign;
+mod editor;
+mod hba;
+
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use api::Client;
+use api::settings::{self, Body, Document, Restart, Taken};
+use cluster::Settings;
+use cluster::policy::CATCH_ALL_OFF;
+use postgres::config::hba::File;
+
+use self::assign::assign;
+use self::editor::edited;
+use crate::globals::Globals;
+use crate::output::{self, Clock};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// All of them, as text that 'edit' and 'diff' take.
+    Show,
+    /// Set some: work_mem=8MB acks=2 timing=wide-area timing.shrink_ms=3s proxy.pool.size=40. An empty value undoes one.
+    Set {
+        /// NAME=VALUE, or a line of postgresql.conf.
+        #[arg(required = true, value_name = "NAME=VALUE")]
+        pairs: Vec<String>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Change them in $EDITOR.
+    Edit {
+        /// Take the text of this file instead.
+        file: Option<String>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// What the last change did, a revision's settings differ in, or a file would change.
+    Diff {
+        /// A revision of 'settings history', or a file.
+        with: Option<String>,
+    },
+    /// Which there were, since when, and by which agent they were replaced.
+    History,
+    /// Go back to those of before, or of a revision.
+    Undo {
+        /// As 'settings history' lists it.
+        revision: Option<u64>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Who may connect: the rules of pg_hba.conf, for every member and proxy.
+    Hba(HbaArgs),
+    /// Which system's user is which role: lines of pg_ident.conf for every member.
+    Ident(IdentArgs),
+}
+
+#[derive(Clone, Copy, clap::Args)]
+struct ChangeArgs {
+    /// Only say what would happen.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(clap::Args)]
+struct IdentArgs {
+    #[command(subcommand)]
+    command: Option<LineCommand>,
+}
+
+#[derive(clap::Args)]
+struct HbaArgs {
+    #[command(subcommand)]
+    command: Option<HbaCommand>,
+    /// With --json, list the built-in rules too.
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(clap::Subcommand)]
+enum HbaCommand {
+    #[command(flatten)]
+    Line(LineCommand),
+    /// Whether a client that matches no rule may log in with its password.
+    CatchAll {
+        /// on or off.
+        #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+        #[arg(value_name = "on|off", hide_possible_values = true)]
+        on: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+}
+
+#[derive(clap::Subcommand)]
+enum LineCommand {
+    /// Add a line after the others.
+    Add {
+        /// As it stands in the file.
+        line: String,
+        /// Before the others: the first that matches counts.
+        #[arg(long)]
+        first: bool,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Take a line out.
+    Remove {
+        /// As it stands in the file.
+        line: String,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    // Who is cut off answers with what it knew.
+    let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    match &args.command {
+        Command::Show if globals.json => output::print(&serde_json::to_string(&now)?),
+        Command::Show => show(&now),
+        Command::Diff { with } => diff(&now, with.as_deref(), globals.json)?,
+        Command::History if globals.json => output::print(&serde_json::to_string(&now.old)?),
+        Command::History => history(&now),
+        Command::Set { pairs, change } => {
+            let mut wanted = now.settings.clone();
+            let mut remarks = Vec::new();
+            for pair in pairs {
+                let remark = assign(&mut wanted, pair);
+                remarks.extend(remark.map_err(|why| anyhow::anyhow!("TAN0031: {why}. Nothing was changed"))?);
+            }
+            check_level(&now, &wanted)?;
+            let mut taken = put(client, wanted, now.since, *change).await?;
+            taken.remarks.extend(remarks);
+            print_result(&taken, globals.json)?;
+        }
+        Command::Edit { file, change } => {
+            let Some(text) = edited(&now, file.as_deref(), globals.yes)? else {
+                output::print("Nothing was changed.");
+                return Ok(ExitCode::SUCCESS);
+            };
+            if let Some(file) = file.as_ref().filter(|_| text.from != now.since && !globals.yes) {
+                bail!(
+                    "TAN0129: the first line of '{file}' says that it was made from revision {}, and {} is in force. Nothing was changed; 'tanist settings diff {file}' shows what it would change, and --yes takes it",
+                    text.from,
+                    now.since
+                );
+            }
+            check_level(&now, &text.settings)?;
+            let asked = put(client, text.settings.clone(), now.since, *change).await;
+            print_result(&asked.map_err(|why| text.kept(&why))?, globals.json)?;
+            text.forget();
+        }
+        Command::Undo { revision, change } => {
+            let wanted = match revision {
+                Some(revision) => of_revision(&now, *revision)?.clone(),
+                None => match now.old.last() {
+                    Some(old) => old.settings.clone(),
+                    None => bail!("TAN0032: there are no settings to go back to. Nothing was changed"),
+                },
+            };
+            print_result(&put(client, wanted, now.since, *change).await?, globals.json)?;
+        }
+        Command::Hba(args) => hba(client, &now, args, globals.json).await?,
+        Command::Ident(args) => lines(client, &now, File::Ident, args.command.as_ref(), globals.json).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(now: &Document) {
+    output::print(settings::to_text(&now.settings, now.since).trim_end());
+    for (node, why) in &now.proxies_pending {
+        output::print(&format!("# Proxy of {node}: {} (TAN0631)", why.replace('\n', " ")));
+    }
+}
+
+/// An agent of an older version would silently drop the settings that it does not know.
+fn check_level(now: &Document, wanted: &Settings) -> Result<()> {
+    match wanted.level().filter(|level| *level > now.level) {
+        Some(level) => bail!(
+            "TAN0130: proxy settings, turning off the catch-all, and '@' at the start of a word in a rule require protocol level {level}, which the cluster reaches when every member runs this version. Nothing was changed"
+        ),
+        None => Ok(()),
+    }
+}
+
+async fn put(
+    client: &Client,
+    settings: Settings,
+    from: u64,
+    change: ChangeArgs,
+) -> Result<Taken, api::ClientError> {
+    let body = Body { settings, from: Some(from), dry_run: change.dry_run };
+    client.send("PUT", "/v1/settings", &body).await
+}
+
+async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Result<()> {
+    match &args.command {
+        None if json && !args.all => output::print(&serde_json::to_string(&now.settings.hba)?),
+        None => {
+            let mut all = hba::listing(client, &now.settings).await?;
+            all.retain(|line| !json || !line.starts_with('#'));
+            output::print(&if json { serde_json::to_string(&all)? } else { all.join("\n") });
+        }
+        Some(HbaCommand::Line(command)) => lines(client, now, File::Hba, Some(command), json).await?,
+        Some(HbaCommand::CatchAll { on, change }) => {
+            let mut wanted = now.settings.clone();
+            wanted.hba.retain(|line| line != CATCH_ALL_OFF);
+            wanted.hba.extend((!on).then(|| CATCH_ALL_OFF.to_string()));
+            check_level(now, &wanted)?;
+            print_result(&put(client, wanted, now.since, *change).await?, json)?;
+        }
+    }
+    if args.command.is_some() && !json {
+        hba::warn(client).await;
+    }
+    Ok(())
+}
+
+/// Shows, adds or removes lines of one of the two files.
+async fn lines(
+    client: &Client,
+    now: &Document,
+    file: File,
+    command: Option<&LineCommand>,
+    json: bool,
+) -> Result<()> {
+    let mut wanted = now.settings.clone();
+    let lines = if file == File::Hba { &mut wanted.hba } else { &mut wanted.ident };
+    let mut warning = None;
+    let change = match command {
+        None if json => {
+            output::print(&serde_json::to_string(lines)?);
+            return Ok(());
+        }
+        None => {
+            lines.iter().for_each(|line| output::print(line));
+            return Ok(());
+        }
+        Some(LineCommand::Add { line, first, change }) => {
+            let line = line.trim().to_string();
+            if lines.contains(&line) {
+                bail!("TAN0033: that line is there already. Nothing was changed");
+            }
+            let end = lines.iter().position(|l| l == CATCH_ALL_OFF).unwrap_or(lines.len());
+            let at = if *first { 0 } else { end };
+            warning = hba::shadowed(&lines[..at], &line).filter(|_| file == File::Hba);
+            lines.insert(at, line);
+            *change
+        }
+        Some(LineCommand::Remove { line, change }) => {
+            // However it is spaced.
+            let words = |text: &str| text.split_whitespace().map(ToString::to_string).collect::<Vec<_>>();
+            let before = lines.len();
+            lines.retain(|l| words(l) != words(line));
+            if lines.len() == before {
+                bail!(
+                    "TAN0033: the cluster has no such line. 'tanist settings hba' and 'tanist settings ident' list them. Nothing was changed"
+                );
+            }
+            *change
+        }
+    };
+    let mut taken = put(client, wanted, now.since, change).await?;
+    taken.remarks.extend(warning);
+    print_result(&taken, json)
+}
+
+fn of_revision(now: &Document, revision: u64) -> Result<&Settings> {
+    let known = now.old.iter().map(|old| (old.since, &old.settings));
+    let found = known.chain([(now.since, &now.settings)]).find(|(since, _)| *since == revision);
+    match found {
+        Some((_, settings)) => Ok(settings),
+        None => bail!(
+            "TAN0032: no settings of revision {revision} are kept. 'tanist settings history' lists them"
+        ),
+    }
+}
+
+fn diff(now: &Document, with: Option<&str>, json: bool) -> Result<()> {
+    let changes = match with.map(|with| (with, with.parse::<u64>())) {
+        None => now.old.last().map(|old| old.settings.all_differences(&now.settings)).unwrap_or_default(),
+        Some((_, Ok(revision))) => of_revision(now, revision)?.all_differences(&now.settings),
+        Some((file, Err(_))) => now.settings.all_differences(&editor::read(file, now)?),
+    };
+    if changes.iter().any(|line| line.contains(api::settings::HIDDEN)) {
+        eprintln!(
+            "note: one side was read without the cluster's token, so its hidden values appear as changes"
+        );
+    }
+    if json {
+        output::print(&serde_json::to_string(&changes)?);
+    } else if changes.is_empty() {
+        output::print("Nothing differs.");
+    } else {
+        changes.iter().for_each(|line| output::print(line));
+    }
+    Ok(())
+}
+
+/// Newest first.
+fn history(now: &Document) {
+    let clock = Clock::local();
+    let mut rows = vec![["REVISION", "SINCE", "BY", "CHANGED"].map(ToString::to_string).to_vec()];
+    let next =
+        now.old.iter().skip(1).map(|old| (old.since, &old.settings)).chain([(now.since, &now.settings)]);
+    let mut all: Vec<Vec<String>> = Vec::new();
+    for (old, (since, settings)) in now.old.iter().zip(next) {
+        let when = format!("{} {}", clock.date(old.until_ms), clock.time(old.until_ms));
+        all.push(vec![
+            since.to_string(),
+            when,
+            old.by.to_string(),
+            cluster::redact::differences(&old.settings.differences(settings)),
+        ]);
+    }
+    let first = now.old.first().map_or(now.since, |old| old.since);
+    rows.extend(all.into_iter().rev());
+    rows.push(vec![first.to_string(), String::new(), String::new(), "the oldest that is kept".to_string()]);
+    output::print(&output::table(&rows));
+}
+
+fn print_result(taken: &Taken, json: bool) -> Result<()> {
+    if json {
+        output::print(&serde_json::to_string(taken)?);
+        return Ok(());
+    }
+    output::print(&format!("{}.", output::sentence(&taken.said).trim_end_matches('.')));
+    taken.changes.iter().for_each(|line| output::print(&format!("  {line}")));
+    taken.remarks.iter().for_each(|line| output::print(line));
+    for (node, why) in &taken.unasked {
+        output::print(&format!("{node} could not be asked ({why}). It gets them when it is back."));
+    }
+    if !taken.restart.is_empty() {
+        output::print("PostgreSQL takes these only when it starts, so they wait for a restart:");
+        output::print(settings::restart_words(&taken.restart).trim_end());
+        output::print(advice(&taken.restart));
+    }
+    if !taken.proxy_restart.is_empty() {
+        output::print(&format!(
+            "These take effect when a proxy is restarted: {}",
+            taken.proxy_restart.join(", ")
+        ));
+        output::print("Run 'systemctl restart tanist' on one host after the other.");
+    }
+    Ok(())
+}
+
+/// How to restart for them: limits that rise and limits that fall take opposite orders.
+fn advice(restart: &[Restart]) -> &'static str {
+    let has = |order| restart.iter().any(|r| r.leader_first == Some(order));
+    if has(true) && has(false) { "'tanist restart', twice, does it." } else { "'tanist restart' does it." }
+}

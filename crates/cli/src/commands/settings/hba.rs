@@ -1,0 +1,67 @@
+//! `settings hba`: every rule in force, in the order in which PostgreSQL reads them.
+
+use anyhow::Result;
+use api::{Client, Status};
+use cluster::Settings;
+use os::is_loopback;
+use postgres::config::hba;
+
+use crate::output;
+
+/// The listing, with comments that tell the built-in rules from the cluster's.
+pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>> {
+    let status: Status = client.get("/v1/status").await?;
+    let hosts = status.members.iter().filter_map(|member| member.postgres.rsplit_once(':'));
+    let encrypted = hosts.into_iter().any(|(host, _)| !is_loopback(host.trim_matches(['[', ']'])));
+    let mut lines = Vec::new();
+    for (title, rules) in hba::sections(encrypted, false, &settings.hba) {
+        lines.push(format!("# {title}"));
+        lines.extend(rules);
+    }
+    if encrypted && cluster::policy::has_catch_all(&settings.hba) {
+        lines.push("# On the proxies' ports, the catch-all also admits clients without TLS.".to_string());
+    }
+    Ok(lines.into_iter().chain(warnings(&status).map(|warning| format!("# {warning}"))).collect())
+}
+
+/// Warns after a change about the proxies that it does not reach.
+pub async fn warn(client: &Client) {
+    if let Ok(status) = client.get::<Status>("/v1/status").await {
+        warnings(&status).for_each(|warning| output::print(&warning));
+    }
+}
+
+/// A warning if one of the `earlier` rules matches every client of the new `line`.
+pub fn shadowed(earlier: &[String], line: &str) -> Option<String> {
+    let covers = |text: &&String| hba::Rule::parse(text).is_some_and(|rule| rule.covers(line));
+    let found = earlier.iter().find(covers)?;
+    let name = match cluster::redact::is_secret_rule(found) {
+        true => "an earlier rule".to_string(),
+        false => format!("the earlier rule '{found}'"),
+    };
+    Some(format!(
+        "Warning: the new rule has no effect, because {name} matches all its clients. Remove one of the two, or add the new rule with --first instead."
+    ))
+}
+
+fn warnings(status: &Status) -> impl Iterator<Item = String> {
+    status.proxies.iter().filter(|proxy| !proxy.enforces_hba).map(|proxy| {
+        format!(
+            "TAN0822: proxy {} does not enforce these rules: it runs an older version or has auth.ignore_cluster_hba set.",
+            proxy.name
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_behind_one_for_everybody_gets_a_warning() {
+        let earlier = ["local all all peer", "host all all all reject"].map(String::from);
+        let new = "host shop app 10.0.0.0/8 md5";
+        assert!(shadowed(&earlier, new).unwrap().contains("'host all all all reject'"));
+        assert_eq!(shadowed(&earlier[..1], new), None);
+    }
+}

@@ -1,0 +1,273 @@
+//! `site`: a second site beside the first, and how the two change places.
+//!
+//! ```text
+//!   the second site's members get votes, and acknowledge ▶ one of them leads ▶ the others have none any more
+//! ```
+//! Each step is a change that could be made by hand, and leaves a cluster that is whole. What a site is
+//! is seen by who has no vote, and that changes on the way: so the first step leaves the names of
+//! the servers in a tag, by which a move that was broken off goes on, and the last takes it away.
+
+mod standby;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use api::settings::Document;
+use api::status::MemberStatus;
+use api::verbs::{Done, SwitchoverBody, TagsBody};
+use api::{Client, ClientError, Status};
+use cluster::NodeId;
+
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::leader_change::{LeaderChange, wait_for_leader};
+use crate::output::{self, print_done};
+
+/// Longest that the second site's members may take to acknowledge commits.
+const ACKNOWLEDGE_LIMIT: Duration = Duration::from_secs(60);
+/// The tag of a move that has begun.
+const MOVING_TO: &str = "moving_to";
+/// The code of a change that is made already.
+const NOTHING_TO_DO: &str = "TAN0122";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Who stands where, and how far behind; the same as 'tanist site'.
+    Show,
+    /// The second site becomes the first, with nothing lost, and the first the second.
+    Move {
+        /// Its servers; without it those of the second site, or of a move that was broken off.
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        to: Vec<String>,
+        /// Only say what would happen.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Write the file by which another cluster may follow this one.
+    Link(standby::LinkArgs),
+    /// Stop taking writes, and follow another cluster as a standby cluster.
+    Follow(standby::FollowArgs),
+    /// Have this standby cluster take writes, and say what that loses.
+    Promote(standby::PromoteArgs),
+}
+
+pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let status = current_status(client).await?;
+    match &args.command {
+        None | Some(Command::Show) => {
+            let [first, second] = sites(&status);
+            if let Some(source) = &status.source {
+                output::print(&standby::render(&status, source, globals.json));
+            } else if globals.json {
+                let names = |site: &[MemberStatus]| site.iter().map(|m| m.name.clone()).collect::<Vec<_>>();
+                let all = serde_json::json!({ "first": names(&first), "second": names(&second) });
+                output::print(&all.to_string());
+            } else {
+                output::print(&render(&first, &second));
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Some(Command::Link(args)) => standby::link(client, &status, args, globals.json).await,
+        Some(Command::Follow(args)) => standby::follow(client, args, globals.yes, globals.json).await,
+        Some(Command::Promote(args)) => standby::promote(client, args, globals.yes, globals.json).await,
+        Some(Command::Move { to, dry_run }) => exchange(client, &status, to, *dry_run, globals.json).await,
+    }
+}
+
+/// The first site and the second, which is marked by having no vote.
+fn sites(status: &Status) -> [Vec<MemberStatus>; 2] {
+    let (second, first) = status.members.iter().cloned().partition(|m| m.tags.contains_key("no_vote"));
+    [first, second]
+}
+
+fn render(first: &[MemberStatus], second: &[MemberStatus]) -> String {
+    if second.is_empty() {
+        return "This cluster has one site. 'tanist member add NAME --no-vote' begins a second one, 'tanist site link' a standby cluster; those that follow already are in pg_stat_replication.".into();
+    }
+    let mut rows = vec![["site", "server", "role", "state", "lacks"].map(ToString::to_string).to_vec()];
+    for (site, members) in [("first", first), ("second", second)] {
+        rows.extend(members.iter().map(|m| {
+            let lacks = match m.lag_bytes {
+                _ if m.role == "leader" => String::new(),
+                None => "not known".into(),
+                Some(bytes) => format!("{bytes} bytes, {} ms", m.replay_lag_ms.unwrap_or_default()),
+            };
+            vec![site.into(), m.name.clone(), m.role.clone(), m.state.clone(), lacks]
+        }));
+    }
+    output::table(&rows)
+}
+
+fn names(members: &[MemberStatus]) -> String {
+    members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// The others, and the servers of `to`, of a move that has begun, or of the second site.
+fn chosen(status: &Status, to: &[String]) -> Result<[Vec<MemberStatus>; 2]> {
+    let begun = status.members.iter().find_map(|m| m.tags.get(MOVING_TO)).filter(|_| to.is_empty());
+    if let Some(names) = begun {
+        let (second, first) =
+            status.members.iter().cloned().partition(|m| names.split(',').any(|n| n == m.name));
+        return Ok([first, second]);
+    }
+    if to.is_empty() {
+        return Ok(sites(status));
+    }
+    if let Some(unknown) = to.iter().find(|name| status.members.iter().all(|m| m.name != **name)) {
+        bail!("TAN0050: there is no {unknown}. Nothing was changed; 'tanist site' shows who is there");
+    }
+    let (second, first) = status.members.iter().cloned().partition(|m| to.contains(&m.name));
+    Ok([first, second])
+}
+
+async fn exchange(
+    client: &Client,
+    before: &Status,
+    to: &[String],
+    dry_run: bool,
+    json: bool,
+) -> Result<ExitCode> {
+    let [first, second] = chosen(before, to)?;
+    let settings = client.get::<Document>("/v1/settings").await?.settings;
+    if let Some(why) = unable(&second, before.sync.acks as usize + 1, settings.across_zones) {
+        bail!("TAN0050: {why}. Nothing was changed; 'tanist status' shows who is there, and their tags");
+    }
+    let what = format!("{} become the first site, {} the second", names(&second), names(&first));
+    if dry_run {
+        return print_done(
+            &Done { said: format!("it would be done: {what}"), term: before.term, dry_run },
+            json,
+        );
+    }
+    let all = second.iter().map(|m| NodeId::new(&m.name)).collect::<Result<Vec<_>, _>>()?;
+    let moving = |to| TagsBody { moving_to: Some(to), ..TagsBody::default() };
+    let carrier = before.members.iter().find(|m| m.tags.contains_key(MOVING_TO)).or(second.first());
+    let carrier = carrier.map_or("", |m| m.name.as_str());
+    set(client, carrier, &moving(all)).await?;
+    // One that streams from another acknowledges nothing.
+    let of_the_first =
+        TagsBody { no_vote: Some(false), upstream: Some(String::new()), ..TagsBody::default() };
+    for m in second.iter().filter(|m| m.tags.contains_key("no_vote")) {
+        set(client, &m.name, &of_the_first).await?;
+    }
+    let done = lead(client, before, &second).await?;
+    for m in first.iter().filter(|m| !m.tags.contains_key("no_vote")) {
+        retire(client, &m.name).await?;
+    }
+    set(client, carrier, &moving(Vec::new())).await?;
+    print_done(&Done { said: format!("{}; {what}", done.said), ..done }, json)
+}
+
+/// Why these could not be the first site, where it takes `needed` servers to lead and acknowledge.
+fn unable(site: &[MemberStatus], needed: usize, across_zones: bool) -> Option<String> {
+    let streams = |m: &&MemberStatus| m.role == "leader" || m.role == "standby" && m.state == "streaming";
+    let willing =
+        |m: &&MemberStatus| !m.maintenance && ["no_sync", "delay_s"].iter().all(|t| !m.tags.contains_key(*t));
+    let able: Vec<&MemberStatus> = site.iter().filter(streams).filter(willing).collect();
+    let zones: BTreeSet<&String> = able.iter().filter_map(|m| m.tags.get("zone")).collect();
+    if able.len() < needed {
+        let there = able.len();
+        Some(format!(
+            "the second site has {there} servers that stream and may acknowledge, and it takes {needed} to lead from there"
+        ))
+    } else if able.iter().all(|m| m.tags.contains_key("no_failover")) {
+        Some("every server of the second site is tagged no_failover".to_string())
+    } else if across_zones && zones.len() < 2 {
+        Some("commits wait for another zone (across_zones), and the second site has no two".to_string())
+    } else {
+        None
+    }
+}
+
+/// One of `second` leads, if none does yet.
+async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Result<Done> {
+    if let Some(m) = second.iter().find(|m| m.role == "leader") {
+        return Ok(Done {
+            said: format!("{} leads there already", m.name),
+            term: before.term,
+            dry_run: false,
+        });
+    }
+    let leader = NodeId::new(&acknowledges(client, second).await?)?;
+    let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };
+    client.send::<Done>("POST", "/v1/switchover", &body).await?;
+    wait_for_leader(client, before, LeaderChange::Switchover, Some(&leader)).await
+}
+
+async fn set(client: &Client, name: &str, tags: &TagsBody) -> Result<()> {
+    match client.send::<Done>("POST", &format!("/v1/members/{name}/tags"), tags).await {
+        Err(ClientError::Refused(why)) if why.code == NOTHING_TO_DO => Ok(()),
+        answer => Ok(answer.map(drop)?),
+    }
+}
+
+/// Takes the vote of one that has just led or acknowledged: the others must have taken over first.
+async fn retire(client: &Client, name: &str) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        match set(client, name, &TagsBody { no_vote: Some(true), ..TagsBody::default() }).await {
+            Err(_) if began.elapsed() < ACKNOWLEDGE_LIMIT => tokio::time::sleep(POLL_INTERVAL).await,
+            done => return done,
+        }
+    }
+}
+
+/// The first of `second` that commits wait for: it lacks nothing.
+async fn acknowledges(client: &Client, second: &[MemberStatus]) -> Result<String> {
+    let began = Instant::now();
+    while began.elapsed() < ACKNOWLEDGE_LIMIT {
+        let now = current_status(client).await?;
+        let there = |m: &&MemberStatus| m.sync && second.iter().any(|s| s.name == m.name);
+        if let Some(found) = now.members.iter().find(there) {
+            return Ok(found.name.clone());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bail!(
+        "TAN0050: no server of the second site has acknowledged a commit within {ACKNOWLEDGE_LIMIT:?}. It has votes now and nothing was lost; 'tanist site move' goes on, 'tanist member set NAME --no-vote' goes back"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn standby(name: &str, tags: &[(&str, &str)]) -> MemberStatus {
+        let tags = tags.iter().map(|(tag, value)| (tag.to_string(), value.to_string())).collect();
+        MemberStatus {
+            name: name.into(),
+            role: "standby".into(),
+            state: "streaming".into(),
+            tags,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_move_that_could_not_end_does_not_begin() {
+        let both = |tag| [standby("n4", &[tag]), standby("n5", &[tag])];
+        assert_eq!(unable(&both(("zone", "west")), 2, false), None);
+        assert!(unable(&both(("zone", "west")), 2, true).unwrap().contains("zone"));
+        assert!(unable(&both(("no_sync", "true")), 2, false).unwrap().contains("has 0 servers"));
+        assert!(unable(&both(("no_failover", "true")), 2, false).unwrap().contains("no_failover"));
+    }
+
+    #[test]
+    fn a_move_goes_on_to_where_it_began_to() {
+        let retired = standby("n1", &[("no_vote", "true")]);
+        let members =
+            vec![retired, standby("n2", &[]), standby("n4", &[(MOVING_TO, "n4,n5")]), standby("n5", &[])];
+        let [first, second] = chosen(&Status { members, ..Status::default() }, &[]).unwrap();
+        assert_eq!((names(&first), names(&second)), ("n1, n2".to_string(), "n4, n5".to_string()));
+    }
+}

@@ -1,0 +1,113 @@
+//! `status`, readable at three in the morning: who leads, since when and why; what
+//! is wrong and what to do; what the next failure would cost.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use api::Status;
+
+use crate::client::current_status;
+use crate::globals::Globals;
+use crate::output::{self, Clock, summary, terminal};
+
+#[derive(clap::Args)]
+pub struct Args {}
+
+pub async fn run(_: &Args, globals: &Globals) -> Result<ExitCode> {
+    let client = &globals.client()?;
+    let status = current_status(client).await?;
+    if globals.json {
+        output::print(&serde_json::to_string(&status)?);
+    } else {
+        output::print(&render(&status, &Clock::local(), terminal::width()));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn render(s: &Status, clock: &Clock, width: usize) -> String {
+    let mut out = vec![format!("{}: {}", s.cluster, summary::headline(s, clock))];
+    let mut add = |text: &str| out.extend(indented(text, width));
+    if !s.why.is_empty() {
+        add(&format!("Why: {}.", s.why));
+    }
+    if let Some(waiting) = &s.waiting {
+        add(&format!("This agent waits {waiting}."));
+    }
+    if let Some(to) = s.switchover.as_ref().filter(|_| s.plans.iter().all(|p| p.id.is_some())) {
+        add(&format!("A switchover to {to} is under way."));
+    }
+    summary::operations(s, clock).iter().for_each(|line| add(line));
+    if let Some(outlook) = summary::outlook(s) {
+        add(&format!("Next failure: {outlook}"));
+    }
+    add(&summary::sync_rule(s));
+    let wrong = s.problems.iter().flat_map(|p| {
+        let (what, advice) = summary::problem(s, p);
+        let first = what.as_ref().unwrap_or(&advice);
+        let first = output::wrap(&format!("! {first}"), width);
+        first.into_iter().chain(what.iter().flat_map(|_| indented(&advice, width)).collect::<Vec<_>>())
+    });
+    let wrong: Vec<String> = wrong.collect();
+    out.push(if wrong.is_empty() {
+        "Nothing is wrong, nothing to do.".to_string()
+    } else {
+        wrong.join("\n")
+    });
+    out.push(String::new());
+    out.push(members(s));
+    if !s.proxies.is_empty() {
+        out.push(String::new());
+        out.extend(s.proxies.iter().map(summary::proxy));
+    }
+    out.join("\n")
+}
+
+fn indented(text: &str, width: usize) -> Vec<String> {
+    output::wrap(text, width.saturating_sub(2)).iter().map(|l| format!("  {l}")).collect()
+}
+
+fn members(s: &Status) -> String {
+    let head = ["server", "role", "state", "timeline", "WAL end", "lag", "behind", "acks", ""];
+    let mut rows = vec![head.iter().map(ToString::to_string).collect::<Vec<_>>()];
+    // Only of interest in the middle of an upgrade.
+    let mut builds = s.members.iter().map(|m| &m.build).filter(|b| !b.is_empty());
+    let first = builds.next();
+    let differ = builds.any(|b| Some(b) != first);
+    for m in &s.members {
+        let follows = m.role == "standby" || m.role == "wal-witness";
+        let known = |text: Option<String>| text.unwrap_or("-".to_string());
+        let lag = if follows { known(m.lag_bytes.map(output::bytes)) } else { String::new() };
+        let behind =
+            if m.role == "standby" { known(m.replay_lag_ms.map(output::span)) } else { String::new() };
+        let build = if differ && !m.build.is_empty() { format!("Tanist {}", m.build) } else { String::new() };
+        let doing = m.progress.clone().or_else(|| m.trouble.clone()).unwrap_or_else(|| m.note.clone());
+        let doing = [build, doing].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(", ");
+        let acks = if m.sync { "yes" } else { "" };
+        let (role, state) = (m.role.clone(), m.state.clone());
+        let or_dash = |text: String, none: &str| if text == none { "-".to_string() } else { text };
+        let (timeline, lsn) = (or_dash(m.timeline.to_string(), "0"), or_dash(m.lsn.clone(), "0/0"));
+        rows.push(vec![m.name.clone(), role, state, timeline, lsn, lag, behind, acks.into(), doing]);
+    }
+    output::table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{AT, healthy, one_away};
+
+    #[test]
+    fn whoever_is_woken_reads_what_to_do() {
+        let well = render(&healthy(), &Clock::utc(AT), 80);
+        let lines: Vec<&str> = well.lines().collect();
+        assert_eq!(lines[0], "shop: Writable. n2 leads since 14:03:10 UTC (term 7), for 12 s.");
+        assert!(lines.contains(&"Nothing is wrong, nothing to do."), "{well}");
+        assert!(lines.iter().all(|l| l.chars().count() <= 80), "{well}");
+        assert!(
+            well.ends_with("\nproxy app1 (10.0.0.9:6432): 40 clients, 28 active, 12 held for 300 ms"),
+            "{well}"
+        );
+        let ill = render(&one_away(), &Clock::utc(AT), usize::MAX);
+        assert!(ill.contains("! n1 is unreachable.\n  Look at its host"), "{ill}");
+    }
+}

@@ -1,0 +1,130 @@
+//! Waits for a switchover or failover, and checks that the requested member became the leader.
+//!
+//! A script that asked for n1 must not read a success when n3 leads.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use api::verbs::Done;
+use api::{Client, Status, history};
+use cluster::NodeId;
+
+use crate::client::current_status;
+
+/// Longest that a change of leaders is waited for while no member reports progress.
+const SETTLED_LIMIT: Duration = Duration::from_secs(60);
+/// Between two looks.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Which change was asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LeaderChange {
+    Switchover,
+    Failover,
+}
+
+impl LeaderChange {
+    fn name(self) -> &'static str {
+        match self {
+            LeaderChange::Switchover => "switchover",
+            LeaderChange::Failover => "failover",
+        }
+    }
+}
+
+/// Waits until a later term takes writes, or the switchover was called off.
+pub async fn wait_for_leader(
+    client: &Client,
+    before: &Status,
+    change: LeaderChange,
+    to: Option<&NodeId>,
+) -> Result<Done> {
+    let (began, what) = (Instant::now(), change.name());
+    let limit =
+        before.rds.as_ref().map_or(SETTLED_LIMIT, |policy| Duration::from_millis(policy.work_limit_ms()));
+    let (mut waited, mut advanced) = (None, began);
+    while advanced.elapsed() < limit {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // While leaders change an agent may have nothing to say.
+        let Ok(now) = current_status(client).await else { continue };
+        if now.rds.is_none() && now.members.iter().any(|m| m.progress.is_some()) {
+            advanced = Instant::now();
+        }
+        // RDS takes minutes.
+        if let Some(why) = now.waiting.as_ref().filter(|_| now.rds.is_some() && now.waiting != waited) {
+            eprintln!("{:>6} s  waits {why}", began.elapsed().as_secs());
+            waited = Some(why.clone());
+        }
+        if now.term > before.term && now.writable {
+            let leader = led_by(before, &now, change, to)?;
+            let said = format!(
+                "{leader} leads and takes writes (term {}); asked {} ms ago",
+                now.term,
+                began.elapsed().as_millis()
+            );
+            return Ok(Done { said, term: now.term, dry_run: false });
+        }
+        if change == LeaderChange::Switchover
+            && now.term == before.term
+            && now.switchover.is_none()
+            && now.writable
+            && began.elapsed() > POLL_INTERVAL * 4
+        {
+            let events = history::since(client, 0).await.unwrap_or_default();
+            let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
+            bail!(
+                "TAN0007: the {what} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"
+            );
+        }
+    }
+    bail!(
+        "TAN0007: the {what} was not done within {limit:?}. It may still be; 'tanist status' tells what it waits for"
+    )
+}
+
+/// Who leads `now`, if that is what was asked for.
+fn led_by(before: &Status, now: &Status, change: LeaderChange, to: Option<&NodeId>) -> Result<String> {
+    let (leader, what) = (now.leader.clone().unwrap_or_default(), change.name());
+    // A forced failover may rightly end with the one that was, unless a promotion was meant.
+    if before.leader == now.leader && (change == LeaderChange::Switchover || now.rds.is_some()) {
+        bail!(
+            "TAN0008: after the {what} {leader} leads again (term {}): {}. 'tanist history' tells the rest",
+            now.term,
+            now.why
+        );
+    }
+    if let Some(to) = to.filter(|to| to.as_str() != leader) {
+        bail!(
+            "TAN0010: after the {what} to {to} it is {leader} that leads and takes writes (term {}): {}. \
+             If it shall be {to}, 'tanist switchover --to {to}' once 'tanist status' shows it streaming",
+            now.term,
+            now.why
+        );
+    }
+    Ok(leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn led(leader: &str, term: u64) -> Status {
+        let why = "n2 is to lead no longer".to_string();
+        Status { leader: Some(leader.to_string()), term, writable: true, why, ..Status::default() }
+    }
+
+    #[test]
+    fn only_the_leader_that_was_asked_for_is_a_success() {
+        let n1 = NodeId::new("n1").expect("a good name");
+        let end = |change, to, leader| led_by(&led("n2", 4), &led(leader, 5), change, to);
+        for change in [LeaderChange::Switchover, LeaderChange::Failover] {
+            assert_eq!(end(change, Some(&n1), "n1").expect("as asked"), "n1");
+            assert_eq!(end(change, None, "n3").expect("anybody"), "n3");
+            let why = end(change, Some(&n1), "n3").expect_err("another leads").to_string();
+            assert!(why.starts_with("TAN0010: ") && why.contains("it is n3 that leads"), "{why}");
+        }
+        let again = end(LeaderChange::Switchover, Some(&n1), "n2").expect_err("none of it").to_string();
+        assert!(again.starts_with("TAN0008: "), "{again}");
+        assert_eq!(end(LeaderChange::Failover, None, "n2").expect("it may rightly lead again"), "n2");
+    }
+}

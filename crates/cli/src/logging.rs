@@ -1,0 +1,83 @@
+//! Log setup. Under journald a line starts with its priority (`sd-daemon(3)`) and has no timestamp.
+//!
+//! Lines go to stderr there too: journald's own socket would keep an agent waiting when it is full.
+
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{Format, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::registry::LookupSpan;
+
+/// Logs through the guard. A blocked log must neither end nor delay the agent.
+pub fn log_to_guard() {
+    let log = tracing_subscriber::fmt::layer().with_writer(|| guard::log::Lossy).with_ansi(false);
+    let log = log.log_internal_errors(false).event_format(LogFormat).with_filter(log_filter());
+    tracing_subscriber::registry().with(log).init();
+}
+
+/// Logs to stderr, for the long-running commands other than the agent.
+pub fn log_to_stderr() {
+    let log = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false);
+    tracing_subscriber::registry().with(log.event_format(LogFormat).with_filter(log_filter())).init();
+}
+
+/// What is logged: `$TANIST_LOG` as in `warn` or `info,store=debug`, else `info`.
+fn log_filter() -> Targets {
+    let info = Targets::new().with_default(LevelFilter::INFO);
+    std::env::var("TANIST_LOG").ok().and_then(|asked| asked.parse().ok()).unwrap_or(info)
+}
+
+/// The usual lines, unless stderr is the journal.
+struct LogFormat;
+
+impl<S, N> FormatEvent<S, N> for LogFormat
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut to: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        if !event.metadata().target().starts_with("proxy") {
+            return write(context, to, event);
+        }
+        // The proxy logs names that its clients choose, also within a server's error messages.
+        let mut line = String::new();
+        write(context, Writer::new(&mut line), event)?;
+        writeln!(to, "{}", escaped(line.strip_suffix('\n').unwrap_or(&line)))
+    }
+}
+
+fn write<S, N>(context: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> std::fmt::Result
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    if !guard::log::is_journal() {
+        return Format::default().format_event(context, to, event);
+    }
+    to.write_str(match *event.metadata().level() {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
+    })?;
+    Format::default().without_time().format_event(context, to, event)
+}
+
+/// Escapes what could end a line or control a terminal.
+fn escaped(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') {
+            line.extend(c.escape_default());
+        } else {
+            line.push(c);
+        }
+    }
+    line
+}

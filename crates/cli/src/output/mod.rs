@@ -1,0 +1,56 @@
+//! What commands print: lines on stdout, tables, times and the summary of a status.
+
+mod clock;
+pub mod summary;
+pub mod terminal;
+mod text;
+
+use std::io::{ErrorKind, Write};
+use std::os::fd::AsFd;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use api::verbs::Done;
+use tokio::io::Interest;
+use tokio::net::unix::pipe::Sender;
+
+pub use api::units::{bytes, span};
+pub use clock::{Clock, lasted, now_ms, time_of_day};
+pub use text::{sentence, sparkline, table, wrap};
+
+/// Prints a line. A closed pipe is ignored, so that an operation in progress continues.
+pub fn print(line: &str) {
+    let _ = writeln!(std::io::stdout().lock(), "{line}");
+}
+
+/// Returns when the reader of a pipe on stdout has closed it; never if stdout is a file.
+pub async fn stdout_closed() {
+    let copy = std::io::stdout().as_fd().try_clone_to_owned();
+    // Only watched, never written to: that it blocks does not matter.
+    if let Ok(out) = copy.and_then(Sender::from_owned_fd_unchecked)
+        && out.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
+/// Prints the result of a mutating request, as text or JSON.
+pub fn print_done(done: &Done, json: bool) -> Result<ExitCode> {
+    if json {
+        print(&serde_json::to_string(done)?);
+    } else {
+        print(&format!("{}.", done.said));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Flushes stdout after a write. A closed pipe is not an error, but a full disk is.
+pub fn flush(written: std::io::Result<()>) -> Result<ExitCode> {
+    match written.and_then(|()| std::io::stdout().flush()) {
+        Err(why) if why.kind() != ErrorKind::BrokenPipe => {
+            Err(why).context("TAN0049: the text can't be written")
+        }
+        Ok(()) | Err(_) => Ok(ExitCode::SUCCESS),
+    }
+}

@@ -1,0 +1,164 @@
+//! The flags and steps that `init`, `adopt` and `join` share to set up a host.
+
+use std::path::{Path, PathBuf};
+
+use agent::host::adopt::Running;
+use agent::host::{Place, Ports, unit};
+use anyhow::{Context, Result, anyhow};
+use api::store_config::{Kind, Store};
+
+use crate::client::CONFIG;
+
+/// Where the state of a new cluster is to be kept. Files are copied into --dir; hosts that join get them.
+#[derive(clap::Args)]
+pub struct StoreArgs {
+    /// Where the cluster state is kept: embedded (in the agents), or etcd=URL[,URL…].
+    #[arg(long, default_value = "embedded", value_name = "STORE")]
+    store: Store,
+    /// What the keys of all clusters in that etcd begin with.
+    #[arg(long, default_value = api::store_config::PREFIX, value_name = "PREFIX")]
+    etcd_prefix: String,
+    /// etcd's user.
+    #[arg(long, value_name = "NAME", requires = "etcd_password_file")]
+    etcd_user: Option<String>,
+    /// File with that user's password.
+    #[arg(long, value_name = "FILE", requires = "etcd_user")]
+    etcd_password_file: Option<PathBuf>,
+    /// The authority of etcd's certificates, PEM.
+    #[arg(long, value_name = "FILE")]
+    etcd_ca: Option<PathBuf>,
+    /// A certificate for etcd, PEM, where it asks for one.
+    #[arg(long, value_name = "FILE", requires = "etcd_key")]
+    etcd_cert: Option<PathBuf>,
+    /// Its key.
+    #[arg(long, value_name = "FILE", requires = "etcd_cert")]
+    etcd_key: Option<PathBuf>,
+}
+
+impl StoreArgs {
+    pub fn store(&self) -> Result<Option<Store>> {
+        let store = Store {
+            prefix: self.etcd_prefix.clone(),
+            user: self.etcd_user.clone(),
+            password_file: self.etcd_password_file.clone(),
+            ca: self.etcd_ca.clone(),
+            cert: self.etcd_cert.clone(),
+            key: self.etcd_key.clone(),
+            ..self.store.clone()
+        };
+        store
+            .check()
+            .map_err(|why| anyhow!("TAN0002: this store can't be used: {why}. Nothing was changed"))?;
+        Ok((store.kind == Kind::Etcd).then_some(store))
+    }
+}
+
+#[derive(clap::Args)]
+pub struct HostArgs {
+    /// How the others reach this host: a name, or an address of either version.
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Folder for the configuration, certificates and the API's token.
+    #[arg(long, default_value = "/etc/tanist")]
+    pub dir: PathBuf,
+    /// Folder for the database and everything else of this host.
+    #[arg(long, default_value = "/var/lib/tanist")]
+    data_dir: PathBuf,
+    /// Folder of PostgreSQL's programs; without it the newest that is installed.
+    #[arg(long, value_name = "DIR")]
+    pg_bin: Option<PathBuf>,
+    /// PostgreSQL runs in this unit of systemd's, such as postgresql@15-main, and not in Tanist's.
+    #[arg(long, value_name = "NAME")]
+    unit: Option<String>,
+    /// Addresses to listen on, separated by commas; without it those that --address means.
+    #[arg(long, value_delimiter = ',', value_name = "HOST")]
+    listen: Vec<String>,
+    /// Where the host stands, for commit rules that name zones.
+    #[arg(long, default_value = "")]
+    zone: String,
+    /// No proxy on this host.
+    #[arg(long)]
+    no_proxy: bool,
+    /// Port of the HTTP API.
+    #[arg(long, default_value_t = Ports::default().api, value_parser = clap::value_parser!(u16).range(1..))]
+    api_port: u16,
+    /// Port for the other agents.
+    #[arg(long, default_value_t = Ports::default().peers, value_parser = clap::value_parser!(u16).range(1..))]
+    peers_port: u16,
+    /// Port of PostgreSQL.
+    #[arg(long, default_value_t = Ports::default().postgres, value_parser = clap::value_parser!(u16).range(1..))]
+    pg_port: u16,
+    /// Port of the proxy for those who write; those who read have the next.
+    #[arg(long, default_value_t = Ports::default().write, value_parser = clap::value_parser!(u16).range(1..))]
+    proxy_port: u16,
+}
+
+/// It stands in certificates, in keys of an etcd and in paths of the API.
+pub fn cluster_name(text: &str) -> Result<String, String> {
+    let plain = text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'));
+    let good = plain && text.starts_with(|c: char| c.is_ascii_alphanumeric()) && text.len() <= 63;
+    good.then(|| text.to_string()).ok_or("up to 63 letters, digits, dashes, dots and underscores".to_string())
+}
+
+impl HostArgs {
+    /// `pgdata`: of the server that is taken over.
+    pub fn place(&self, pgdata: Option<&Path>) -> Result<Place> {
+        let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
+        unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
+        let absolute = |path: &Path| std::path::absolute(path).context("TAN0046: the folder has no name");
+        let ports = Ports {
+            api: self.api_port,
+            peers: self.peers_port,
+            postgres: self.pg_port,
+            write: self.proxy_port,
+            read: self.proxy_port.saturating_add(1),
+        };
+        if let Some(dir) = &self.pg_bin {
+            postgres::Programs::find(dir)?;
+        }
+        let missing = "TAN0037: --address is missing: how the other hosts reach this one, such as db1.example.com or 10.0.0.1. Nothing was changed";
+        let address = self.address.as_deref().context(missing)?;
+        Ok(Place {
+            address: address.trim_start_matches('[').trim_end_matches(']').to_string(),
+            dir: absolute(&self.dir)?,
+            data_dir: absolute(&self.data_dir)?,
+            pg_bin: self.pg_bin.clone().or_else(playground::layout::find_postgres),
+            unit: unit.map(String::from),
+            listen: self.listen.clone(),
+            ports,
+            proxy: !self.no_proxy,
+            zone: self.zone.clone(),
+            store: None,
+        })
+    }
+}
+
+/// Hands the unit that the new configuration at `path` names, if any, to the guard.
+pub fn hand_over_unit(path: &Path) -> Result<()> {
+    let Some(name) = api::HostConfig::load(path)?.postgres.and_then(|p| p.unit) else { return Ok(()) };
+    unit::drive(&name, path).map_err(|why| {
+        anyhow!("TAN0840: this host is a member, but {name} has no drop-in: {why}. 'tanist export systemd postgres' prints it; then start Tanist")
+    })
+}
+
+/// How to start a host whose configuration is at `path`; with systemd, if it runs here.
+pub fn start_command(path: &Path) -> String {
+    if path == Path::new(CONFIG) && unit::install(path) {
+        format!("systemctl enable --now {}", unit::UNIT)
+    } else if path == Path::new(CONFIG) {
+        "tanist run".into()
+    } else {
+        format!("tanist run --config {}", path.display())
+    }
+}
+
+/// What would happen to the server, and its users.
+pub fn takeover_plan(running: &Running, place: &Place) -> Vec<String> {
+    let (pgdata, port) = (running.pgdata.display(), running.port);
+    let mut plan = vec![format!(
+        "PostgreSQL in {pgdata} is restarted once, on the same port ({port}). Its data is moved to {}, on the same disk.",
+        place.data_dir.join("pgdata").display()
+    )];
+    plan.extend(running.changes(&place.data_dir));
+    plan
+}

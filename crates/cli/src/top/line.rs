@@ -1,0 +1,65 @@
+//! The styles of `top`, and helpers that build ratatui lines from untrusted text.
+//!
+//! Control characters, and characters that may not be one column wide, are shown as `?`.
+
+use ratatui::style::Style;
+use ratatui::text::{Line, Span};
+
+pub const PLAIN: Style = Style::new();
+pub const STRONG: Style = Style::new().bold();
+pub const FAINT: Style = Style::new().dim();
+/// Headings and metrics.
+pub const ACCENT: Style = Style::new().cyan();
+/// Writes are unavailable, or acknowledged ones are at risk.
+pub const ALARM: Style = Style::new().red().bold();
+
+/// Terminals and ratatui disagree on its width.
+const SOFT_HYPHEN: char = '\u{ad}';
+
+pub fn styled(text: &str, style: Style) -> Line<'static> {
+    Line::default().append(text, style)
+}
+
+pub trait LineExt: Sized {
+    fn append(self, text: &str, style: Style) -> Self;
+
+    /// Appends text so that it ends at column `end`, if there is room for it.
+    fn align_right(self, text: &str, end: usize, style: Style) -> Self;
+
+    /// Appends a left-aligned column and a space. Text that is too long is cut.
+    fn cell(self, text: &str, width: usize, style: Style) -> Self {
+        self.append(&format!("{:<width$} ", cut(text, width)), style)
+    }
+
+    /// Like `cell`, but right-aligned.
+    fn number(self, text: &str, width: usize, style: Style) -> Self {
+        self.append(&format!("{:>width$} ", cut(text, width)), style)
+    }
+}
+
+impl LineExt for Line<'static> {
+    fn append(self, text: &str, style: Style) -> Self {
+        self + Span::styled(text.replace(|c| !is_narrow(c), "?"), style)
+    }
+
+    fn align_right(self, text: &str, end: usize, style: Style) -> Self {
+        match end.saturating_sub(self.width() + text.chars().count()) {
+            0 => self,
+            gap => self.append(&" ".repeat(gap), PLAIN).append(text, style),
+        }
+    }
+}
+
+/// Text of at most `width` characters, with a mark where it goes on.
+fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_string();
+    }
+    text.chars().take(width.saturating_sub(2)).chain("..".chars()).take(width).collect()
+}
+
+/// Printable, and one column wide in every terminal: Latin, and the blocks that bars are made of.
+fn is_narrow(c: char) -> bool {
+    matches!(c, ' '..='~' | '\u{a1}'..='\u{2ff}' | '\u{2580}'..='\u{259f}' | '\u{2190}'..='\u{2193}')
+        && c != SOFT_HYPHEN
+}
