@@ -5,6 +5,8 @@
 //! effects. It sends a fresh `Probed` and `Vows` before each `Done`, so that a
 //! deed is judged by what it changed and not by its return.
 
+pub mod pace;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,23 +15,27 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use cluster::command::Change;
-use cluster::report::{Leading, Progress, Recruited, Report, ServerReport, WalTrust};
+use cluster::report::{Leading, Progress, Report, ServerReport, WalTrust};
 use cluster::standby::Look;
-use cluster::{Action, ClusterState, Lsn, NodeId, Term, Time, Vows};
+use cluster::state::Phase;
+use cluster::{Action, ClusterState, MemberId, NodeId, Term, Time, Vows};
 
-use crate::decide::{Verdict, decide};
-use crate::facts::Facts;
-use crate::fencing;
-use crate::lease::{Desk, Lease, Ticket};
-use crate::retry::{self, Setback, preempts};
-use crate::speech;
-use crate::suspicion::Watch;
-use crate::view::{Heard, View};
-use crate::waiting::Waiting;
-use crate::wal_trust;
+use crate::decide::decide;
+use crate::election::{ballot, fencing, suspicion, switchover, wal_trust};
+use crate::lease::{self, Lease, LeaseTable, Ticket};
+use crate::operations::{level, restart};
+use crate::replication::{isolation, rejoin, sync_standbys, upstream};
+use crate::state::retry::{self, Setback, preempts};
+use crate::state::{Facts, Heard, Outcome, Timers, View};
+use crate::verdict::{Verdict, Waiting};
+use crate::vip::{self, Claim};
 
 /// A command that failed is not sent again before this has passed.
-pub const RESUBMIT: Duration = Duration::from_millis(100);
+const RESUBMIT: Duration = Duration::from_millis(100);
+
+/// A disk that has kept nothing for so long hangs: a leader can neither acknowledge
+/// with it nor resign. What is slow on a busy machine takes less.
+pub const STALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Something that happened.
 #[derive(Clone, Debug)]
@@ -68,17 +74,6 @@ pub enum Event {
     Submitted(Result<(), String>),
 }
 
-/// What a deed brought.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It is done.
-    Done,
-    /// The ack path is cut and this is our position.
-    Recruited(Recruited),
-    /// A rule is in force and proven up to here.
-    Proven(Lsn),
-}
-
 /// What the shell must do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
@@ -97,21 +92,21 @@ pub struct Effects {
 /// The machine.
 #[derive(Debug)]
 pub struct Controller {
-    pub(crate) facts: Facts,
-    pub(crate) desk: Desk,
-    pub(crate) state: Arc<ClusterState>,
-    pub(crate) peers: BTreeMap<NodeId, Heard>,
-    pub(crate) watch: Watch,
-    pub(crate) running: Option<Action>,
+    facts: Facts,
+    lease_table: LeaseTable,
+    state: Arc<ClusterState>,
+    peers: BTreeMap<NodeId, Heard>,
+    timers: Timers,
+    running: Option<Action>,
     submitting: Option<Change>,
     resubmit_at: Time,
-    pub(crate) wants_out: bool,
+    wants_out: bool,
     waiting: Option<Waiting>,
     rule: &'static str,
     headline: Option<Report>,
     /// Somebody else begins to miss the leader, and waits for our word (C-24).
-    pub(crate) asked: bool,
-    pub(crate) seq: u64,
+    asked: bool,
+    seq: u64,
 }
 
 impl Controller {
@@ -120,10 +115,10 @@ impl Controller {
     pub fn new(facts: Facts) -> Controller {
         Controller {
             facts,
-            desk: Desk::default(),
+            lease_table: LeaseTable::default(),
             state: Arc::new(ClusterState::default()),
             peers: BTreeMap::new(),
-            watch: Watch::default(),
+            timers: Timers::default(),
             running: None,
             submitting: None,
             resubmit_at: Time::default(),
@@ -138,7 +133,7 @@ impl Controller {
 
     /// Takes in one event and says what to do.
     pub fn step(&mut self, now: Time, wall_ms: u64, event: Event) -> Effects {
-        self.watch.ends.began.get_or_insert(now);
+        self.timers.ends.began.get_or_insert(now);
         self.take(now, event);
         self.observe(now, wall_ms);
         let verdict = decide(&self.view(now, wall_ms));
@@ -146,7 +141,7 @@ impl Controller {
         effects.leases = self.lease(now);
         let report = self.report(now);
         let asked = core::mem::take(&mut self.asked);
-        effects.speak = asked || self.headline.as_ref().is_none_or(|old| speech::differs(old, &report));
+        effects.speak = asked || self.headline.as_ref().is_none_or(|old| differs(old, &report));
         if effects.speak {
             self.headline = Some(report);
         }
@@ -156,8 +151,8 @@ impl Controller {
     /// All that a decision may look at.
     #[must_use]
     pub fn view(&self, now: Time, wall_ms: u64) -> View<'_> {
-        let (state, me, peers, watch) = (&*self.state, &self.facts, &self.peers, &self.watch);
-        View { now, wall_ms, state, me, peers, watch, running: self.running.as_ref() }
+        let (state, me, peers, timers) = (&*self.state, &self.facts, &self.peers, &self.timers);
+        View { now, wall_ms, state, me, peers, timers, running: self.running.as_ref() }
     }
 
     /// Until when the guard may let our server run (C-25, C-26).
@@ -178,15 +173,104 @@ impl Controller {
         self.rule
     }
 
+    /// Whether this host may have the virtual addresses now.
+    #[must_use]
+    pub fn address(&self, now: Time) -> Option<Claim> {
+        vip::claim(&self.view(now, 0))
+    }
+
+    /// Our report, as it should be sent now. None before we have a seat, and none as a
+    /// leader whose disk hangs: it can't write down that it resigns, so it falls silent,
+    /// and is missed once the others' patience (P) is over.
+    #[must_use]
+    pub fn next_report(&mut self, now: Time) -> Option<Report> {
+        let speaks = self.facts.vows.member.is_some() && !self.is_held_up(now);
+        self.seq = self.seq.saturating_add(1);
+        let report = self.report(now);
+        speaks.then_some(report)
+    }
+
+    /// The deed under way.
+    #[must_use]
+    pub fn running(&self) -> Option<&Action> {
+        self.running.as_ref()
+    }
+
+    /// Whether we lead with a disk that hangs.
+    fn is_held_up(&self, now: Time) -> bool {
+        self.facts.stalled && self.view(now, 0).i_lead()
+    }
+
+    /// How long this agent process has run, in milliseconds.
+    fn up_ms(&self, now: Time) -> u64 {
+        ms_of(now.since(self.timers.ends.began.unwrap_or(now)))
+    }
+
+    /// How long the PostgreSQL of the leader whom we follow has given no sign of life, as
+    /// far as we can know: not before this process began, nor while its loop ran late.
+    #[must_use]
+    pub fn leader_server_silent(&self, now: Time) -> Option<Duration> {
+        let since = self.timers.ends.began.unwrap_or(now);
+        suspicion::server_silent(&self.view(now, 0)).map(|silent| silent.min(now.since(since)))
+    }
+
+    fn report(&self, now: Time) -> Report {
+        let view = self.view(now, 0);
+        let hears = self.peers.keys().filter_map(|n| view.silent_ms(n).map(|ms| (n.clone(), ms))).collect();
+        let member = self.facts.vows.member.clone();
+        let fallback = || MemberId::new(self.facts.node.clone(), 0);
+        Report {
+            member: member.unwrap_or_else(fallback),
+            boot: self.facts.boot,
+            up_ms: self.up_ms(now),
+            seq: self.seq,
+            term_seen: self.state.ctl.term,
+            revision_seen: self.state.revision,
+            hears,
+            misses: suspicion::missing(&view),
+            leader_server_silent_ms: self.leader_server_silent(now).map(ms_of),
+            vows: self.facts.vows.clone(),
+            // Said once nothing that was granted runs any more.
+            recruited: self.facts.recruited.clone().filter(|_| lease::is_outwaited(&view)),
+            wal: self.facts.wal.trust(),
+            asks: self.lease_table.round(&view),
+            grant: self.facts.granted,
+            server: self.facts.server.clone(),
+            source: self.facts.tracking.look.clone(),
+            leading: self.leading(),
+            progress: self.facts.work().map(|work| self.facts.estimate.describe(now, work)),
+            yields: isolation::yields(&view),
+            killed_because: self.facts.killed_because(self.state.ctl.term),
+            wants_out: self.wants_out,
+            level: self.facts.level,
+            build: self.facts.build.clone(),
+            store: self.state.store,
+            rds: None,
+        }
+    }
+
+    /// What we say of our server as long as it is primary.
+    #[must_use]
+    pub fn leading(&self) -> Option<Leading> {
+        let mut leading = self.facts.leading.clone()?;
+        let term = self.state.ctl.term;
+        leading.term = term;
+        leading.checkpointed = self.facts.checkpointed == term;
+        leading.rule_in_force = self.facts.proof.filter(|p| p.term == term).map_or(0, |p| p.sub);
+        leading.writable = self.facts.vows.resigned < term && leading.rule_in_force != 0;
+        leading.handing_over = self.running == Some(Action::HandOver { term });
+        Some(leading)
+    }
+
     fn take(&mut self, now: Time, event: Event) {
         match event {
             Event::Tick => {}
-            Event::Late(late) => self.watch.on_late(late, now),
+            Event::Late(late) => self.timers.on_late(late, now),
             Event::State(state) if state.revision >= self.state.revision => {
-                self.watch.on_state(&state, now);
+                self.timers.on_state(&state, now);
                 let standing = state.members.get(&self.facts.node).map(|m| &m.state);
                 if standing != self.state.members.get(&self.facts.node).map(|m| &m.state) {
-                    self.watch.standing_since = now;
+                    self.timers.standing_since = now;
                 }
                 self.facts.agreed(&self.state, &state);
                 self.state = state;
@@ -209,10 +293,10 @@ impl Controller {
             Event::Hung(false) => self.facts.hung_since = None,
             Event::Stalled(stalled) => self.facts.stalled = stalled,
             Event::StoreRead(started, term) if term == self.state.ctl.term => {
-                self.watch.store_read_at = started
+                self.timers.store_read_at = started
             }
             Event::StoreRead(..) => {}
-            Event::LeaseAsked(ticket) => self.desk.ask(now, ticket, &self.state.settings.timing),
+            Event::LeaseAsked(ticket) => self.lease_table.ask(now, ticket, &self.state.settings.timing),
             Event::Progress(progress) => self.facts.progress = progress,
             Event::Done(action, outcome) => self.done(now, *action, outcome),
             Event::Submitted(answer) => {
@@ -259,4 +343,97 @@ impl Controller {
         }
         effects
     }
+
+    /// Takes in a report, unless a newer one of the same agent was heard.
+    fn hear(&mut self, now: Time, report: Report) {
+        let node = report.member.node.clone();
+        let stale = |old: &Heard| old.report.boot == report.boot && old.report.seq >= report.seq;
+        if self.peers.get(&node).is_some_and(stale) {
+            return;
+        }
+        // What waited for our own loop was not delayed by the network.
+        if let Some(previous) = self.peers.get(&node).filter(|_| now >= self.timers.late_until) {
+            self.timers.link.observe(now, previous, &report);
+        }
+        if self.state.ctl.leader.as_ref() == Some(&report.member) {
+            let suspicion_ms = self.state.settings.timing.suspicion_ms;
+            let up_ms = self.up_ms(now);
+            self.timers.on_leader_report(&report, &self.facts.node, suspicion_ms, up_ms, now);
+        }
+        let missed = |r: &Report| r.misses.is_some();
+        self.asked |= missed(&report) && !self.peers.get(&node).is_some_and(|old| missed(&old.report));
+        // Kept before it is said.
+        if let Some((grant, until)) = lease::grant(&self.view(now, 0), self.facts.granted, &report) {
+            self.facts.granted = Some(grant);
+            self.timers.ends.granted = self.timers.ends.granted.max(until);
+        }
+        self.peers.insert(node, Heard { at: now, report });
+    }
+
+    /// What follows from the passing of time alone.
+    fn observe(&mut self, now: Time, wall_ms: u64) {
+        let view = self.view(now, wall_ms);
+        let missing = suspicion::missing(&view).is_some();
+        let grants = fencing::has_grants(&view);
+        let nowhere = sync_standbys::leads_nowhere(&view) || sync_standbys::opens_nowhere(&view);
+        let resigned = view.leader_resigned();
+        let term = self.state.ctl.term;
+        let up = view.leader_is_up();
+        let electable = self.state.ctl.phase == Phase::Revoking
+            && wal_trust::needed_now(&view, &ballot::evidence(&view, term)).is_ok();
+        let (preparation, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
+        let severed = isolation::is_severed(&view);
+        let (ready, turn) = (level::common(&view), restart::turn(&view));
+        let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
+        self.facts.wal = wal_trust::observe(&view);
+        let w = &mut self.timers;
+        w.upstream = upstream;
+        w.severed = if severed { term } else { w.severed };
+        w.switchover = preparation;
+        w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
+        w.turn = turn;
+        w.failing_since = failing.then(|| w.failing_since.unwrap_or(now));
+        w.nowhere_since = nowhere.then(|| w.nowhere_since.unwrap_or(now));
+        w.leader_up_since = up.then(|| w.leader_up_since.unwrap_or(now));
+        w.missing_since = missing.then(|| w.missing_since.unwrap_or(now));
+        w.resigned_since = resigned.then(|| w.resigned_since.unwrap_or(now));
+        w.recruited_since = electable.then(|| w.recruited_since.unwrap_or(now));
+        if grants {
+            w.grants_at = now;
+        }
+        self.facts.stranded_by = stranded_by.or(self.facts.stranded_by.take());
+        let work = self.facts.work().cloned();
+        self.facts.estimate.observe(now, work.as_ref());
+    }
+
+    /// Leases that may be given now, and a round of grants for those that may not yet.
+    fn lease(&mut self, now: Time) -> Vec<Lease> {
+        let mut lease_table = core::mem::take(&mut self.lease_table);
+        let view = self.view(now, 0);
+        let leases = lease_table.give(&view, self.facts.boot);
+        lease_table.begin(&view);
+        let ends = lease::gave(&view, &leases);
+        (self.timers.ends, self.lease_table) = (ends, lease_table);
+        leases
+    }
+}
+
+fn ms_of(span: Duration) -> u64 {
+    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Whether others would decide otherwise on the new report than on the old.
+fn differs(old: &Report, new: &Report) -> bool {
+    let (before, after) = (old.server.as_ref(), new.server.as_ref());
+    let leading = |r: &Report| r.leading.as_ref().map(|l| (l.writable, l.checkpointed));
+    old.vows != new.vows
+        || old.recruited != new.recruited
+        || (new.asks.is_some() && old.asks != new.asks)
+        || old.wal != new.wal
+        || old.grant != new.grant
+        || old.misses.is_some() != new.misses.is_some()
+        || old.wants_out != new.wants_out
+        || before.map(|s| (s.state, &s.lineage, s.streaming))
+            != after.map(|s| (s.state, &s.lineage, s.streaming))
+        || leading(old) != leading(new)
 }

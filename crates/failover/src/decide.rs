@@ -8,53 +8,12 @@ use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Action, Term};
 
-use crate::view::View;
-use crate::waiting::Waiting;
-use crate::{
-    election, fencing, level, plans, rejoin, restart, retry, rules, salvage, standby, stuck, suspicion,
-    switchover,
-};
-
-/// What an agent should do now.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
-    /// On its own server.
-    pub action: Option<Action>,
-    /// To the store.
-    pub command: Option<Change>,
-    /// Promise this term, with nothing else to do about it.
-    pub promise: Option<Term>,
-    /// We must leave the commit rule before we can go on.
-    pub wants_out: bool,
-    /// What we wait for, for people.
-    pub waiting: Option<Waiting>,
-    /// The rule that decided.
-    pub rule: &'static str,
-}
-
-impl Verdict {
-    /// Nothing but waiting.
-    #[must_use]
-    pub fn wait(waiting: Waiting) -> Verdict {
-        Verdict { waiting: Some(waiting), ..Verdict::default() }
-    }
-
-    /// Ask the store.
-    #[must_use]
-    pub fn ask(change: Change) -> Verdict {
-        Verdict { command: Some(change), ..Verdict::default() }
-    }
-
-    /// Act on the own server, unless the same just failed.
-    #[must_use]
-    pub fn act(view: &View<'_>, action: Action) -> Verdict {
-        let what = retry::kind_of(&action);
-        match view.me.failures.get(what) {
-            Some(f) if view.now < f.next_try() => Verdict::wait(Waiting::Retry { what, why: f.why.clone() }),
-            Some(_) | None => Verdict { action: Some(action), ..Verdict::default() },
-        }
-    }
-}
+use crate::election::{ballot, fast_forward, fencing, stuck, suspicion, switchover};
+use crate::operations::{level, plans, restart};
+use crate::replication::{rejoin, sync_standbys};
+use crate::standby_cluster;
+use crate::state::View;
+use crate::verdict::{Verdict, Waiting};
 
 /// What an agent should do now.
 #[must_use]
@@ -73,9 +32,9 @@ const RULES: [Rule; 15] = [
     ("witness", witness),
     ("first_probe", first_probe),
     ("overtaken", overtaken),
-    ("follow_source", standby::follow),
+    ("follow_source", standby_cluster::follow),
     ("fence", fence),
-    ("step_down", standby::step_down),
+    ("step_down", standby_cluster::step_down),
     ("replace_resigned", replace_resigned),
     ("recruit_and_elect", recruit_and_elect),
     ("lead", lead),
@@ -140,7 +99,7 @@ fn witness(view: &View<'_>) -> Option<Verdict> {
     }
     let stuck = stuck::begin_term(view).or_else(|| resigned(view));
     let elect =
-        (view.phase() == Phase::Revoking && election::is_our_turn(view)).then(|| election::ballot(view).ok());
+        (view.phase() == Phase::Revoking && ballot::is_our_turn(view)).then(|| ballot::ballot(view).ok());
     let command = elect.flatten().or_else(|| suspicion::begin_term(view)).or(stuck);
     Some(Verdict { promise, command, ..Verdict::default() })
 }
@@ -151,7 +110,7 @@ fn first_probe(view: &View<'_>) -> Option<Verdict> {
 
 /// News will say what to do; if none come, the guard's deadline ends the server.
 fn overtaken(view: &View<'_>) -> Option<Verdict> {
-    rules::is_overtaken(view).then(|| Verdict::wait(Waiting::News))
+    view.is_overtaken().then(|| Verdict::wait(Waiting::News))
 }
 
 fn fence(view: &View<'_>) -> Option<Verdict> {
@@ -165,7 +124,7 @@ fn replace_resigned(view: &View<'_>) -> Option<Verdict> {
     }
     if let Some(target) = switchover::due(view).filter(|_| view.me.vows.resigned_clean) {
         let waited =
-            view.watch.resigned_since.is_some_and(|t| view.now.since(t) >= switchover::TAKE_OVER_LIMIT);
+            view.timers.resigned_since.is_some_and(|t| view.now.since(t) >= switchover::TAKE_OVER_LIMIT);
         if !waited {
             if let Some(verdict) = switchover::take_back(view) {
                 return Some(verdict);
@@ -190,13 +149,13 @@ fn recruit_and_elect(view: &View<'_>) -> Option<Verdict> {
         // Not broken off for it, since it has no position to give. It promises now, and
         // is recruited when the copy has ended: then its word blocks, too.
         verdict.promise = (view.me.vows.promise < term).then_some(term);
-    } else if election::must_recruit(view) {
+    } else if ballot::must_recruit(view) {
         return Some(Verdict::act(view, Action::Recruit { term }));
-    } else if let Some(action) = salvage::fast_forward(view) {
+    } else if let Some(action) = fast_forward::fast_forward(view) {
         verdict = Verdict::act(view, action);
     }
-    if election::is_our_turn(view) {
-        match election::ballot(view) {
+    if ballot::is_our_turn(view) {
+        match ballot::ballot(view) {
             Ok(change) => verdict.command = Some(change),
             Err(waiting) => verdict.waiting = Some(waiting),
         }
@@ -209,7 +168,7 @@ fn lead(view: &View<'_>) -> Option<Verdict> {
     if !view.i_lead() {
         return None;
     }
-    if rules::is_behind(view) {
+    if view.is_behind() {
         return Some(Verdict::wait(Waiting::News));
     }
     if view.server_state() == ServerState::Primary {
@@ -263,15 +222,15 @@ fn open(view: &View<'_>) -> Verdict {
         let (sysid, timeline, sub) = (server.sysid, server.lineage.timeline, rule.sub);
         return Verdict::ask(Change::Opened { term, sysid, timeline, switch_lsn, next_xid, sub });
     }
-    let late = view.now.since(view.watch.phase_since) >= view.shrink();
-    let step = if changing || late { rules::step(view) } else { None };
+    let late = view.now.since(view.timers.phase_since) >= view.shrink();
+    let step = if changing || late { sync_standbys::step(view) } else { None };
     match step {
-        Some(rules::Step::Prove(action @ Action::ChangeRule { .. })) if changing => {
+        Some(sync_standbys::Step::Prove(action @ Action::ChangeRule { .. })) if changing => {
             Verdict::act(view, action)
         }
-        Some(rules::Step::Ask(change)) => Verdict::ask(change),
-        Some(rules::Step::Wait) => Verdict::wait(Waiting::Reads),
-        Some(rules::Step::Prove(_)) | None => {
+        Some(sync_standbys::Step::Ask(change)) => Verdict::ask(change),
+        Some(sync_standbys::Step::Wait) => Verdict::wait(Waiting::Reads),
+        Some(sync_standbys::Step::Prove(_)) | None => {
             let (rule, sub) = (rule.rule.clone(), rule.sub);
             Verdict::act(view, Action::Barrier { term, rule, sub })
         }
@@ -281,15 +240,15 @@ fn open(view: &View<'_>) -> Verdict {
 /// The daily life of a leader.
 fn lead_open(view: &View<'_>) -> Verdict {
     let term = view.term();
-    let mut verdict = match rules::step(view) {
-        Some(rules::Step::Prove(action)) => Verdict::act(view, action),
-        Some(rules::Step::Ask(change)) => Verdict::ask(change),
-        Some(rules::Step::Wait) => Verdict::wait(Waiting::Reads),
+    let mut verdict = match sync_standbys::step(view) {
+        Some(sync_standbys::Step::Prove(action)) => Verdict::act(view, action),
+        Some(sync_standbys::Step::Ask(change)) => Verdict::ask(change),
+        Some(sync_standbys::Step::Wait) => Verdict::wait(Waiting::Reads),
         None => switchover::hand_over(view).unwrap_or_default(),
     };
     if verdict.command.is_none() {
         let orderly = || restart::lead(view).or_else(|| plans::due(view)).or_else(|| level::raise(view));
-        verdict.command = switchover::overdue(view).or_else(|| rules::let_go(view)).or_else(orderly);
+        verdict.command = switchover::overdue(view).or_else(|| sync_standbys::let_go(view)).or_else(orderly);
     }
     // Also between two tries of a rule that can't be proven: others are copied from us
     // only after it, and may be the ones that it takes.
@@ -315,7 +274,7 @@ fn replace_missing(view: &View<'_>) -> Option<Verdict> {
 fn resigned(view: &View<'_>) -> Option<Change> {
     let leader = view.other_leader()?;
     let report = view.peers.get(&leader.node).map(|h| &h.report).filter(|r| r.member == *leader)?;
-    let since = view.watch.resigned_since.filter(|_| report.vows.resigned >= view.term())?;
+    let since = view.timers.resigned_since.filter(|_| report.vows.resigned >= view.term())?;
     let planned = (switchover::due(view).is_some() && report.vows.resigned_clean) || view.state.is_demoting();
     let patience =
         if planned { switchover::TAKE_OVER_LIMIT } else { Duration::from_millis(view.turn_ms(100) + 100) };

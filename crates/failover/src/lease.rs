@@ -20,14 +20,12 @@ use cluster::report::{Grant, GrantRound, Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ActiveRule, Durability, MemberId, Term, Time, Timing};
 
-use crate::controller::Controller;
-use crate::rules;
-use crate::view::View;
+use crate::state::{LeaseExpiry, View};
 
 /// Questions that may wait for a lease at a time; the oldest are dropped, and asked again.
 pub const ASKS_MAX: usize = 256;
 /// Of these, of one subscriber.
-pub const ASKS_EACH_MAX: usize = 8;
+const ASKS_EACH_MAX: usize = 8;
 
 /// Whose question it is, for whoever carries the answer back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,46 +60,14 @@ struct Ask {
 
 /// What a leader's agent keeps of leases.
 #[derive(Debug, Default)]
-pub struct Desk {
+pub struct LeaseTable {
     asks: VecDeque<Ask>,
     /// The round begun last, and when.
     round: u64,
     began: Time,
 }
 
-/// What others must wait for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ends {
-    /// Since when this agent process runs, once it does: one before it may have said anything.
-    pub began: Option<Time>,
-    /// When the last read that we granted ends.
-    pub granted: Time,
-    /// The newest rule by which we gave leases, and when the last of them ends.
-    newest: (Term, u64, Time),
-    /// When the last one by an older rule of that term ends.
-    older: Time,
-}
-
-impl Ends {
-    fn gave(&mut self, term: Term, sub: u64, until: Time) {
-        let (of, by, last) = self.newest;
-        let older = if of != term { Time::default() } else { self.older };
-        self.older = if of == term && by < sub { older.max(last) } else { older };
-        let last = if (of, by) == (term, sub) { last } else { Time::default() };
-        self.newest = (term, sub, last.max(until));
-    }
-
-    /// When the last lease by a rule of `term` ends that is older than `sub`.
-    fn before(&self, term: Term, sub: u64) -> Time {
-        match self.newest {
-            (of, ..) if of != term => Time::default(),
-            (_, by, last) if by < sub => last.max(self.older),
-            _ => self.older,
-        }
-    }
-}
-
-impl Desk {
+impl LeaseTable {
     /// Somebody asks for a lease.
     pub(crate) fn ask(&mut self, at: Time, ticket: Ticket, timing: &Timing) {
         let mine = |a: &Ask| a.ticket.from == ticket.from;
@@ -144,7 +110,7 @@ impl Desk {
         let is_due = |ask: &Ask| match (needs_grants(rule), rule.mode) {
             (true, _) => granted > ask.after || (granted > 0 && on(Mutant::GrantsHeld)),
             // C-26: nobody is elected in async sooner than so long after this read.
-            (false, Durability::Async) => view.watch.store_read_at >= ask.at,
+            (false, Durability::Async) => view.timers.store_read_at >= ask.at,
             // The leader alone: nobody else is elected unless it has resigned.
             (false, Durability::Quorum | Durability::QuorumRelaxed) => true,
         };
@@ -167,7 +133,7 @@ fn may_lease<'a>(view: &View<'a>) -> Option<&'a ActiveRule> {
     let primary = view.server_state() == ServerState::Primary;
     let older = view.state.own_rules().next().filter(|_| on(Mutant::LeaseByOlder));
     let rule = older.or_else(|| view.state.newest_rule());
-    rule.filter(|_| open && primary && !rules::is_behind(view))
+    rule.filter(|_| open && primary && !view.is_behind())
 }
 
 fn needs_grants(rule: &ActiveRule) -> bool {
@@ -187,22 +153,9 @@ fn granted_round(view: &View<'_>, rule: &ActiveRule, boot: u64) -> u64 {
     rounds.into_iter().rev().find(by_all).unwrap_or(0)
 }
 
-impl Controller {
-    /// Leases that may be given now, and a round of grants for those that may not yet.
-    pub(crate) fn lease(&mut self, now: Time) -> Vec<Lease> {
-        let mut desk = core::mem::take(&mut self.desk);
-        let view = self.view(now, 0);
-        let leases = desk.give(&view, self.facts.boot);
-        desk.begin(&view);
-        let ends = gave(&view, &leases);
-        (self.watch.ends, self.desk) = (ends, desk);
-        leases
-    }
-}
-
 /// Notes down what leases were given by the newest rule, for its successor (C-21).
-fn gave(view: &View<'_>, leases: &[Lease]) -> Ends {
-    let mut ends = view.watch.ends;
+pub(crate) fn gave(view: &View<'_>, leases: &[Lease]) -> LeaseExpiry {
+    let mut ends = view.timers.ends;
     let sub = view.state.newest_rule().map_or(0, |r| r.sub);
     for lease in leases {
         ends.gave(lease.term, sub, view.now + stretched(lease.valid));
@@ -246,17 +199,15 @@ fn stretched(span: Duration) -> Duration {
 
 /// Whether nothing that we, or the process before us, granted can still be used: only then does a recruited
 /// member answer. A leader that is dead reads nothing to anybody, whatever was granted to it.
-#[must_use]
-pub fn is_outwaited(view: &View<'_>) -> bool {
-    let before = view.watch.ends.began.filter(|_| !on(Mutant::GrantForgotten));
-    let until = before.map_or(Time::default(), |began| began + wait(view)).max(view.watch.ends.granted);
+pub(crate) fn is_outwaited(view: &View<'_>) -> bool {
+    let before = view.timers.ends.began.filter(|_| !on(Mutant::GrantForgotten));
+    let until = before.map_or(Time::default(), |began| began + wait(view)).max(view.timers.ends.granted);
     view.now >= until || on(Mutant::GrantUnwaited) || is_dead(view)
 }
 
 /// Whether what those may have granted is over whom an operator wrote off (O-15): nobody hears them say so.
-#[must_use]
-pub fn is_over_for_lost(view: &View<'_>) -> bool {
-    let waited = view.now.since(view.watch.phase_since) >= wait(view);
+pub(crate) fn is_over_for_lost(view: &View<'_>) -> bool {
+    let waited = view.now.since(view.timers.phase_since) >= wait(view);
     view.state.ctl.written_off.is_empty() || waited || is_dead(view)
 }
 
@@ -270,13 +221,12 @@ fn is_dead(view: &View<'_>) -> bool {
 }
 
 /// Whether the rules of our term before `sub` may be dropped: no lease that was given by them runs (C-21).
-#[must_use]
-pub fn may_drop_before(view: &View<'_>, sub: u64) -> bool {
+pub(crate) fn may_drop_before(view: &View<'_>, sub: u64) -> bool {
     let timing = view.timing();
     let asynchronous = view.state.own_rules().any(|r| r.mode == Durability::Async);
     // The process before this one may have given some; in async by an older T, which was never longer than Wa is now.
     let longest = if asynchronous { timing.async_wait_ms } else { timing.grant_ms };
-    let before = view.watch.ends.began.map(|b| b + stretched(Duration::from_millis(longest)));
-    let until = view.watch.ends.before(view.term(), sub).max(before.unwrap_or_default());
+    let before = view.timers.ends.began.map(|b| b + stretched(Duration::from_millis(longest)));
+    let until = view.timers.ends.before(view.term(), sub).max(before.unwrap_or_default());
     view.now >= until || on(Mutant::EndUnwaited)
 }

@@ -1,59 +1,68 @@
-//! Who leads, and what each node must do next.
+//! Decides who leads and what each node does next.
 //!
-//! A cluster is steered by what is agreed (`ClusterState`) and what is reported
-//! (`Report`). From these and the moment, `decide` gives at most one deed for
-//! the own server, one command for the store and one promise to keep. It gives
-//! the same answer until something changes, so nothing depends on a deed having
-//! succeeded, and an agent that was restarted needs no memory of what it did.
+//! The agent feeds [`Event`]s to a [`Controller`] and carries out the [`Effects`] that it returns.
+//! The controller keeps the agreed `ClusterState`, the peers' `Report`s and the agent's own [`Facts`].
+//! After each event it calls [`decide()`] with a [`View`] of them. The [`Verdict`] holds at most one
+//! action on the local server, one command for the store and one promise to persist. It stays the
+//! same until the view changes, so nothing depends on an action having succeeded, and a restarted
+//! agent needs no memory of what it did.
 //!
 //! ```text
-//!   probe, peers, store ──▶ Controller (what is known) ──▶ View ──▶ decide ──▶ Verdict
+//!   probe, peers, store ──Event──▶ Controller ──View──▶ decide ──Verdict──▶ Controller ──▶ Effects
 //! ```
 //!
-//! Never reads a clock, touches a server or a socket, or judges safety: every
-//! command is judged again by `ClusterState::apply`.
+//! Each layer imports only those below it:
+//!
+//! | module | job |
+//! |---|---|
+//! | `controller` | events in, effects out; this agent's report and heartbeat |
+//! | `decide` | the ordered list of decisions; the first that applies wins |
+//! | `operations` | restarts, scheduled tasks, incidents, and the [`forecast`] of an operator's command |
+//! | `standby_cluster` | following another cluster, demotion and promotion |
+//! | `election` | failure detection, fencing, choosing a candidate, switchover |
+//! | `replication` | synchronous standbys; following, rewinding and re-cloning |
+//! | `lease`, `vip` | read leases; who may hold the virtual IP |
+//! | `verdict`, `state` | the output and the input of a decision |
+//!
+//! [`rds`] stands apart: it makes the same decisions for instances that Amazon RDS runs.
+//!
+//! This crate reads no clock and does no I/O. `ClusterState::apply` validates every command again.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
 
-pub mod address;
-pub mod controller;
-pub mod decide;
+mod controller;
+mod decide;
 pub mod election;
-pub mod facts;
-pub mod fencing;
-pub mod forecast;
-pub mod hearing;
-pub mod incidents;
 pub mod lease;
-pub mod level;
-mod link;
-pub mod pace;
-pub mod plans;
-mod progress;
+mod operations;
 pub mod rds;
-pub mod rejoin;
-pub mod replay;
-pub mod restart;
-pub mod retry;
-pub mod rules;
-pub mod salvage;
-pub mod severed;
-pub mod shutdown;
-pub mod speech;
-pub mod standby;
-mod stuck;
-pub mod suspicion;
-pub mod switchover;
-mod timers;
-pub mod upstream;
-pub mod view;
-pub mod waiting;
-mod wal_trust;
+mod replication;
+pub mod standby_cluster;
+mod state;
+mod verdict;
+pub mod vip;
 
-pub use controller::{Controller, Effects, Event, Outcome};
-pub use decide::{Verdict, decide};
-pub use facts::Facts;
-pub use retry::Setback;
-pub use view::View;
-pub use waiting::Waiting;
+pub use controller::{Controller, Effects, Event, STALL_LIMIT, pace};
+pub use decide::decide;
+pub use election::{fencing, suspicion};
+pub use operations::{forecast, incidents, plans, restart, shutdown};
+pub use replication::{rejoin, replay, sync_standbys};
+pub use state::retry::{self, Setback};
+pub use state::{Facts, Heard, Outcome, Timers, View};
+pub use verdict::{Verdict, Waiting};
+
+// Former paths that other crates still import.
+pub use {standby_cluster as standby, sync_standbys as rules};
+#[doc(hidden)]
+pub mod facts {
+    pub use crate::Facts;
+}
+#[doc(hidden)]
+pub mod speech {
+    pub use crate::STALL_LIMIT;
+}
+#[doc(hidden)]
+pub mod view {
+    pub use crate::Heard;
+}

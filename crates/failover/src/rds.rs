@@ -6,9 +6,9 @@
 //! Every observer asks this of what it hears; the store takes the step of the first.
 
 pub mod events;
+pub mod reconcile;
 pub mod replica;
 pub mod status;
-pub mod upkeep;
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -24,12 +24,15 @@ use cluster::{Lsn, NodeId};
 
 use status::{Condition, condition};
 
+// The former name, which other crates still import.
+pub use reconcile as upkeep;
+
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
 /// An API that has not answered for so long went down with the primary.
 const API_PATIENCE_MS: u64 = 10_000;
 /// Between two tries to have the same replica promoted.
-pub const TRY_AGAIN_MS: u64 = 30_000;
+const TRY_AGAIN_MS: u64 = 30_000;
 /// How long clients are held for a failover that an operator has asked for, before a primary that lives goes on.
 const CATCH_UP_LIMIT_MS: u64 = 30_000;
 

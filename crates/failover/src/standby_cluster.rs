@@ -5,8 +5,8 @@
 //!
 //! Never begins a promotion: it can't tell a lost source from a cut line.
 
+mod follow;
 pub mod forecast;
-mod track;
 
 use alloc::collections::BTreeSet;
 use core::cmp::Reverse;
@@ -18,8 +18,9 @@ use cluster::standby::{Follows, Order, Point, SourceEnd, Stage, Step};
 use cluster::state::Phase;
 use cluster::{Action, Durability, MemberId, Rule};
 
-use crate::{Verdict, View, Waiting, election, fencing};
-pub use track::Tracking;
+use crate::election::{ballot, fencing};
+use crate::state::View;
+use crate::verdict::{Verdict, Waiting};
 
 /// A promotion waits so long for members that are heard and have not said how far they have come.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(10);
@@ -34,9 +35,9 @@ pub(crate) fn follow(view: &View<'_>) -> Option<Verdict> {
         return Some(Verdict { action: Some(action), command: quarantine(view), ..Verdict::default() });
     }
     Some(match follows.stage {
-        Stage::Following if view.me.kind == Kind::Data => track::track(view, follows),
-        _ if election::must_recruit(view) => Verdict::act(view, Action::Recruit { term }),
-        Stage::Promoting(order) if election::is_our_turn(view) => conclude(view, follows, order),
+        Stage::Following if view.me.kind == Kind::Data => follow::track(view, follows),
+        _ if ballot::must_recruit(view) => Verdict::act(view, Action::Recruit { term }),
+        Stage::Promoting(order) if ballot::is_our_turn(view) => conclude(view, follows, order),
         Stage::Promoting(_) | Stage::Following | Stage::Demoting => Verdict::default(),
     })
 }
@@ -62,7 +63,7 @@ pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
         return Some(Verdict::act(view, action));
     }
     let scanned = view.me.recruited.as_ref().filter(|r| r.term == term.next());
-    let said = election::evidence_of(&view.my_id()?, vows, scanned, term.next());
+    let said = ballot::evidence_of(&view.my_id()?, vows, scanned, term.next());
     if said.position.is_some_and(|p| p.term == term) {
         return Some(Verdict::ask(Change::Standby(Step::Demoted(said))));
     }
@@ -85,10 +86,10 @@ fn conclude(view: &View<'_>, follows: &Follows, order: Order) -> Verdict {
 fn take_over(view: &View<'_>, order: Order) -> Option<Change> {
     let alive =
         |id: &MemberId| id.node == view.me.node || view.fresh(id, view.timing().patience_ms).is_some();
-    let mut all = election::evidence(view, view.term());
+    let mut all = ballot::evidence(view, view.term());
     all.retain(|e| e.promise == view.term() && alive(&e.member));
     let complete = view.data_voters().all(|(id, _)| !alive(&id) || all.iter().any(|e| e.member == id));
-    if !complete && view.now.since(view.watch.phase_since) < ANSWER_LIMIT {
+    if !complete && view.now.since(view.timers.phase_since) < ANSWER_LIMIT {
         return None;
     }
     let rank = |e: &Evidence| {

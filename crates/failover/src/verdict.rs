@@ -1,15 +1,58 @@
-//! What an agent is waiting for, in words: shown in `status` and logs.
-
-use core::fmt;
-
-use cluster::reason::Missing;
-use cluster::{NodeId, Term};
+//! The result of a decision: what to do now, or what to wait for.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 
-/// Why nothing happens right now.
+use cluster::command::Change;
+use cluster::reason::Missing;
+use cluster::{Action, NodeId, Term};
+
+use crate::state::{View, retry};
+
+/// What an agent should do now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// On its own server.
+    pub action: Option<Action>,
+    /// To the store.
+    pub command: Option<Change>,
+    /// Promise this term, with nothing else to do about it.
+    pub promise: Option<Term>,
+    /// We must leave the commit rule before we can go on.
+    pub wants_out: bool,
+    /// What we wait for, for people.
+    pub waiting: Option<Waiting>,
+    /// The rule that decided.
+    pub rule: &'static str,
+}
+
+impl Verdict {
+    /// Nothing but waiting.
+    #[must_use]
+    pub fn wait(waiting: Waiting) -> Verdict {
+        Verdict { waiting: Some(waiting), ..Verdict::default() }
+    }
+
+    /// Ask the store.
+    #[must_use]
+    pub fn ask(change: Change) -> Verdict {
+        Verdict { command: Some(change), ..Verdict::default() }
+    }
+
+    /// Act on the own server, unless the same just failed.
+    #[must_use]
+    pub fn act(view: &View<'_>, action: Action) -> Verdict {
+        let what = retry::kind_of(&action);
+        match view.me.failures.get(what) {
+            Some(f) if view.now < f.next_try() => Verdict::wait(Waiting::Retry { what, why: f.why.clone() }),
+            Some(_) | None => Verdict { action: Some(action), ..Verdict::default() },
+        }
+    }
+}
+
+/// Why nothing happens right now. Shown in `status` and in logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiting {
     /// The own server has not been probed yet.

@@ -11,15 +11,13 @@
 //!
 //! Says nothing of the server: that is `fencing`'s.
 
-use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{MemberId, Term, Time};
 
-use crate::controller::Controller;
-use crate::view::View;
+use crate::state::View;
 
 /// How long a leader may have them after a read of the store began that showed its term. Long enough
 /// for the store to elect a leader of its own.
@@ -27,30 +25,6 @@ pub const LEASE: Duration = Duration::from_secs(3);
 /// How much later they may be gone where nobody is left to take them off but the kernel; with it, the
 /// drift of clocks.
 pub const LATE: Duration = Duration::from_secs(1);
-/// So many of the newest terms are kept; who led one that is older waits from a later one.
-pub const TERMS_MAX: usize = 16;
-
-/// When we first saw each of the newest terms.
-#[derive(Clone, Debug, Default)]
-pub struct Terms(VecDeque<(Term, Time)>);
-
-impl Terms {
-    /// Takes note of the term that is agreed.
-    pub(crate) fn saw(&mut self, term: Term, now: Time) {
-        if self.0.back().is_some_and(|(newest, _)| *newest >= term) {
-            return;
-        }
-        self.0.push_back((term, now));
-        if self.0.len() > TERMS_MAX {
-            self.0.pop_front();
-        }
-    }
-
-    /// Since when we know that `term` is over.
-    fn over_since(&self, term: Term) -> Option<Time> {
-        self.0.iter().find(|(later, _)| *later > term).map(|(_, at)| *at)
-    }
-}
 
 /// That we may have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,17 +36,10 @@ pub struct Claim {
     pub are_free: bool,
 }
 
-impl Controller {
-    /// Whether this host may have the virtual addresses now.
-    #[must_use]
-    pub fn address(&self, now: Time) -> Option<Claim> {
-        claim(&self.view(now, 0))
-    }
-}
-
-fn claim(view: &View<'_>) -> Option<Claim> {
+/// Whether this host may have the virtual IPs now.
+pub(crate) fn claim(view: &View<'_>) -> Option<Claim> {
     let leads = view.i_lead() && view.phase() == Phase::Open && view.server_state() == ServerState::Primary;
-    let until = view.watch.store_read_at + LEASE;
+    let until = view.timers.store_read_at + LEASE;
     (leads && until > view.now).then(|| Claim { until, are_free: are_free(view) })
 }
 
@@ -88,5 +55,5 @@ fn has_resigned(view: &View<'_>, leader: &MemberId, term: Term) -> bool {
 }
 
 fn is_past(view: &View<'_>, term: Term) -> bool {
-    view.watch.terms.over_since(term).is_some_and(|since| view.now >= since + LEASE + LATE)
+    view.timers.terms.over_since(term).is_some_and(|since| view.now >= since + LEASE + LATE)
 }

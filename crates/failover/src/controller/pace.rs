@@ -13,9 +13,9 @@ pub const TICK: Duration = Duration::from_millis(50);
 /// Shortest wait for a heartbeat that is due.
 pub const SOON: Duration = Duration::from_millis(1);
 /// A follower waits so long beyond its own heartbeat for the leader to speak first.
-pub const GRACE: Duration = Duration::from_millis(20);
+const GRACE: Duration = Duration::from_millis(20);
 /// The leader has just spoken.
-pub const JUST: Duration = Duration::from_millis(5);
+const JUST: Duration = Duration::from_millis(5);
 
 /// What the pace depends on, all of it by the own clock.
 #[derive(Clone, Copy, Debug)]

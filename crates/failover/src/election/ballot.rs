@@ -17,23 +17,25 @@ use cluster::report::{Recruited, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline};
 
-use crate::view::View;
-use crate::waiting::Waiting;
-use crate::{lease, rules, severed, wal_trust};
+use crate::election::wal_trust;
+use crate::lease;
+use crate::replication::{isolation, sync_standbys};
+use crate::state::View;
+use crate::verdict::Waiting;
 
 /// Once an election is safe, wait so long for the rest of those that live: a
 /// second standby in the new rule is worth more than these milliseconds.
-pub const ELECT_GRACE: Duration = Duration::from_millis(40);
+pub(crate) const ELECT_GRACE: Duration = Duration::from_millis(40);
 /// The same, when nobody but the leader that failed could be elected so far: its
 /// server must be started first, so a standby that is about to speak is faster.
-pub const FAILED_GRACE: Duration = Duration::from_millis(400);
+const FAILED_GRACE: Duration = Duration::from_millis(400);
 /// An agent that did not begin the term sends the `Elect` after so long, plus its turn.
-pub const STAND_IN: Duration = Duration::from_millis(600);
+const STAND_IN: Duration = Duration::from_millis(600);
 /// A leader that resigned because nobody reached its server leaves it to others for so
 /// long, who may have to fetch its WAL first.
-pub const YIELDED: Duration = Duration::from_secs(5);
+const YIELDED: Duration = Duration::from_secs(5);
 /// The candidate that an operator named gets so long to become fit.
-pub const PREFERRED_PATIENCE: Duration = Duration::from_secs(3);
+const PREFERRED_PATIENCE: Duration = Duration::from_secs(3);
 /// WAL that takes about a tenth of a second to replay.
 const BRIEF_REPLAY_BYTES: u64 = 16 * 1024 * 1024;
 
@@ -47,7 +49,7 @@ pub fn evidence(view: &View<'_>, term: Term) -> Vec<Evidence> {
     let others = telling.map(|r| (r.member.clone(), &r.vows, r.recruited.as_ref()));
     // O-2: in async a report also fences by time, once the wait is over.
     let waited = view.phase() == Phase::Revoking
-        && view.now.since(view.watch.phase_since) >= Duration::from_millis(view.timing().async_wait_ms);
+        && view.now.since(view.timers.phase_since) >= Duration::from_millis(view.timing().async_wait_ms);
     let all = own.into_iter().chain(others).map(|(member, vows, said)| {
         let mut e = evidence_of(&member, vows, said, term);
         if view.state.member(&member).is_some_and(|m| m.kind == Kind::Witness) {
@@ -134,14 +136,14 @@ pub(crate) fn named(state: &ClusterState) -> Option<&NodeId> {
 
 /// Whether the candidate that an operator named may still become fit.
 pub(crate) fn is_patient(view: &View<'_>) -> bool {
-    view.now.since(view.watch.phase_since) < PREFERRED_PATIENCE
+    view.now.since(view.timers.phase_since) < PREFERRED_PATIENCE
 }
 
 /// Whether it lives, and does not yield to others, who then get so long.
 pub(crate) fn may_be_chosen(view: &View<'_>, member: &MemberId) -> bool {
-    let patient = view.now.since(view.watch.phase_since) < YIELDED;
+    let patient = view.now.since(view.timers.phase_since) < YIELDED;
     if member.node == view.me.node {
-        return !(patient && severed::yields(view));
+        return !(patient && isolation::yields(view));
     }
     let report = view.fresh(member, view.timing().suspicion_ms);
     report.is_some_and(|r| !(patient && r.yields))
@@ -211,7 +213,7 @@ fn readiest<'a>(
 
 /// Whether everybody who lives has spoken, or had time to.
 pub(crate) fn is_settled(view: &View<'_>, all: &[Evidence], grace: Duration) -> bool {
-    let waited = view.watch.recruited_since.is_some_and(|t| view.now.since(t) >= grace);
+    let waited = view.timers.recruited_since.is_some_and(|t| view.now.since(t) >= grace);
     let spoke = |id: &MemberId| all.iter().any(|e| e.member == *id && e.promise == view.term());
     let alive =
         |id: &MemberId| id.node == view.me.node || view.fresh(id, 3 * view.timing().heartbeat_ms).is_some();
@@ -251,8 +253,9 @@ pub(crate) fn opening_rule(
     // The last term may have waited in vain for these same standbys.
     if acks > 0 && state.elections.last().is_some_and(|e| e.opened.is_none()) {
         let spares = all.iter().filter(|e| e.promise == state.ctl.term && e.member != *leader);
-        let spares =
-            spares.map(|e| &e.member).filter(|m| state.member(m).is_some_and(rules::is_rebuilt_spare));
+        let spares = spares
+            .map(|e| &e.member)
+            .filter(|m| state.member(m).is_some_and(sync_standbys::is_rebuilt_spare));
         standbys.extend(spares.filter(|m| across(m)).cloned());
     }
     Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
@@ -282,8 +285,7 @@ fn fill_up(state: &ClusterState, leader: &MemberId, standbys: &mut BTreeSet<Memb
 }
 
 /// Whether it is on us to send the `Elect`.
-#[must_use]
-pub fn is_our_turn(view: &View<'_>) -> bool {
+pub(crate) fn is_our_turn(view: &View<'_>) -> bool {
     if view.state.ctl.coordinator.as_ref() == Some(&view.me.node) {
         return true;
     }
@@ -291,12 +293,11 @@ pub fn is_our_turn(view: &View<'_>) -> bool {
         return false;
     }
     let turn = Duration::from_millis(view.turn_ms(100));
-    view.now.since(view.watch.phase_since) >= STAND_IN + turn
+    view.now.since(view.timers.phase_since) >= STAND_IN + turn
 }
 
 /// Whether our own server still has to be recruited for the current term.
-#[must_use]
-pub fn must_recruit(view: &View<'_>) -> bool {
+pub(crate) fn must_recruit(view: &View<'_>) -> bool {
     let done = view.me.recruited.as_ref().is_some_and(|r| r.term == view.term());
     let running = view.server_state();
     !done && running != ServerState::Promoting && running != ServerState::Primary

@@ -15,14 +15,14 @@ use cluster::command::Evidence;
 use cluster::recruited::is_valid;
 use cluster::{Action, ClusterState, MemberId, Position, Term};
 
-use crate::election::{
+use crate::election::ballot::{
     ELECT_GRACE, best, candidate, evidence, fit, is_patient, is_settled, may_be_chosen, named,
 };
-use crate::view::View;
-use crate::wal_trust;
+use crate::election::wal_trust;
+use crate::state::View;
 
 /// The best candidate gets so long; then every other one tries as well (C-14).
-pub const OTHERS_TRY: Duration = Duration::from_secs(5);
+const OTHERS_TRY: Duration = Duration::from_secs(5);
 
 /// The fetch that is due on our own server.
 #[must_use]
@@ -39,7 +39,7 @@ pub fn fast_forward(view: &View<'_>) -> Option<Action> {
     let may_lead = |m: &MemberId| may_be_chosen(view, m) && named.is_none_or(|n| m.node == *n);
     let (holder, behind) = short(view.state, term, &all, needed, alive, may_lead)?;
     let first = best(view.state, view.state.ctl.leader.as_ref(), &behind, true)?;
-    let waited = view.watch.recruited_since.is_some_and(|t| view.now.since(t) >= OTHERS_TRY);
+    let waited = view.timers.recruited_since.is_some_and(|t| view.now.since(t) >= OTHERS_TRY);
     let mine = behind.iter().find(|e| e.member == me).filter(|_| first.member == me || waited)?;
     let (from, to) = (mine.position?.lsn, holder.position?.lsn);
     let (timeline, holder) = (holder.lineage.timeline, holder.member.clone());

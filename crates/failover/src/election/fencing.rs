@@ -13,12 +13,12 @@ use cluster::report::ServerState;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, Term, Time, Timeline};
 
-use crate::view::View;
-use crate::{rules, severed};
+use crate::replication::isolation;
+use crate::state::View;
 
 /// A postmaster that answers nobody for so long is as good as dead. Above P, so
 /// that a machine that is merely slow is left alone.
-pub const HUNG_LIMIT: Duration = Duration::from_millis(3500);
+const HUNG_LIMIT: Duration = Duration::from_millis(3500);
 
 /// The fence that is due.
 #[must_use]
@@ -95,11 +95,11 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     };
     let lasts = |since: Option<Time>, limit| since.is_some_and(|t| view.now.since(t) >= limit);
     let hung = lasts(view.me.hung_since, HUNG_LIMIT) && !on(Mutant::HungForever);
-    let nowhere = lasts(view.watch.nowhere_since, severed::nowhere_limit(view));
+    let nowhere = lasts(view.timers.nowhere_since, isolation::nowhere_limit(view));
     misplaced
         .or(hung.then_some("its postmaster was stopped or accepted no connections"))
         .or(nowhere.then_some("no synchronous standby replied, and only a new term can name others"))
-        .or_else(|| severed::is_severed(view).then_some("its standbys could not reach it"))
+        .or_else(|| isolation::is_severed(view).then_some("its standbys could not reach it"))
 }
 
 /// Whether our log is on another timeline than the one that we were elected on.
@@ -118,7 +118,7 @@ pub fn guard_deadline(view: &View<'_>) -> Option<Time> {
     // An agent that knows nothing yet leaves the deadline it found. What is agreed may be
     // older than what its server does: it has to have looked at that as well.
     let blind = view.me.server.is_none() && view.me.kind == Kind::Data;
-    if !view.state.exists() || blind || rules::is_behind(view) {
+    if !view.state.exists() || blind || view.is_behind() {
         return None;
     }
     if !view.i_lead() {
@@ -134,13 +134,13 @@ pub fn guard_deadline(view: &View<'_>) -> Option<Time> {
         if on(Mutant::LeaseUnread) {
             return Some(view.now + lease);
         }
-        return has_lease(view).then_some(view.watch.store_read_at + lease);
+        return has_lease(view).then_some(view.timers.store_read_at + lease);
     }
     let leader_only = view.state.rules.iter().all(|r| r.rule.is_leader_only());
     if leader_only || has_grants(view) || on(Mutant::GrantsUnneeded) {
         return Some(view.now + reach);
     }
-    let proven = view.watch.grants_at.max(view.watch.store_read_at).max(view.watch.phase_since);
+    let proven = view.timers.grants_at.max(view.timers.store_read_at).max(view.timers.phase_since);
     Some(proven + reach)
 }
 
@@ -154,8 +154,7 @@ pub fn first_reach(state: &ClusterState) -> Duration {
 }
 
 /// Whether a rule of async is active, so that commits are acknowledged by lease.
-#[must_use]
-pub fn needs_lease(view: &View<'_>) -> bool {
+pub(crate) fn needs_lease(view: &View<'_>) -> bool {
     if on(Mutant::LeaseBySettings) {
         return view.state.settings.durability == Durability::Async;
     }
@@ -164,9 +163,8 @@ pub fn needs_lease(view: &View<'_>) -> bool {
 
 /// C-26: whether the store was read since we lead by it. What was read before then
 /// may be hours old, and is no lease: the guard would kill a healthy server.
-#[must_use]
-pub fn has_lease(view: &View<'_>) -> bool {
-    view.watch.store_read_at >= view.watch.phase_since.max(view.watch.leased_since)
+pub(crate) fn has_lease(view: &View<'_>) -> bool {
+    view.timers.store_read_at >= view.timers.phase_since.max(view.timers.leased_since)
 }
 
 /// Whether an ack set of our newest rule still lets us lead: each member was heard

@@ -12,8 +12,9 @@ use cluster::mutant::{Mutant, on};
 use cluster::report::ServerState;
 use cluster::state::Phase;
 
-use crate::view::View;
-use crate::{severed, suspicion};
+use crate::election::suspicion;
+use crate::replication::isolation;
+use crate::state::View;
 
 /// A promotion hook gets this many term limits.
 const HOOK_LIMITS: u32 = 12;
@@ -22,9 +23,9 @@ const HOOK_LIMITS: u32 = 12;
 /// alone: a new term would not bring them back.
 pub(crate) fn begin_term(view: &View<'_>) -> Option<Change> {
     let leader = view.other_leader().filter(|_| view.phase() == Phase::Elected && view.term() > Term(1))?;
-    let watch = view.watch;
+    let timers = view.timers;
     let (since, limit) = match view.fresh(leader, view.timing().suspicion_ms) {
-        None if severed::others_hear(view, leader) => (watch.leader_advanced_at, view.term_limit()),
+        None if isolation::others_hear(view, leader) => (timers.leader_advanced_at, view.term_limit()),
         None => {
             let heard = view.peers.get(&leader.node).filter(|h| h.report.member == *leader).map(|h| h.at);
             (heard.unwrap_or_default(), view.lossy_patience().max(view.suspicion() * 2))
@@ -33,16 +34,16 @@ pub(crate) fn begin_term(view: &View<'_>) -> Option<Change> {
             return None;
         }
         Some(report) if report.progress.is_some() && !on(Mutant::RecoveryDeadline) => {
-            (watch.leader_advanced_at, view.term_limit() * HOOK_LIMITS)
+            (timers.leader_advanced_at, view.term_limit() * HOOK_LIMITS)
         }
-        Some(_) => (watch.leader_advanced_at, view.term_limit()),
+        Some(_) => (timers.leader_advanced_at, view.term_limit()),
     };
     let limit = limit * view.backoff() + Duration::from_millis(view.turn_ms(suspicion::TURN_MS));
-    let late = view.now < watch.late_until && !on(Mutant::StuckWhileLate);
-    if on(Mutant::StuckForever) || view.now.since(since.max(watch.phase_since)) < limit || late {
+    let late = view.now < timers.late_until && !on(Mutant::StuckWhileLate);
+    if on(Mutant::StuckForever) || view.now.since(since.max(timers.phase_since)) < limit || late {
         return None;
     }
-    let waited_ms = u64::try_from(view.now.since(watch.phase_since).as_millis()).unwrap_or(u64::MAX);
+    let waited_ms = u64::try_from(view.now.since(timers.phase_since).as_millis()).unwrap_or(u64::MAX);
     let trigger = Trigger::Stuck { phase: view.phase(), waited_ms };
     Some(Change::BeginTerm { term: view.term().next(), trigger })
 }

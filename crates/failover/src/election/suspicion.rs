@@ -13,150 +13,32 @@ use core::time::Duration;
 use cluster::command::{Change, Member, Trigger};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Missing, Report};
-use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, NodeId, Reason, Term, Time};
+use cluster::{MemberId, NodeId, Reason, Time};
 
-use crate::address::Terms;
-use crate::lease::Ends;
-use crate::link::Link;
-use crate::switchover::Preparation;
-use crate::upstream::Course;
-use crate::view::View;
+use crate::state::View;
+
+pub use crate::state::LATE_MAX;
 
 /// Reports in a row by which a leader that does not hear us is missed at once.
-pub const DEAF_REPORTS: u32 = 2;
+const DEAF_REPORTS: u32 = 2;
 /// Agents hold back so long per rank before they begin a term.
-pub const TURN_MS: u64 = 60;
-/// Longest that one whose loop ran late suspects nobody. What waited for it to run again
-/// is read in far less, and a host that stood still for an hour must not be blind for one.
-pub const LATE_MAX: Duration = Duration::from_secs(3);
-
-/// How long things have lasted, by our own clock.
-#[derive(Clone, Debug, Default)]
-pub struct Watch {
-    /// When we first saw the current term and phase.
-    pub phase_since: Time,
-    /// Which those are.
-    seen: (Term, Phase),
-    /// When the leader last said that it hears us, or counts as having said so.
-    pub leader_heard_us: Time,
-    /// Reports in a row in which the leader did not hear us.
-    deaf: u32,
-    /// Since when the leader of this term says that its server is a primary.
-    pub leader_up_since: Option<Time>,
-    /// When the leader last reported that its server's recovery advances.
-    pub leader_advanced_at: Time,
-    /// Whether the network loses packets.
-    pub link: Link,
-    /// Since when we miss the leader.
-    pub missing_since: Option<Time>,
-    /// When we first saw that the leader has resigned.
-    pub resigned_since: Option<Time>,
-    /// When C-3 first held for the term that recruits.
-    pub recruited_since: Option<Time>,
-    /// Until when we suspect nobody, because our own loop ran late.
-    pub late_until: Time,
-    /// How the switchover that is due is getting on.
-    pub switchover: Option<Preparation>,
-    /// The level that every member could take, and since when.
-    pub ready_since: Option<(u32, Time)>,
-    /// Since when our rule change leads where nobody is left to acknowledge.
-    pub nowhere_since: Option<Time>,
-    /// The newest term that we had to give up because no standby reached our server.
-    pub severed: Term,
-    /// When we first saw our own standing as it is.
-    pub standing_since: Time,
-    /// When our own agent last heard enough peers to be sure it leads.
-    pub grants_at: Time,
-    /// When a linearizable read last *started* that showed our term.
-    pub store_read_at: Time,
-    /// What others must wait for before they may take it that we give or grant no read any more.
-    pub ends: Ends,
-    /// Whose server is to be restarted now, and since when that has not gone on.
-    pub turn: Option<(NodeId, Time)>,
-    /// Since when the server whose turn it is says without a break why it does not run.
-    pub failing_since: Option<Time>,
-    /// Whether a rule of async is active: commits are acknowledged by lease.
-    pub leased: bool,
-    /// Since when.
-    pub leased_since: Time,
-    /// How the standby that we are to stream from has been.
-    pub upstream: Course,
-    /// When each of the newest terms was first seen.
-    pub terms: Terms,
-}
-
-impl Watch {
-    /// Takes note of a new agreed state.
-    pub fn on_state(&mut self, state: &ClusterState, now: Time) {
-        let leased = state.rules.iter().any(|r| r.mode == Durability::Async);
-        if leased && !self.leased {
-            self.leased_since = now;
-        }
-        self.leased = leased;
-        self.terms.saw(state.ctl.term, now);
-        let seen = (state.ctl.term, state.ctl.phase);
-        if seen != self.seen {
-            self.seen = seen;
-            self.phase_since = now;
-            self.leader_heard_us = now;
-            self.deaf = 0;
-            self.missing_since = None;
-            self.resigned_since = None;
-            self.recruited_since = None;
-        }
-    }
-
-    /// Takes note of a report from the leader. One that never heard us says nothing
-    /// by that while it or we (`up_ms`) have only just started.
-    pub fn on_leader_report(
-        &mut self,
-        report: &Report,
-        me: &NodeId,
-        suspicion_ms: u64,
-        up_ms: u64,
-        now: Time,
-    ) {
-        if report.server.as_ref().is_some_and(|server| server.work.is_some()) && !on(Mutant::RecoveryDeadline)
-        {
-            self.leader_advanced_at = now;
-        }
-        let age = report.hears.get(me).copied();
-        if age.is_some_and(|age| age < suspicion_ms) {
-            self.leader_heard_us = now;
-            self.deaf = 0;
-        } else if age.unwrap_or(report.up_ms.min(up_ms)) >= suspicion_ms {
-            self.deaf = self.deaf.saturating_add(1);
-        }
-    }
-
-    /// Our loop ran late by `late`: all of that counts as heard, and for as long nobody is
-    /// suspected, at most `LATE_MAX`.
-    pub fn on_late(&mut self, late: Duration, now: Time) {
-        if on(Mutant::LateIsSilent) {
-            return;
-        }
-        self.leader_heard_us = (self.leader_heard_us + late).min(now);
-        self.missing_since = None;
-        self.late_until = now + late.min(LATE_MAX);
-    }
-}
+pub(crate) const TURN_MS: u64 = 60;
 
 /// C-23: whether we miss the leader of the current term, and for how long.
 #[must_use]
 pub fn missing(view: &View<'_>) -> Option<Missing> {
     let leader = view.other_leader()?;
-    if view.now < view.watch.late_until {
+    if view.now < view.timers.late_until {
         return None;
     }
-    let silent = view.now.since(view.watch.leader_heard_us);
+    let silent = view.now.since(view.timers.leader_heard_us);
     if silent < view.lossy_patience() {
         return None;
     }
     let alive = view.me.leader_alive.map_or(Duration::MAX, |t| view.now.since(t));
     let heartbeat_gone = silent >= view.suspicion();
     let wal_gone = alive >= view.suspicion();
-    let deaf = view.watch.deaf >= DEAF_REPORTS && view.state.member(leader).is_some();
+    let deaf = view.timers.deaf >= DEAF_REPORTS && view.state.member(leader).is_some();
     let either = on(Mutant::MissedByEither) && (heartbeat_gone || wal_gone);
     let impatient = silent >= view.patience() && !on(Mutant::NoPatience);
     let missed = either || heartbeat_gone && (wal_gone || impatient);
@@ -168,8 +50,8 @@ pub fn missing(view: &View<'_>) -> Option<Missing> {
 /// How long the PostgreSQL of the leader whom we follow has been silent, in this term.
 pub(crate) fn server_silent(view: &View<'_>) -> Option<Duration> {
     view.other_leader()?;
-    let late = view.now < view.watch.late_until;
-    let heard = view.me.leader_alive.map_or(view.watch.phase_since, |t| t.max(view.watch.phase_since));
+    let late = view.now < view.timers.late_until;
+    let heard = view.me.leader_alive.map_or(view.timers.phase_since, |t| t.max(view.timers.phase_since));
     Some(if late { Duration::ZERO } else { view.now.since(heard) })
 }
 
@@ -178,7 +60,7 @@ pub(crate) fn server_silent(view: &View<'_>) -> Option<Duration> {
 pub fn begin_term(view: &View<'_>) -> Option<Change> {
     // Who only listens neither ends a term nor keeps one: a second site may be all that is cut off.
     let leader = view.other_leader().filter(|_| view.my_member().is_some_and(Member::votes))?;
-    let since = view.watch.missing_since?;
+    let since = view.timers.missing_since?;
     let mine = missing(view)?;
     let waited = view.now.since(since);
     let turn = Duration::from_millis(view.turn_ms(TURN_MS));
@@ -204,7 +86,7 @@ fn just_failed_over(view: &View<'_>) -> bool {
     let began = view.state.history.iter().rev().map(|e| &e.reason).find(|r| begins(r));
     let missed = matches!(began, Some(Reason::TermBegan { trigger: Trigger::Missed { .. }, .. }));
     let pause = Duration::from_millis(view.timing().failover_pause_ms) * view.backoff();
-    (missed || view.backoff() > 1) && view.now.since(view.watch.phase_since) < pause
+    (missed || view.backoff() > 1) && view.now.since(view.timers.phase_since) < pause
 }
 
 /// Who misses the leader, for how long at most, and whether everybody else has

@@ -16,19 +16,18 @@ use core::time::Duration;
 use cluster::command::{Ballot, Change, Evidence};
 use cluster::report::{Leading, Report, StandbyProgress};
 use cluster::state::{Phase, Switchover};
-use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Rule, Time, Timeline};
+use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Rule, Timeline};
 
-use crate::decide::Verdict;
-use crate::election::evidence;
-use crate::view::View;
-use crate::waiting::Waiting;
+use crate::election::ballot::evidence;
+use crate::state::{Preparation, View};
+use crate::verdict::{Verdict, Waiting};
 
 /// A switchover that has come no closer for so long is called off.
-pub const READY_LIMIT: Duration = Duration::from_secs(10);
+const READY_LIMIT: Duration = Duration::from_secs(10);
 /// A successor must be this close before the old leader shuts down.
-pub const READY_LAG_BYTES_MAX: u64 = 1024 * 1024;
+const READY_LAG_BYTES_MAX: u64 = 1024 * 1024;
 /// A resigned leader waits so long for its successor before an ordinary election.
-pub const TAKE_OVER_LIMIT: Duration = Duration::from_millis(1500);
+pub(crate) const TAKE_OVER_LIMIT: Duration = Duration::from_millis(1500);
 
 /// Whether a planned switchover is due.
 #[must_use]
@@ -52,23 +51,12 @@ pub fn hand_over(view: &View<'_>) -> Option<Verdict> {
     Some(Verdict::act(view, Action::HandOver { term }))
 }
 
-/// How a switchover that is due is getting on, as the leader sees it.
-#[derive(Clone, Copy, Debug)]
-pub struct Preparation {
-    /// When it was asked for, which identifies it.
-    asked_ms: u64,
-    /// When it was first seen to be due, or last came closer.
-    advanced_at: Time,
-    /// The least replay lag that a possible successor has had, in bytes.
-    least_lag: u64,
-}
-
 /// A switchover advances while the leader checkpoints and while its successor catches up. The
 /// checkpoint has a limit of its own, and fails when it stalls.
 pub(crate) fn observe(view: &View<'_>) -> Option<Preparation> {
     let target = due(view)?;
     let new = Preparation { asked_ms: target.asked_ms, advanced_at: view.now, least_lag: u64::MAX };
-    let old = view.watch.switchover.filter(|p| p.asked_ms == target.asked_ms).unwrap_or(new);
+    let old = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms).unwrap_or(new);
     let heirs =
         view.data_voters().map(|(id, _)| id).filter(|id| target.to.as_ref().is_none_or(|to| id.node == *to));
     let lag = heirs.filter_map(|id| field(view).lag_bytes(&id)).min().unwrap_or(u64::MAX);
@@ -93,7 +81,7 @@ fn checkpoint_failure<'a>(view: &View<'a>, preparation: &Preparation) -> Option<
 #[must_use]
 pub fn overdue(view: &View<'_>) -> Option<Change> {
     let target = due(view)?;
-    let preparation = view.watch.switchover.filter(|p| p.asked_ms == target.asked_ms)?;
+    let preparation = view.timers.switchover.filter(|p| p.asked_ms == target.asked_ms)?;
     let handing_over = matches!(view.running, Some(Action::HandOver { .. }));
     if view.now.since(preparation.advanced_at) < READY_LIMIT || handing_over {
         return None;
@@ -144,8 +132,7 @@ fn lacks_a_slot(view: &View<'_>, member: &MemberId) -> bool {
 }
 
 /// Whether a switchover without a name would cost a logical slot now.
-#[must_use]
-pub fn would_lose_a_slot(view: &View<'_>) -> bool {
+pub(crate) fn would_lose_a_slot(view: &View<'_>) -> bool {
     best_heir(view).is_some_and(|heir| lacks_a_slot(view, &heir))
 }
 
@@ -156,14 +143,14 @@ pub fn has_ready(view: &View<'_>) -> bool {
 }
 
 /// Those who could succeed a leader, as whoever looks sees them.
-pub(crate) struct Field<'a> {
+pub(crate) struct Successors<'a> {
     /// What is agreed.
     pub state: &'a ClusterState,
     /// The leader's own account of who streams from it.
     pub leading: Option<&'a Leading>,
 }
 
-impl<'a> Field<'a> {
+impl<'a> Successors<'a> {
     /// How far the leader's WAL and this life of a standby are.
     pub fn row(&self, member: &MemberId) -> Option<&'a StandbyProgress> {
         self.leading?.standbys.iter().find(|p| p.member == *member)
@@ -190,8 +177,8 @@ impl<'a> Field<'a> {
     }
 }
 
-fn field<'a>(view: &View<'a>) -> Field<'a> {
-    Field { state: view.state, leading: view.me.leading.as_ref() }
+fn field<'a>(view: &View<'a>) -> Successors<'a> {
+    Successors { state: view.state, leading: view.me.leading.as_ref() }
 }
 
 /// Ready now: here to stay, heard, streaming, and close to what the leader has.

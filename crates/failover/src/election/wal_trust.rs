@@ -22,68 +22,14 @@ use cluster::mutant::{Mutant, on};
 use cluster::recruited::{is_valid, recruited};
 use cluster::report::{ServerState, WalTrust};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Term, Time};
+use cluster::{ClusterState, Durability, MemberId, NodeId, Position, Term};
 
-use crate::decide::Verdict;
-use crate::view::View;
-use crate::waiting::Waiting;
-
-/// The primary reports the flush position of its last probe, which may be 750 ms old. A report
-/// that arrives this long after a restore covers all that we acknowledged before it. A reboot
-/// takes longer than that by itself.
-const REPORT_DELAY: Duration = Duration::from_secs(2);
+use crate::state::{OwnWal, View};
+use crate::verdict::{Verdict, Waiting};
 
 /// After a power loss, members that have not returned by then are not waited for if the former
 /// primary has.
 const ABSENCE_LIMIT: Duration = Duration::from_secs(30);
-
-/// How far this member's own WAL is trusted.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct OwnWal {
-    /// `None` until the files have been checked once.
-    trust: Option<WalTrust>,
-    /// The primary's reports that arrive from then on cover all that we have acknowledged.
-    reports_from: Time,
-    /// The primary's flush position that verifies our WAL once we reach it, and its term.
-    target: Option<(Term, Lsn)>,
-    /// The server has stopped since the last check, so its files may have been swapped.
-    unchecked: bool,
-    /// We rebuilt the directory since the last check, which will therefore find it replaced.
-    rebuilt: bool,
-}
-
-impl OwnWal {
-    /// What we report.
-    #[must_use]
-    pub fn trust(&self) -> WalTrust {
-        match self.trust {
-            Some(WalTrust::Verified) if self.unchecked => WalTrust::Unverified,
-            Some(trust) => trust,
-            None => WalTrust::Unverified,
-        }
-    }
-
-    /// Takes the result of a check of the files; `None` means that nothing has changed.
-    pub(crate) fn on_checked(&mut self, now: Time, found: Option<WalTrust>) {
-        let expected = core::mem::take(&mut self.rebuilt);
-        self.unchecked = false;
-        if found.is_some() && !expected {
-            // Every report that a new agent holds is from after the reboot.
-            let rebooted = self.trust.is_none() && found == Some(WalTrust::Unverified);
-            let from = if rebooted { Time::default() } else { now + REPORT_DELAY };
-            (self.trust, self.reports_from, self.target) = (found, from, None);
-        }
-    }
-
-    pub(crate) fn on_server_stopped(&mut self) {
-        self.unchecked = true;
-    }
-
-    /// A new copy counts only once its member is a voter again, which has its own proof (C-10).
-    pub(crate) fn on_rebuilt(&mut self) {
-        (self.trust, self.rebuilt) = (Some(WalTrust::Verified), true);
-    }
-}
 
 /// Our WAL's state one step later: verified once it holds everything that the primary had flushed.
 pub(crate) fn observe(view: &View<'_>) -> OwnWal {
@@ -112,7 +58,7 @@ pub(crate) fn needed_now(view: &View<'_>, evidence: &[Evidence]) -> Result<Posit
         Some(heard) if *node != view.me.node => heard.report.wal,
         _ => view.me.wal.trust(),
     };
-    let waited = view.now.since(view.watch.phase_since) >= ABSENCE_LIMIT;
+    let waited = view.now.since(view.timers.phase_since) >= ABSENCE_LIMIT;
     let trusted = former_primary_after_power_loss(view.state, evidence, trust).filter(|_| waited);
     needed(view.state, view.term(), evidence, |node| {
         if Some(node) == trusted { WalTrust::Verified } else { trust(node) }

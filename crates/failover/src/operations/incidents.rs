@@ -20,7 +20,7 @@ use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term, Time};
 
-use crate::forecast::Scene;
+use crate::state::Scene;
 
 /// How long an outage must last to be recorded. A failover ends the term sooner.
 const OUTAGE_ONSET: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use cluster::command::{Change, MemberState};
 use cluster::state::FIRST_LEVEL;
 use cluster::{MemberId, NodeId};
 
-use crate::view::View;
+use crate::state::View;
 
 /// How long all of them have to be there and of that level before it is agreed: an
 /// agent that does not stay up is one that is gone back to the build before.
@@ -39,6 +39,6 @@ fn level_of(view: &View<'_>, node: &NodeId, incarnation: u32) -> u32 {
 /// As leader: raises the level once all have been ready for it for a while.
 #[must_use]
 pub fn raise(view: &View<'_>) -> Option<Change> {
-    let (level, since) = view.watch.ready_since?;
+    let (level, since) = view.timers.ready_since?;
     (view.now.since(since) >= STEADY).then_some(Change::Raise { level })
 }

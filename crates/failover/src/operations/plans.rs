@@ -9,12 +9,12 @@ use cluster::plan::{Plan, Task};
 use cluster::report::Report;
 use cluster::{NodeId, Refused};
 
-use crate::forecast::{self, Order, Scene, Unwise};
-use crate::switchover;
-use crate::view::View;
+use crate::election::switchover;
+use crate::operations::forecast::{self, Order, Unwise};
+use crate::state::{Scene, View};
 
 /// Longest that maintenance of a leader waits for another to take over, in milliseconds.
-pub const TAKE_OVER_MS_MAX: u64 = 60_000;
+const TAKE_OVER_MS_MAX: u64 = 60_000;
 
 /// The next step of a plan whose time has come.
 #[must_use]

@@ -19,17 +19,17 @@ use cluster::report::{Leading, ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
 
-use crate::decide::Verdict;
-use crate::rejoin::CAUGHT_UP_BYTES_MAX;
-use crate::view::View;
-use crate::waiting::Waiting;
-use crate::{switchover, upstream};
+use crate::election::switchover;
+use crate::replication::rejoin::CAUGHT_UP_BYTES_MAX;
+use crate::replication::upstream;
+use crate::state::View;
+use crate::verdict::{Verdict, Waiting};
 
 /// Longest that one turn may last while the server does not even start.
 pub const TURN_LIMIT: Duration = Duration::from_secs(90);
 
 /// Longest that it may say why it does not: a port that is taken for a moment is free again by then.
-pub const FAILED_LIMIT: Duration = Duration::from_secs(10);
+const FAILED_LIMIT: Duration = Duration::from_secs(10);
 
 /// PostgreSQL 11 and 12, as `server_version_num`: their standbys restart to follow in a new term.
 const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
@@ -121,8 +121,8 @@ fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
 
 /// Why the turn of `next` ends without its end.
 fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
-    let (_, since) = view.watch.turn.as_ref().filter(|(n, _)| n == next)?;
-    let lasts = view.watch.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
+    let (_, since) = view.timers.turn.as_ref().filter(|(n, _)| n == next)?;
+    let lasts = view.timers.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
     if let Some(why) = failing(view).filter(|_| lasts) {
         return Some(alloc::format!("the server of {next} does not come back ({why})"));
     }
@@ -159,7 +159,7 @@ pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
     let theirs = view.state.member_id(next).and_then(|id| view.fresh(&id, view.timing().patience_ms));
     let works = if *next == view.me.node { view.me.work() } else { theirs.and_then(|r| r.progress.as_ref()) };
     let advances = works.is_some() || server_of(view, next).is_some_and(comes_back);
-    let since = view.watch.turn.as_ref().filter(|(n, _)| n == next && !advances).map(|(_, since)| *since);
+    let since = view.timers.turn.as_ref().filter(|(n, _)| n == next && !advances).map(|(_, since)| *since);
     Some((next.clone(), since.unwrap_or(view.now)))
 }
 

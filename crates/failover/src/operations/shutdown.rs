@@ -15,8 +15,8 @@ use cluster::report::{Progress, Report};
 use cluster::state::{Phase, Switchover};
 use cluster::{Lsn, MemberId, NodeId, Term, Time};
 
-use crate::forecast::{HEARD_MS, Scene};
-use crate::switchover::Field;
+use crate::election::switchover::Successors;
+use crate::state::{HEARD_MS, Scene};
 
 /// How long a standby whose agent is reachable may take to appear as streaming.
 const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
@@ -163,7 +163,7 @@ fn wait(scene: Scene<'_>, me: &NodeId, advances: bool) -> Step {
 /// The candidate to switch over to. Replay lag or a missing logical slot does not rule one out, as it
 /// does for an operator's switchover: the alternative is a failover, which costs the same and more.
 fn best(scene: Scene<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
-    let field = Field { state: scene.state, leading: report(scene, me)?.leading.as_ref() };
+    let field = Successors { state: scene.state, leading: report(scene, me)?.leading.as_ref() };
     let mut state = scene.state.clone();
     state.ctl.target = None;
     let accepted = |id: &&MemberId| {

@@ -10,20 +10,18 @@ use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, Term};
 
-use crate::rules::can_be_satisfied;
-use crate::view::View;
+use crate::state::View;
 
 /// Each term in a row that could not open doubles the patience of its leader, so often
 /// at most: where nobody reaches anybody, terms change seldom.
-pub const DOUBLINGS_MAX: u32 = 5;
+const DOUBLINGS_MAX: u32 = 5;
 
 /// Whether our standbys have been without our server for longer than the others' patience
 /// (P), and one of them should lead instead. Only for a leader whose server is primary.
-#[must_use]
-pub fn is_severed(view: &View<'_>) -> bool {
+pub(crate) fn is_severed(view: &View<'_>) -> bool {
     let doublings = if on(Mutant::SeveredImpatient) { 0 } else { view.unopened_terms().min(DOUBLINGS_MAX) };
     let limit = view.patience() * 2u32.pow(doublings);
-    view.now.since(view.watch.phase_since) >= limit
+    view.now.since(view.timers.phase_since) >= limit
         && should_hand_over(view, view.patience() + view.lossy_patience())
 }
 
@@ -39,13 +37,13 @@ pub(crate) fn nowhere_limit(view: &View<'_>) -> Duration {
 pub fn yields(view: &View<'_>) -> bool {
     let resigned = view.me.vows.resigned;
     let ours = view.state.ctl.leader.is_some() && view.state.ctl.leader == view.my_id();
-    view.phase() == Phase::Revoking && ours && resigned > Term(0) && view.watch.severed == resigned
+    view.phase() == Phase::Revoking && ours && resigned > Term(0) && view.timers.severed == resigned
 }
 
 /// The same for those who have been without it for `limit`.
 pub(crate) fn should_hand_over(view: &View<'_>, limit: Duration) -> bool {
     let primary = view.server().is_some_and(|s| s.state == ServerState::Primary);
-    let waits = !view.state.own_rules().any(|r| can_be_satisfied(view, &r.rule));
+    let waits = !view.state.own_rules().any(|r| view.can_be_satisfied(&r.rule));
     let paused = view.state.ctl.paused && !on(Mutant::SeveredPaused);
     let stays = paused || view.phase() == Phase::Revoking || on(Mutant::SeveredForever);
     // Who replies to a server that cannot be queried is not known.

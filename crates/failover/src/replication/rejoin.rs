@@ -15,27 +15,26 @@ use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{Action, Lineage, MemberId, Term, Time, Timeline};
 
-use crate::decide::Verdict;
-use crate::retry::{CLONE_TRIES_MAX, FOLLOW_TRIES_MAX, REWIND_TRIES_MAX};
-use crate::upstream;
-use crate::view::View;
-use crate::waiting::Waiting;
+use crate::replication::upstream;
+use crate::state::View;
+use crate::state::retry::{CLONE_TRIES_MAX, FOLLOW_TRIES_MAX, REWIND_TRIES_MAX};
+use crate::verdict::{Verdict, Waiting};
 
 /// Closer than this to the leader's end, and past its switch, is caught up.
-pub const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+pub(crate) const CAUGHT_UP_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A server that was told whom to follow and does not stream is told again.
-pub const FOLLOW_AGAIN: Duration = Duration::from_secs(3);
+pub(crate) const FOLLOW_AGAIN: Duration = Duration::from_secs(3);
 /// A standby that does not stream from a leader whose server is up is restarted
 /// after so long.
-pub const STUCK_LIMIT: Duration = Duration::from_secs(3);
+pub(crate) const STUCK_LIMIT: Duration = Duration::from_secs(3);
 /// The same for one that has streamed in this term: a restart ends its queries, and the likely cause
 /// is the network.
-pub const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
+const INTERRUPTED_LIMIT: Duration = Duration::from_secs(30);
 /// A server whose recovery has failed this often is cloned again.
-pub const FAILED_RECOVERIES_MAX: u32 = 5;
+const FAILED_RECOVERIES_MAX: u32 = 5;
 /// A standby that runs and does not stream from a primary that it reaches for so long
 /// (its WAL is gone there, say) is rebuilt.
-pub const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
+pub(crate) const FOLLOW_LIMIT: Duration = Duration::from_secs(45);
 
 /// What a member that does not lead has to do about its server.
 #[must_use]
@@ -167,14 +166,14 @@ pub fn stranded_by<'a>(view: &View<'a>) -> Option<&'a MemberId> {
     let observed = view.leader_leading().is_some();
     let stranded = reached && observed && view.server().is_some_and(|s| starves(view, s, FOLLOW_LIMIT));
     view.other_leader()
-        .filter(|_| stranded && view.me.rebuilt != view.term() && !view.watch.link.is_lossy(view.now))
+        .filter(|_| stranded && view.me.rebuilt != view.term() && !view.timers.link.is_lossy(view.now))
 }
 
 /// A standby with nothing to replay that has got no WAL for `limit`. The time in which we heard of no leader
 /// that is up says nothing of it.
 fn starves(view: &View<'_>, server: &ServerReport, limit: Duration) -> bool {
     let long = |since: Option<Time>| since.is_some_and(|t| view.now.since(t) >= limit);
-    let waits = long(view.me.not_streaming_since) && long(view.watch.leader_up_since);
+    let waits = long(view.me.not_streaming_since) && long(view.timers.leader_up_since);
     // A start that is under way has a limit of its own.
     let started = server.state == ServerState::Starting && view.running.is_none();
     (server.state == ServerState::Standby || started) && waits && !upstream::is_replaying(view)
@@ -292,7 +291,7 @@ fn caught_up(view: &View<'_>, server: &ServerReport) -> bool {
     // that we ever acknowledged: what the leader had after the copy was made.
     let named = view.my_id().is_some_and(|me| view.state.is_in_rules(&me));
     let leader = view.other_leader().and_then(|l| view.peers.get(&l.node));
-    let since = leader.is_some_and(|h| h.at > view.watch.standing_since);
+    let since = leader.is_some_and(|h| h.at > view.timers.standing_since);
     let lag_bytes_max = if named { 0 } else { CAUGHT_UP_BYTES_MAX };
     // A delayed one replays late because it is told to.
     let delayed = view.my_member().is_some_and(|m| m.tags.delay_s > 0);

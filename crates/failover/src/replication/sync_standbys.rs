@@ -11,17 +11,17 @@ use cluster::command::{Change, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, ServerState, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, Rule, Term};
+use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, Rule};
 
-use crate::facts::Proof;
-use crate::view::View;
-use crate::{lease, severed};
+use crate::lease;
+use crate::replication::isolation;
+use crate::state::{Proof, View};
 
 /// A standby that lags by more than this is not let into the rule.
-pub const GROW_LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const GROW_LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// A standby that has not replied for so long is not let into the rule.
-pub const GROW_REPLY_AGE_MS_MAX: u64 = 2_000;
+const GROW_REPLY_AGE_MS_MAX: u64 = 2_000;
 
 /// What a leader has to do about its rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,34 +44,11 @@ pub fn step(view: &View<'_>) -> Option<Step> {
         Some(older) => Some(finish(view, older, newest)),
         None if !proven => {
             // C-14: where none of its standbys is there any more, it is not waited for.
-            let out = if can_be_satisfied(view, &newest.rule) { None } else { begin(view, newest) };
+            let out = if view.can_be_satisfied(&newest.rule) { None } else { begin(view, newest) };
             Some(out.unwrap_or_else(|| Step::Prove(reassert(view, newest))))
         }
         None => begin(view, newest),
     }
-}
-
-/// Whether we have forgotten what is agreed: an agent that was restarted, and can't
-/// reach the others, does not know of the last entries. The rule that it knows of may
-/// be nobody's any more, and must not be put in force again.
-#[must_use]
-pub fn is_behind(view: &View<'_>) -> bool {
-    is_overtaken(view) || is_behind_in_term(view)
-}
-
-/// Whether our server takes writes in a term that we have not heard of yet: what an agent learns
-/// first after a restart is an old snapshot, and what was agreed since then follows.
-#[must_use]
-pub fn is_overtaken(view: &View<'_>) -> bool {
-    let promoted = view.me.vows.promoting.map_or(Term(0), |p| p.term);
-    let writes = matches!(view.server_state(), ServerState::Primary | ServerState::Promoting);
-    writes && promoted > view.term().max(view.me.vows.resigned)
-}
-
-fn is_behind_in_term(view: &View<'_>) -> bool {
-    let known = view.state.newest_rule().map_or(0, |r| r.sub);
-    let done = view.me.vows.last_rule_seen.as_ref().filter(|(term, ..)| *term == view.term());
-    !on(Mutant::OldNews) && done.is_some_and(|(_, sub, _)| *sub > known)
 }
 
 fn is_proven(view: &View<'_>, rule: &ActiveRule) -> bool {
@@ -103,24 +80,22 @@ fn finish(view: &View<'_>, older: &ActiveRule, newest: &ActiveRule) -> Step {
 /// Whether a change leads where nobody is left to acknowledge, while those of
 /// the rule before are well: n3 dies while n2 is being dropped, say. Only a new
 /// term leads out of it (C-14).
-#[must_use]
-pub fn leads_nowhere(view: &View<'_>) -> bool {
+pub(crate) fn leads_nowhere(view: &View<'_>) -> bool {
     let Some(newest) = view.state.newest_rule().filter(|r| !is_proven(view, r)) else { return false };
     let older = view.state.own_rules().find(|r| r.sub != newest.sub);
-    let well = older.is_some_and(|r| can_be_satisfied(view, &r.rule));
+    let well = older.is_some_and(|r| view.can_be_satisfied(&r.rule));
     !on(Mutant::NowhereForever)
         && view.phase() == Phase::Open
         && view.i_lead()
         && well
-        && !can_be_satisfied(view, &newest.rule)
+        && !view.can_be_satisfied(&newest.rule)
 }
 
 /// Whether a term can't open because nobody of its rule comes, while another member is
 /// there that only a new term can take instead: one that an active rule binds (C-10),
 /// or one that streams and was just rebuilt, or any that streams where nobody whom the rule names has
 /// a copy that counts.
-#[must_use]
-pub fn opens_nowhere(view: &View<'_>) -> bool {
+pub(crate) fn opens_nowhere(view: &View<'_>) -> bool {
     let Some(newest) = view.state.newest_rule().filter(|r| !is_proven(view, r)) else { return false };
     let primary = view.server().is_some_and(|s| s.state == ServerState::Primary);
     let elected = view.phase() == Phase::Elected && view.i_lead() && primary && view.me.leading.is_some();
@@ -134,7 +109,7 @@ pub fn opens_nowhere(view: &View<'_>) -> bool {
         let spare = |r: &Report| (hopeless || rebuilt) && streams(r) && !newest.rule.names(&id);
         *node != view.me.node && member.kind.keeps_wal() && report.is_some_and(|r| r.wants_out || spare(r))
     };
-    elected && !can_be_satisfied(view, &newest.rule) && view.state.members.iter().any(there)
+    elected && !view.can_be_satisfied(&newest.rule) && view.state.members.iter().any(there)
 }
 
 /// A member that was rebuilt becomes a voter again only in an open term, but an opening rule may name it.
@@ -143,11 +118,6 @@ pub(crate) fn is_rebuilt_spare(member: &Member) -> bool {
         && member.kind.keeps_wal()
         && member.acknowledges()
         && !member.leaving
-}
-
-/// Whether standbys enough for this rule reply to our server.
-pub(crate) fn can_be_satisfied(view: &View<'_>, rule: &Rule) -> bool {
-    rule.is_acked_by(rule.standbys().iter().filter(|m| replies(view, m)))
 }
 
 /// M1 towards the wanted rule, one elementary step at a time.
@@ -175,7 +145,7 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
     }
     let mut agreed_by = BTreeSet::new();
     let mut standbys: BTreeSet<MemberId> = BTreeSet::new();
-    let stalls = !can_be_satisfied(view, current);
+    let stalls = !view.can_be_satisfied(current);
     for member in current.standbys() {
         match standing(view, member, stalls) {
             Standing::Fit => {
@@ -202,26 +172,26 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
     if standbys.is_empty() && kept {
         // Whoever is being taken out stays for as long as nobody else acknowledges.
         let stays =
-            |m: &&MemberId| view.state.member(m).is_some_and(|r| r.leaving && !r.reinit) && replies(view, m);
+            |m: &&MemberId| view.state.member(m).is_some_and(|r| r.leaving && !r.reinit) && view.replies(m);
         standbys.extend(current.standbys().iter().filter(stays).cloned());
     }
     if standbys.is_empty() && kept {
         standbys.extend(stand_ins(view, current).filter(across));
     }
     // Rather than alone: another leads, with the others (protocol (c)).
-    if standbys.is_empty() && (kept || severed::should_hand_over(view, view.shrink())) {
+    if standbys.is_empty() && (kept || isolation::should_hand_over(view, view.shrink())) {
         return (current.clone(), BTreeSet::new());
     }
     let acks = view.state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
     let wanted = Rule::new(standbys, acks).unwrap_or_else(|_| current.clone());
-    if can_be_satisfied(view, &wanted) { (wanted, agreed_by) } else { (current.clone(), BTreeSet::new()) }
+    if view.can_be_satisfied(&wanted) { (wanted, agreed_by) } else { (current.clone(), BTreeSet::new()) }
 }
 
 /// Those who acknowledge because nobody else can: in the rule and replying, or fit to come into it.
 fn stand_ins<'a>(view: &'a View<'_>, current: &'a Rule) -> impl Iterator<Item = MemberId> + 'a {
     let all = view.state.members.iter().filter(|(_, m)| m.may_stand_in());
     let all = all.map(|(node, m)| MemberId::new(node.clone(), m.incarnation));
-    all.filter(|id| if current.names(id) { replies(view, id) } else { may_grow(view, id) })
+    all.filter(|id| if current.names(id) { view.replies(id) } else { may_grow(view, id) })
 }
 
 enum Standing {
@@ -244,16 +214,11 @@ fn standing(view: &View<'_>, member: &MemberId, stalls: bool) -> Standing {
         return Standing::Gone(BTreeSet::from([member.node.clone()]));
     }
     // On a lossy network each standby is silent now and then, and another makes up for it.
-    let lossy = !stalls && view.watch.link.is_lossy(view.now);
-    if view.now.since(view.watch.phase_since) < view.shrink() || replies(view, member) || lossy {
+    let lossy = !stalls && view.timers.link.is_lossy(view.now);
+    if view.now.since(view.timers.phase_since) < view.shrink() || view.replies(member) || lossy {
         return Standing::Fit;
     }
     Standing::Gone(agreeing(view, member, report, stalls))
-}
-
-/// Whether the leader's server has heard it within the limit.
-fn replies(view: &View<'_>, member: &MemberId) -> bool {
-    view.me.leading.as_ref().is_some_and(|l| l.hears(member, view.timing().shrink_ms))
 }
 
 fn progress<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a StandbyProgress> {

@@ -17,7 +17,7 @@ use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;
 use cluster::{MemberId, Time};
 
-use crate::view::View;
+use crate::state::{UpstreamHealth, View};
 
 /// An upstream is taken once it has streamed for so long.
 pub const STEADY: Duration = Duration::from_secs(5);
@@ -26,26 +26,15 @@ pub const PATIENCE: Duration = Duration::from_secs(3);
 /// One that gave us nothing is not tried again before this has passed.
 pub const AGAIN: Duration = Duration::from_secs(60);
 
-/// How our upstream has been of late.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Course {
-    /// Since when it streams without a break.
-    well_since: Option<Time>,
-    /// When it last did.
-    well_at: Option<Time>,
-    /// When it last streamed and gave us nothing all the same.
-    useless_at: Option<Time>,
-}
-
 /// The course, one look later.
 #[must_use]
-pub(crate) fn observe(view: &View<'_>) -> Course {
-    let old = view.watch.upstream;
-    let Some(up) = tagged(view) else { return Course::default() };
+pub(crate) fn observe(view: &View<'_>) -> UpstreamHealth {
+    let old = view.timers.upstream;
+    let Some(up) = tagged(view) else { return UpstreamHealth::default() };
     let well = is_well(view, &up);
     let starved = view.me.not_streaming_since.is_some_and(|t| view.now.since(t) >= PATIENCE);
     let useless = starved && is_told(view, &up) && !is_replaying(view);
-    Course {
+    UpstreamHealth {
         well_since: well.then(|| old.well_since.unwrap_or(view.now)),
         well_at: if well { Some(view.now) } else { old.well_at },
         useless_at: if useless { Some(view.now) } else { old.useless_at },
@@ -57,7 +46,7 @@ pub(crate) fn observe(view: &View<'_>) -> Course {
 pub fn choose(view: &View<'_>, leader: &MemberId) -> MemberId {
     let Some(up) = tagged(view).filter(|up| up != leader) else { return leader.clone() };
     let within = |at: Option<Time>, span| at.is_some_and(|t| view.now.since(t) < span);
-    let course = view.watch.upstream;
+    let course = view.timers.upstream;
     let there = is_told(view, &up) || view.server().is_some_and(|s| streams_from(view, s, &up));
     let steady = course.well_since.is_some_and(|t| view.now.since(t) >= STEADY);
     let good = if there { within(course.well_at, PATIENCE) } else { steady };
@@ -66,15 +55,13 @@ pub fn choose(view: &View<'_>, leader: &MemberId) -> MemberId {
 }
 
 /// Whether our server streams in this term, from `from` as far as that can be told.
-#[must_use]
-pub fn streams_from(view: &View<'_>, server: &ServerReport, from: &MemberId) -> bool {
+pub(crate) fn streams_from(view: &View<'_>, server: &ServerReport, from: &MemberId) -> bool {
     server.streaming == Some(view.term()) && server.upstream.as_ref().is_none_or(|n| *n == from.node)
 }
 
 /// Whether our server gets no WAL because it is delayed and has not replayed what it has:
 /// PostgreSQL begins to stream only where its own log ends.
-#[must_use]
-pub fn is_replaying(view: &View<'_>) -> bool {
+pub(crate) fn is_replaying(view: &View<'_>) -> bool {
     let delayed = view.my_member().is_some_and(|m| m.tags.delay_s > 0);
     delayed && view.server().is_some_and(|s| s.state == ServerState::Standby && s.replay < s.end)
 }

@@ -10,65 +10,21 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
+use cluster::Action;
 use cluster::command::{Change, Member, MemberState};
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby::{Deed, Follows, Look, Sight};
-use cluster::{Action, Lsn, Term, Time, Timeline};
+use cluster::standby::{Deed, Follows, Sight};
 
-use crate::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
-use crate::retry::FOLLOW_TRIES_MAX;
-use crate::{Verdict, View, Waiting};
+use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
+use crate::state::View;
+use crate::state::retry::FOLLOW_TRIES_MAX;
+use crate::verdict::{Verdict, Waiting};
 
 /// Replay that stands so long before the source's newest timeline waits for a record that its old
 /// leader never finished.
 const STUCK_LIMIT: Duration = Duration::from_secs(10);
 /// Most WAL that is rewound without asking: as much as a rewind keeps aside.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
-
-/// What a member knows of the source, and of its server's way there.
-#[derive(Clone, Debug, Default)]
-pub struct Tracking {
-    /// The last look; `None` before the first.
-    pub look: Option<Look>,
-    /// When replay last moved, or the source's leader changed.
-    moved: Time,
-    replay: Lsn,
-    /// In which term, to where and when the server was last sent.
-    told: Option<(Term, String, Time)>,
-    /// The source's timeline for which it was restarted.
-    restarted: Option<Timeline>,
-}
-
-impl Tracking {
-    pub(crate) fn looked(&mut self, now: Time, look: Look) {
-        let before = self.leading();
-        self.look = Some(look);
-        if self.leading() != before {
-            self.moved = now;
-        }
-    }
-
-    pub(crate) fn probed(&mut self, now: Time, replay: Lsn) {
-        if replay != self.replay {
-            (self.replay, self.moved) = (replay, now);
-        }
-    }
-
-    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: Deed) {
-        self.told = Some((term, address, now));
-        if deed == Deed::Restart {
-            self.restarted = self.leading();
-        }
-    }
-
-    fn sight(&self) -> Option<&Sight> {
-        self.look.as_ref()?.as_ref().ok()
-    }
-
-    fn leading(&self) -> Option<Timeline> {
-        self.sight().filter(|s| s.primary).map(|s| s.lineage.timeline)
-    }
-}
 
 pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
     let (Some(me), Some(record), Some(server)) = (view.my_id(), view.my_member(), view.server()) else {

@@ -11,8 +11,8 @@ use cluster::report::{ServerReport, ServerState};
 use cluster::standby::{Follows, Look, Order, Point, Promoted, Sight, Source, SourceEnd, Stage};
 use cluster::{ClusterState, Lsn, NodeId};
 
-use super::track::is_precious;
-use crate::forecast::{ALIVE_MS, Scene};
+use super::follow::is_precious;
+use crate::state::{ALIVE_MS, Scene};
 
 /// Most WAL that a cluster may lack when its source is demoted for it: half of what is kept by default.
 const LAG_BYTES_MAX: u64 = 64 << 20;

@@ -10,11 +10,10 @@ use cluster::standby::Deed;
 use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 
-use crate::controller::Outcome;
-use crate::progress::Estimate;
-use crate::retry::{Failure, Setback, kind_of};
-use crate::standby::Tracking;
-use crate::wal_trust::OwnWal;
+use crate::state::own_wal::OwnWal;
+use crate::state::progress::Estimate;
+use crate::state::retry::{Failure, Setback, kind_of};
+use crate::state::source::SourceTracking;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
 #[derive(Clone, Debug)]
@@ -74,7 +73,7 @@ pub struct Facts {
     /// The directory was just rewound or cloned towards this term's leader.
     pub rebuilt: Term,
     /// The cluster that ours follows, if any.
-    pub tracking: Tracking,
+    pub tracking: SourceTracking,
     /// It has been a voter, and not quarantined since: its copy is worth keeping.
     pub sound: bool,
     /// Last failures by kind of action.
@@ -94,6 +93,17 @@ pub struct Proof {
     pub sub: u64,
     /// Everything older is before this.
     pub lsn: Lsn,
+}
+
+/// What a deed brought.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It is done.
+    Done,
+    /// The ack path is cut and this is our position.
+    Recruited(Recruited),
+    /// A rule is in force and proven up to here.
+    Proven(Lsn),
 }
 
 impl Facts {
@@ -128,7 +138,7 @@ impl Facts {
             killed: None,
             took_turn: Term(0),
             rebuilt: Term(0),
-            tracking: Tracking::default(),
+            tracking: SourceTracking::default(),
             sound: false,
             failures: BTreeMap::new(),
             progress: None,
@@ -206,7 +216,7 @@ impl Facts {
         }
         if before.standby().is_some() && before.ctl != state.ctl {
             // How long nothing came from one source says nothing of the next, or of a leader.
-            (self.tracking, self.not_streaming_since) = (Tracking::default(), None);
+            (self.tracking, self.not_streaming_since) = (SourceTracking::default(), None);
         }
     }
 

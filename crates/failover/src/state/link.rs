@@ -10,7 +10,7 @@ use core::time::Duration;
 use cluster::Time;
 use cluster::report::Report;
 
-use crate::view::Heard;
+use crate::state::view::Heard;
 
 /// A report that took this much longer to arrive than the one before it was retransmitted. Linux
 /// waits at least 200 ms for that.
@@ -40,8 +40,7 @@ impl Link {
     }
 
     /// Whether reports have been delayed repeatedly of late.
-    #[must_use]
-    pub fn is_lossy(&self, now: Time) -> bool {
+    pub(crate) fn is_lossy(&self, now: Time) -> bool {
         self.delayed[0].is_some_and(|oldest| now.since(oldest) < MEMORY)
     }
 }

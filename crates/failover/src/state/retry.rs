@@ -8,17 +8,17 @@ use cluster::standby::Deed;
 use cluster::{Action, Time};
 
 /// First wait after a failure; doubles with each further one.
-pub const RETRY_FIRST: Duration = Duration::from_millis(200);
+const RETRY_FIRST: Duration = Duration::from_millis(200);
 /// Longest wait between two tries.
-pub const RETRY_LONGEST: Duration = Duration::from_secs(10);
+const RETRY_LONGEST: Duration = Duration::from_secs(10);
 /// Failures of following an open leader, for reasons of the data, before the
 /// directory is made anew.
-pub const FOLLOW_TRIES_MAX: u32 = 8;
+pub(crate) const FOLLOW_TRIES_MAX: u32 = 8;
 /// Failures of `pg_rewind` after it had begun before the directory is cloned
 /// instead: it leaves behind what can't be trusted (its documentation, "Warning").
-pub const REWIND_TRIES_MAX: u32 = 1;
+pub(crate) const REWIND_TRIES_MAX: u32 = 1;
 /// Tries of a base backup before an operator is asked (`reinit` starts anew).
-pub const CLONE_TRIES_MAX: u32 = 30;
+pub(crate) const CLONE_TRIES_MAX: u32 = 30;
 
 /// Why a deed could not be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +46,7 @@ pub struct Failure {
 
 impl Failure {
     /// When the next try may begin.
-    #[must_use]
-    pub fn next_try(&self) -> Time {
+    pub(crate) fn next_try(&self) -> Time {
         let doublings = self.count.saturating_sub(1).min(8);
         self.at + (RETRY_FIRST * (1 << doublings)).min(RETRY_LONGEST)
     }
@@ -89,8 +88,7 @@ pub fn is_rebuild(action: &Action) -> bool {
 
 /// Whether `action` is worth breaking off what is under way. Only what guards
 /// acknowledged commits is: ending an ack path, a leadership, a server.
-#[must_use]
-pub fn preempts(action: &Action, running: &Action) -> bool {
+pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
     let urgent = matches!(
         action,
         Action::Fence { .. } | Action::Recruit { .. } | Action::Stop | Action::HandOver { .. }
@@ -112,8 +110,11 @@ pub fn preempts(action: &Action, running: &Action) -> bool {
 
 /// Whether a change of the commit rule goes before a checkpoint, which may take minutes and goes on
 /// without us. A change that has failed does not: standbys that it needs may be waiting to be cloned.
-#[must_use]
-pub fn interrupts_checkpoint(action: &Action, running: &Action, failures: &BTreeMap<&str, Failure>) -> bool {
+pub(crate) fn interrupts_checkpoint(
+    action: &Action,
+    running: &Action,
+    failures: &BTreeMap<&str, Failure>,
+) -> bool {
     matches!(
         (action, running),
         (Action::ChangeRule { .. }, Action::Checkpoint { .. } | Action::Prepare { .. })
@@ -121,8 +122,7 @@ pub fn interrupts_checkpoint(action: &Action, running: &Action, failures: &BTree
 }
 
 /// Whether a deed leaves the server following whom it follows.
-#[must_use]
-pub fn leaves_following(action: &Action) -> bool {
+pub(crate) fn leaves_following(action: &Action) -> bool {
     matches!(
         action,
         Action::Follow { .. }

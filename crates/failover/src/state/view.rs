@@ -4,12 +4,13 @@ use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use cluster::command::Member;
+use cluster::mutant::{Mutant, on};
 use cluster::report::{Leading, Report, ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lineage, MemberId, NodeId, Term, Time, Timing};
+use cluster::{Action, ClusterState, Lineage, MemberId, NodeId, Rule, Term, Time, Timing};
 
-use crate::facts::Facts;
-use crate::suspicion::Watch;
+use crate::state::facts::Facts;
+use crate::state::timers::Timers;
 
 /// The newest report of a peer, and when it came in.
 #[derive(Clone, Debug)]
@@ -34,21 +35,19 @@ pub struct View<'a> {
     /// What the others last said.
     pub peers: &'a BTreeMap<NodeId, Heard>,
     /// How long things have lasted.
-    pub watch: &'a Watch,
+    pub timers: &'a Timers,
     /// The deed under way.
     pub running: Option<&'a Action>,
 }
 
 impl<'a> View<'a> {
     /// Our current incarnation, as agreed.
-    #[must_use]
-    pub fn my_id(&self) -> Option<MemberId> {
+    pub(crate) fn my_id(&self) -> Option<MemberId> {
         self.state.member_id(&self.me.node).filter(|id| id.incarnation > 0)
     }
 
     /// Our member record.
-    #[must_use]
-    pub fn my_member(&self) -> Option<&'a Member> {
+    pub(crate) fn my_member(&self) -> Option<&'a Member> {
         self.state.members.get(&self.me.node)
     }
 
@@ -84,9 +83,8 @@ impl<'a> View<'a> {
 
     /// How long silence proves nothing because the network loses packets; zero while it does not.
     /// Twice P outlasts five retransmissions of one packet.
-    #[must_use]
-    pub fn lossy_patience(&self) -> Duration {
-        if self.watch.link.is_lossy(self.now) { self.patience() * 2 } else { Duration::ZERO }
+    pub(crate) fn lossy_patience(&self) -> Duration {
+        if self.timers.link.is_lossy(self.now) { self.patience() * 2 } else { Duration::ZERO }
     }
 
     /// Terms in a row, up to the present one, that have not opened.
@@ -114,15 +112,13 @@ impl<'a> View<'a> {
     }
 
     /// Whether we were elected in the current term.
-    #[must_use]
-    pub fn i_lead(&self) -> bool {
+    pub(crate) fn i_lead(&self) -> bool {
         let leader = self.state.ctl.leader.as_ref();
         self.phase() != Phase::Revoking && leader.is_some() && leader == self.my_id().as_ref()
     }
 
     /// The leader elected in the current term, unless it is us.
-    #[must_use]
-    pub fn other_leader(&self) -> Option<&'a MemberId> {
+    pub(crate) fn other_leader(&self) -> Option<&'a MemberId> {
         let leader = self.state.ctl.leader.as_ref().filter(|_| self.phase() != Phase::Revoking);
         leader.filter(|l| l.node != self.me.node)
     }
@@ -134,8 +130,7 @@ impl<'a> View<'a> {
     }
 
     /// What our server is doing; `Down` before the first probe.
-    #[must_use]
-    pub fn server_state(&self) -> ServerState {
+    pub(crate) fn server_state(&self) -> ServerState {
         self.server().map_or(ServerState::Down, |s| s.state)
     }
 
@@ -148,8 +143,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether the leader last elected, ourselves or another, has resigned this term.
-    #[must_use]
-    pub fn leader_resigned(&self) -> bool {
+    pub(crate) fn leader_resigned(&self) -> bool {
         let Some(leader) = self.state.ctl.leader.as_ref() else { return false };
         let said = self.peers.get(&leader.node).map(|h| &h.report).filter(|r| r.member == *leader);
         let own = (leader.node == self.me.node).then_some(&self.me.vows);
@@ -157,21 +151,18 @@ impl<'a> View<'a> {
     }
 
     /// The leader's report, if it is recent and about this term.
-    #[must_use]
-    pub fn leader_report(&self) -> Option<&'a Report> {
+    fn leader_report(&self) -> Option<&'a Report> {
         let leader = self.other_leader()?;
         self.fresh(leader, self.timing().patience_ms)
     }
 
     /// What the leader says of its leading.
-    #[must_use]
-    pub fn leader_leading(&self) -> Option<&'a Leading> {
+    pub(crate) fn leader_leading(&self) -> Option<&'a Leading> {
         self.leader_report()?.leading.as_ref()
     }
 
     /// Whether the leader says that its server is a primary.
-    #[must_use]
-    pub fn leader_is_up(&self) -> bool {
+    pub(crate) fn leader_is_up(&self) -> bool {
         let server = self.leader_report().and_then(|r| r.server.as_ref());
         server.is_some_and(|s| s.state == ServerState::Primary)
     }
@@ -185,8 +176,7 @@ impl<'a> View<'a> {
 
     /// The history of the elected leader: its own word once it has opened the
     /// reserved timeline, else what it must become from its election.
-    #[must_use]
-    pub fn leader_lineage(&self) -> Option<Lineage> {
+    pub(crate) fn leader_lineage(&self) -> Option<Lineage> {
         let election = self.state.election()?;
         let said = &self.leader_report()?.server.as_ref()?.lineage;
         if said.timeline == election.tli {
@@ -203,7 +193,7 @@ impl<'a> View<'a> {
     }
 
     /// Members that could ever be elected, our own node included.
-    pub fn data_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
+    pub(crate) fn data_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
         let state = self.state;
         state
             .members
@@ -213,15 +203,14 @@ impl<'a> View<'a> {
     }
 
     /// Members whom a commit may wait for, our own node included.
-    pub fn wal_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
+    pub(crate) fn wal_voters(&self) -> impl Iterator<Item = (MemberId, &'a Member)> {
         let all = self.state.members.iter().filter(|(_, m)| m.is_wal_voter());
         all.map(|(n, m)| (MemberId::new(n.clone(), m.incarnation), m))
     }
 
     /// Our turn when several agents could do the same: milliseconds to hold
     /// back, 0 for the first. Duels are harmless but slow.
-    #[must_use]
-    pub fn turn_ms(&self, step_ms: u64) -> u64 {
+    pub(crate) fn turn_ms(&self, step_ms: u64) -> u64 {
         let key = |n: &NodeId| {
             let m = self.state.members.get(n);
             let unfit = m.is_none_or(|m| !m.is_data_voter() || !m.leads());
@@ -232,5 +221,36 @@ impl<'a> View<'a> {
         let others = self.state.members.iter().filter(|(n, m)| m.has_seat() && Some(*n) != leader);
         let before = others.filter(|(n, _)| key(n) < mine).count();
         step_ms.saturating_mul(before as u64)
+    }
+
+    /// Whether we have forgotten what is agreed: an agent that was restarted, and can't
+    /// reach the others, does not know of the last entries. The rule that it knows of may
+    /// be nobody's any more, and must not be put in force again.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_overtaken() || self.is_behind_in_term()
+    }
+
+    /// Whether our server takes writes in a term that we have not heard of yet: what an agent learns
+    /// first after a restart is an old snapshot, and what was agreed since then follows.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        let promoted = self.me.vows.promoting.map_or(Term(0), |p| p.term);
+        let writes = matches!(self.server_state(), ServerState::Primary | ServerState::Promoting);
+        writes && promoted > self.term().max(self.me.vows.resigned)
+    }
+
+    fn is_behind_in_term(&self) -> bool {
+        let known = self.state.newest_rule().map_or(0, |r| r.sub);
+        let done = self.me.vows.last_rule_seen.as_ref().filter(|(term, ..)| *term == self.term());
+        !on(Mutant::OldNews) && done.is_some_and(|(_, sub, _)| *sub > known)
+    }
+
+    /// Whether standbys enough for this rule reply to our server.
+    pub(crate) fn can_be_satisfied(&self, rule: &Rule) -> bool {
+        rule.is_acked_by(rule.standbys().iter().filter(|m| self.replies(m)))
+    }
+
+    /// Whether the leader's server has heard it within the limit.
+    pub(crate) fn replies(&self, member: &MemberId) -> bool {
+        self.me.leading.as_ref().is_some_and(|l| l.hears(member, self.timing().shrink_ms))
     }
 }

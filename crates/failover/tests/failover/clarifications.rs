@@ -12,13 +12,12 @@ use cluster::{
     Action, ActiveRule, ClusterState, Durability, Lineage, MemberId, NodeId, Position, Reason, Rule, Term,
     Time, Timeline, Vows,
 };
-use failover::decide::decide;
-use failover::facts::Facts;
-use failover::forecast::{self, Asked, Unwise};
+use failover::forecast::{Asked, Unwise};
 use failover::rejoin::rejoin;
-use failover::suspicion::{self, Watch};
-use failover::view::Heard;
-use failover::{Controller, Event as Happened, Outcome, Setback, View, fencing};
+use failover::{
+    Controller, Event as Happened, Facts, Heard, Outcome, Setback, Timers, View, decide, fencing, forecast,
+    suspicion,
+};
 
 pub fn node(name: &str) -> NodeId {
     NodeId::new(name).expect("tests name nodes well")
@@ -76,7 +75,7 @@ pub struct Scene {
     pub state: ClusterState,
     pub me: Facts,
     pub peers: BTreeMap<NodeId, Heard>,
-    pub watch: Watch,
+    pub timers: Timers,
 }
 
 impl Scene {
@@ -84,13 +83,13 @@ impl Scene {
         let vows = Vows { member: Some(id(name)), promise: Term(1), ..Vows::default() };
         let mut me = Facts::new(node(name), 1, Kind::Data, vows);
         me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
-        let watch = Watch::default();
-        Scene { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), watch }
+        let timers = Timers::default();
+        Scene { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), timers }
     }
 
     pub fn view(&self) -> View<'_> {
-        let Scene { now, state, me, peers, watch } = self;
-        View { now: *now, wall_ms: 0, state, me, peers, watch, running: None }
+        let Scene { now, state, me, peers, timers } = self;
+        View { now: *now, wall_ms: 0, state, me, peers, timers, running: None }
     }
 
     pub fn hear(&mut self, name: &str, at_ms: u64, hears: &[(&str, u64)], misses: Option<u64>) {
@@ -116,7 +115,7 @@ fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
         Some(Leading { term: Term(1), writable: true, checkpointed: true, ..Leading::default() });
     scene.me.not_streaming_since = Some(at(0));
     let mut follows = |leader_up_ms, answered_ms| {
-        scene.watch.leader_up_since = Some(at(leader_up_ms));
+        scene.timers.leader_up_since = Some(at(leader_up_ms));
         scene.me.leader_alive = Some(at(answered_ms));
         scene.me.stranded_by = failover::rejoin::stranded_by(&scene.view()).cloned();
         matches!(rejoin(&scene.view()).action, Some(Action::Follow { .. }))
@@ -132,7 +131,7 @@ fn c14_a_term_whose_leader_does_not_get_its_server_up_is_ended() {
     scene.state.ctl.term = Term(2);
     scene.state.ctl.phase = Phase::Elected;
     scene.state.ctl.leader = Some(id("n2"));
-    scene.watch.leader_heard_us = at(5_900);
+    scene.timers.leader_heard_us = at(5_900);
     scene.hear("n2", 5_900, &[("n3", 50)], None);
     let ends = |s: &Scene| match failover::decide(&s.view()).command {
         Some(Change::BeginTerm { trigger: Trigger::Stuck { .. }, term }) => Some(term),
@@ -159,23 +158,23 @@ fn c22_a_member_elected_before_and_never_opened_resigns_when_it_is_recruited() {
 fn c23_a_leader_is_missed_when_heartbeat_and_server_are_silent_or_patience_is_over() {
     let mut scene = Scene::of("n2", 10_000);
     let missed = |s: &Scene| suspicion::missing(&s.view()).is_some();
-    scene.watch.leader_heard_us = at(9_600);
+    scene.timers.leader_heard_us = at(9_600);
     scene.me.leader_alive = Some(at(9_400));
     assert!(!missed(&scene), "it was heard within S");
-    scene.watch.leader_heard_us = at(9_400);
+    scene.timers.leader_heard_us = at(9_400);
     assert!(missed(&scene));
     scene.me.leader_alive = Some(at(9_900));
     assert!(!missed(&scene), "its PostgreSQL lives");
-    scene.watch.leader_heard_us = at(6_000);
+    scene.timers.leader_heard_us = at(6_000);
     assert!(missed(&scene), "for longer than P whatever PostgreSQL does");
 }
 
 #[test]
 fn c23_an_agent_whose_own_loop_ran_late_suspects_nobody_for_that_long() {
     let mut scene = Scene::of("n2", 10_000);
-    scene.watch.leader_heard_us = at(2_000);
+    scene.timers.leader_heard_us = at(2_000);
     assert!(suspicion::missing(&scene.view()).is_some());
-    scene.watch.on_late(Duration::from_millis(800), scene.now);
+    scene.timers.on_late(Duration::from_millis(800), scene.now);
     scene.now = at(10_799);
     assert!(suspicion::missing(&scene.view()).is_none());
     scene.now = at(10_801);
@@ -185,8 +184,8 @@ fn c23_an_agent_whose_own_loop_ran_late_suspects_nobody_for_that_long() {
 #[test]
 fn c24_a_pre_vote_passes_only_if_nobody_hears_the_leader() {
     let mut scene = Scene::of("n2", 10_000);
-    scene.watch.leader_heard_us = at(9_000);
-    scene.watch.missing_since = Some(at(9_500));
+    scene.timers.leader_heard_us = at(9_000);
+    scene.timers.missing_since = Some(at(9_500));
     scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
     let begun = suspicion::begin_term(&scene.view());
     let by = match begun {
@@ -205,15 +204,15 @@ fn c24_a_pre_vote_passes_only_if_nobody_hears_the_leader() {
 #[test]
 fn a_failover_is_not_followed_by_another_before_the_pause_is_over() {
     let mut scene = Scene::of("n2", 10_000);
-    scene.watch.leader_heard_us = at(9_000);
-    scene.watch.missing_since = Some(at(9_500));
+    scene.timers.leader_heard_us = at(9_000);
+    scene.timers.missing_since = Some(at(9_500));
     scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
     let trigger = Trigger::Missed { by: [node("n3")].into(), silent_ms: 600 };
     let reason = Reason::TermBegan { trigger, old_leader: Some(node("n3")) };
     scene.state.history.push_back(Event { at_ms: 0, revision: 1, term: Term(1), by: node("n2"), reason });
-    scene.watch.phase_since = at(8_001);
+    scene.timers.phase_since = at(8_001);
     assert_eq!(suspicion::begin_term(&scene.view()), None);
-    scene.watch.phase_since = at(8_000);
+    scene.timers.phase_since = at(8_000);
     assert!(suspicion::begin_term(&scene.view()).is_some());
 }
 
@@ -226,7 +225,7 @@ fn c25_a_leader_without_grants_and_store_reads_is_left_to_its_guard() {
     assert_eq!(until(&scene), Some(at(13_000)), "one acknowledging member hears it");
     scene.hear("n2", 9_800, &[("n1", 600)], None);
     assert_eq!(until(&scene), Some(at(3_000)), "it does not hear us");
-    scene.watch.store_read_at = at(9_000);
+    scene.timers.store_read_at = at(9_000);
     assert_eq!(until(&scene), Some(at(12_000)), "a linearizable read showed our term");
     scene.state = ClusterState::default();
     assert_eq!(until(&scene), None, "an agent that knows nothing yet leaves the deadline as it is");
@@ -286,7 +285,7 @@ fn c26_an_async_leader_leads_as_long_as_its_last_read_of_the_store() {
     let mut scene = Scene::of("n1", 10_000);
     scene.state.rules[0].rule = Rule::leader_only();
     scene.state.rules[0].mode = Durability::Async;
-    scene.watch.store_read_at = at(9_000);
+    scene.timers.store_read_at = at(9_000);
     scene.hear("n2", 9_900, &[("n1", 10)], None);
     assert_eq!(fencing::guard_deadline(&scene.view()), Some(at(12_000)));
 }
@@ -295,21 +294,21 @@ fn c26_an_async_leader_leads_as_long_as_its_last_read_of_the_store() {
 fn c26_what_was_read_before_the_lease_began_does_not_kill_the_server() {
     let mut scene = Scene::of("n1", 10_000);
     let until = |s: &Scene| fencing::guard_deadline(&s.view());
-    scene.watch.store_read_at = at(1_000);
-    scene.watch.on_state(&scene.state, at(2_000));
+    scene.timers.store_read_at = at(1_000);
+    scene.timers.on_state(&scene.state, at(2_000));
     scene.state.settings.durability = Durability::Async;
     scene.state.rules[0].mode = Durability::Async;
-    scene.watch.on_state(&scene.state, at(9_900));
+    scene.timers.on_state(&scene.state, at(9_900));
     assert_eq!(until(&scene), None, "the deadline of the quorum mode holds");
-    scene.watch.on_state(&scene.state, at(9_950));
-    scene.watch.store_read_at = at(9_900);
+    scene.timers.on_state(&scene.state, at(9_950));
+    scene.timers.store_read_at = at(9_900);
     assert_eq!(until(&scene), Some(at(12_900)));
     // A new term of ours, or an agent that was just started, which knows nothing of the last read.
     scene.state.ctl.term = Term(2);
-    scene.watch.on_state(&scene.state, at(9_960));
+    scene.timers.on_state(&scene.state, at(9_960));
     assert_eq!(until(&scene), None);
     let lost = scene.now.0 + Duration::from_secs(60);
-    (scene.now, scene.watch.store_read_at) = (Time(lost), at(9_970));
+    (scene.now, scene.timers.store_read_at) = (Time(lost), at(9_970));
     assert_eq!(until(&scene), Some(at(12_970)), "and the lease is not made longer by waiting");
 }
 
@@ -319,10 +318,10 @@ fn c26_an_async_leader_reads_the_store_before_it_is_promoted() {
     scene.state.rules[0].mode = Durability::Async;
     scene.state.ctl.phase = Phase::Elected;
     scene.me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
-    scene.watch.phase_since = at(9_900);
+    scene.timers.phase_since = at(9_900);
     let promotes = |s: &Scene| matches!(decide(&s.view()).action, Some(Action::Promote { .. }));
     assert!(!promotes(&scene));
-    scene.watch.store_read_at = at(9_900);
+    scene.timers.store_read_at = at(9_900);
     assert!(promotes(&scene));
 }
 

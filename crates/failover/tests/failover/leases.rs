@@ -11,9 +11,8 @@ use cluster::state::{Election, Phase};
 use cluster::{
     Action, ActiveRule, ClusterState, Durability, Lineage, Lsn, NodeId, Position, Rule, Term, Timeline, Vows,
 };
-use failover::facts::Facts;
 use failover::lease::{Lease, Ticket};
-use failover::{Controller, Effects, Event, Outcome};
+use failover::{Controller, Effects, Event, Facts, Outcome};
 
 use crate::clarifications::{at, id, node, state};
 

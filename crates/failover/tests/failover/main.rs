@@ -1,6 +1,5 @@
 //! What agents decide, on moments in the life of a cluster.
 
-mod address;
 mod clarifications;
 mod leases;
 mod operations;
@@ -8,3 +7,4 @@ mod rds;
 mod reinit;
 mod restarts;
 mod standby;
+mod vip;

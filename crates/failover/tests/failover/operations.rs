@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// `me` looks once a second, and records what is due if the store `accepts` it.
-    fn watch(&mut self, me: &str, seconds: u64, accepts: bool) {
+    fn timers(&mut self, me: &str, seconds: u64, accepts: bool) {
         for _ in 0..seconds {
             self.seconds += 1;
             let seen = Observation {
@@ -147,9 +147,9 @@ fn a_lost_standby_and_its_return_are_recorded_and_a_short_absence_is_not() {
     let mut cluster = Cluster::new();
     for seconds in [3, 60] {
         cluster.set_reachable("n2", false);
-        cluster.watch("n1", seconds, true);
+        cluster.timers("n1", seconds, true);
         cluster.set_reachable("n2", true);
-        cluster.watch("n1", 30, true);
+        cluster.timers("n1", 30, true);
     }
     let back = "standby n2 is back after 60 s (cause: its agent is unreachable)";
     assert_eq!(cluster.history(), ["standby n2 lost: its agent is unreachable", back]);
@@ -161,11 +161,11 @@ fn a_link_that_flaps_all_day_leaves_few_entries() {
         let mut cluster = Cluster::new();
         while cluster.seconds < 86_400 {
             cluster.set_reachable("n2", false);
-            cluster.watch("n1", 10, true);
+            cluster.timers("n1", 10, true);
             cluster.set_reachable("n2", true);
-            cluster.watch("n1", up_seconds, true);
+            cluster.timers("n1", up_seconds, true);
         }
-        cluster.watch("n1", 3700, true);
+        cluster.timers("n1", 3700, true);
         let history = cluster.history();
         assert!(history.len() <= 30, "{history:#?}");
         assert!(history.last().is_some_and(|last| last.ends_with("times in that period")), "{history:#?}");
@@ -177,13 +177,13 @@ fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began()
     for new_term in [false, true] {
         let mut cluster = Cluster::new();
         let leading = cluster.report("n1").leading.replace(Leading::default());
-        cluster.watch("n1", 20, false);
+        cluster.timers("n1", 20, false);
         cluster.report("n1").leading = leading;
         cluster.state.ctl.term = Term(cluster.state.ctl.term.0 + u64::from(new_term));
         for name in ["n2", "n3"] {
             cluster.report(name).server.get_or_insert_default().streaming = Some(cluster.state.ctl.term);
         }
-        cluster.watch("n1", 20, true);
+        cluster.timers("n1", 20, true);
         let history = cluster.history();
         assert_eq!(history.len(), usize::from(!new_term), "{history:?}");
         assert!(history.iter().all(|entry| entry.starts_with("outage ended: writes resumed after 20 s")));
@@ -196,12 +196,12 @@ fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
     cluster.state.ctl.paused = true;
     let misses = Some(Missing { term: cluster.state.ctl.term, silent_ms: 600 });
     cluster.report("n2").misses = misses;
-    cluster.watch("n2", 10, true);
+    cluster.timers("n2", 10, true);
     assert!(cluster.history().is_empty(), "n2 alone may be the one that is cut off");
     cluster.report("n3").misses = misses;
-    cluster.watch("n2", 10, true);
+    cluster.timers("n2", 10, true);
     cluster.incidents = Incidents::default();
-    cluster.watch("n1", 10, true);
+    cluster.timers("n1", 10, true);
     let history = cluster.history();
     assert_eq!(history[0], "outage: the primary n1 is unreachable and failover is paused");
     assert!(history.len() == 2 && history[1].starts_with("outage ended"), "{history:?}");
@@ -212,7 +212,7 @@ fn an_incident_is_refused_below_its_level_and_when_it_is_repeated() {
     let mut cluster = Cluster::new();
     cluster.set_reachable("n2", false);
     let mut old = cluster.state.clone();
-    cluster.watch("n1", 10, true);
+    cluster.timers("n1", 10, true);
     let change = Change::Record(cluster.state.incidents().next().expect("it was recorded").clone());
     let again = Command { at_ms: 0, by: node("n3"), change };
     assert!(cluster.state.apply(&again).is_err() && old.apply(&again).is_ok());

@@ -11,7 +11,7 @@ use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Ter
 use failover::rds::events::{Backups, Stage, is_backing_up};
 use failover::rds::replica::acceptable_storage;
 use failover::rds::status::is_settled;
-use failover::rds::{Ages, decide, upkeep};
+use failover::rds::{Ages, decide, reconcile};
 
 const OBSERVERS: [&str; 3] = ["o1", "o2", "o3"];
 
@@ -229,7 +229,7 @@ fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
         let described =
             [(node("shop"), Description { instance, status: "available".into(), ..Description::default() })];
         world
-            .ask(|panel| upkeep::orders(panel, &described.into(), &node("shop")))
+            .ask(|panel| reconcile::orders(panel, &described.into(), &node("shop")))
             .into_iter()
             .map(|order| order.deed)
     };
@@ -299,7 +299,7 @@ fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
     let described = [("shop", STATUS), ("near", STATUS), ("shop-t2", "not-found")]
         .map(|(name, status)| (node(name), description(name, status)))
         .into();
-    let first = |name| world.ask(|panel| upkeep::orders(panel, &described, &node(name))).remove(0).deed;
+    let first = |name| world.ask(|panel| reconcile::orders(panel, &described, &node(name))).remove(0).deed;
     assert_eq!(first("shop"), Deed::Isolate("sg-1".into()));
     assert!(matches!(first("shop-t2"), Deed::Create(..)));
 }
@@ -322,7 +322,7 @@ fn staging_instances_and_excluded_replicas_stay_out_of_the_cluster() {
     primary.replicas.extend(["near", "undescribed"].map(|name| InstanceId::parse(name, "east")));
     let described =
         [(node("shop"), primary), (node("near"), Description { excluded: true, ..replica("near") })].into();
-    let Some(Step::Survey(all)) = world.ask(|panel| upkeep::survey(panel, &described, &listed)) else {
+    let Some(Step::Survey(all)) = world.ask(|panel| reconcile::survey(panel, &described, &listed)) else {
         panic!("the instances have changed");
     };
     assert_eq!(Vec::from_iter(all.keys().map(NodeId::as_str)), ["far", "our-green-one", "shop"]);

@@ -53,9 +53,9 @@ fn what_kept_one_server_from_starting_is_not_carried_on_to_the_next_leaders() {
     assert_eq!(lead(&scene.view()), hands_over_to(Some("n1")));
     *server(&mut scene, "n2") =
         ServerReport { trouble: Some("no such group".into()), ..ServerReport::default() };
-    (scene.watch.turn, scene.watch.failing_since) = (Some((node("n2"), at(40_000))), Some(at(55_000)));
+    (scene.timers.turn, scene.timers.failing_since) = (Some((node("n2"), at(40_000))), Some(at(55_000)));
     assert_eq!(lead(&scene.view()), None);
-    scene.watch.failing_since = Some(at(50_000));
+    scene.timers.failing_since = Some(at(50_000));
     let why = Some("the server of n2 does not come back (no such group)".to_string());
     assert_eq!(lead(&scene.view()), Some(Change::CancelRestart { why }));
 }

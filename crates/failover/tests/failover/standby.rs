@@ -11,7 +11,7 @@ use cluster::standby::{Deed, Look, Notice, Order, Point, Sight, Source, SourceEn
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, Position, Rule, Term, Timeline, Vows};
 use failover::forecast::Scene;
-use failover::standby::forecast;
+use failover::standby_cluster::forecast;
 use failover::{Controller, Event, Facts, Verdict, Waiting, decide};
 
 use crate::clarifications::{at, id, node, state};

@@ -6,9 +6,8 @@ use cluster::command::Kind;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{ClusterState, Term, Time, Vows};
-use failover::address::{LATE, LEASE};
-use failover::facts::Facts;
-use failover::{Controller, Event};
+use failover::vip::{LATE, LEASE};
+use failover::{Controller, Event, Facts};
 
 use crate::clarifications::{at, id, node, state};
 

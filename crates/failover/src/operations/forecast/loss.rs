@@ -7,7 +7,8 @@ use core::fmt;
 use cluster::command::Evidence;
 use cluster::{ClusterState, NodeId};
 
-use super::Scene;
+use super::evidence::{expected_evidence, required_position};
+use crate::state::Scene;
 
 /// What could be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,14 +70,14 @@ pub(super) fn of(
     let mut careful = after.clone();
     careful.ctl.written_off.clear();
     let base = best.position.unwrap_or_default();
-    if scene.needed(&careful, evidence).is_some_and(|needed| base >= needed) {
+    if required_position(scene, &careful, evidence).is_some_and(|needed| base >= needed) {
         return Loss::Nothing;
     }
     let data = |n: &&NodeId| scene.state.members.get(*n).is_some_and(|m| m.kind.keeps_wal());
     let had = |node: &NodeId| {
         let said = scene.reports.get(node);
         let known_bytes = said.and_then(|(r, _)| {
-            let p = scene.answer(r, after.ctl.term).position?;
+            let p = expected_evidence(scene, r, after.ctl.term).position?;
             (p.term <= base.term).then(|| if p < base { 0 } else { p.lsn.bytes_past(base.lsn) })
         });
         Unknown { node: node.clone(), known_bytes, heard_ms: scene.age(node) }

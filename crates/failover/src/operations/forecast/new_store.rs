@@ -9,10 +9,14 @@ use core::fmt;
 use cluster::command::{Evidence, Kind, Member};
 use cluster::{ClusterState, Lsn, NodeId, Refused, StoreId, Term};
 
-use super::{ALIVE_MS, Absent, Forecast, Scene, Unwise, absent, chosen, fast_forwarded, loss};
+use super::evidence::{expected_evidence, required_position};
+use super::failover::{Forecast, absent, chosen, fast_forwarded};
+use super::loss;
+use super::refusal::{Absent, Unwise};
+use crate::state::{ALIVE_MS, Scene};
 
 /// An agent that has run for less has not heard everybody who could be heard.
-pub const LISTENED_MS: u64 = 5_000;
+const LISTENED_MS: u64 = 5_000;
 
 /// A founding, as foretold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,8 +253,8 @@ fn elected(
     let heard = scene.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
     let evidence: Vec<Evidence> =
-        heard.filter(|r| data(&r.member.node)).map(|r| scene.answer(r, term)).collect();
-    let needed = scene.needed(after, &evidence);
+        heard.filter(|r| data(&r.member.node)).map(|r| expected_evidence(scene, r, term)).collect();
+    let needed = required_position(scene, after, &evidence);
     let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, after, &evidence)))?;
     let evidence = fast_forwarded(scene, after, evidence, needed);
     let best = chosen(scene, after, &evidence, needed)?;

@@ -10,9 +10,11 @@ use core::fmt;
 use cluster::command::{Change, Command, Member};
 use cluster::report::Leading;
 use cluster::state::Phase;
-use cluster::{Durability, MemberId, NodeId, Rule, Term};
+use cluster::{Durability, MemberId, NodeId, Term};
 
-use super::{Scene, Unwise};
+use super::refusal::{Needed, Unwise};
+use crate::standby_cluster;
+use crate::state::Scene;
 
 /// How a copy would be made anew. In words: what the member does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,51 +49,6 @@ impl fmt::Display for Remake {
     }
 }
 
-/// Nobody could acknowledge in a member's place.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Needed {
-    /// Who is to be made anew.
-    pub node: NodeId,
-    /// Whether it acknowledges now.
-    pub acknowledges: bool,
-    /// What commits wait for.
-    pub rule: Rule,
-    /// Another one streams and is not let in, as automatic changes are off.
-    pub paused: bool,
-    /// Who would have to come back.
-    pub away: Vec<NodeId>,
-}
-
-impl fmt::Display for Needed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Needed { node, rule, .. } = self;
-        write!(
-            f,
-            "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
-        )
-    }
-}
-
-impl Needed {
-    pub(super) fn advice(&self) -> alloc::string::String {
-        if self.paused {
-            return "Nothing was changed; 'tanist resume' first: while paused nobody is let into the commit rule".into();
-        }
-        let names: Vec<&str> = self.away.iter().map(NodeId::as_str).collect();
-        let Some(first) = names.first() else {
-            return "Nothing was changed; ask again when another standby streams".into();
-        };
-        let mut advice = alloc::format!("Nothing was changed; ask again when {} streams", names.join(" or "));
-        // Where nobody acknowledges no change of the rule can be proven, so nobody gets out.
-        if self.acknowledges {
-            advice += &alloc::format!(
-                ", or after 'tanist member remove {first}' if it is gone for good; commits wait then until the copy is made"
-            );
-        }
-        advice
-    }
-}
-
 /// What a `reinit` that is asked for now would come to.
 ///
 /// # Errors
@@ -102,7 +59,7 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     if let Some(follows) = state.standby() {
-        crate::standby::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
+        standby_cluster::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
         return Ok(Remake::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
@@ -117,7 +74,7 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
     let Some(leading) = leading else { return Ok(Remake::Later) };
     let others = state.members.iter().filter(|(n, m)| **n != *node && **n != leader.node && stays(m));
     let others: Vec<MemberId> = others.filter_map(|(n, _)| state.member_id(n)).collect();
-    // As the leader judges it (`rules::wanted`): nobody is let in while paused.
+    // As the leader judges it (`sync_standbys::wanted`): nobody is let in while paused.
     let takes_its_place = |m: &MemberId| {
         let may = newest.rule.names(m) || !state.ctl.paused;
         may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(scene, leading, m)

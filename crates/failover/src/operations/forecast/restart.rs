@@ -7,8 +7,9 @@ use cluster::command::{Change, Command, Kind, Member};
 use cluster::state::Phase;
 use cluster::{Durability, NodeId, Refused};
 
-use super::{ALIVE_MS, Scene, Unwise};
-use crate::restart::{TooFew, missing};
+use super::refusal::Unwise;
+use crate::operations::restart::{TooFew, missing};
+use crate::state::{ALIVE_MS, Scene};
 
 /// A restart, as asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,13 +8,13 @@ use cluster::report::ServerReport;
 use cluster::state::Phase;
 use cluster::{MemberId, NodeId, Refused};
 
-use super::Scene;
-use crate::switchover::Field;
+use crate::election::switchover::Successors;
+use crate::state::Scene;
 
 /// A standby that lags by more is no successor now: the leader would wait for
 /// it until it calls the switchover off. Above what the leader itself asks for
 /// before it shuts down, since a standby may catch up in that time.
-pub const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+pub(crate) const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// To whom a switchover that is asked for now would go.
 ///
@@ -33,7 +33,7 @@ pub fn switchover(scene: Scene<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<
         };
         return Err(Refused::NoCandidate(why.into()));
     };
-    let field = Field { state: scene.state, leading: Some(leading) };
+    let field = Successors { state: scene.state, leading: Some(leading) };
     let others = scene.state.members.keys().filter_map(|n| scene.state.member_id(n));
     let voter = |m: &MemberId| scene.state.member(m).is_some_and(Member::is_data_voter);
     let others: Vec<MemberId> = others.filter(|m| Some(m) != leader && voter(m)).collect();
@@ -49,7 +49,7 @@ pub fn switchover(scene: Scene<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<
 }
 
 /// Why `member` could not take over soon.
-fn unready(scene: Scene<'_>, field: &Field<'_>, member: &MemberId) -> Option<String> {
+fn unready(scene: Scene<'_>, field: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
     if !scene.is_heard(member) {
         return Some(alloc::format!("{node}'s agent is not heard"));

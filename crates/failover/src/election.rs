@@ -1,0 +1,11 @@
+//! Changing the primary: detecting its failure, fencing it, and electing or naming its successor.
+
+pub(crate) mod ballot;
+pub(crate) mod fast_forward;
+pub mod fencing;
+pub(crate) mod stuck;
+pub mod suspicion;
+pub(crate) mod switchover;
+pub(crate) mod wal_trust;
+
+pub use ballot::evidence;

@@ -1,0 +1,199 @@
+//! Why a forecast refuses an operation, with its error code and advice.
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use cluster::{NodeId, Refused, Rule};
+
+use crate::standby_cluster::forecast::Objection;
+use crate::state::HEARD_MS;
+
+/// Why it is not done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unwise {
+    /// `ClusterState::apply` would refuse it.
+    Refused(Refused),
+    /// A node that is declared dead and is not.
+    Alive {
+        /// Which.
+        node: NodeId,
+        /// When it was last heard.
+        heard_ms: u64,
+    },
+    /// Somebody who is needed is not there.
+    WouldLose(Vec<Absent>),
+    /// Too few agents are heard to agree on anything.
+    NoMajority {
+        /// How many are, this one included.
+        heard: usize,
+        /// Of how many.
+        seats: usize,
+    },
+    /// A copy is to be made anew whose member commits can't do without.
+    Needed(Needed),
+    /// A standby cluster would lose by it.
+    Standby(Objection),
+    /// Commits would have to wait for a server that is to be restarted.
+    Awaited {
+        /// Whose.
+        node: NodeId,
+        /// How many others acknowledge.
+        there: usize,
+        /// How many must.
+        needed: usize,
+    },
+}
+
+impl Unwise {
+    /// The code under which `errors/` explains it.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Unwise::Refused(why) => why.code(),
+            Unwise::Alive { .. } => "TAN0123",
+            Unwise::WouldLose(_) => "TAN0617",
+            Unwise::NoMajority { .. } => "TAN0124",
+            Unwise::Standby(why) => why.code,
+            Unwise::Needed(_) => "TAN0625",
+            Unwise::Awaited { .. } => "TAN0633",
+        }
+    }
+
+    /// What to do about it, in one sentence.
+    #[must_use]
+    pub fn advice(&self) -> alloc::string::String {
+        match self {
+            Unwise::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
+            Unwise::Needed(needed) => needed.advice(),
+            Unwise::Awaited { .. } => {
+                "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
+            }
+            Unwise::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
+            Unwise::Alive { node, .. } => alloc::format!(
+                "Leave it out of --accept-loss; if its host must not be used any more, stop its agent and server first, or take it out with 'tanist member remove {node}'"
+            ),
+            Unwise::NoMajority { .. } => {
+                "Bring agents back until more than half are there; a witness on a new host counts once it has joined".into()
+            }
+            Unwise::WouldLose(absent) if absent.is_empty() => {
+                "Try again when 'tanist status' shows that the remaining servers have started".into()
+            }
+            Unwise::WouldLose(absent) => {
+                let names: Vec<&str> = absent.iter().map(|a| a.node.as_str()).collect();
+                let (one, list) = (names.len() == 1, names.join(","));
+                let (it, has, is) =
+                    if one { ("it", "it has", "it is") } else { ("them", "they have", "they are") };
+                alloc::format!(
+                    "Bring {} back, or name {it} with --accept-loss {list} if {is} gone for good, with what only {has}",
+                    names.join(" and ")
+                )
+            }
+        }
+    }
+}
+
+impl fmt::Display for Unwise {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Unwise::Refused(why) => write!(f, "{why}"),
+            Unwise::Standby(why) => f.write_str(&why.what),
+            Unwise::Needed(needed) => write!(f, "{needed}"),
+            Unwise::Awaited { node, there, needed } => write!(
+                f,
+                "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
+            ),
+            Unwise::Alive { node, heard_ms } => {
+                write!(
+                    f,
+                    "{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead"
+                )
+            }
+            Unwise::NoMajority { heard, seats } => {
+                write!(f, "{heard} of {seats} agents are heard, too few to agree on a failover")
+            }
+            Unwise::WouldLose(absent) if absent.is_empty() => {
+                f.write_str("a failover now could lose acknowledged commits, or could not be completed")
+            }
+            Unwise::WouldLose(absent) => {
+                f.write_str("a failover now could lose acknowledged commits that only a missing node has: ")?;
+                for (i, a) in absent.iter().enumerate() {
+                    let comma = if i == 0 { "" } else { ", " };
+                    write!(f, "{comma}{a}")?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+impl From<Refused> for Unwise {
+    fn from(why: Refused) -> Unwise {
+        Unwise::Refused(why)
+    }
+}
+
+/// A node that is needed and can't be counted on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Absent {
+    /// Which.
+    pub node: NodeId,
+    /// When it was last heard; `None`: never, by this agent.
+    pub heard_ms: Option<u64>,
+}
+
+impl fmt::Display for Absent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.heard_ms {
+            None => write!(f, "{} (never heard by this agent)", self.node),
+            Some(ms) if ms >= HEARD_MS => {
+                write!(f, "{} (last heard {}.{} s ago)", self.node, ms / 1000, ms % 1000 / 100)
+            }
+            Some(_) => write!(f, "{} (heard, but its copy can't be believed now)", self.node),
+        }
+    }
+}
+
+/// Nobody could acknowledge in a member's place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Needed {
+    /// Who is to be made anew.
+    pub node: NodeId,
+    /// Whether it acknowledges now.
+    pub acknowledges: bool,
+    /// What commits wait for.
+    pub rule: Rule,
+    /// Another one streams and is not let in, as automatic changes are off.
+    pub paused: bool,
+    /// Who would have to come back.
+    pub away: Vec<NodeId>,
+}
+
+impl fmt::Display for Needed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Needed { node, rule, .. } = self;
+        write!(
+            f,
+            "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
+        )
+    }
+}
+
+impl Needed {
+    fn advice(&self) -> alloc::string::String {
+        if self.paused {
+            return "Nothing was changed; 'tanist resume' first: while paused nobody is let into the commit rule".into();
+        }
+        let names: Vec<&str> = self.away.iter().map(NodeId::as_str).collect();
+        let Some(first) = names.first() else {
+            return "Nothing was changed; ask again when another standby streams".into();
+        };
+        let mut advice = alloc::format!("Nothing was changed; ask again when {} streams", names.join(" or "));
+        // Where nobody acknowledges no change of the rule can be proven, so nobody gets out.
+        if self.acknowledges {
+            advice += &alloc::format!(
+                ", or after 'tanist member remove {first}' if it is gone for good; commits wait then until the copy is made"
+            );
+        }
+        advice
+    }
+}

@@ -1,0 +1,7 @@
+//! Replication within a term: which standbys are synchronous, and how a standby follows the primary.
+
+pub(crate) mod isolation;
+pub mod rejoin;
+pub mod replay;
+pub mod sync_standbys;
+pub(crate) mod upstream;

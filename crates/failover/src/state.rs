@@ -1,0 +1,19 @@
+//! What an agent knows, and the [`View`] of it that every decision reads.
+//!
+//! The controller updates these types from events. Nothing here decides anything.
+
+mod facts;
+mod link;
+mod own_wal;
+mod progress;
+pub mod retry;
+mod snapshot;
+mod source;
+mod timers;
+mod view;
+
+pub use facts::{Facts, Outcome, Proof};
+pub use own_wal::OwnWal;
+pub use snapshot::{ALIVE_MS, HEARD_MS, Scene};
+pub use timers::{LATE_MAX, LeaseExpiry, Preparation, Timers, UpstreamHealth};
+pub use view::{Heard, View};

@@ -1,0 +1,38 @@
+//! The cluster state and the latest reports, as the input of forecasts.
+
+use alloc::collections::BTreeMap;
+
+use cluster::report::Report;
+use cluster::{ClusterState, MemberId, NodeId};
+
+/// A node that was heard so lately is not dead, whatever an operator believes.
+pub const ALIVE_MS: u64 = 2_000;
+/// One that was heard so lately is counted on.
+pub const HEARD_MS: u64 = 1_000;
+
+/// What one agent knows.
+#[derive(Clone, Copy, Debug)]
+pub struct Scene<'a> {
+    /// What is agreed.
+    pub state: &'a ClusterState,
+    /// What everybody last said, and how many milliseconds ago.
+    pub reports: &'a BTreeMap<NodeId, (Report, u64)>,
+}
+
+impl<'a> Scene<'a> {
+    /// The last report of `node`, if it is younger than [`ALIVE_MS`].
+    #[must_use]
+    pub fn alive(&self, node: &NodeId) -> Option<&'a Report> {
+        self.reports.get(node).filter(|(_, age)| *age < ALIVE_MS).map(|(report, _)| report)
+    }
+
+    /// When `node`'s agent was last heard.
+    pub(crate) fn age(&self, node: &NodeId) -> Option<u64> {
+        self.reports.get(node).map(|(_, age)| *age)
+    }
+
+    pub(crate) fn is_heard(&self, member: &MemberId) -> bool {
+        let said = self.reports.get(&member.node).filter(|(r, _)| r.member == *member);
+        said.is_some_and(|(_, age)| *age < HEARD_MS)
+    }
+}

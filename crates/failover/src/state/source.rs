@@ -1,0 +1,51 @@
+//! What a member of a standby cluster knows of the source cluster.
+
+use alloc::string::String;
+
+use cluster::standby::{Deed, Look, Sight};
+use cluster::{Lsn, Term, Time, Timeline};
+
+/// What a member knows of the source, and of its server's way there.
+#[derive(Clone, Debug, Default)]
+pub struct SourceTracking {
+    /// The last look; `None` before the first.
+    pub look: Option<Look>,
+    /// When replay last moved, or the source's leader changed.
+    pub(crate) moved: Time,
+    replay: Lsn,
+    /// In which term, to where and when the server was last sent.
+    pub(crate) told: Option<(Term, String, Time)>,
+    /// The source's timeline for which it was restarted.
+    pub(crate) restarted: Option<Timeline>,
+}
+
+impl SourceTracking {
+    pub(crate) fn looked(&mut self, now: Time, look: Look) {
+        let before = self.leading();
+        self.look = Some(look);
+        if self.leading() != before {
+            self.moved = now;
+        }
+    }
+
+    pub(crate) fn probed(&mut self, now: Time, replay: Lsn) {
+        if replay != self.replay {
+            (self.replay, self.moved) = (replay, now);
+        }
+    }
+
+    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: Deed) {
+        self.told = Some((term, address, now));
+        if deed == Deed::Restart {
+            self.restarted = self.leading();
+        }
+    }
+
+    pub(crate) fn sight(&self) -> Option<&Sight> {
+        self.look.as_ref()?.as_ref().ok()
+    }
+
+    pub(crate) fn leading(&self) -> Option<Timeline> {
+        self.sight().filter(|s| s.primary).map(|s| s.lineage.timeline)
+    }
+}
