@@ -28,7 +28,7 @@ use crate::replication::{isolation, rejoin, sync_standbys, upstream};
 use crate::state::retry::{self, Setback, preempts};
 use crate::state::{Facts, Heard, Outcome, Timers, View};
 use crate::verdict::{Verdict, Waiting};
-use crate::vip::{self, Claim};
+use crate::vip::{self, VipClaim};
 
 /// A command that failed is not sent again before this has passed.
 const RESUBMIT: Duration = Duration::from_millis(100);
@@ -175,7 +175,7 @@ impl Controller {
 
     /// Whether this host may have the virtual addresses now.
     #[must_use]
-    pub fn address(&self, now: Time) -> Option<Claim> {
+    pub fn address(&self, now: Time) -> Option<VipClaim> {
         vip::claim(&self.view(now, 0))
     }
 
@@ -296,7 +296,7 @@ impl Controller {
                 self.timers.store_read_at = started
             }
             Event::StoreRead(..) => {}
-            Event::LeaseAsked(ticket) => self.lease_table.ask(now, ticket, &self.state.settings.timing),
+            Event::LeaseAsked(ticket) => self.lease_table.request(now, ticket, &self.state.settings.timing),
             Event::Progress(progress) => self.facts.progress = progress,
             Event::Done(action, outcome) => self.done(now, *action, outcome),
             Event::Submitted(answer) => {
@@ -382,13 +382,13 @@ impl Controller {
         let electable = self.state.ctl.phase == Phase::Revoking
             && wal_trust::needed_now(&view, &ballot::evidence(&view, term)).is_ok();
         let (preparation, stranded_by) = (switchover::observe(&view), rejoin::stranded_by(&view).cloned());
-        let severed = isolation::is_severed(&view);
+        let isolated = isolation::is_isolated(&view);
         let (ready, turn) = (level::common(&view), restart::turn(&view));
         let (upstream, failing) = (upstream::observe(&view), restart::failing(&view).is_some());
         self.facts.wal = wal_trust::observe(&view);
         let w = &mut self.timers;
         w.upstream = upstream;
-        w.severed = if severed { term } else { w.severed };
+        w.isolated = if isolated { term } else { w.isolated };
         w.switchover = preparation;
         w.ready_since = ready.map(|level| w.ready_since.filter(|r| r.0 == level).unwrap_or((level, now)));
         w.turn = turn;

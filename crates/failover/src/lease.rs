@@ -23,9 +23,9 @@ use cluster::{ActiveRule, Durability, MemberId, Term, Time, Timing};
 use crate::state::{LeaseExpiry, View};
 
 /// Questions that may wait for a lease at a time; the oldest are dropped, and asked again.
-pub const ASKS_MAX: usize = 256;
+pub const REQUESTS_MAX: usize = 256;
 /// Of these, of one subscriber.
-const ASKS_EACH_MAX: usize = 8;
+const REQUESTS_EACH_MAX: usize = 8;
 
 /// Whose question it is, for whoever carries the answer back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct Lease {
 
 /// One who asks for a lease.
 #[derive(Clone, Copy, Debug)]
-struct Ask {
+struct LeaseRequest {
     ticket: Ticket,
     /// The newest round when it asked: grants of a later one count.
     after: u64,
@@ -61,7 +61,7 @@ struct Ask {
 /// What a leader's agent keeps of leases.
 #[derive(Debug, Default)]
 pub struct LeaseTable {
-    asks: VecDeque<Ask>,
+    requests: VecDeque<LeaseRequest>,
     /// The round begun last, and when.
     round: u64,
     began: Time,
@@ -69,33 +69,33 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     /// Somebody asks for a lease.
-    pub(crate) fn ask(&mut self, at: Time, ticket: Ticket, timing: &Timing) {
-        let mine = |a: &Ask| a.ticket.from == ticket.from;
-        if self.asks.iter().filter(|a| mine(a)).count() >= ASKS_EACH_MAX {
-            let oldest = self.asks.iter().position(mine);
-            oldest.map(|at| self.asks.remove(at));
+    pub(crate) fn request(&mut self, at: Time, ticket: Ticket, timing: &Timing) {
+        let mine = |a: &LeaseRequest| a.ticket.from == ticket.from;
+        if self.requests.iter().filter(|a| mine(a)).count() >= REQUESTS_EACH_MAX {
+            let oldest = self.requests.iter().position(mine);
+            oldest.map(|at| self.requests.remove(at));
         }
-        if self.asks.len() >= ASKS_MAX {
-            self.asks.pop_front();
+        if self.requests.len() >= REQUESTS_MAX {
+            self.requests.pop_front();
         }
-        self.asks.push_back(Ask { ticket, after: self.round, at, valid_ms: timing.grant_ms });
+        self.requests.push_back(LeaseRequest { ticket, after: self.round, at, valid_ms: timing.grant_ms });
     }
 
     /// The round of grants that our report asks for.
     #[must_use]
     pub(crate) fn round(&self, view: &View<'_>) -> Option<GrantRound> {
-        let asked = !self.asks.is_empty() && self.round > 0 && may_lease(view).is_some_and(needs_grants);
+        let asked = !self.requests.is_empty() && self.round > 0 && may_lease(view).is_some_and(needs_grants);
         asked.then(|| GrantRound { term: view.term(), round: self.round, valid_ms: view.timing().grant_ms })
     }
 
     /// Begins a round, if somebody asks for one that has not begun.
     pub(crate) fn begin(&mut self, view: &View<'_>) {
         if !view.i_lead() {
-            return self.asks.clear();
+            return self.requests.clear();
         }
         let pause = Duration::from_millis(view.timing().renewal_ms);
         let due = self.round == 0 || view.now.since(self.began) >= pause;
-        let asked = self.asks.iter().any(|a| a.after == self.round);
+        let asked = self.requests.iter().any(|a| a.after == self.round);
         if due && asked && may_lease(view).is_some_and(needs_grants) {
             self.round += 1;
             self.began = view.now;
@@ -104,24 +104,26 @@ impl LeaseTable {
 
     /// The leases that may be given now.
     pub(crate) fn give(&mut self, view: &View<'_>, boot: u64) -> Vec<Lease> {
-        let Some(rule) = may_lease(view).filter(|_| !self.asks.is_empty()) else { return Vec::new() };
+        let Some(rule) = may_lease(view).filter(|_| !self.requests.is_empty()) else { return Vec::new() };
         let timing = view.timing();
         let granted = granted_round(view, rule, boot);
-        let is_due = |ask: &Ask| match (needs_grants(rule), rule.mode) {
-            (true, _) => granted > ask.after || (granted > 0 && on(Mutant::GrantsHeld)),
+        let is_due = |request: &LeaseRequest| match (needs_grants(rule), rule.mode) {
+            (true, _) => granted > request.after || (granted > 0 && on(Mutant::GrantsHeld)),
             // C-26: nobody is elected in async sooner than so long after this read.
-            (false, Durability::Async) => view.timers.store_read_at >= ask.at,
+            (false, Durability::Async) => view.timers.store_read_at >= request.at,
             // The leader alone: nobody else is elected unless it has resigned.
             (false, Durability::Quorum | Durability::QuorumRelaxed) => true,
         };
         let asynchronous = rule.mode == Durability::Async && !needs_grants(rule);
-        let (due, waiting): (VecDeque<Ask>, VecDeque<Ask>) = self.asks.drain(..).partition(is_due);
-        self.asks = waiting;
+        let (due, waiting): (VecDeque<LeaseRequest>, VecDeque<LeaseRequest>) =
+            self.requests.drain(..).partition(is_due);
+        self.requests = waiting;
         // Grants are for at least what was G when it asked: G only ever becomes longer.
-        let valid_ms = |ask: &Ask| if asynchronous { timing.async_lease_ms } else { ask.valid_ms };
-        let lease = |ask: Ask| {
-            let valid = Duration::from_millis(valid_ms(&ask));
-            Lease { ticket: ask.ticket, term: view.term(), valid }
+        let valid_ms =
+            |request: &LeaseRequest| if asynchronous { timing.async_lease_ms } else { request.valid_ms };
+        let lease = |request: LeaseRequest| {
+            let valid = Duration::from_millis(valid_ms(&request));
+            Lease { ticket: request.ticket, term: view.term(), valid }
         };
         due.into_iter().map(lease).collect()
     }

@@ -28,7 +28,7 @@ pub const LATE: Duration = Duration::from_secs(1);
 
 /// That we may have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct VipClaim {
     /// Until when.
     pub until: Time,
     /// Nobody who led before can have them still. An agent that was restarted may not know that yet:
@@ -37,10 +37,10 @@ pub struct Claim {
 }
 
 /// Whether this host may have the virtual IPs now.
-pub(crate) fn claim(view: &View<'_>) -> Option<Claim> {
+pub(crate) fn claim(view: &View<'_>) -> Option<VipClaim> {
     let leads = view.i_lead() && view.phase() == Phase::Open && view.server_state() == ServerState::Primary;
     let until = view.timers.store_read_at + LEASE;
-    (leads && until > view.now).then(|| Claim { until, are_free: are_free(view) })
+    (leads && until > view.now).then(|| VipClaim { until, are_free: are_free(view) })
 }
 
 /// Whether nobody who led before can have them still.

@@ -99,7 +99,7 @@ fn reason_to_kill(view: &View<'_>) -> Option<&'static str> {
     misplaced
         .or(hung.then_some("its postmaster was stopped or accepted no connections"))
         .or(nowhere.then_some("no synchronous standby replied, and only a new term can name others"))
-        .or_else(|| isolation::is_severed(view).then_some("its standbys could not reach it"))
+        .or_else(|| isolation::is_isolated(view).then_some("its standbys could not reach it"))
 }
 
 /// Whether our log is on another timeline than the one that we were elected on.

@@ -142,7 +142,7 @@ pub fn has_ready(view: &View<'_>) -> bool {
     best_heir(view).is_some()
 }
 
-/// Those who could succeed a leader, as whoever looks sees them.
+/// The standbys that could succeed the leader.
 pub(crate) struct Successors<'a> {
     /// What is agreed.
     pub state: &'a ClusterState,

@@ -19,9 +19,9 @@ mod switchover;
 
 pub use crate::state::{ALIVE_MS, HEARD_MS, Scene};
 pub use failover::{Asked, Forecast, failover};
-pub use loss::{Loss, Unknown};
-pub use new_store::{Founding, Gone, NewStore, Unfounded, founding};
-pub use refusal::{Absent, Needed, Unwise};
-pub use reinit::{Remake, may_discard, reinit};
+pub use loss::{Loss, WalAtRisk};
+pub use new_store::{DeadMember, Founding, NewStore, Unfounded, founding};
+pub use refusal::{Absent, RequiredStandby, Unwise};
+pub use reinit::{ReinitImpact, may_discard, reinit};
 pub use restart::{Order, Turns, maintenance, restart};
 pub use switchover::switchover;

@@ -165,7 +165,7 @@ pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
 
 /// Too few who acknowledge without one that is to be restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooFew {
+pub struct AckShortfall {
     /// How many do.
     pub there: usize,
     /// How many must.
@@ -181,7 +181,7 @@ pub fn missing(
     leading: Option<&Leading>,
     reply_ms_max: u64,
     member: &MemberId,
-) -> Option<TooFew> {
+) -> Option<AckShortfall> {
     let leads = |id: &MemberId| state.ctl.leader.as_ref() == Some(id);
     let counts = |m: &Member| m.is_wal_voter() || m.may_stand_in() && state.is_in_rules(member);
     if leads(member) || !state.member(member).is_some_and(counts) {
@@ -196,5 +196,5 @@ pub fn missing(
     let others = others.map(|(n, m)| MemberId::new(n.clone(), m.incarnation));
     let replies = |id: &MemberId| leading.is_some_and(|l| l.hears(id, reply_ms_max));
     let there = others.filter(|id| id != member && !leads(id) && replies(id)).count();
-    (there < needed).then_some(TooFew { there, needed })
+    (there < needed).then_some(AckShortfall { there, needed })
 }

@@ -49,12 +49,12 @@ pub struct Shutdown {
     /// `asked_ms` of the switchover that was cancelled last.
     cancelled: Option<u64>,
     /// How far things were when they last changed.
-    advanced: Option<(Stage, Time)>,
+    advanced: Option<(Milestone, Time)>,
 }
 
 /// Any change of this counts as progress.
 #[derive(Debug, PartialEq, Eq)]
-struct Stage {
+struct Milestone {
     term: Term,
     phase: Phase,
     target: Option<Switchover>,
@@ -136,7 +136,7 @@ impl Shutdown {
         let ctl = &scene.state.ctl;
         let leader = ctl.leader.as_ref().and_then(|l| report(scene, &l.node));
         let elected = leader.filter(|_| ctl.phase == Phase::Elected);
-        let stage = Stage {
+        let stage = Milestone {
             term: ctl.term,
             phase: ctl.phase,
             target: ctl.target.clone(),

@@ -18,7 +18,7 @@ const DOUBLINGS_MAX: u32 = 5;
 
 /// Whether our standbys have been without our server for longer than the others' patience
 /// (P), and one of them should lead instead. Only for a leader whose server is primary.
-pub(crate) fn is_severed(view: &View<'_>) -> bool {
+pub(crate) fn is_isolated(view: &View<'_>) -> bool {
     let doublings = if on(Mutant::SeveredImpatient) { 0 } else { view.unopened_terms().min(DOUBLINGS_MAX) };
     let limit = view.patience() * 2u32.pow(doublings);
     view.now.since(view.timers.phase_since) >= limit
@@ -37,7 +37,7 @@ pub(crate) fn nowhere_limit(view: &View<'_>) -> Duration {
 pub fn yields(view: &View<'_>) -> bool {
     let resigned = view.me.vows.resigned;
     let ours = view.state.ctl.leader.is_some() && view.state.ctl.leader == view.my_id();
-    view.phase() == Phase::Revoking && ours && resigned > Term(0) && view.timers.severed == resigned
+    view.phase() == Phase::Revoking && ours && resigned > Term(0) && view.timers.isolated == resigned
 }
 
 /// The same for those who have been without it for `limit`.
@@ -78,8 +78,8 @@ fn lacks(report: &Report, limit: Duration) -> bool {
 pub(crate) fn others_hear(view: &View<'_>, member: &MemberId) -> bool {
     view.peers.iter().any(|(node, heard)| {
         let recent = view.now.since(heard.at) < view.suspicion();
-        let seated = view.state.members.get(node).is_some_and(Member::has_seat);
+        let is_member = view.state.members.get(node).is_some_and(Member::has_seat);
         let age = heard.report.hears.get(&member.node);
-        seated && recent && age.is_some_and(|ms| *ms < view.timing().suspicion_ms)
+        is_member && recent && age.is_some_and(|ms| *ms < view.timing().suspicion_ms)
     })
 }

@@ -125,7 +125,7 @@ fn begin(view: &View<'_>, current: &ActiveRule) -> Option<Step> {
     // Standbys of a server that cannot be queried are not silent; nothing is known of them.
     view.me.leading.as_ref()?;
     let (wanted, agreed_by) = wanted(view, &current.rule);
-    let rule = next_towards(&current.rule, &wanted).or_else(|| anew(view, current))?;
+    let rule = next_towards(&current.rule, &wanted).or_else(|| with_new_durability(view, current))?;
     let (term, from_sub) = (view.term(), current.sub);
     Some(Step::Ask(Change::RuleBegin { term, from_sub, rule, agreed_by }))
 }
@@ -133,7 +133,7 @@ fn begin(view: &View<'_>, current: &ActiveRule) -> Option<Step> {
 /// A leader alone that stays so, but under another promise: until that is agreed,
 /// the rule is blocked as the old one says (C-3). Kept as quorum after the settings
 /// say async, a dead leader is waited for; kept as async, it is not, and loses.
-fn anew(view: &View<'_>, current: &ActiveRule) -> Option<Rule> {
+fn with_new_durability(view: &View<'_>, current: &ActiveRule) -> Option<Rule> {
     let differs = current.mode != view.state.settings.durability;
     (differs && current.rule.is_leader_only()).then(Rule::leader_only)
 }
@@ -147,18 +147,18 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
     let mut standbys: BTreeSet<MemberId> = BTreeSet::new();
     let stalls = !view.can_be_satisfied(current);
     for member in current.standbys() {
-        match standing(view, member, stalls) {
-            Standing::Fit => {
+        match health(view, member, stalls) {
+            StandbyHealth::Fit => {
                 standbys.insert(member.clone());
             }
-            Standing::Leaving => {}
-            Standing::Gone(by)
+            StandbyHealth::Leaving => {}
+            StandbyHealth::Gone(by)
                 if (by.is_empty() && !on(Mutant::AloneShrinks))
                     || (view.state.ctl.paused && !on(Mutant::PausedShrink)) =>
             {
                 standbys.insert(member.clone());
             }
-            Standing::Gone(by) => agreed_by.extend(by),
+            StandbyHealth::Gone(by) => agreed_by.extend(by),
         }
     }
     standbys.extend(view.wal_voters().map(|(id, _)| id).filter(|id| may_grow(view, id)));
@@ -194,7 +194,7 @@ fn stand_ins<'a>(view: &'a View<'_>, current: &'a Rule) -> impl Iterator<Item = 
     all.filter(|id| if current.names(id) { view.replies(id) } else { may_grow(view, id) })
 }
 
-enum Standing {
+enum StandbyHealth {
     /// It may stay.
     Fit,
     /// It wants or has to go, and the agreed state or its own word says so.
@@ -204,21 +204,21 @@ enum Standing {
 }
 
 /// `stalls`: commits wait, because too few reply.
-fn standing(view: &View<'_>, member: &MemberId, stalls: bool) -> Standing {
-    let Some(record) = view.state.member(member) else { return Standing::Leaving };
+fn health(view: &View<'_>, member: &MemberId, stalls: bool) -> StandbyHealth {
+    let Some(record) = view.state.member(member) else { return StandbyHealth::Leaving };
     if record.reinit || !record.is_wal_voter() {
-        return Standing::Leaving;
+        return StandbyHealth::Leaving;
     }
     let report = view.fresh(member, view.timing().shrink_ms);
     if report.is_some_and(|r| r.wants_out) {
-        return Standing::Gone(BTreeSet::from([member.node.clone()]));
+        return StandbyHealth::Gone(BTreeSet::from([member.node.clone()]));
     }
     // On a lossy network each standby is silent now and then, and another makes up for it.
     let lossy = !stalls && view.timers.link.is_lossy(view.now);
     if view.now.since(view.timers.phase_since) < view.shrink() || view.replies(member) || lossy {
-        return Standing::Fit;
+        return StandbyHealth::Fit;
     }
-    Standing::Gone(agreeing(view, member, report, stalls))
+    StandbyHealth::Gone(agreeing(view, member, report, stalls))
 }
 
 fn progress<'a>(view: &View<'a>, member: &MemberId) -> Option<&'a StandbyProgress> {
@@ -237,8 +237,8 @@ fn agreeing(view: &View<'_>, member: &MemberId, own: Option<&Report>, stalls: bo
         by.insert(member.node.clone());
     }
     for (node, heard) in view.peers {
-        let seated = view.state.members.get(node).is_some_and(Member::votes);
-        let other = seated && *node != member.node && *node != view.me.node;
+        let votes = view.state.members.get(node).is_some_and(Member::votes);
+        let other = votes && *node != member.node && *node != view.me.node;
         let recent = view.now.since(heard.at) < view.shrink();
         // One that has just been started has not heard anybody yet, which says nothing.
         let silent_ms = heard.report.hears.get(&member.node).unwrap_or(&heard.report.up_ms);

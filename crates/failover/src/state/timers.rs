@@ -49,7 +49,7 @@ pub struct Timers {
     /// Since when our rule change leads where nobody is left to acknowledge.
     pub nowhere_since: Option<Time>,
     /// The newest term that we had to give up because no standby reached our server.
-    pub severed: Term,
+    pub isolated: Term,
     /// When we first saw our own standing as it is.
     pub standing_since: Time,
     /// When our own agent last heard enough peers to be sure it leads.
@@ -128,7 +128,7 @@ impl Timers {
     }
 }
 
-/// What others must wait for.
+/// When the read leases and grants that this agent gave expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseExpiry {
     /// Since when this agent process runs, once it does: one before it may have said anything.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cluster::report::{Leading, Report, ServerReport, StandbyProgress};
 use cluster::state::{Control, Phase};
 use cluster::{ActiveRule, ClusterState, Durability, Lsn, Rule, Settings, Term, Vows};
-use failover::forecast::{self, Remake, Scene, Unwise};
+use failover::forecast::{self, ReinitImpact, Scene, Unwise};
 
 use crate::clarifications::{id, node, voter};
 
@@ -22,7 +22,7 @@ fn state(nodes: &[&str], rule: &[&str], durability: Durability) -> ClusterState 
 }
 
 /// What `reinit n2` comes to while `streaming` stream from n1.
-fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<Remake, Unwise> {
+fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, Unwise> {
     let row = |n: &&str| StandbyProgress {
         member: id(n),
         streaming: true,
@@ -45,7 +45,7 @@ fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<Remake, Unwise> 
 #[test]
 fn a_standby_that_commits_can_not_do_without_is_not_promised_to_leave() {
     let three = state(&["n1", "n2", "n3"], &["n2", "n3"], Durability::Quorum);
-    assert_eq!(foreseen(&three, &["n2", "n3"]), Ok(Remake::Leaves));
+    assert_eq!(foreseen(&three, &["n2", "n3"]), Ok(ReinitImpact::Leaves));
     let refused = foreseen(&three, &["n2"]).expect_err("n3 is away");
     assert_eq!(refused.code(), "TAN0625");
     assert!(refused.to_string().contains("commits wait for any 1 of n2, n3"), "{refused}");
@@ -56,21 +56,21 @@ fn a_standby_that_commits_can_not_do_without_is_not_promised_to_leave() {
     // n3 has left the rule already: every write would wait for the copy.
     let shrunk = state(&["n1", "n2", "n3"], &["n2"], Durability::Quorum);
     assert_eq!(foreseen(&shrunk, &["n2"]).map_err(|e| e.code()), Err("TAN0625"));
-    assert_eq!(foreseen(&shrunk, &["n2", "n3"]), Ok(Remake::Leaves), "n3 is let in first");
-    assert_eq!(foreseen(&shrunk, &[]), Ok(Remake::CommitsWait), "they do already, and this mends it");
+    assert_eq!(foreseen(&shrunk, &["n2", "n3"]), Ok(ReinitImpact::Leaves), "n3 is let in first");
+    assert_eq!(foreseen(&shrunk, &[]), Ok(ReinitImpact::CommitsWait), "they do already, and this mends it");
 }
 
 #[test]
 fn what_is_possible_is_said_as_it_is() {
     let two = state(&["n1", "n2"], &["n2"], Durability::Quorum);
-    assert_eq!(foreseen(&two, &["n2"]), Ok(Remake::CommitsWait));
+    assert_eq!(foreseen(&two, &["n2"]), Ok(ReinitImpact::CommitsWait));
     let relaxed = state(&["n1", "n2"], &["n2"], Durability::QuorumRelaxed);
-    assert_eq!(foreseen(&relaxed, &["n2"]), Ok(Remake::LeaderAlone));
+    assert_eq!(foreseen(&relaxed, &["n2"]), Ok(ReinitImpact::LeaderAlone));
     let out = state(&["n1", "n2", "n3"], &["n3"], Durability::Quorum);
-    assert_eq!(foreseen(&out, &["n3"]), Ok(Remake::Free));
+    assert_eq!(foreseen(&out, &["n3"]), Ok(ReinitImpact::Free));
     let mut revoking = two.clone();
     revoking.ctl.phase = Phase::Revoking;
-    assert_eq!(foreseen(&revoking, &["n2"]), Ok(Remake::Later));
+    assert_eq!(foreseen(&revoking, &["n2"]), Ok(ReinitImpact::Later));
     // While paused nobody is let into the rule.
     let mut paused = state(&["n1", "n2", "n3"], &["n2"], Durability::Quorum);
     paused.ctl.paused = true;

@@ -16,12 +16,12 @@ pub enum Loss {
     /// Nothing that was acknowledged: those who are heard have it all.
     Nothing,
     /// What only these have; never empty.
-    Of(Vec<Unknown>),
+    Of(Vec<WalAtRisk>),
 }
 
 /// What one node that is declared dead had.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unknown {
+pub struct WalAtRisk {
     /// Which.
     pub node: NodeId,
     /// Bytes of WAL beyond the next leader's position that it was known to
@@ -31,7 +31,7 @@ pub struct Unknown {
     pub heard_ms: Option<u64>,
 }
 
-impl fmt::Display for Unknown {
+impl fmt::Display for WalAtRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = &self.node;
         match (self.known_bytes, self.heard_ms) {
@@ -80,7 +80,7 @@ pub(super) fn of(
             let p = expected_evidence(scene, r, after.ctl.term).position?;
             (p.term <= base.term).then(|| if p < base { 0 } else { p.lsn.bytes_past(base.lsn) })
         });
-        Unknown { node: node.clone(), known_bytes, heard_ms: scene.age(node) }
+        WalAtRisk { node: node.clone(), known_bytes, heard_ms: scene.age(node) }
     };
     Loss::Of(dead.iter().filter(data).map(had).collect())
 }

@@ -26,7 +26,7 @@ pub struct Founding {
     /// Who goes on, the founder included.
     pub survivors: BTreeSet<NodeId>,
     /// Who is declared dead.
-    pub dead: Vec<Gone>,
+    pub dead: Vec<DeadMember>,
     /// Survivors that lose tags, or their maintenance, so that somebody leads and acknowledges.
     pub freed: Vec<NodeId>,
     /// Who would lead, from where, and what could be lost; `None` in a standby cluster.
@@ -35,7 +35,7 @@ pub struct Founding {
 
 /// One that is declared dead, and what is known of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gone {
+pub struct DeadMember {
     /// Who, and when it was last heard.
     pub who: Absent,
     /// Where its WAL ended then.
@@ -146,7 +146,7 @@ impl From<Refused> for Unfounded {
     }
 }
 
-impl fmt::Display for Gone {
+impl fmt::Display for DeadMember {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(end) = self.end else { return self.who.fmt(f) };
         write!(f, "{}, its WAL then ended at {end}", self.who)
@@ -210,7 +210,8 @@ pub fn founding(
     let forecast =
         after.standby().is_none().then(|| elected(scene, &after, &survivors, &dead)).transpose()?;
     let end = |n: &NodeId| scene.reports.get(n).and_then(|(r, _)| r.server.as_ref()).map(|s| s.end);
-    let gone = |n: &NodeId| Gone { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
+    let gone =
+        |n: &NodeId| DeadMember { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
     let may = |s: &ClusterState, n: &NodeId| s.members.get(n).map(|m| (m.leads(), m.acknowledges()));
     let freed = survivors.iter().filter(|n| may(state, n) != may(&after, n)).cloned().collect();
     Ok(Founding { state: after, survivors, freed, dead: dead.iter().map(gone).collect(), forecast })

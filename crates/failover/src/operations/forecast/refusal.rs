@@ -30,7 +30,7 @@ pub enum Unwise {
         seats: usize,
     },
     /// A copy is to be made anew whose member commits can't do without.
-    Needed(Needed),
+    Needed(RequiredStandby),
     /// A standby cluster would lose by it.
     Standby(Objection),
     /// Commits would have to wait for a server that is to be restarted.
@@ -155,7 +155,7 @@ impl fmt::Display for Absent {
 
 /// Nobody could acknowledge in a member's place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Needed {
+pub struct RequiredStandby {
     /// Who is to be made anew.
     pub node: NodeId,
     /// Whether it acknowledges now.
@@ -168,9 +168,9 @@ pub struct Needed {
     pub away: Vec<NodeId>,
 }
 
-impl fmt::Display for Needed {
+impl fmt::Display for RequiredStandby {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Needed { node, rule, .. } = self;
+        let RequiredStandby { node, rule, .. } = self;
         write!(
             f,
             "{node} can't be made anew now: commits wait for {rule}, and nobody else could acknowledge in its place"
@@ -178,7 +178,7 @@ impl fmt::Display for Needed {
     }
 }
 
-impl Needed {
+impl RequiredStandby {
     fn advice(&self) -> alloc::string::String {
         if self.paused {
             return "Nothing was changed; 'tanist resume' first: while paused nobody is let into the commit rule".into();

@@ -12,13 +12,13 @@ use cluster::report::Leading;
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term};
 
-use super::refusal::{Needed, Unwise};
+use super::refusal::{RequiredStandby, Unwise};
 use crate::standby_cluster;
 use crate::state::Scene;
 
 /// How a copy would be made anew. In words: what the member does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Remake {
+pub enum ReinitImpact {
     /// At once: no rule waits for it.
     Free,
     /// Others acknowledge in its place.
@@ -31,18 +31,18 @@ pub enum Remake {
     Later,
 }
 
-impl fmt::Display for Remake {
+impl fmt::Display for ReinitImpact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Remake::Free => "is made anew; no commit waits for it",
-            Remake::Leaves => "leaves the commit rule and is then made anew",
-            Remake::LeaderAlone => {
+            ReinitImpact::Free => "is made anew; no commit waits for it",
+            ReinitImpact::Leaves => "leaves the commit rule and is then made anew",
+            ReinitImpact::LeaderAlone => {
                 "leaves the commit rule and is then made anew; until it is back commits are on the leader's disk alone"
             }
-            Remake::CommitsWait => {
+            ReinitImpact::CommitsWait => {
                 "is made anew; commits wait until it has caught up, as nobody else may acknowledge them"
             }
-            Remake::Later => {
+            ReinitImpact::Later => {
                 "is made anew once a leader is open that lets it out of the commit rule; this agent hears of none now"
             }
         })
@@ -54,24 +54,24 @@ impl fmt::Display for Remake {
 /// # Errors
 /// Why it can't be done: as `ClusterState::apply` says, or that it would wait for
 /// another standby that is not there.
-pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Unwise> {
+pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpact, Unwise> {
     let state = scene.state;
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     if let Some(follows) = state.standby() {
         standby_cluster::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
-        return Ok(Remake::Free);
+        return Ok(ReinitImpact::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
     let leader = state.ctl.leader.as_ref().filter(|l| scene.is_heard(l));
     let leading = leader.and_then(|l| scene.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());
     let (Some(id), Some(newest), Some(leader)) = (state.member_id(node), newest, leader) else {
-        return Ok(Remake::Later);
+        return Ok(ReinitImpact::Later);
     };
     if !state.is_in_rules(&id) {
-        return Ok(Remake::Free);
+        return Ok(ReinitImpact::Free);
     }
-    let Some(leading) = leading else { return Ok(Remake::Later) };
+    let Some(leading) = leading else { return Ok(ReinitImpact::Later) };
     let others = state.members.iter().filter(|(n, m)| **n != *node && **n != leader.node && stays(m));
     let others: Vec<MemberId> = others.filter_map(|(n, _)| state.member_id(n)).collect();
     // As the leader judges it (`sync_standbys::wanted`): nobody is let in while paused.
@@ -80,22 +80,28 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<Remake, Un
         may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(scene, leading, m)
     };
     if others.iter().any(takes_its_place) {
-        return Ok(Remake::Leaves);
+        return Ok(ReinitImpact::Leaves);
     }
     if state.settings.durability != Durability::Quorum || state.is_alone(&leader.node) {
-        return Ok(Remake::LeaderAlone);
+        return Ok(ReinitImpact::LeaderAlone);
     }
     let lone = state.rules.len() == 1 && newest.rule.standbys().iter().eq([&id]);
     let acknowledges = replies(scene, leading, &id);
     if lone && (!acknowledges || others.is_empty()) {
-        return Ok(Remake::CommitsWait);
+        return Ok(ReinitImpact::CommitsWait);
     }
     if !lone && !state.is_bound(&id, attached(scene, &id)) {
-        return Ok(Remake::Free);
+        return Ok(ReinitImpact::Free);
     }
     let paused = others.iter().any(|m| replies(scene, leading, m));
     let away = others.into_iter().map(|m| m.node).collect();
-    Err(Unwise::Needed(Needed { node: node.clone(), acknowledges, rule: newest.rule.clone(), paused, away }))
+    Err(Unwise::Needed(RequiredStandby {
+        node: node.clone(),
+        acknowledges,
+        rule: newest.rule.clone(),
+        paused,
+        away,
+    }))
 }
 
 /// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no

@@ -8,7 +8,7 @@ use cluster::state::Phase;
 use cluster::{Durability, NodeId, Refused};
 
 use super::refusal::Unwise;
-use crate::operations::restart::{TooFew, missing};
+use crate::operations::restart::{AckShortfall, missing};
 use crate::state::{ALIVE_MS, Scene};
 
 /// A restart, as asked for.
@@ -42,8 +42,8 @@ pub fn restart(scene: Scene<'_>, by: &NodeId, order: &Order) -> Result<Turns, Un
     if state.ctl.phase != Phase::Open && state.standby().is_none() {
         return Err(Refused::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
     }
-    let seated = |n: &NodeId| state.members.get(n).is_some_and(Member::has_seat);
-    if let Some(unknown) = order.nodes.iter().find(|n| !seated(n)) {
+    let is_member = |n: &NodeId| state.members.get(n).is_some_and(Member::has_seat);
+    if let Some(unknown) = order.nodes.iter().find(|n| !is_member(n)) {
         return Err(Refused::NoSuchNode(unknown.clone()).into());
     }
     let named = |n: &NodeId| order.nodes.is_empty() || order.nodes.contains(n);
@@ -77,7 +77,7 @@ fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
     let id = state.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
     match missing(state, leading, state.settings.timing.shrink_ms, &id) {
         None => Ok(()),
-        Some(TooFew { there, needed }) => Err(Unwise::Awaited { node: node.clone(), there, needed }),
+        Some(AckShortfall { there, needed }) => Err(Unwise::Awaited { node: node.clone(), there, needed }),
     }
 }
 
