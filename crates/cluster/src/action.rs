@@ -5,11 +5,9 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lsn::{Lsn, Timeline};
-use crate::node::MemberId;
-use crate::rule::Rule;
-use crate::standby::Deed;
-use crate::term::Term;
+use crate::protocol::sync_rule::Rule;
+use crate::standby_cluster::Deed;
+use crate::types::{Lsn, MemberId, Term, Timeline};
 
 /// One deed on the own server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

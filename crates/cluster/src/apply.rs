@@ -8,20 +8,21 @@
 mod election;
 mod invitation;
 mod members;
+mod new_store;
+mod operations;
 mod operator;
 mod plans;
 mod rds;
-mod rules;
-mod standby;
+mod standby_cluster;
+mod sync_rule;
 mod trigger;
-mod upkeep;
 
-use crate::command::{Change, Command};
-use crate::node::NodeId;
-use crate::reason::Reason;
+use crate::command::{Change, Command, Step};
+use crate::history::Event;
+use crate::history::reason::Reason;
 use crate::refused::Refused;
-use crate::standby::Step;
-use crate::state::{ClusterState, Event, FIRST_LEVEL, HISTORY_MAX};
+use crate::state::{ClusterState, FIRST_LEVEL, HISTORY_MAX};
+use crate::types::NodeId;
 
 impl ClusterState {
     /// The state after `command`.
@@ -50,7 +51,7 @@ impl ClusterState {
     }
 
     fn change(&mut self, c: &Command) -> Result<(), Refused> {
-        standby::admit(self, &c.change)?;
+        standby_cluster::admit(self, &c.change)?;
         match &c.change {
             Change::Claim { cluster, settings, members, store, adopts, rds } => {
                 members::claim(self, c, cluster, settings, members, *store)?;
@@ -66,10 +67,10 @@ impl ClusterState {
             Change::BeginAndElect(ballot) => election::begin_and_elect(self, c, ballot),
             Change::Opened { .. } => election::opened(self, c),
             Change::RuleBegin { term, from_sub, rule, agreed_by } => {
-                rules::begin(self, c, *term, *from_sub, rule, agreed_by)
+                sync_rule::begin(self, c, *term, *from_sub, rule, agreed_by)
             }
-            Change::RuleEnd { term, keep, drop, lsn } => rules::end(self, c, *term, *keep, *drop, *lsn),
-            Change::Standby(step) => standby::step(self, c, step),
+            Change::RuleEnd { term, keep, drop, lsn } => sync_rule::end(self, c, *term, *keep, *drop, *lsn),
+            Change::Standby(step) => standby_cluster::step(self, c, step),
             Change::AddMember { node, registration } => members::add(self, c, node, registration),
             Change::RemoveMember { node } => members::remove(self, c, node),
             Change::Join { node, addresses, nonce } => members::join(self, c, node, addresses, *nonce),
@@ -84,14 +85,14 @@ impl ClusterState {
             Change::Pause => operator::pause(self, c, true),
             Change::Resume => operator::pause(self, c, false),
             Change::SetSettings { settings, from } => operator::settings(self, c, settings, *from),
-            Change::SetTags { node, tags } => upkeep::set_tags(self, c, node, tags),
-            Change::Maintain { node, on } => upkeep::maintain(self, c, node, *on),
+            Change::SetTags { node, tags } => operations::set_tags(self, c, node, tags),
+            Change::Maintain { node, on } => operations::maintain(self, c, node, *on),
             Change::Restart { servers, leader_first, anyway } => {
-                upkeep::restart(self, c, servers, *leader_first, *anyway)
+                operations::restart(self, c, servers, *leader_first, *anyway)
             }
-            Change::Restarted { member } => upkeep::restarted(self, c, member),
-            Change::CancelRestart { why } => upkeep::cancel_restart(self, c, why.as_deref()),
-            Change::Reload => upkeep::reload(self, c),
+            Change::Restarted { member } => operations::restarted(self, c, member),
+            Change::CancelRestart { why } => operations::cancel_restart(self, c, why.as_deref()),
+            Change::Reload => operations::reload(self, c),
             Change::Plan { at_ms, task } => plans::plan(self, c, *at_ms, task),
             Change::Unplan { id, outcome } => plans::unplan(self, c, *id, outcome.as_deref()),
             Change::CarryOut { id, change } => plans::carry_out(self, c, *id, change),
@@ -99,9 +100,9 @@ impl ClusterState {
             Change::Redeem { node, sha256, addresses } => {
                 invitation::redeem(self, c, node, sha256, addresses)
             }
-            Change::Raise { level } => upkeep::raise(self, c, *level),
-            Change::Contest { rival } => upkeep::contest(self, c, *rival),
-            Change::Record(incident) => upkeep::record(self, c, incident),
+            Change::Raise { level } => operations::raise(self, c, *level),
+            Change::Contest { rival } => operations::contest(self, c, *rival),
+            Change::Record(incident) => operations::record(self, c, incident),
         }
     }
 

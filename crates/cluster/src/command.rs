@@ -4,23 +4,21 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
-use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::incident::{INCIDENT_LEVEL, Incident};
-use crate::lineage::Lineage;
-use crate::lsn::{Lsn, Position, Timeline};
-use crate::node::{MemberId, NodeId};
+use crate::fleet::{self, Fleet};
+use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::plan::Task;
 use crate::policy::Settings;
-use crate::rds::{self, Fleet};
-use crate::rule::Rule;
-use crate::standby::Step;
-use crate::state::{FIRST_LEVEL, Phase, StoreId};
-use crate::term::Term;
+use crate::protocol::sync_rule::Rule;
+use crate::standby_cluster::{Order, Source};
+use crate::state::FIRST_LEVEL;
+use crate::types::{Lsn, MemberId, NodeId, StoreId, Term, Timeline};
 
 pub use crate::member::{Addresses, Kind, Member, MemberState, Registration, Tags, Ticket};
+pub use crate::protocol::ballot::{Ballot, Evidence};
+pub use crate::protocol::election::Trigger;
 
 /// A change, who asks for it, and when by that agent's wall clock (for history only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +55,7 @@ pub enum Change {
         /// Of the state that it was decided on; refused on any other.
         revision: u64,
         /// Which.
-        step: Box<rds::step::Step>,
+        step: Box<fleet::step::Step>,
     },
     /// End the current term and recruit for the next.
     BeginTerm {
@@ -268,6 +266,14 @@ pub enum Change {
 }
 
 impl Change {
+    /// The store's id, where this makes a cluster.
+    pub fn claimed_store(&mut self) -> Option<&mut u64> {
+        if let Change::Standby(Step::Begin { claim, .. }) = self {
+            return claim.claimed_store();
+        }
+        if let Change::Claim { store, .. } = self { Some(store) } else { None }
+    }
+
     /// The level below which it is refused (`state::LEVEL`). What was given one keeps it: it
     /// is written beside the change in the log, for builds that can't read the change itself.
     #[must_use]
@@ -279,79 +285,39 @@ impl Change {
     }
 }
 
-/// An election, as asked for.
+/// The changes of a standby cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ballot {
-    /// The term to be led.
-    pub term: Term,
-    /// By whom.
-    pub leader: MemberId,
-    /// What it rests on.
-    pub evidence: Vec<Evidence>,
-    /// The rule to open under.
-    pub rule: Rule,
-    /// The timeline that the leader's WAL is on.
-    pub parent_tli: Timeline,
-    /// The timeline to open; must be the next one.
-    pub tli: Timeline,
-}
-
-/// What one member's report proves for an election (protocol 1.3, 2.3).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Evidence {
-    /// Whose report.
-    pub member: MemberId,
-    /// Its durable promise.
-    pub promise: Term,
-    /// Its server acknowledges nothing in this term or earlier any more.
-    pub resigned: Term,
-    /// Where its WAL ends; `None` if it can't be told.
-    pub position: Option<Position>,
-    /// The history that position lies on.
-    pub lineage: Lineage,
-    /// Its leases have run out by time (async only, O-2).
-    pub time_fenced: bool,
-}
-
-/// Why a term may begin (C-13, O-3).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Trigger {
-    /// The leader's server is dead, by itself or fenced, and the leader said so.
-    Resigned {
-        /// Who said it.
-        leader: MemberId,
-        /// The newest term that it has resigned, durably.
+pub enum Step {
+    /// Make a cluster that follows from its first moment.
+    Begin {
+        /// A `Change::Claim`.
+        claim: Box<Change>,
+        /// Whom.
+        source: Source,
+    },
+    /// Stop taking writes and follow; or go on following by another link.
+    Follow {
+        /// The term in which this was judged.
         term: Term,
-        /// Why its agent killed the server; `None` if the server ended by itself.
-        #[serde(default)]
-        killed_because: Option<String>,
+        /// Whom.
+        source: Source,
+        /// See `Follows::rewinds_below`.
+        rewinds_below: Timeline,
     },
-    /// The same in a planned switchover: it shut its server down for its successor.
-    HandedOver {
-        /// Who did.
-        leader: MemberId,
-        /// Up to which term.
+    /// The leader's server is down for good.
+    Demoted(Evidence),
+    /// An operator wants it to take writes.
+    Promote {
+        /// The term in which this was judged.
         term: Term,
+        /// On what terms.
+        order: Order,
     },
-    /// Agents enough for an election miss the leader.
-    Missed {
-        /// Who.
-        by: BTreeSet<NodeId>,
-        /// For how long, the longest of them.
-        silent_ms: u64,
-    },
-    /// An operator asked.
-    Operator {
-        /// For whom.
-        to: Option<NodeId>,
-        /// Members declared dead, with what only they have (C-18).
-        accept_loss: BTreeSet<NodeId>,
-    },
-    /// A term stayed unopened for too long (O-3).
-    Stuck {
-        /// Where it was stuck.
-        phase: Phase,
-        /// For how long.
-        waited_ms: u64,
+    /// The election that ends a promotion.
+    TakeOver {
+        /// The word of who is to lead.
+        leader: Evidence,
+        /// The rule to open under.
+        rule: Rule,
     },
 }

@@ -7,7 +7,7 @@
 //! ```
 //! Observers are the `members` of the state, all of them witnesses. Instances have no agent and no seat.
 
-pub mod seen;
+pub mod observation;
 pub mod status;
 pub mod step;
 
@@ -19,9 +19,9 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{NODE_NAME_LENGTH_MAX, NodeId};
-use crate::state::ClusterState;
-use crate::term::Term;
+use crate::member::Member;
+use crate::types::node::NODE_NAME_LENGTH_MAX;
+use crate::types::{NodeId, Term};
 
 /// With fewer, nothing is done unasked: one zone's view would decide.
 pub const OBSERVERS_MIN: usize = 3;
@@ -291,8 +291,8 @@ impl Fleet {
     }
 
     /// Takes `instance` in, unless it is known or there is no room.
-    pub fn add(&mut self, instance: Instance, state: &ClusterState) {
-        let taken = |name: &NodeId| self.instances.contains_key(name) || state.members.contains_key(name);
+    pub fn add(&mut self, instance: Instance, members: &BTreeMap<NodeId, Member>) {
+        let taken = |name: &NodeId| self.instances.contains_key(name) || members.contains_key(name);
         let fits =
             self.instances.len() < INSTANCES_MAX && self.instances.values().all(|i| i.id != instance.id);
         if let Some(name) = label(&instance.id, taken).filter(|_| fits) {

@@ -1,57 +1,77 @@
-//! The words: what a cluster is, what is agreed about it, and what may be asked.
+//! The types that all other crates share, and the state machine that the store replicates.
 //!
-//! Every other crate speaks in these types and no crate below this one exists.
-//! `ClusterState::apply` is the one place where a change of what is agreed is
-//! judged; it refuses and never panics, because the same entry is applied by
-//! every voter and a panic there would take all of them down at once.
+//! [`ClusterState`] is everything that the members have agreed on. An agent proposes a [`Command`],
+//! and [`ClusterState::apply`] returns the next state, with a [`Reason`] in its history, or says why
+//! the command is [`Refused`]. It never panics: every voter applies the same entry, so a panic would
+//! stop all of them at once. What an agent only observes travels in its [`Report`], and what it may
+//! do to its own server is an [`Action`].
 //!
-//! Never reads a clock, never touches a file or a socket, never decides what a
-//! node should do next (that is `failover`).
+//! ```text
+//!   Command ──▶ ClusterState::apply ──▶ ClusterState ─┬─▶ crate `failover` ──▶ Action, Command
+//!                                             Report ─┘
+//! ```
+//!
+//! Each layer imports only those below it:
+//!
+//! | module | job |
+//! |---|---|
+//! | `apply` | validates and applies commands; builds the state of a forced new store |
+//! | `query`, `rds` | read-only questions: election safety, health, Raft voters, what RDS observers agree on |
+//! | `command`, `refused`, `report`, `action` | what agents exchange and carry out |
+//! | `state` | the cluster state |
+//! | `history` | events, their reasons, and incidents |
+//! | `standby_cluster`, `fleet`, `plan` | the state of standby clusters, of RDS instances and of scheduled tasks |
+//! | `protocol` | synchronous standby rules, elections, timeline histories, each member's persistent state |
+//! | `member`, `policy` | members and cluster-wide settings |
+//! | `types`, `mutant` | value types; deliberate bugs that test the simulator |
+//!
+//! This crate reads no clock, does no I/O, and does not decide what a node does next.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
 
-pub mod action;
-pub mod address;
+mod action;
 mod apply;
 pub mod command;
-mod difference;
-pub mod health;
-pub mod incident;
-pub mod lineage;
-pub mod local;
-pub mod lsn;
-pub mod member;
+mod fleet;
+mod history;
+mod member;
 pub mod mutant;
-pub mod node;
 pub mod plan;
 pub mod policy;
+mod protocol;
+mod query;
 pub mod rds;
-pub mod reason;
-pub mod recruited;
-pub mod redact;
-pub mod refounded;
-pub mod refused;
+mod refused;
 pub mod report;
-pub mod rule;
-pub mod seats;
-pub mod standby;
+pub mod standby_cluster;
 pub mod state;
-pub mod term;
-pub mod time;
+mod types;
 
 pub use action::Action;
 pub use command::Command;
-pub use lineage::Lineage;
-pub use local::Vows;
-pub use lsn::{Lsn, Position, Timeline};
-pub use node::{MemberId, NodeId};
-pub use policy::{Durability, Promotion, Settings, Timing};
-pub use reason::Reason;
+pub use history::incident;
+pub use history::reason::{self, Reason};
+pub use policy::{Durability, Promotion, Settings, Timing, redact};
+pub use protocol::hard_state::{self, Vows};
+pub use protocol::lineage::{self, Lineage};
+pub use protocol::sync_rule::{ActiveRule, Rule, Unsatisfiable};
+pub use query::{health, raft_voters, recruited};
 pub use refused::Refused;
 pub use report::Report;
-pub use rule::{ActiveRule, Rule};
 pub use state::ClusterState;
-pub use state::StoreId;
-pub use term::Term;
-pub use time::Time;
+pub use types::{
+    BadLsn, Lsn, MemberId, NodeId, Position, Store, StoreId, Term, Time, Timeline, address, node,
+};
+
+// Former paths that other crates still import.
+pub use {hard_state as local, raft_voters as seats};
+#[doc(hidden)]
+pub mod refounded {
+    pub use crate::Store;
+}
+#[doc(hidden)]
+pub mod standby {
+    pub use crate::command::Step;
+    pub use crate::standby_cluster::*;
+}

@@ -7,7 +7,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::NodeId;
+use crate::types::NodeId;
 
 /// A node as registered: what it is and where.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,14 +188,14 @@ impl Member {
     /// node whose copy is believed and that is not on its way out.
     #[must_use]
     pub fn is_data_voter(&self) -> bool {
-        self.kind == Kind::Data && self.is_believed()
+        self.kind == Kind::Data && self.is_trusted()
     }
 
     /// Whether a commit may wait for it: its WAL is believed, it is not on its way out, and no
     /// operator has said that none should.
     #[must_use]
     pub fn is_wal_voter(&self) -> bool {
-        self.kind.keeps_wal() && self.is_believed() && self.acknowledges()
+        self.kind.keeps_wal() && self.is_trusted() && self.acknowledges()
     }
 
     /// Whether a commit may wait for it where otherwise it would wait for ever: all that keeps it out
@@ -207,7 +207,7 @@ impl Member {
         willing && able && !self.is_wal_voter()
     }
 
-    fn is_believed(&self) -> bool {
+    fn is_trusted(&self) -> bool {
         self.state == MemberState::Voter && !self.leaving
     }
 

@@ -10,10 +10,10 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::NodeId;
+use crate::types::NodeId;
 
 /// Most plans at a time.
-pub const PLANS_MAX: usize = 32;
+pub(crate) const PLANS_MAX: usize = 32;
 
 /// Something that is to be done later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,8 @@
 //! What the operator decides for the whole cluster, and what may be decided.
 
+mod diff;
+pub mod redact;
+
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -106,7 +109,7 @@ impl Default for Settings {
 }
 
 /// The protocol level from which `Settings::proxy` and `CATCH_ALL_OFF` may be set.
-pub const PROXY_LEVEL: u32 = 3;
+const PROXY_LEVEL: u32 = 3;
 
 /// The line of `Settings::hba` that turns the built-in catch-all rule off. It is a valid rule, so that a
 /// tool that copies the lines without knowing this one still refuses the same clients.
@@ -125,9 +128,9 @@ pub fn is_proxy_sql(key: &str) -> bool {
 }
 
 /// Most standbys whose acknowledgement may be asked for.
-pub const ACKS_MAX: u32 = 8;
+const ACKS_MAX: u32 = 8;
 /// Highest rate that `pg_basebackup` can be held to, in MB/s.
-pub const CLONE_RATE_MAX_MB: u32 = 1024;
+const CLONE_RATE_MAX_MB: u32 = 1024;
 
 /// Parameters of PostgreSQL that a standby must not have below its leader's.
 pub const LIMITS: [&str; 5] = [
@@ -296,16 +299,16 @@ impl Timing {
     pub const DRIFT_PER_MILLE: u64 = 2;
 
     /// Longest of all patience: one day.
-    pub const LONGEST_MS: u64 = 86_400_000;
+    const LONGEST_MS: u64 = 86_400_000;
     /// δ, the longest that a message between agents takes while all is well.
-    pub const DELAY_MS: u64 = 100;
+    const DELAY_MS: u64 = 100;
     /// A heartbeat that waits for its leader's is so late, and a loop that stands
     /// still for less than the rest passes as being on time (20 + 100).
-    pub const LATE_MS: u64 = 120;
+    const LATE_MS: u64 = 120;
     /// The longest between two reads of the store by a leader that needs them.
-    pub const READ_MS: u64 = 400;
+    const READ_MS: u64 = 400;
     /// The longest from a new deadline until the guard is told.
-    pub const ARM_MS: u64 = 300;
+    const ARM_MS: u64 = 300;
 
     /// C-28: the inequalities that the proofs rest on.
     ///

@@ -2,12 +2,12 @@
 
 use alloc::string::String;
 
-use crate::node::{MemberId, NodeId};
-use crate::reason::Missing;
-use crate::rule::Rule;
-use crate::state::{Phase, StoreId};
-use crate::term::Term;
 use serde::{Deserialize, Serialize};
+
+use crate::history::reason::Missing;
+use crate::protocol::election::Phase;
+use crate::protocol::sync_rule::Rule;
+use crate::types::{MemberId, NodeId, StoreId, Term};
 
 /// A sentence that is fixed in the code, or was read off the wire.
 pub type Text = alloc::borrow::Cow<'static, str>;

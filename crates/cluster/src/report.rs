@@ -11,14 +11,12 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lineage::Lineage;
-use crate::local::Vows;
-use crate::lsn::{Lsn, Position};
-use crate::node::{MemberId, NodeId};
-use crate::rds::seen::Observation;
-use crate::standby::Look;
-use crate::state::{LEVEL, StoreId};
-use crate::term::Term;
+use crate::fleet::observation::Observation;
+use crate::protocol::hard_state::Vows;
+use crate::protocol::lineage::Lineage;
+use crate::standby_cluster::Look;
+use crate::state::LEVEL;
+use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term};
 
 /// In `ServerReport::pending_restart`, before the name of a slot that the server has no copy of yet.
 pub const UNCOPIED_SLOT: &str = "logical slot";

@@ -7,16 +7,14 @@
 //! ```
 //! Never holds a secret: of the source's password only a digest is agreed.
 
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Change, Evidence};
-use crate::state::Election;
-use crate::{ClusterState, Lineage, Lsn, Rule, Term, Timeline};
+use crate::protocol::lineage::Lineage;
+use crate::types::{Lsn, Term, Timeline};
 
 /// The cluster that is followed, and how it is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,43 +90,6 @@ pub struct Point {
     pub timeline: Timeline,
     /// Its end.
     pub lsn: Lsn,
-}
-
-/// The changes of a standby cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
-    /// Make a cluster that follows from its first moment.
-    Begin {
-        /// A `Change::Claim`.
-        claim: Box<Change>,
-        /// Whom.
-        source: Source,
-    },
-    /// Stop taking writes and follow; or go on following by another link.
-    Follow {
-        /// The term in which this was judged.
-        term: Term,
-        /// Whom.
-        source: Source,
-        /// See `Follows::rewinds_below`.
-        rewinds_below: Timeline,
-    },
-    /// The leader's server is down for good.
-    Demoted(Evidence),
-    /// An operator wants it to take writes.
-    Promote {
-        /// The term in which this was judged.
-        term: Term,
-        /// On what terms.
-        order: Order,
-    },
-    /// The election that ends a promotion.
-    TakeOver {
-        /// The word of who is to lead.
-        leader: Evidence,
-        /// The rule to open under.
-        rule: Rule,
-    },
 }
 
 /// What a member does to its server on behalf of the source.
@@ -285,37 +246,5 @@ impl fmt::Display for News {
             News::Asked => f.write_str("an operator wants this cluster promoted"),
             News::Promoted(how) => write!(f, "this cluster follows '{}' no longer; {how}", how.source),
         }
-    }
-}
-
-impl ClusterState {
-    /// What it follows, once its own leader has stopped.
-    #[must_use]
-    pub fn standby(&self) -> Option<&Follows> {
-        self.follows.as_deref().filter(|f| f.stage != Stage::Demoting)
-    }
-
-    /// Whether whoever leads is to shut down, with no successor.
-    #[must_use]
-    pub fn is_demoting(&self) -> bool {
-        self.follows.as_ref().is_some_and(|f| f.stage == Stage::Demoting)
-    }
-
-    /// The elections by which a past is judged (C-2): those since the last promotion. What lies
-    /// before is another cluster's affair, as with a database that was adopted.
-    #[must_use]
-    pub fn own_elections(&self) -> &[Election] {
-        let since = self.promoted.as_ref().map_or(Term(0), |p| p.term);
-        self.elections.get(self.elections.partition_point(|e| e.term < since)..).unwrap_or_default()
-    }
-}
-
-impl Change {
-    /// The store's id, where this makes a cluster.
-    pub fn claimed_store(&mut self) -> Option<&mut u64> {
-        if let Change::Standby(Step::Begin { claim, .. }) = self {
-            return claim.claimed_store();
-        }
-        if let Change::Claim { store, .. } = self { Some(store) } else { None }
     }
 }

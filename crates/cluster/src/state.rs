@@ -10,17 +10,20 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Kind, Member, MemberState};
-use crate::lsn::{Lsn, Position, Timeline};
+use crate::fleet::Fleet;
+use crate::history::incident::Incident;
+use crate::history::reason::Reason;
+use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::plan::Plan;
 use crate::policy::{Durability, Settings};
-use crate::rds::Fleet;
-use crate::reason::Reason;
-use crate::rule::{ActiveRule, Rule};
-use crate::standby::{Follows, Promoted};
-use crate::term::Term;
+use crate::protocol::sync_rule::ActiveRule;
+use crate::standby_cluster::{Follows, Promoted, Stage};
+use crate::types::{MemberId, NodeId, Term};
+
+pub use crate::history::Event;
+pub use crate::protocol::election::{Election, Opening, Phase};
+pub use crate::types::StoreId;
 
 /// Most events kept (decision 10).
 pub const HISTORY_MAX: usize = 1000;
@@ -34,16 +37,6 @@ pub const OLD_SETTINGS_MAX: usize = 16;
 pub const LEVEL: u32 = 3;
 /// The level of the first release, on which every cluster is claimed.
 pub const FIRST_LEVEL: u32 = 1;
-
-/// Which store a state comes from. One that was founded anew after the loss of its
-/// majority is another one, and whoever comes back with the old has to give way.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct StoreId {
-    /// Counts how often it was founded; 0 before there is a cluster.
-    pub generation: u64,
-    /// Random, given at the founding: two that were founded apart differ.
-    pub id: u64,
-}
 
 /// All that is agreed. `ClusterState::default()` is "there is no cluster yet".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,59 +133,6 @@ pub struct Control {
     pub since_ms: u64,
 }
 
-/// How far a term is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Phase {
-    /// Members are being recruited: no leader yet.
-    #[default]
-    Revoking,
-    /// A leader is named and opens its server.
-    Elected,
-    /// The leader takes writes.
-    Open,
-}
-
-/// One election (C-2).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Election {
-    /// Its term.
-    pub term: Term,
-    /// Who was elected.
-    pub leader: MemberId,
-    /// The timeline reserved for it.
-    pub tli: Timeline,
-    /// The timeline it grows from.
-    pub parent_tli: Timeline,
-    /// The leader's position when it was elected.
-    pub base: Position,
-    /// The rule it opens under.
-    pub rule: Rule,
-    /// Filled by `Opened`.
-    pub opened: Option<Opening>,
-}
-
-/// How a term opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Opening {
-    /// Where the parent timeline was left.
-    pub switch_lsn: Lsn,
-    /// The first transaction id of this term (C-17); 0 if unknown.
-    pub next_xid: u64,
-}
-
-impl Election {
-    /// Whether this election's timeline may leave its parent at `end`: where it
-    /// did, once opened; before that not below the position it was elected on.
-    #[must_use]
-    pub fn admits_switch(&self, end: Lsn) -> bool {
-        match &self.opened {
-            Some(o) => o.switch_lsn == end,
-            None => end >= self.base.lsn,
-        }
-    }
-}
-
 /// A switchover that an operator asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Switchover {
@@ -202,21 +142,6 @@ pub struct Switchover {
     pub at_ms: Option<u64>,
     /// When it was asked for, Unix milliseconds.
     pub asked_ms: u64,
-}
-
-/// One line of the cluster's history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    /// When, Unix milliseconds by the clock of whoever asked.
-    pub at_ms: u64,
-    /// The revision that it made.
-    pub revision: u64,
-    /// The term it made or happened in.
-    pub term: Term,
-    /// Who asked.
-    pub by: NodeId,
-    /// What and why.
-    pub reason: Reason,
 }
 
 impl ClusterState {
@@ -345,8 +270,7 @@ impl ClusterState {
     }
 
     /// Whether somebody who acknowledges is here to stay in another zone than `leader`.
-    #[must_use]
-    pub fn has_other_zone(&self, leader: &NodeId) -> bool {
+    pub(crate) fn has_other_zone(&self, leader: &NodeId) -> bool {
         let stays = |m: &Member| match m.state {
             MemberState::Voter | MemberState::Clone | MemberState::Catchup => !m.leaving,
             MemberState::Registered
@@ -392,5 +316,43 @@ impl ClusterState {
     #[must_use]
     pub fn last_elected(&self, member: &MemberId) -> Option<Term> {
         self.elections.iter().rev().find(|e| e.leader == *member).map(|e| e.term)
+    }
+
+    /// What it follows, once its own leader has stopped.
+    #[must_use]
+    pub fn standby(&self) -> Option<&Follows> {
+        self.follows.as_deref().filter(|f| f.stage != Stage::Demoting)
+    }
+
+    /// Whether whoever leads is to shut down, with no successor.
+    #[must_use]
+    pub fn is_demoting(&self) -> bool {
+        self.follows.as_ref().is_some_and(|f| f.stage == Stage::Demoting)
+    }
+
+    /// The elections by which a past is judged (C-2): those since the last promotion. What lies
+    /// before is another cluster's affair, as with a database that was adopted.
+    #[must_use]
+    pub fn own_elections(&self) -> &[Election] {
+        let since = self.promoted.as_ref().map_or(Term(0), |p| p.term);
+        self.elections.get(self.elections.partition_point(|e| e.term < since)..).unwrap_or_default()
+    }
+
+    /// The incidents in the history, newest first.
+    pub fn incidents(&self) -> impl Iterator<Item = &Incident> {
+        let reasons = self.history.iter().rev().map(|event| &event.reason);
+        reasons
+            .filter_map(|reason| if let Reason::Incident(incident) = reason { Some(incident) } else { None })
+    }
+
+    /// Whether `incident` repeats what the history says already.
+    pub(crate) fn has_recorded(&self, incident: &Incident) -> bool {
+        self.incidents().find(|last| last.subject == incident.subject).is_some_and(|last| {
+            if last.ended_ms.is_some() {
+                last.began_ms == incident.began_ms
+            } else {
+                incident.ended_ms.is_none()
+            }
+        })
     }
 }

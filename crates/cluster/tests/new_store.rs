@@ -5,9 +5,9 @@ mod common;
 use std::collections::BTreeSet;
 
 use cluster::command::{Addresses, Change, MemberState, Tags};
-use cluster::refounded::Store;
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, StoreId, Term};
+use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, Store, StoreId, Term};
+
 use common::*;
 
 fn found(s: &ClusterState, by: &str, dead: &[&str]) -> Result<ClusterState, Refused> {

@@ -16,7 +16,7 @@ use core::time::Duration;
 
 use cluster::command::Change;
 use cluster::report::{Leading, Progress, Report, ServerReport, WalTrust};
-use cluster::standby::Look;
+use cluster::standby_cluster::Look;
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, MemberId, NodeId, Term, Time, Vows};
 

@@ -15,10 +15,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::seen::{Panel, REACH_MS, Said};
+use cluster::rds::observation::{REACH_MS, Said};
 use cluster::rds::status::{BACKING_UP, is_ready};
 use cluster::rds::step::Step;
-use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS};
+use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS, Panel};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 

@@ -12,9 +12,9 @@ use alloc::collections::BTreeSet;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use cluster::command::{Change, Evidence, Kind, Member, MemberState};
+use cluster::command::{Change, Evidence, Kind, Member, MemberState, Step};
 use cluster::report::ServerState;
-use cluster::standby::{Follows, Order, Point, SourceEnd, Stage, Step};
+use cluster::standby_cluster::{Follows, Order, Point, SourceEnd, Stage};
 use cluster::state::Phase;
 use cluster::{Action, Durability, MemberId, Rule};
 

@@ -1,17 +1,19 @@
 //! The term change: `BeginTerm`, `Elect`, `Opened`.
 
 use super::trigger;
-use crate::command::{Ballot, Change, Command, Evidence, Kind, MemberState, Trigger};
-use crate::lineage::TIMELINE_STRIDE;
+use crate::command::{Change, Command};
+use crate::history::reason::{Missing, NotShown, Reason};
+use crate::member::{Kind, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::policy::Durability;
-use crate::reason::{Missing, NotShown, Reason};
-use crate::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
+use crate::protocol::ballot::{Ballot, Evidence};
+use crate::protocol::election::{Election, Opening, Phase, Trigger};
+use crate::protocol::lineage::TIMELINE_STRIDE;
+use crate::protocol::sync_rule::{ActiveRule, Rule};
+use crate::query::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
 use crate::refused::Refused;
-use crate::rule::{ActiveRule, Rule};
-use crate::state::{ClusterState, Election, Opening, Phase};
-use crate::term::Term;
+use crate::state::ClusterState;
+use crate::types::{MemberId, NodeId, Term};
 
 pub(super) fn begin(s: &mut ClusterState, c: &Command, term: Term, trigger: &Trigger) -> Result<(), Refused> {
     if term != s.ctl.term.next() {
@@ -131,7 +133,7 @@ fn check_pause(s: &ClusterState, candidate: &MemberId) -> Result<(), Refused> {
 }
 
 /// The candidate is fit, its evidence valid, and it reaches all that is needed.
-fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::Position, Refused> {
+fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Position, Refused> {
     let node = &b.leader.node;
     if s.member(&b.leader).is_none() {
         return Err(Refused::StaleIncarnation(b.leader.clone()));

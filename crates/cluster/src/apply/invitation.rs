@@ -1,10 +1,11 @@
 //! One-time tokens: given by name, good once, and for a while.
 
-use crate::command::{Addresses, Command, MemberState, Ticket};
-use crate::node::NodeId;
-use crate::reason::Reason;
+use crate::command::Command;
+use crate::history::reason::Reason;
+use crate::member::{Addresses, MemberState, Ticket};
 use crate::refused::Refused;
 use crate::state::ClusterState;
+use crate::types::NodeId;
 
 pub(super) fn invite(
     s: &mut ClusterState,

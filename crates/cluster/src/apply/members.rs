@@ -5,20 +5,20 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 
 use super::election::push_rule;
-use crate::command::{Addresses, Command, Kind, Member, MemberState, Registration};
-use crate::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
-use crate::lsn::{Position, Timeline};
+use crate::command::Command;
+use crate::history::reason::Reason;
+use crate::member::{Addresses, Kind, Member, MemberState, Registration};
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::policy::Settings;
-use crate::reason::Reason;
+use crate::protocol::election::{Election, Phase};
+use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
+use crate::protocol::sync_rule::{ActiveRule, Rule};
 use crate::refused::Refused;
-use crate::rule::{ActiveRule, Rule};
-use crate::state::{ClusterState, Election, FIRST_LEVEL, Phase, StoreId};
-use crate::term::Term;
+use crate::state::{ClusterState, FIRST_LEVEL};
+use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
 
 /// Most members, removed ones included.
-pub const MEMBERS_MAX: usize = 64;
+const MEMBERS_MAX: usize = 64;
 
 fn registered(r: &Registration) -> Member {
     let (kind, addresses, tags) = (r.kind, r.addresses.clone(), r.tags.clone());

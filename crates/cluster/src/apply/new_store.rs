@@ -11,18 +11,19 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::command::{Kind, Member, MemberState};
-use crate::lineage::TIMELINE_STRIDE;
-use crate::node::{MemberId, NodeId};
+use crate::history::reason::Reason;
+use crate::member::{Kind, Member, MemberState};
 use crate::policy::Durability;
-use crate::reason::Reason;
+use crate::protocol::election::Phase;
+use crate::protocol::lineage::TIMELINE_STRIDE;
 use crate::refused::Refused;
-use crate::state::{ClusterState, Phase, StoreId};
+use crate::state::ClusterState;
+use crate::types::{MemberId, NodeId, StoreId};
 
 /// Terms, rules and seats that are left out for each member before the founder, by name.
-pub const NUMBERS_APART: u64 = 1000;
+const NUMBERS_APART: u64 = 1000;
 /// The same of timelines, for so many elections: few, as a promotion lays a small file for each.
-pub const TIMELINES_APART: u32 = 16 * TIMELINE_STRIDE;
+pub(crate) const TIMELINES_APART: u32 = 16 * TIMELINE_STRIDE;
 
 impl ClusterState {
     /// The state with which `by` founds the store `id`: a term is due to begin, `dead` are
@@ -65,8 +66,8 @@ impl ClusterState {
         next.bury(dead);
         next.turn_round(dead);
         next.free_survivors(by);
-        next.seat_survivors();
-        next.recruit_anew(by, at_ms);
+        next.renumber_survivors();
+        next.begin_recruiting(by, at_ms);
         let (generation, dead) = (next.store.generation, dead.clone());
         next.record(at_ms, by, Reason::Refounded { generation, dead });
         Ok(next)
@@ -145,7 +146,7 @@ impl ClusterState {
         }
     }
 
-    fn seat_survivors(&mut self) {
+    fn renumber_survivors(&mut self) {
         let mut next = self.raft_id_next;
         for m in self.members.values_mut().filter(|m| m.has_seat()) {
             m.raft_id = next;
@@ -155,44 +156,10 @@ impl ClusterState {
     }
 
     /// As if an operator had asked for a term: pause does not bind its election.
-    fn recruit_anew(&mut self, by: &NodeId, at_ms: u64) {
+    fn begin_recruiting(&mut self, by: &NodeId, at_ms: u64) {
         self.ctl.phase = Phase::Revoking;
         self.ctl.coordinator = Some(by.clone());
         (self.ctl.preferred, self.ctl.target, self.ctl.asked) = (None, None, true);
         self.ctl.since_ms = at_ms;
-    }
-}
-
-/// What a state, or a report, of another store means to whoever is in `ours`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Store {
-    /// The same one, or one side knows none yet.
-    Same,
-    /// It was given up: what is said there is of no meaning here.
-    Older,
-    /// Ours was given up.
-    Newer,
-    /// Two were founded apart from the same one, and neither may go before the other.
-    Rival,
-}
-
-impl StoreId {
-    /// How `theirs` stands to this one.
-    #[must_use]
-    pub fn judge(self, theirs: StoreId) -> Store {
-        if self == theirs || self.generation == 0 || theirs.generation == 0 {
-            return Store::Same;
-        }
-        match theirs.generation.cmp(&self.generation) {
-            core::cmp::Ordering::Less => Store::Older,
-            core::cmp::Ordering::Greater => Store::Newer,
-            core::cmp::Ordering::Equal => Store::Rival,
-        }
-    }
-}
-
-impl core::fmt::Display for StoreId {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        write!(f, "{}-{:04x}", self.generation, self.id & 0xffff)
     }
 }

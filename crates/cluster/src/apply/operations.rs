@@ -7,22 +7,22 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use super::plans;
-use crate::command::{Command, Kind, Member, MemberState, Tags};
-use crate::incident::Incident;
-use crate::node::{MemberId, NodeId};
+use crate::command::Command;
+use crate::history::incident::Incident;
+use crate::history::reason::Reason;
+use crate::member::{Kind, Member, MemberState, Tags};
 use crate::plan::{Plan, Task};
 use crate::policy::Durability;
-use crate::reason::Reason;
-use crate::refounded;
 use crate::refused::Refused;
-use crate::state::{ClusterState, StoreId};
+use crate::state::ClusterState;
+use crate::types::{MemberId, NodeId, Store, StoreId};
 
 /// Longest delay of a delayed replica, in seconds: `recovery_min_apply_delay` is an `int` of milliseconds.
 pub const DELAY_MAX_S: u32 = 24 * 86_400;
 /// Longest name of a zone.
-pub const ZONE_BYTES_MAX: usize = 40;
+const ZONE_BYTES_MAX: usize = 40;
 
-fn seated<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
+fn current_member<'a>(s: &'a mut ClusterState, node: &NodeId) -> Result<&'a mut Member, Refused> {
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
     found.ok_or_else(|| Refused::NoSuchNode(node.clone()))
 }
@@ -39,7 +39,7 @@ fn must_be_kept(s: &ClusterState, node: &NodeId) -> Result<(), Refused> {
 
 pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &Tags) -> Result<(), Refused> {
     check_tags(s, node, tags)?;
-    let old = seated(s, node)?.tags.clone();
+    let old = current_member(s, node)?.tags.clone();
     if old == *tags {
         return Err(Refused::NothingToDo("it is tagged so already".into()));
     }
@@ -50,7 +50,7 @@ pub(super) fn set_tags(s: &mut ClusterState, c: &Command, node: &NodeId, tags: &
         must_be_kept(s, node)?;
     }
     let zoned = has_zones(s);
-    seated(s, node)?.tags = tags.clone();
+    current_member(s, node)?.tags = tags.clone();
     let leads = |m: &Member| m.kind == Kind::Data && m.has_seat() && m.tags.leads();
     if old.leads() && !tags.leads() && s.rds.is_none() && !s.members.values().any(leads) {
         return Err(Refused::BadTags { node: node.clone(), why: "nobody would be left who may lead".into() });
@@ -97,7 +97,7 @@ fn check_tags(s: &ClusterState, node: &NodeId, tags: &Tags) -> Result<(), Refuse
 }
 
 pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: bool) -> Result<(), Refused> {
-    if seated(s, node)?.maintenance == on {
+    if current_member(s, node)?.maintenance == on {
         // Of a leader it waits until another has taken over: that is called off as well.
         let begins = Task::Maintain { node: node.clone(), on: true };
         if let Some(id) = s.plans.iter().find(|p| !on && p.task == begins).map(|p| p.id) {
@@ -112,7 +112,7 @@ pub(super) fn maintain(s: &mut ClusterState, c: &Command, node: &NodeId, on: boo
     if on {
         must_be_kept(s, node)?;
     }
-    seated(s, node)?.maintenance = on;
+    current_member(s, node)?.maintenance = on;
     if !on {
         let task = |on| Task::Maintain { node: node.clone(), on };
         plans::forget_end(s, &task(true), &task(false));
@@ -137,7 +137,7 @@ pub(super) fn restart(
         return Err(Refused::NothingToDo("no server was named".into()));
     }
     for (node, pid) in servers {
-        let m = seated(s, node)?;
+        let m = current_member(s, node)?;
         if m.kind != Kind::Data {
             return Err(Refused::NothingToDo("a witness has no server".into()));
         }
@@ -152,7 +152,7 @@ pub(super) fn restarted(s: &mut ClusterState, c: &Command, member: &MemberId) ->
     if s.member(member).is_none() {
         return Err(Refused::StaleIncarnation(member.clone()));
     }
-    if seated(s, &member.node)?.restart.take().is_none() {
+    if current_member(s, &member.node)?.restart.take().is_none() {
         return Err(Refused::NothingToDo("nobody asked for its restart".into()));
     }
     s.note(c, Reason::Restarted(member.node.clone()));
@@ -183,7 +183,7 @@ pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
 
 /// Nothing is agreed on any more from here on, but for a new founding by an operator.
 pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), Refused> {
-    if s.store.judge(rival) != refounded::Store::Rival {
+    if s.store.judge(rival) != Store::Rival {
         return Err(Refused::NothingToDo("that store is no rival of this one".into()));
     }
     s.contested = Some(rival);

@@ -4,15 +4,17 @@ use alloc::format;
 use alloc::string::ToString;
 
 use super::election::check_fit;
+use super::operations::has_zones;
 use super::plans;
-use super::upkeep::has_zones;
-use crate::command::{Command, Kind, Member, MemberState};
-use crate::node::{MemberId, NodeId};
+use crate::command::Command;
+use crate::history::reason::Reason;
+use crate::member::{Kind, Member, MemberState};
 use crate::plan::Task;
 use crate::policy::{Durability, Settings};
-use crate::reason::Reason;
+use crate::protocol::election::Phase;
 use crate::refused::Refused;
-use crate::state::{ClusterState, OLD_SETTINGS_MAX, OldSettings, Phase, Switchover};
+use crate::state::{ClusterState, OLD_SETTINGS_MAX, OldSettings, Switchover};
+use crate::types::{MemberId, NodeId};
 
 pub(super) fn switchover(
     s: &mut ClusterState,

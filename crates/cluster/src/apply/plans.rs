@@ -2,12 +2,13 @@
 
 use alloc::string::ToString;
 
-use crate::command::{Change, Command, MemberState};
-use crate::node::NodeId;
+use crate::command::{Change, Command};
+use crate::history::reason::Reason;
+use crate::member::MemberState;
 use crate::plan::{PLANS_MAX, Plan, Task};
-use crate::reason::Reason;
 use crate::refused::Refused;
 use crate::state::ClusterState;
+use crate::types::NodeId;
 
 pub(super) fn plan(s: &mut ClusterState, c: &Command, at_ms: u64, task: &Task) -> Result<(), Refused> {
     if s.plans.len() >= PLANS_MAX {

@@ -4,12 +4,13 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::command::{Change, Command};
-use crate::node::NodeId;
-use crate::rds::step::{Deed, Order, Step};
-use crate::rds::{Fleet, INSTANCES_MAX, Instance, OBSERVERS_MIN, Shape, Standing};
-use crate::reason::Reason;
+use crate::fleet::step::{Deed, Order, Step};
+use crate::fleet::{Fleet, INSTANCES_MAX, Instance, OBSERVERS_MIN, Shape, Standing};
+use crate::history::reason::Reason;
+use crate::protocol::election::Phase;
 use crate::refused::Refused;
-use crate::state::{ClusterState, Phase};
+use crate::state::ClusterState;
+use crate::types::NodeId;
 
 /// Whether `change` means anything where no member has a server.
 pub(super) fn admits(change: &Change) -> bool {
@@ -22,7 +23,7 @@ pub(super) fn admits(change: &Change) -> bool {
 /// Term 1 is open at once: the primary was there before us.
 pub(super) fn claim(s: &mut ClusterState, c: &Command, fleet: &Fleet) -> Result<(), Refused> {
     fleet.policy.check().map_err(Refused::BadSettings)?;
-    s.settings.durability = crate::Durability::Async;
+    s.settings.durability = crate::policy::Durability::Async;
     s.rds = Some(Box::new(fleet.clone()));
     enter(s, c, Phase::Open);
     s.note(c, Reason::Rds(Box::new(Step::Open(fleet.primary.clone()))));
@@ -155,6 +156,6 @@ fn succeed(s: &ClusterState, fleet: &mut Fleet, name: &NodeId) {
         let (id, shape) = (old.id.successor(s.ctl.term), Shape { zone, ..old.shape.clone() });
         wanted.push(Instance { id, shape, standing: Standing::Wanted, ..Instance::default() });
     }
-    wanted.into_iter().for_each(|instance| fleet.add(instance, s));
+    wanted.into_iter().for_each(|instance| fleet.add(instance, &s.members));
     fleet.primary = name.clone();
 }

@@ -7,12 +7,18 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use super::election::{check_fit, check_opening_rule, push_rule};
-use crate::command::{Change, Command, Evidence, MemberState};
-use crate::lineage::TIMELINE_STRIDE;
-use crate::refounded::TIMELINES_APART;
-use crate::standby::{Follows, News, Order, Point, Promoted, Source, Stage, Step};
-use crate::state::{Control, Election, Phase};
-use crate::{ClusterState, Position, Reason, Refused, Rule, Term, Timeline};
+use crate::apply::new_store::TIMELINES_APART;
+use crate::command::{Change, Command, Step};
+use crate::history::reason::Reason;
+use crate::member::MemberState;
+use crate::protocol::ballot::Evidence;
+use crate::protocol::election::{Election, Phase};
+use crate::protocol::lineage::TIMELINE_STRIDE;
+use crate::protocol::sync_rule::Rule;
+use crate::refused::Refused;
+use crate::standby_cluster::{Follows, News, Order, Point, Promoted, Source, Stage};
+use crate::state::{ClusterState, Control};
+use crate::types::{Position, Term, Timeline};
 
 /// Refuses what would name a leader, or takes one.
 pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), Refused> {

@@ -3,16 +3,16 @@
 use alloc::collections::BTreeSet;
 
 use super::election::{may_be_leader_only, push_rule};
-use crate::command::{Command, Member};
-use crate::lsn::Lsn;
+use crate::command::Command;
+use crate::history::reason::Reason;
+use crate::member::Member;
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::policy::Durability;
-use crate::reason::Reason;
+use crate::protocol::election::Phase;
+use crate::protocol::sync_rule::Rule;
 use crate::refused::Refused;
-use crate::rule::Rule;
-use crate::state::{ClusterState, Phase};
-use crate::term::Term;
+use crate::state::ClusterState;
+use crate::types::{Lsn, MemberId, NodeId, Term};
 
 pub(super) fn begin(
     s: &mut ClusterState,

@@ -3,13 +3,14 @@
 use alloc::collections::BTreeSet;
 
 use super::election::check_fit;
-use crate::command::{Kind, Member, MemberState, Trigger};
+use crate::member::{Kind, Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::policy::Durability;
+use crate::protocol::election::{Phase, Trigger};
+use crate::protocol::sync_rule::ActiveRule;
 use crate::refused::Refused;
-use crate::rule::ActiveRule;
-use crate::state::{ClusterState, Phase};
+use crate::state::ClusterState;
+use crate::types::{MemberId, NodeId};
 
 /// C-13, and O-3 for terms that don't open.
 pub(super) fn check(s: &ClusterState, trigger: &Trigger) -> Result<(), Refused> {

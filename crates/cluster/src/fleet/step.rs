@@ -8,7 +8,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Instance, InstanceId, Policy, Shape};
-use crate::node::NodeId;
+use crate::types::NodeId;
 
 /// A change of a `Fleet`. It holds for one revision of the state, so of several observers one succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::NodeId;
-use crate::reason::Reason;
-use crate::state::ClusterState;
+use crate::types::NodeId;
 
 /// The level from which incidents are recorded.
 pub const INCIDENT_LEVEL: u32 = 2;
@@ -38,27 +36,6 @@ pub struct Incident {
     pub ended_ms: Option<u64>,
     /// How often it seemed to be over and came back.
     pub relapses: u32,
-}
-
-impl ClusterState {
-    /// The incidents in the history, newest first.
-    pub fn incidents(&self) -> impl Iterator<Item = &Incident> {
-        let reasons = self.history.iter().rev().map(|event| &event.reason);
-        reasons
-            .filter_map(|reason| if let Reason::Incident(incident) = reason { Some(incident) } else { None })
-    }
-
-    /// Whether `incident` repeats what the history says already.
-    #[must_use]
-    pub fn has_recorded(&self, incident: &Incident) -> bool {
-        self.incidents().find(|last| last.subject == incident.subject).is_some_and(|last| {
-            if last.ended_ms.is_some() {
-                last.began_ms == incident.began_ms
-            } else {
-                incident.ended_ms.is_none()
-            }
-        })
-    }
 }
 
 impl fmt::Display for Incident {

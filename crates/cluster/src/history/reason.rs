@@ -9,18 +9,15 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Tags, Trigger};
-use crate::incident::Incident;
-use crate::lsn::{Lsn, Position, Timeline};
-use crate::node::{MemberId, NodeId};
+use crate::fleet::step::Step;
+use crate::history::incident::Incident;
+use crate::member::Tags;
 use crate::plan::Plan;
-use crate::policy::Durability;
-use crate::rds::step::Step;
-use crate::redact;
-use crate::rule::Rule;
-use crate::standby::News;
-use crate::state::StoreId;
-use crate::term::Term;
+use crate::policy::{Durability, redact};
+use crate::protocol::election::Trigger;
+use crate::protocol::sync_rule::Rule;
+use crate::standby_cluster::News;
+use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term, Timeline};
 
 /// What happened to the cluster, and why.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use crate::policy::{Settings, Timing, is_proxy_sql};
 
 /// Most differences that are listed one by one.
-pub const LISTED_MAX: usize = 12;
+const LISTED_MAX: usize = 12;
 
 impl Settings {
     /// One line for each setting that differs in `new`, at most `LISTED_MAX` and one that counts the rest.

@@ -8,11 +8,9 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lineage::Lineage;
-use crate::lsn::Position;
-use crate::node::MemberId;
-use crate::rule::Rule;
-use crate::term::Term;
+use crate::protocol::lineage::Lineage;
+use crate::protocol::sync_rule::Rule;
+use crate::types::{MemberId, Position, Term};
 
 /// The durable promises of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

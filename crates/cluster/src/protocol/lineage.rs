@@ -11,10 +11,9 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::lsn::{Lsn, Timeline};
 use crate::mutant::{Mutant, on};
-use crate::state::Election;
-use crate::term::Term;
+use crate::protocol::election::Election;
+use crate::types::{Lsn, Term, Timeline};
 
 /// One line of a `.history` file: `timeline` was left at `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +39,7 @@ pub const INITDB_TIMELINE: Timeline = Timeline(1);
 /// From one election's timeline to the next one's. A server that is promoted by hand
 /// takes the first number that it has no history file of, so the odd one after its
 /// own: never one that an election gives to somebody else (protocol (k), I7).
-pub const TIMELINE_STRIDE: u32 = 2;
+pub(crate) const TIMELINE_STRIDE: u32 = 2;
 
 impl Lineage {
     /// The past of a directory fresh from `initdb`.

@@ -15,9 +15,8 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{Mutant, on};
-use crate::node::MemberId;
 use crate::policy::Durability;
-use crate::term::Term;
+use crate::types::{MemberId, Term};
 
 /// `ANY acks (standbys)`. Written only through `new`, so `acks == 0` exactly
 /// when `standbys` is empty (O-9: every rule with k = 0 is the leader-only rule).

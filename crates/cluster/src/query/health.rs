@@ -9,12 +9,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::lsn::Lsn;
-use crate::node::{MemberId, NodeId};
+use crate::protocol::election::Phase;
+use crate::protocol::sync_rule::Rule;
 use crate::report::{Leading, Report, ServerState, StandbyProgress};
-use crate::rule::Rule;
-use crate::state::{ClusterState, Phase};
-use crate::time::Time;
+use crate::state::ClusterState;
+use crate::types::{Lsn, MemberId, NodeId, Time};
 
 /// A position that should move has stalled after this long. Servers are probed every 750 ms.
 pub const STALL_LIMIT: Duration = Duration::from_secs(5);

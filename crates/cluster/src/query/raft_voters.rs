@@ -3,7 +3,8 @@
 
 use alloc::vec::Vec;
 
-use crate::state::{ClusterState, Phase};
+use crate::protocol::election::Phase;
+use crate::state::ClusterState;
 
 /// The next change of voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,9 +71,9 @@ fn away_from_the_leader(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Kind, Member, MemberState};
-    use crate::node::{MemberId, NodeId};
-    use crate::term::Term;
+    use crate::member::{Kind, Member, MemberState};
+    use crate::types::Term;
+    use crate::types::{MemberId, NodeId};
 
     fn state(seats: &[u64]) -> ClusterState {
         let mut state = ClusterState::default();

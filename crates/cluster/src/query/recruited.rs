@@ -19,15 +19,14 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::command::{Evidence, Member, MemberState};
-use crate::lsn::Position;
+use crate::history::reason::{Missing, NotShown};
+use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
-use crate::node::{MemberId, NodeId};
 use crate::policy::Durability;
-use crate::reason::{Missing, NotShown};
-use crate::rule::ActiveRule;
+use crate::protocol::ballot::Evidence;
+use crate::protocol::sync_rule::ActiveRule;
 use crate::state::ClusterState;
-use crate::term::Term;
+use crate::types::{MemberId, NodeId, Position, Term};
 
 /// Checks C-3 for term `term` over every active rule. Gives the position that a
 /// candidate must reach: everything acknowledged lies at or before it.
@@ -54,13 +53,13 @@ pub fn recruited(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Res
 /// reported for this term, so that it was read after the ack path was cut.
 #[must_use]
 pub fn is_valid(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
-    (evidence.promise == term || on(Mutant::StalePosition)) && is_believable(state, term, evidence)
+    (evidence.promise == term || on(Mutant::StalePosition)) && is_trusted(state, term, evidence)
 }
 
 /// Whether `evidence` holds a voter's position on a past that this cluster's
 /// elections gave out (C-2). Enough for a resigned leader, whose dead server
 /// acknowledges nothing whatever term it has promised since.
-fn is_believable(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
+fn is_trusted(state: &ClusterState, term: Term, evidence: &Evidence) -> bool {
     let voter = state.member(&evidence.member).is_some_and(|m| m.state == MemberState::Voter);
     voter
         && evidence.position.is_some_and(|p| p.term < term)
@@ -72,8 +71,12 @@ fn is_believable(state: &ClusterState, term: Term, evidence: &Evidence) -> bool 
 ///
 /// Say n1 resigned term 1 and its host died, and n2 and n3 answered term 2: n1's last
 /// report is evidence still, but the two are enough, and n1 is not named.
-#[must_use]
-pub fn relied_upon(state: &ClusterState, term: Term, base: Position, evidence: &[Evidence]) -> Vec<NodeId> {
+pub(crate) fn relied_upon(
+    state: &ClusterState,
+    term: Term,
+    base: Position,
+    evidence: &[Evidence],
+) -> Vec<NodeId> {
     let needed_for_it = |e: &Evidence| {
         let others: Vec<Evidence> = evidence.iter().filter(|o| o.member != e.member).cloned().collect();
         recruited(state, term, &others).map_or(true, |needed| base < needed)
@@ -83,8 +86,7 @@ pub fn relied_upon(state: &ClusterState, term: Term, base: Position, evidence: &
 }
 
 /// Whose rule of async ran out by time, with its end not known: a loss there may be.
-#[must_use]
-pub fn of_unknown_end(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Option<MemberId> {
+pub(crate) fn of_unknown_end(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Option<MemberId> {
     let mut cases = state.rules.iter().rev().map(|rule| Case { state, term, evidence, rule });
     cases.find(|c| c.time_fenced() && c.shown().is_none()).map(|c| c.rule.leader.clone())
 }
@@ -132,7 +134,7 @@ impl Case<'_> {
         let resigned = |e: &&Evidence| {
             e.member == self.rule.leader && (e.resigned >= self.rule.term || on(Mutant::TailUnresigned))
         };
-        let believable = |e: &&Evidence| is_believable(self.state, self.term, e);
+        let believable = |e: &&Evidence| is_trusted(self.state, self.term, e);
         self.evidence.iter().filter(believable).find(resigned).and_then(|e| e.position)
     }
 

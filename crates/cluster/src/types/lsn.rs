@@ -11,7 +11,7 @@ use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{Mutant, on};
-use crate::term::Term;
+use crate::types::term::Term;
 
 /// A byte position in the WAL, as PostgreSQL prints it: `16/B374D848`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

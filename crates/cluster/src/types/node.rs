@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// Longest node name. Leaves room for `_<incarnation>` and `tanist_` in
 /// PostgreSQL's 63 bytes for `application_name` and slot names.
-pub const NODE_NAME_LENGTH_MAX: usize = 40;
+pub(crate) const NODE_NAME_LENGTH_MAX: usize = 40;
 
 /// A node's name: lower-case letters, digits and inner dashes, starting with a
 /// letter. No underscore, so `MemberId` and slot names stay unambiguous.

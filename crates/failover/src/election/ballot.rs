@@ -10,12 +10,11 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use cluster::command::{Ballot, Change, Evidence, Kind, Member, MemberState};
-use cluster::local::Vows;
 use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
 use cluster::report::{Recruited, ServerState};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline};
+use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline, Vows};
 
 use crate::election::wal_trust;
 use crate::lease;

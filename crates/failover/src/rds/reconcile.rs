@@ -7,10 +7,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use cluster::NodeId;
-use cluster::rds::seen::{Description, NOT_FOUND, Panel, REACH_MS};
+use cluster::rds::observation::{Description, NOT_FOUND, REACH_MS};
 use cluster::rds::status::{is_operational, is_ready};
 use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Instance, Standing};
+use cluster::rds::{Instance, Panel, Standing};
 use cluster::state::Phase;
 
 use super::replica::{creation, exclusion};
@@ -84,7 +84,7 @@ pub fn survey(panel: &Panel<'_>, described: &Described, listed: &[Description]) 
     let joins =
         |one: &&Description| primary.replicas.contains(&one.instance.id) && exclusion(one, primary).is_none();
     for one in listed.iter().filter(joins) {
-        fleet.add(Instance { id: one.instance.id.clone(), ..Instance::default() }, panel.state);
+        fleet.add(Instance { id: one.instance.id.clone(), ..Instance::default() }, &panel.state.members);
     }
     (fleet.instances != panel.fleet.instances).then_some(Step::Survey(fleet.instances))
 }

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 
-use cluster::rds::seen::{Description, EXCLUDE_TAG};
+use cluster::rds::observation::{Description, EXCLUDE_TAG};
 use cluster::rds::step::{Deed, Order};
 use cluster::rds::{Instance, InstanceId, Shape, Storage};
 

@@ -1,6 +1,6 @@
 //! Classifies the instance statuses of RDS for failover decisions and for commands that wait.
 
-use cluster::rds::seen::NOT_FOUND;
+use cluster::rds::observation::NOT_FOUND;
 use cluster::rds::status::{is_operational, is_ready};
 
 /// What a `DBInstanceStatus` means for an instance that does not answer.

@@ -13,7 +13,7 @@ use core::time::Duration;
 use cluster::Action;
 use cluster::command::{Change, Member, MemberState};
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby::{Deed, Follows, Sight};
+use cluster::standby_cluster::{Deed, Follows, Sight};
 
 use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
 use crate::state::View;

@@ -8,7 +8,7 @@ use alloc::string::String;
 
 use cluster::command::Member;
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby::{Follows, Look, Order, Point, Promoted, Sight, Source, SourceEnd, Stage};
+use cluster::standby_cluster::{Follows, Look, Order, Point, Promoted, Sight, Source, SourceEnd, Stage};
 use cluster::{ClusterState, Lsn, NodeId};
 
 use super::follow::is_precious;

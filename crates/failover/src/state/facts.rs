@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
 use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
-use cluster::standby::Deed;
+use cluster::standby_cluster::Deed;
 use cluster::state::FIRST_LEVEL;
 use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
 

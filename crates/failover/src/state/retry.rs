@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-use cluster::standby::Deed;
+use cluster::standby_cluster::Deed;
 use cluster::{Action, Time};
 
 /// First wait after a failure; doubles with each further one.

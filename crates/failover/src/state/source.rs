@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 
-use cluster::standby::{Deed, Look, Sight};
+use cluster::standby_cluster::{Deed, Look, Sight};
 use cluster::{Lsn, Term, Time, Timeline};
 
 /// What a member knows of the source, and of its server's way there.

@@ -39,7 +39,8 @@ impl Cluster {
             member: Some(id(name)),
             promise: Term(1),
             last_rule_seen: None,
-            promoting: (name == "n1").then_some(cluster::local::Promoting { term: Term(1), next_xid: 0 }),
+            promoting: (name == "n1")
+                .then_some(cluster::hard_state::Promoting { term: Term(1), next_xid: 0 }),
             ..Vows::default()
         };
         let facts = Facts::new(node(name), 100 + now_ms, Kind::Data, vows);

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Change, Kind, Member, MemberState};
-use cluster::rds::seen::{Answer, Description, Observation, Panel, Said, Sighting};
+use cluster::rds::observation::{Answer, Description, Observation, Said, Sighting};
 use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Policy, Storage};
+use cluster::rds::{Fleet, Instance, InstanceId, Panel, Policy, Storage};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
 use failover::rds::events::{Backups, Stage, is_backing_up};
@@ -52,8 +52,8 @@ impl World {
         };
         let policy = Policy { fence_groups: [("east".into(), "sg-1".into())].into(), ..Policy::default() };
         let mut fleet = Fleet::of(policy, instance("shop", "east"), &node("o1")).expect("it has a name");
-        fleet.add(instance("near", "east"), &state);
-        fleet.add(instance("far", "west"), &state);
+        fleet.add(instance("near", "east"), &state.members);
+        fleet.add(instance("far", "west"), &state.members);
         (state.rds, state.ctl.term, state.ctl.phase) = (Some(Box::new(fleet)), Term(1), Phase::Open);
         let silent = Sighting { silent_ms: 3000, answer: None, ..answering(true, 9, 0) };
         let each =

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::command::{Change, Command, Evidence, Kind, MemberState, Trigger};
+use cluster::command::{Change, Command, Evidence, Kind, MemberState, Step, Trigger};
 use cluster::lineage::Branch;
 use cluster::recruited::recruited;
 use cluster::report::{Report, ServerReport, ServerState};
-use cluster::standby::{Deed, Look, Notice, Order, Point, Sight, Source, SourceEnd, Step};
+use cluster::standby_cluster::{Deed, Look, Notice, Order, Point, Sight, Source, SourceEnd};
 use cluster::state::Phase;
 use cluster::{Action, ClusterState, Lineage, Lsn, Position, Rule, Term, Timeline, Vows};
 use failover::forecast::Scene;

@@ -1,0 +1,8 @@
+//! The data of the failover protocol (docs/protocol.md): synchronous standby rules, elections,
+//! timeline histories, and what each member persists.
+
+pub mod ballot;
+pub mod election;
+pub mod hard_state;
+pub mod lineage;
+pub mod sync_rule;

@@ -1,0 +1,5 @@
+//! Read-only questions about the cluster state and the members' reports.
+
+pub mod health;
+pub mod raft_voters;
+pub mod recruited;

@@ -1,0 +1,136 @@
+//! Clusters on Amazon RDS (docs/rds.md): combines the reports of the reachable observers, and exports
+//! the types that describe the instances.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use crate::fleet::observation::{Answer, Observation, REACH_MS, Said, Sighting};
+use crate::fleet::status::is_ready;
+use crate::report::Report;
+use crate::state::ClusterState;
+use crate::types::NodeId;
+
+pub use crate::fleet::{
+    Fleet, INSTANCES_MAX, Instance, InstanceId, OBSERVERS_MIN, PROXY_LEASE_MS, Policy, Shape, Standing,
+    Storage, observation, status, step,
+};
+
+// A former path that other crates still import.
+#[doc(hidden)]
+pub mod seen {
+    pub use super::Panel;
+    pub use super::observation::*;
+}
+
+/// The observers that are heard now.
+pub struct Panel<'a> {
+    /// What is agreed.
+    pub state: &'a ClusterState,
+    /// Its instances.
+    pub fleet: &'a Fleet,
+    /// Each one's word, and its age.
+    pub heard: BTreeMap<&'a NodeId, (&'a Observation, u64)>,
+}
+
+impl<'a> Panel<'a> {
+    /// `None` for a cluster that runs its own servers.
+    #[must_use]
+    pub fn of(state: &'a ClusterState, reports: &'a BTreeMap<NodeId, (Report, u64)>) -> Option<Panel<'a>> {
+        let fleet = state.rds.as_deref()?;
+        let counts =
+            |r: &Report, age: u64| age < PROXY_LEASE_MS && state.member(&r.member).is_some_and(|m| m.votes());
+        let heard = reports.iter().filter(|(_, (report, age))| counts(report, *age));
+        let heard = heard.filter_map(|(name, (report, age))| Some((name, (report.rds.as_deref()?, *age))));
+        Some(Panel { state, fleet, heard: heard.collect() })
+    }
+
+    /// How many observers have a vote.
+    #[must_use]
+    pub fn seats(&self) -> usize {
+        self.state.members.values().filter(|m| m.votes()).count()
+    }
+
+    /// Whether so many are more than half.
+    #[must_use]
+    pub fn is_majority(&self, count: usize) -> bool {
+        count * 2 > self.seats()
+    }
+
+    /// Who sees `name` how, and the age of that word.
+    pub fn sightings(&self, name: &NodeId) -> impl Iterator<Item = (&'a NodeId, &'a Sighting, u64)> {
+        self.heard.iter().filter_map(move |(who, (o, age))| Some((*who, o.sightings.get(name)?, *age)))
+    }
+
+    /// The newest answer of `name` and its age, unless it is missed since.
+    #[must_use]
+    pub fn answer(&self, name: &NodeId) -> Option<(Answer, u64)> {
+        let all = self
+            .sightings(name)
+            .filter_map(|(_, s, age)| s.answer.map(|(a, ms)| (a, ms.saturating_add(age))));
+        all.min_by_key(|(_, ms)| *ms).filter(|(_, ms)| *ms < self.fleet.policy.gone_after_ms)
+    }
+
+    /// Whether `name` has just taken a write of some observer's.
+    #[must_use]
+    pub fn writes(&self, name: &NodeId) -> bool {
+        self.answer(name).is_some_and(|(answer, _)| answer.wrote)
+    }
+
+    /// What Amazon last told each observer about `name`, and its age.
+    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a Said, u64)> {
+        let all = self.sightings(name);
+        all.filter_map(|(_, s, age)| s.said.as_ref().map(|(said, ms)| (said, ms.saturating_add(age))))
+    }
+
+    /// The newest of those.
+    #[must_use]
+    pub fn said(&self, name: &NodeId) -> Option<(&'a Said, u64)> {
+        self.all_said(name).min_by_key(|(_, ms)| *ms)
+    }
+
+    /// Why replica `name` must not be promoted, according to any observer that reaches its region.
+    #[must_use]
+    pub fn exclusion(&self, name: &NodeId) -> Option<&'a str> {
+        self.all_said(name).filter(|(_, age)| *age < REACH_MS).find_map(|(said, _)| said.excluded.as_deref())
+    }
+
+    /// Whether replica `name` has received WAL within `ms`.
+    #[must_use]
+    pub fn has_moved(&self, name: &NodeId, ms: u64) -> bool {
+        self.sightings(name).any(|(_, s, age)| s.moved_ms.is_some_and(|moved| moved.saturating_add(age) < ms))
+    }
+
+    /// Replica `name` has all that was committed longer ago than this. CloudWatch stands in for a server that
+    /// has replayed no commit since its start.
+    #[must_use]
+    pub fn complete_ms(&self, name: &NodeId) -> Option<u64> {
+        let (answer, age) = self.answer(name).filter(|(answer, _)| !answer.wrote)?;
+        let by_cloudwatch = || self.said(name).and_then(|(said, age)| Some(said.lag_ms?.saturating_add(age)));
+        answer.lag_ms.map(|lag| lag.saturating_add(age)).or_else(by_cloudwatch)
+    }
+
+    /// Whether proxies may be sent to the primary of the term that we know.
+    ///
+    /// Say a region is cut off with the primary, a proxy and one observer, and the other two promote a replica:
+    /// all that is written here from then on is lost. So this observer vouches only while it hears a majority
+    /// that knows no later term.
+    #[must_use]
+    pub fn vouches(&self) -> bool {
+        self.is_majority(self.heard.len()) && self.heard.values().all(|(o, _)| o.term <= self.state.ctl.term)
+    }
+
+    /// The answer of replica `name`, if RDS would promote it, by a word that is younger than `within_ms`.
+    ///
+    /// # Errors
+    /// Why not, in words that follow its name.
+    pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<Answer, String> {
+        let (answer, _) = self.answer(name).ok_or("does not answer")?;
+        let (said, _) =
+            self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
+        match self.exclusion(name) {
+            Some(why) => Err(why.into()),
+            None if is_ready(&said.status) || answer.wrote => Ok(answer),
+            None => Err(alloc::format!("is '{}'", said.status)),
+        }
+    }
+}
