@@ -1,7 +1,10 @@
-//! The laws: I1 to I15 of docs/protocol.md, as far as histories can show them.
+//! The invariants of docs/protocol.md that a client's history can show to be broken, one to a file.
 
 pub mod ack_durable;
 pub mod append;
 pub mod no_resurrect;
-pub mod one_at_a_time;
+pub mod one_acker;
 pub mod register;
+
+// The former name, which other crates still import.
+pub use one_acker as one_at_a_time;

@@ -1,9 +1,10 @@
-//! Histories and the laws they must obey.
+//! Checks what clients were told against what the servers hold.
 //!
-//! A history is what clients were told; a law says what must then be true of
-//! what members hold. One law a file, each with its source.
+//! A test records each write as an [`Operation`] in a [`History`]; the list and register workloads
+//! use the types in [`append`] and [`register`]. The functions in [`invariant`] take that record, and
+//! the data read back from the members, and return the violations. [`gap`] measures write downtime.
 //!
-//! Never talks to a server: whoever made the history reads the members back.
+//! This crate does no I/O: the caller records the history and reads the members.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;
@@ -11,7 +12,10 @@ extern crate alloc;
 pub mod append;
 pub mod gap;
 pub mod history;
-pub mod law;
+pub mod invariant;
 pub mod register;
 
 pub use history::{Fate, History, Operation};
+
+// The former name, which other crates still import.
+pub use invariant as law;

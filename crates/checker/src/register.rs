@@ -2,7 +2,7 @@
 //! 1, 2, 3 and so on, and any number of readers.
 //!
 //! With one writer a key and rising values "linearizable" needs no search: each
-//! read has a least and a most value that it may give (law/register.rs).
+//! read has a least and a most value that it may give (invariant/register.rs).
 
 use core::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Deliberate mistakes in the thinking code, to prove that the simulator's laws
+//! Deliberate mistakes in the thinking code, to prove that the simulator's invariants
 //! would find them. Nothing that ships can switch one on: without the feature
 //! `mutants`, which only the simulator asks for, `on` is constantly false.
 

@@ -196,7 +196,7 @@ impl Cup<'_> {
 }
 
 /// What must hold in every state that was agreed.
-fn laws(s: &ClusterState) {
+fn check_invariants(s: &ClusterState) {
     assert!(!s.rules.is_empty(), "somebody's rule is always in force");
     let subs: BTreeSet<u64> = s.rules.iter().map(|r| r.sub).collect();
     assert_eq!(subs.len(), s.rules.len(), "no rule number twice");
@@ -261,7 +261,7 @@ proptest! {
             let before = state.clone();
             match state.apply(&command) {
                 Ok(next) => {
-                    laws(&next);
+                    check_invariants(&next);
                     steps(&state, &next);
                     state = next;
                 }
