@@ -298,7 +298,7 @@ fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
     if is_due && has_other && !fleet.is_deposed() && panel.said(name).is_none_or(|(_, age)| age >= REACH_MS) {
         return Ok(Step::Abandon(format!("RDS does not answer for {name}")));
     }
-    if is_due && upkeep::reaches(panel, me, name) {
+    if is_due && reconcile::reaches(panel, me, name) {
         return Ok(Step::Try);
     }
     Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))
