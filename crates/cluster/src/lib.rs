@@ -53,7 +53,7 @@ pub use command::Command;
 pub use history::incident;
 pub use history::reason::{self, Reason};
 pub use policy::{Durability, Promotion, Settings, Timing, redact};
-pub use protocol::hard_state::{self, Vows};
+pub use protocol::election_state::{self, Vows};
 pub use protocol::lineage::{self, Lineage};
 pub use protocol::sync_rule::{ActiveRule, Rule, Unsatisfiable};
 pub use query::{health, raft_voters, recruited};
@@ -65,7 +65,7 @@ pub use types::{
 };
 
 // Former paths that other crates still import.
-pub use {hard_state as local, raft_voters as seats};
+pub use {election_state as local, raft_voters as seats};
 #[doc(hidden)]
 pub mod refounded {
     pub use crate::Store;

@@ -3,6 +3,6 @@
 
 pub mod ballot;
 pub mod election;
-pub mod hard_state;
+pub mod election_state;
 pub mod lineage;
 pub mod sync_rule;

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::observation::Observation;
-use crate::protocol::hard_state::Vows;
+use crate::protocol::election_state::Vows;
 use crate::protocol::lineage::Lineage;
 use crate::standby_cluster::Look;
 use crate::state::LEVEL;

@@ -9,7 +9,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState};
-use cluster::hard_state::Rebuild;
+use cluster::election_state::Rebuild;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{ServerReport, ServerState};
 use cluster::state::Phase;

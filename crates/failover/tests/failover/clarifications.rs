@@ -270,7 +270,7 @@ fn c25_a_server_that_writes_and_does_not_lead_keeps_the_deadline_that_it_had() {
 #[test]
 fn a_restarted_agent_fences_no_server_that_leads_in_a_term_it_has_not_heard_of_yet() {
     let mut scene = Scene::of("n2", 10_000);
-    scene.me.vows.promoting = Some(cluster::hard_state::Promoting { term: Term(2), next_xid: 0 });
+    scene.me.vows.promoting = Some(cluster::election_state::Promoting { term: Term(2), next_xid: 0 });
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..ServerReport::default() });
     let said = decide(&scene.view());
     assert_eq!((said.action, said.waiting), (None, Some(failover::Waiting::News)));

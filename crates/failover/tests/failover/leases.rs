@@ -40,7 +40,7 @@ impl Cluster {
             promise: Term(1),
             last_rule_seen: None,
             promoting: (name == "n1")
-                .then_some(cluster::hard_state::Promoting { term: Term(1), next_xid: 0 }),
+                .then_some(cluster::election_state::Promoting { term: Term(1), next_xid: 0 }),
             ..Vows::default()
         };
         let facts = Facts::new(node(name), 100 + now_ms, Kind::Data, vows);
