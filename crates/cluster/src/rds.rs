@@ -1,330 +1,136 @@
-//! A cluster whose servers Amazon runs: what its observers agree on (docs/rds.md).
-//!
-//! ```text
-//!   Open ── Revoke ─▶ Revoking ── Elect ─▶ Elected ── Try, Depose, Open ─▶ Open, with another primary
-//!    ▲                 │   ▲                  │
-//!    └───── Open ──────┘   └──── Abandon ─────┘          Revoke and Abandon begin a term
-//! ```
-//! Observers are the `members` of the state, all of them witnesses. Instances have no agent and no seat.
-
-pub mod seen;
-pub mod status;
-pub mod step;
+//! Clusters on Amazon RDS (docs/rds.md): combines the reports of the reachable observers, and exports
+//! the types that describe the instances.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-use core::fmt;
+use alloc::string::String;
 
-use serde::{Deserialize, Serialize};
-
-use crate::node::{NODE_NAME_LENGTH_MAX, NodeId};
+use crate::fleet::observation::{Answer, Observation, REACH_MS, Said, Sighting};
+use crate::fleet::status::is_ready;
+use crate::report::Report;
 use crate::state::ClusterState;
-use crate::term::Term;
+use crate::types::NodeId;
 
-/// With fewer, nothing is done unasked: one zone's view would decide.
-pub const OBSERVERS_MIN: usize = 3;
-/// RDS gives an instance 15 read replicas; the rest is for what failovers leave behind.
-pub const INSTANCES_MAX: usize = 64;
-/// A proxy that is cut off sends writes for so long after the others could have agreed on a new term.
-pub const PROXY_LEASE_MS: u64 = 2_000;
-/// Longest `DBInstanceIdentifier`.
-const IDENTIFIER_MAX: usize = 63;
+pub use crate::fleet::{
+    Fleet, INSTANCES_MAX, Instance, InstanceId, OBSERVERS_MIN, PROXY_LEASE_MS, Policy, Shape, Standing,
+    Storage, observation, status, step,
+};
 
-/// The instances, and how far a change of primaries is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fleet {
-    /// What the operator wants.
-    pub policy: Policy,
-    /// By their names in routes and in `status`: see `label`.
-    pub instances: BTreeMap<NodeId, Instance>,
-    /// The last term that opened.
-    pub opened: Term,
-    /// Of that term.
-    pub primary: NodeId,
-    /// Who is being promoted; while revoking, whose promotion was abandoned.
-    pub candidate: Option<NodeId>,
-    /// How often an observer has set out to ask RDS for that.
-    pub tries: u32,
-    /// An operator has lifted the loss bound for this failover.
-    pub any_loss: bool,
+// A former path that other crates still import.
+#[doc(hidden)]
+pub mod seen {
+    pub use super::Panel;
+    pub use super::observation::*;
 }
 
-/// How observers log in, and when they act.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Policy {
-    /// Any role that may log in.
-    pub user: String,
-    /// Any database that it may connect to.
-    pub database: String,
-    /// On each observer's host, mode 0600; without it IAM tokens are used.
-    pub password_file: Option<String>,
-    /// RDS's root certificates on each observer's host, PEM.
-    pub ca_file: String,
-    /// No replica is promoted unasked that may lack commits of a longer time than this.
-    pub loss_bound_ms: u64,
-    /// A primary that answers nothing for so long is missed.
-    pub gone_after_ms: u64,
-    /// How long RDS has to begin the failover of a Multi-AZ primary.
-    pub patience_ms: u64,
-    /// By region: a security group without rules, for a deposed primary.
-    pub fence_groups: BTreeMap<String, String>,
+/// The observers that are heard now.
+pub struct Panel<'a> {
+    /// What is agreed.
+    pub state: &'a ClusterState,
+    /// Its instances.
+    pub fleet: &'a Fleet,
+    /// Each one's word, and its age.
+    pub heard: BTreeMap<&'a NodeId, (&'a Observation, u64)>,
 }
 
-impl Default for Policy {
-    fn default() -> Policy {
-        Policy {
-            user: "tanist".into(),
-            database: "postgres".into(),
-            password_file: None,
-            ca_file: String::new(),
-            loss_bound_ms: 30_000,
-            gone_after_ms: 3_000,
-            patience_ms: 300_000,
-            fence_groups: BTreeMap::new(),
-        }
-    }
-}
-
-impl Policy {
-    /// How long RDS has to end what it says that it is doing: a failover, a reboot, a promotion.
+impl<'a> Panel<'a> {
+    /// `None` for a cluster that runs its own servers.
     #[must_use]
-    pub fn work_limit_ms(&self) -> u64 {
-        self.patience_ms.saturating_mul(4).max(1_200_000)
+    pub fn of(state: &'a ClusterState, reports: &'a BTreeMap<NodeId, (Report, u64)>) -> Option<Panel<'a>> {
+        let fleet = state.rds.as_deref()?;
+        let counts =
+            |r: &Report, age: u64| age < PROXY_LEASE_MS && state.member(&r.member).is_some_and(|m| m.votes());
+        let heard = reports.iter().filter(|(_, (report, age))| counts(report, *age));
+        let heard = heard.filter_map(|(name, (report, age))| Some((name, (report.rds.as_deref()?, *age))));
+        Some(Panel { state, fleet, heard: heard.collect() })
     }
 
-    /// What a failover may lose with no lag at all: nobody knows when a silent primary took its last write.
+    /// How many observers have a vote.
     #[must_use]
-    pub fn least_loss_ms(&self) -> u64 {
-        self.gone_after_ms.saturating_add(PROXY_LEASE_MS)
+    pub fn seats(&self) -> usize {
+        self.state.members.values().filter(|m| m.votes()).count()
     }
 
+    /// Whether so many are more than half.
+    #[must_use]
+    pub fn is_majority(&self, count: usize) -> bool {
+        count * 2 > self.seats()
+    }
+
+    /// Who sees `name` how, and the age of that word.
+    pub fn sightings(&self, name: &NodeId) -> impl Iterator<Item = (&'a NodeId, &'a Sighting, u64)> {
+        self.heard.iter().filter_map(move |(who, (o, age))| Some((*who, o.sightings.get(name)?, *age)))
+    }
+
+    /// The newest answer of `name` and its age, unless it is missed since.
+    #[must_use]
+    pub fn answer(&self, name: &NodeId) -> Option<(Answer, u64)> {
+        let all = self
+            .sightings(name)
+            .filter_map(|(_, s, age)| s.answer.map(|(a, ms)| (a, ms.saturating_add(age))));
+        all.min_by_key(|(_, ms)| *ms).filter(|(_, ms)| *ms < self.fleet.policy.gone_after_ms)
+    }
+
+    /// Whether `name` has just taken a write of some observer's.
+    #[must_use]
+    pub fn writes(&self, name: &NodeId) -> bool {
+        self.answer(name).is_some_and(|(answer, _)| answer.wrote)
+    }
+
+    /// What Amazon last told each observer about `name`, and its age.
+    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a Said, u64)> {
+        let all = self.sightings(name);
+        all.filter_map(|(_, s, age)| s.said.as_ref().map(|(said, ms)| (said, ms.saturating_add(age))))
+    }
+
+    /// The newest of those.
+    #[must_use]
+    pub fn said(&self, name: &NodeId) -> Option<(&'a Said, u64)> {
+        self.all_said(name).min_by_key(|(_, ms)| *ms)
+    }
+
+    /// Why replica `name` must not be promoted, according to any observer that reaches its region.
+    #[must_use]
+    pub fn exclusion(&self, name: &NodeId) -> Option<&'a str> {
+        self.all_said(name).filter(|(_, age)| *age < REACH_MS).find_map(|(said, _)| said.excluded.as_deref())
+    }
+
+    /// Whether replica `name` has received WAL within `ms`.
+    #[must_use]
+    pub fn has_moved(&self, name: &NodeId, ms: u64) -> bool {
+        self.sightings(name).any(|(_, s, age)| s.moved_ms.is_some_and(|moved| moved.saturating_add(age) < ms))
+    }
+
+    /// Replica `name` has all that was committed longer ago than this. CloudWatch stands in for a server that
+    /// has replayed no commit since its start.
+    #[must_use]
+    pub fn complete_ms(&self, name: &NodeId) -> Option<u64> {
+        let (answer, age) = self.answer(name).filter(|(answer, _)| !answer.wrote)?;
+        let by_cloudwatch = || self.said(name).and_then(|(said, age)| Some(said.lag_ms?.saturating_add(age)));
+        answer.lag_ms.map(|lag| lag.saturating_add(age)).or_else(by_cloudwatch)
+    }
+
+    /// Whether proxies may be sent to the primary of the term that we know.
+    ///
+    /// Say a region is cut off with the primary, a proxy and one observer, and the other two promote a replica:
+    /// all that is written here from then on is lost. So this observer vouches only while it hears a majority
+    /// that knows no later term.
+    #[must_use]
+    pub fn vouches(&self) -> bool {
+        self.is_majority(self.heard.len()) && self.heard.values().all(|(o, _)| o.term <= self.state.ctl.term)
+    }
+
+    /// The answer of replica `name`, if RDS would promote it, by a word that is younger than `within_ms`.
+    ///
     /// # Errors
-    /// What can't be, in words.
-    pub fn check(&self) -> Result<(), String> {
-        let least_s = self.least_loss_ms().div_ceil(1000) + 1;
-        if !(2_000..=600_000).contains(&self.gone_after_ms) {
-            return Err("a primary is missed after 2 to 600 s".into());
+    /// Why not, in words that follow its name.
+    pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<Answer, String> {
+        let (answer, _) = self.answer(name).ok_or("does not answer")?;
+        let (said, _) =
+            self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;
+        match self.exclusion(name) {
+            Some(why) => Err(why.into()),
+            None if is_ready(&said.status) || answer.wrote => Ok(answer),
+            None => Err(alloc::format!("is '{}'", said.status)),
         }
-        if self.patience_ms > 86_400_000 {
-            return Err("RDS is waited for a day at most".into());
-        }
-        if self.loss_bound_ms < least_s * 1000 {
-            return Err(format!("a loss bound under {least_s} s is used up before a failure is noticed"));
-        }
-        if [&self.user, &self.database, &self.ca_file].iter().any(|word| word.is_empty()) {
-            return Err(
-                "--ca-file (RDS's root certificates), --user and --database must name something".into()
-            );
-        }
-        Ok(())
-    }
-}
-
-/// An instance, or a DB cluster, of this account.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct InstanceId {
-    /// Such as `eu-west-1`.
-    pub region: String,
-    /// Its identifier, in lower case.
-    pub name: String,
-}
-
-impl InstanceId {
-    /// Of an ARN, or of an identifier in `region`.
-    #[must_use]
-    pub fn parse(text: &str, region: &str) -> InstanceId {
-        let (region, name) = match text.split(':').collect::<Vec<_>>()[..] {
-            ["arn", _, "rds", region, _, "db" | "cluster", name] => (region, name),
-            _ => (region, text),
-        };
-        InstanceId { region: region.into(), name: name.to_lowercase() }
-    }
-
-    /// What it is renamed to when it is deposed in `term`; the same, if it is called so already.
-    #[must_use]
-    pub fn deposed(&self, term: Term) -> InstanceId {
-        let suffix = format!("-deposed-{term}");
-        self.called(self.name.strip_suffix(&suffix).unwrap_or(&self.name), &suffix)
-    }
-
-    /// The replica that takes its place in `term`: `shop-t2` for `shop`, and `shop-t5` for that.
-    #[must_use]
-    pub fn successor(&self, term: Term) -> InstanceId {
-        let base = ["-deposed-", "-t"].iter().fold(self.name.as_str(), |name, mark| {
-            name.rsplit_once(mark).filter(|(_, n)| n.parse::<u64>().is_ok()).map_or(name, |(base, _)| base)
-        });
-        self.called(base, &format!("-t{term}"))
-    }
-
-    /// For one whose name is taken.
-    #[must_use]
-    pub fn other(&self) -> InstanceId {
-        self.called(&self.name, "-b")
-    }
-
-    fn called(&self, base: &str, suffix: &str) -> InstanceId {
-        InstanceId { region: self.region.clone(), name: ending(base, suffix, IDENTIFIER_MAX) }
-    }
-}
-
-impl fmt::Display for InstanceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} in {}", self.name, self.region)
-    }
-}
-
-/// One instance, as agreed: it must be known when its region does not answer any more.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Instance {
-    /// Which.
-    pub id: InstanceId,
-    /// `DbiResourceId`: another instance may come by the same name, never by this.
-    pub resource: String,
-    /// Its endpoint, `host:port`; empty while it has none.
-    pub address: String,
-    /// What it is to the cluster.
-    pub standing: Standing,
-    /// RDS may have been told to promote it.
-    pub was_tried: bool,
-    /// And RDS has taken that on.
-    pub was_accepted: bool,
-    /// What one that replaces it is made like.
-    pub shape: Shape,
-}
-
-/// What an instance is to the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Standing {
-    /// The primary, or a replica of it.
-    #[default]
-    Serving,
-    /// A replica that is still to be made.
-    Wanted,
-    /// The primary before this term: to be fenced, and never routed to again.
-    Deposed(Term),
-    /// A replica of a deposed primary. RDS can't give it another source.
-    Orphan,
-}
-
-/// How an instance is made; what is `None` or empty is left to RDS.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[allow(missing_docs)] // each is the parameter of that name of CreateDBInstanceReadReplica
-pub struct Shape {
-    pub class: Option<String>,
-    pub zone: Option<String>,
-    pub multi_az: bool,
-    pub subnet_group: Option<String>,
-    pub security_groups: Vec<String>,
-    pub kms_key: Option<String>,
-    pub publicly_accessible: bool,
-    pub iam_authentication: bool,
-    /// `BackupRetentionPeriod`, which a replica is given when it is promoted.
-    pub backup_days: i32,
-    pub deletion_protection: bool,
-    pub storage: Storage,
-    /// Only compared: RDS does not accept it when a PostgreSQL replica is created.
-    pub parameter_group: Option<String>,
-}
-
-impl Shape {
-    /// Whether this instance has a default parameter group although `source` has a custom one.
-    #[must_use]
-    pub fn lacks_parameters_of(&self, source: &Shape) -> bool {
-        let is_default = |shape: &Shape| shape.parameter_group.as_ref().map(|g| g.starts_with("default."));
-        (is_default(self), is_default(source)) == (Some(true), Some(false))
-    }
-}
-
-/// The storage of an instance. A value of `None` or 0 is left to RDS.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Storage {
-    /// `StorageType`, such as `gp3` or `io2`.
-    pub kind: Option<String>,
-    /// `AllocatedStorage`.
-    pub size_gib: i32,
-    /// `MaxAllocatedStorage`, the limit of autoscaling.
-    pub limit_gib: i32,
-    /// `Iops`.
-    pub iops: i32,
-    /// `StorageThroughput`, in MiB/s.
-    pub throughput: i32,
-}
-
-impl Fleet {
-    /// One of a primary alone; its replicas are found by the observers, of which `observer` is the first.
-    #[must_use]
-    pub fn of(policy: Policy, primary: Instance, observer: &NodeId) -> Option<Fleet> {
-        let name = label(&primary.id, |name| name == observer)?;
-        let instances = [(name.clone(), primary)].into();
-        Some(Fleet {
-            policy,
-            instances,
-            opened: Term(1),
-            primary: name,
-            candidate: None,
-            tries: 0,
-            any_loss: false,
-        })
-    }
-
-    /// The primary and its replicas.
-    pub fn serving(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
-        self.instances.iter().filter(|(_, i)| i.standing == Standing::Serving)
-    }
-
-    /// Those that follow the primary.
-    pub fn replicas(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
-        self.serving().filter(|(name, _)| **name != self.primary)
-    }
-
-    /// Whether there is no way back to the primary.
-    #[must_use]
-    pub fn is_deposed(&self) -> bool {
-        !self.serving().any(|(name, _)| *name == self.primary)
-    }
-
-    /// Takes `instance` in, unless it is known or there is no room.
-    pub fn add(&mut self, instance: Instance, state: &ClusterState) {
-        let taken = |name: &NodeId| self.instances.contains_key(name) || state.members.contains_key(name);
-        let fits =
-            self.instances.len() < INSTANCES_MAX && self.instances.values().all(|i| i.id != instance.id);
-        if let Some(name) = label(&instance.id, taken).filter(|_| fits) {
-            self.instances.insert(name, instance);
-        }
-    }
-}
-
-/// Its identifier, unless that is too long for a node or `taken`, as it may be in another region: then with a number.
-fn label(id: &InstanceId, taken: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
-    let numbered = (2..2 * INSTANCES_MAX).map(|n| ending(&id.name, &format!("-{n}"), NODE_NAME_LENGTH_MAX));
-    let names = core::iter::once(id.name.to_string()).chain(numbered);
-    names.filter_map(|name| NodeId::new(&name).ok()).find(|name| !taken(name))
-}
-
-/// RDS takes no two hyphens in a row.
-fn ending(base: &str, suffix: &str, length_max: usize) -> String {
-    let kept: String = base.chars().take(length_max.saturating_sub(suffix.len())).collect();
-    format!("{}{suffix}", kept.trim_end_matches('-'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_do_not_grow_from_failover_to_failover_and_stay_identifiers() {
-        let shop = InstanceId::parse("arn:aws:rds:eu-west-1:1:db:Shop-t2", "elsewhere");
-        assert_eq!(shop.deposed(Term(5)).deposed(Term(5)).to_string(), "shop-t2-deposed-5 in eu-west-1");
-        assert_eq!(shop.deposed(Term(5)).successor(Term(5)).name, "shop-t5");
-        let long = InstanceId::parse(&format!("{}-bcd", "a".repeat(59)), "r");
-        assert_eq!(long.successor(Term(2)).name, format!("{}-t2", "a".repeat(59)));
-        assert_eq!(label(&long, |_| false).unwrap().as_str(), format!("{}-2", "a".repeat(38)));
     }
 }

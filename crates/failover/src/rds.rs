@@ -6,30 +6,33 @@
 //! Every observer asks this of what it hears; the store takes the step of the first.
 
 pub mod events;
+pub mod reconcile;
 pub mod replica;
 pub mod status;
-pub mod upkeep;
 
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::seen::{Panel, REACH_MS, Said};
+use cluster::rds::observation::{REACH_MS, Said};
 use cluster::rds::status::{BACKING_UP, is_ready};
 use cluster::rds::step::Step;
-use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS};
+use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS, Panel};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 
 use status::{Condition, condition};
+
+// The former name, which other crates still import.
+pub use reconcile as upkeep;
 
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
 /// An API that has not answered for so long went down with the primary.
 const API_PATIENCE_MS: u64 = 10_000;
 /// Between two tries to have the same replica promoted.
-pub const TRY_AGAIN_MS: u64 = 30_000;
+const TRY_AGAIN_MS: u64 = 30_000;
 /// How long clients are held for a failover that an operator has asked for, before a primary that lives goes on.
 const CATCH_UP_LIMIT_MS: u64 = 30_000;
 
@@ -295,7 +298,7 @@ fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
     if is_due && has_other && !fleet.is_deposed() && panel.said(name).is_none_or(|(_, age)| age >= REACH_MS) {
         return Ok(Step::Abandon(format!("RDS does not answer for {name}")));
     }
-    if is_due && upkeep::reaches(panel, me, name) {
+    if is_due && reconcile::reaches(panel, me, name) {
         return Ok(Step::Try);
     }
     Err(format!("up to {} s for RDS to promote {name}, which it calls '{status}'", limit / 1000))

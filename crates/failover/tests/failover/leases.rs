@@ -11,9 +11,8 @@ use cluster::state::{Election, Phase};
 use cluster::{
     Action, ActiveRule, ClusterState, Durability, Lineage, Lsn, NodeId, Position, Rule, Term, Timeline, Vows,
 };
-use failover::facts::Facts;
 use failover::lease::{Lease, Ticket};
-use failover::{Controller, Effects, Event, Outcome};
+use failover::{Controller, Effects, Event, Facts, Outcome};
 
 use crate::clarifications::{at, id, node, state};
 
@@ -40,7 +39,8 @@ impl Cluster {
             member: Some(id(name)),
             promise: Term(1),
             last_rule_seen: None,
-            promoting: (name == "n1").then_some(cluster::local::Promoting { term: Term(1), next_xid: 0 }),
+            promoting: (name == "n1")
+                .then_some(cluster::election_state::Promoting { term: Term(1), next_xid: 0 }),
             ..Vows::default()
         };
         let facts = Facts::new(node(name), 100 + now_ms, Kind::Data, vows);

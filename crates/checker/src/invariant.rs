@@ -1,0 +1,10 @@
+//! The invariants of docs/protocol.md that a client's history can show to be broken, one to a file.
+
+pub mod ack_durable;
+pub mod append;
+pub mod no_resurrect;
+pub mod one_acker;
+pub mod register;
+
+// The former name, which other crates still import.
+pub use one_acker as one_at_a_time;

@@ -1,0 +1,126 @@
+//! Whether the leader is missed, and whether enough others miss it too.
+//!
+//! Suspicion is mutual and never one agent's opinion (protocol (b), C-23,
+//! C-24): a leader is missed by an agent that, for S, got no heartbeat saying
+//! that the leader hears it, while the leader's PostgreSQL was silent as well
+//! (or for P whatever PostgreSQL does). A term begins only when those who miss
+//! it could carry an election and nobody says that he hears it. An agent whose
+//! own loop ran late counts that time as heard.
+
+use alloc::collections::BTreeSet;
+use core::time::Duration;
+
+use cluster::command::{Change, Member, Trigger};
+use cluster::mutant::{Mutant, on};
+use cluster::report::{Missing, Report};
+use cluster::{MemberId, NodeId, Reason, Time};
+
+use crate::state::View;
+
+pub use crate::state::LATE_MAX;
+
+/// Reports in a row by which a leader that does not hear us is missed at once.
+const DEAF_REPORTS: u32 = 2;
+/// Agents hold back so long per rank before they begin a term.
+pub(crate) const TURN_MS: u64 = 60;
+
+/// C-23: whether we miss the leader of the current term, and for how long.
+#[must_use]
+pub fn missing(view: &View<'_>) -> Option<Missing> {
+    let leader = view.other_leader()?;
+    if view.now < view.timers.late_until {
+        return None;
+    }
+    let silent = view.now.since(view.timers.leader_heard_us);
+    if silent < view.lossy_patience() {
+        return None;
+    }
+    let alive = view.me.leader_alive.map_or(Duration::MAX, |t| view.now.since(t));
+    let heartbeat_gone = silent >= view.suspicion();
+    let wal_gone = alive >= view.suspicion();
+    let deaf = view.timers.deaf >= DEAF_REPORTS && view.state.member(leader).is_some();
+    let either = on(Mutant::MissedByEither) && (heartbeat_gone || wal_gone);
+    let impatient = silent >= view.patience() && !on(Mutant::NoPatience);
+    let missed = either || heartbeat_gone && (wal_gone || impatient);
+    let deaf_and_gone = deaf && wal_gone;
+    let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
+    (missed || deaf_and_gone).then_some(Missing { term: view.term(), silent_ms })
+}
+
+/// How long the PostgreSQL of the leader whom we follow has been silent, in this term.
+pub(crate) fn server_silent(view: &View<'_>) -> Option<Duration> {
+    view.other_leader()?;
+    let late = view.now < view.timers.late_until;
+    let heard = view.me.leader_alive.map_or(view.timers.phase_since, |t| t.max(view.timers.phase_since));
+    Some(if late { Duration::ZERO } else { view.now.since(heard) })
+}
+
+/// C-24: the command that ends the term of a leader who is missed by enough.
+#[must_use]
+pub fn begin_term(view: &View<'_>) -> Option<Change> {
+    // Who only listens neither ends a term nor keeps one: a second site may be all that is cut off.
+    let leader = view.other_leader().filter(|_| view.my_member().is_some_and(Member::votes))?;
+    let since = view.timers.missing_since?;
+    let mine = missing(view)?;
+    let waited = view.now.since(since);
+    let turn = Duration::from_millis(view.turn_ms(TURN_MS));
+    let (by, silent_ms, all_said) = missed_by(view, leader, since, mine)?;
+    let answered = all_said || waited >= Duration::from_millis(view.timing().prevote_ms);
+    if !answered
+        || waited < turn
+        || (view.state.ctl.paused && !on(Mutant::PauseIgnored))
+        || (just_failed_over(view) && !on(Mutant::NoPause))
+    {
+        return None;
+    }
+    let trigger = Trigger::Missed { by, silent_ms };
+    Some(Change::BeginTerm { term: view.term().next(), trigger })
+}
+
+/// Damps flapping (protocol (b)): a term that began because its predecessor was
+/// missed is not ended for the same reason before the pause is over. It runs anew
+/// from the opening: counted from the term's beginning, one that was slow to open
+/// would have used it up before its leader served anybody.
+fn just_failed_over(view: &View<'_>) -> bool {
+    let begins = |r: &Reason| matches!(r, Reason::TermBegan { .. });
+    let began = view.state.history.iter().rev().map(|e| &e.reason).find(|r| begins(r));
+    let missed = matches!(began, Some(Reason::TermBegan { trigger: Trigger::Missed { .. }, .. }));
+    let pause = Duration::from_millis(view.timing().failover_pause_ms) * view.backoff();
+    (missed || view.backoff() > 1) && view.now.since(view.timers.phase_since) < pause
+}
+
+/// Who misses the leader, for how long at most, and whether everybody else has
+/// spoken since we began to; `None` if somebody hears it.
+fn missed_by(
+    view: &View<'_>,
+    leader: &MemberId,
+    since: Time,
+    mine: Missing,
+) -> Option<(BTreeSet<NodeId>, u64, bool)> {
+    let mut by = BTreeSet::from([view.me.node.clone()]);
+    let mut silent_ms = mine.silent_ms;
+    let mut all_said = true;
+    let others =
+        view.state.members.iter().filter(|(n, m)| **n != leader.node && **n != view.me.node && m.votes());
+    for (node, _) in others {
+        let Some(heard) = view.peers.get(node).filter(|h| h.at >= since) else {
+            all_said = false;
+            continue;
+        };
+        match heard.report.misses {
+            Some(m) if m.term == view.term() => {
+                by.insert(node.clone());
+                silent_ms = silent_ms.max(m.silent_ms);
+            }
+            Some(_) | None if hears(&heard.report, leader, view) && !on(Mutant::HearersIgnored) => {
+                return None;
+            }
+            Some(_) | None => all_said = false,
+        }
+    }
+    Some((by, silent_ms, all_said))
+}
+
+fn hears(report: &Report, leader: &MemberId, view: &View<'_>) -> bool {
+    report.hears.get(&leader.node).is_some_and(|age| *age < view.timing().suspicion_ms)
+}

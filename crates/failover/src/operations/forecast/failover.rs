@@ -1,0 +1,169 @@
+//! Predicts the result of a forced failover by playing its election on a copy of the state.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::fmt;
+
+use cluster::command::{Ballot, Change, Command, Evidence, Kind, Trigger};
+use cluster::recruited::is_valid;
+use cluster::{ClusterState, MemberId, NodeId, Position, Refused, Term, Timeline};
+
+use super::evidence::{expected_evidence, required_position};
+use super::loss::{self, Loss};
+use super::refusal::{Absent, Unwise};
+use crate::election::ballot::{best, fit, opening_rule};
+use crate::election::fast_forward::short;
+use crate::state::{ALIVE_MS, HEARD_MS, Scene};
+
+/// A failover, as asked for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Asked {
+    /// Through whom.
+    pub by: NodeId,
+    /// The term that is to begin.
+    pub term: Term,
+    /// For whom.
+    pub to: Option<NodeId>,
+    /// Nodes declared dead, with what only they have.
+    pub accept_loss: BTreeSet<NodeId>,
+}
+
+impl Asked {
+    /// What is asked of the store for it.
+    #[must_use]
+    pub fn change(&self) -> Change {
+        let trigger = Trigger::Operator { to: self.to.clone(), accept_loss: self.accept_loss.clone() };
+        Change::BeginTerm { term: self.term, trigger }
+    }
+}
+
+/// What a failover would come to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forecast {
+    /// The term that would begin.
+    pub term: Term,
+    /// Who would most likely lead it.
+    pub leader: NodeId,
+    /// From where.
+    pub position: Position,
+    /// What could be lost.
+    pub loss: Loss,
+}
+
+impl fmt::Display for Forecast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} leads term {} from {}; {}", self.leader, self.term, self.position.lsn, self.loss)
+    }
+}
+
+/// What the failover that is asked for would come to.
+///
+/// # Errors
+/// Why it must not, or could not, be done.
+pub fn failover(scene: Scene<'_>, asked: &Asked) -> Result<Forecast, Unwise> {
+    let command = |change| Command { at_ms: 0, by: asked.by.clone(), change };
+    let after = scene.state.apply(&command(asked.change()))?;
+    refuse_minority(scene)?;
+    refuse_living(scene, asked)?;
+    let heard = scene.reports.values().map(|(r, _)| r).filter(|r| scene.is_heard(&r.member));
+    let answers = heard.filter(|r| !after.ctl.written_off.contains(&r.member));
+    let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(scene, r, asked.term)).collect();
+    let needed = required_position(scene, &after, &evidence);
+    let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, &after, &evidence)))?;
+    let evidence = fast_forwarded(scene, &after, evidence, needed);
+    let best = chosen(scene, &after, &evidence, needed)?;
+    let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
+    let loss = loss::of(scene, &after, &evidence, best, &asked.accept_loss);
+    let ballot = Ballot {
+        term: asked.term,
+        leader: leader.clone(),
+        rule: opening_rule(&after, &leader, base, &evidence),
+        parent_tli: best.lineage.timeline,
+        tli: Timeline(after.tli_next),
+        evidence: evidence.clone(),
+    };
+    after.apply(&command(Change::Elect(ballot)))?;
+    Ok(Forecast { term: asked.term, leader: leader.node, position: base, loss })
+}
+
+/// Where only one who can't lead has all that is needed, the others fetch it first.
+pub(super) fn fast_forwarded(
+    scene: Scene<'_>,
+    after: &ClusterState,
+    mut evidence: Vec<Evidence>,
+    needed: Position,
+) -> Vec<Evidence> {
+    let term = after.ctl.term;
+    let heard = |m: &MemberId| scene.is_heard(m);
+    let Some((holder, behind)) = short(after, term, &evidence, needed, heard, heard) else {
+        return evidence;
+    };
+    let (position, lineage) = (holder.position, holder.lineage.clone());
+    let behind: BTreeSet<MemberId> = behind.iter().map(|e| e.member.clone()).collect();
+    for e in evidence.iter_mut().filter(|e| behind.contains(&e.member)) {
+        (e.position, e.lineage) = (position, lineage.clone());
+    }
+    evidence
+}
+
+/// Asked of a minority, the command would wait in a log, and could be agreed on
+/// when those it declares dead are back: the loss would then be for nothing.
+fn refuse_minority(scene: Scene<'_>) -> Result<(), Unwise> {
+    let seats = scene.state.members.iter().filter(|(_, m)| m.has_seat());
+    let seats: Vec<&NodeId> = seats.map(|(n, _)| n).collect();
+    let heard = seats.iter().filter(|n| scene.age(n).is_some_and(|age| age < HEARD_MS)).count();
+    if heard * 2 > seats.len() { Ok(()) } else { Err(Unwise::NoMajority { heard, seats: seats.len() }) }
+}
+
+/// One whose agent speaks and whose copy counts has to be asked, not buried. A
+/// copy that can't be believed (quarantined, being made anew) may be given up.
+fn refuse_living(scene: Scene<'_>, asked: &Asked) -> Result<(), Unwise> {
+    for node in &asked.accept_loss {
+        let Some((report, heard_ms)) = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS) else {
+            continue;
+        };
+        let id = scene.state.member_id(node);
+        let needed = id.as_ref().is_some_and(|id| scene.state.is_needed(id)) || !lives_on(scene.state, node);
+        let witness = scene.state.members.get(node).is_some_and(|m| m.kind == Kind::Witness);
+        let counts =
+            witness || is_valid(scene.state, asked.term, &expected_evidence(scene, report, asked.term));
+        if id.as_ref() == Some(&report.member) && needed && counts {
+            return Err(Unwise::Alive { node: node.clone(), heard_ms: *heard_ms });
+        }
+    }
+    Ok(())
+}
+
+/// Whether a rule speaks of an older life of `node`, which can only be given up.
+fn lives_on(state: &ClusterState, node: &NodeId) -> bool {
+    state.needed().filter(|m| m.node == *node).any(|m| state.member(m).is_none())
+}
+
+/// Who is needed and can't be counted on.
+pub(super) fn absent(scene: Scene<'_>, after: &ClusterState, evidence: &[Evidence]) -> Vec<Absent> {
+    let counts = |m: &MemberId| evidence.iter().any(|e| e.member == *m && is_valid(after, after.ctl.term, e));
+    let gone = after.needed().filter(|m| !after.ctl.written_off.contains(*m) && !counts(m));
+    let nodes: BTreeSet<NodeId> = gone.map(|m| m.node.clone()).collect();
+    nodes.into_iter().map(|node| Absent { heard_ms: scene.age(&node), node }).collect()
+}
+
+/// Who would be elected.
+pub(super) fn chosen<'a>(
+    scene: Scene<'_>,
+    after: &ClusterState,
+    evidence: &'a [Evidence],
+    needed: Position,
+) -> Result<&'a Evidence, Unwise> {
+    let fits = fit(after, after.ctl.term, evidence, needed, |m| scene.is_heard(m));
+    if let Some(node) = after.ctl.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n)) {
+        let its = evidence.iter().find(|e| e.member.node == *node);
+        let why = match its {
+            None => "its agent is not heard",
+            Some(e) if !is_valid(after, after.ctl.term, e) => "its copy can't be believed now",
+            Some(_) => "it lacks WAL that others have",
+        };
+        return Err(Refused::CandidateUnfit { node: node.clone(), why: why.into() }.into());
+    }
+    let why = "nobody who is heard may lead and has everything";
+    best(after, after.ctl.leader.as_ref(), &fits, true).ok_or(Refused::NoCandidate(why.into()).into())
+}

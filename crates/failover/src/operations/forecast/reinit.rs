@@ -1,0 +1,134 @@
+//! What making a member's copy anew would mean for commits.
+//!
+//! A standby leaves the commit rule before its directory is touched (C-10), and in
+//! `quorum` it leaves only where another one acknowledges in its place. Where none is
+//! there it would wait for ever after an answer that promised otherwise.
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use cluster::command::{Change, Command, Member};
+use cluster::report::Leading;
+use cluster::state::Phase;
+use cluster::{Durability, MemberId, NodeId, Term};
+
+use super::refusal::{RequiredStandby, Unwise};
+use crate::standby_cluster;
+use crate::state::Scene;
+
+/// How a copy would be made anew. In words: what the member does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReinitImpact {
+    /// At once: no rule waits for it.
+    Free,
+    /// Others acknowledge in its place.
+    Leaves,
+    /// Nobody does, and the durability lets the leader go on alone.
+    LeaderAlone,
+    /// It is the only one and stays in the rule: copied beside its old directory.
+    CommitsWait,
+    /// No leader is open, or this agent does not hear it.
+    Later,
+}
+
+impl fmt::Display for ReinitImpact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ReinitImpact::Free => "is made anew; no commit waits for it",
+            ReinitImpact::Leaves => "leaves the commit rule and is then made anew",
+            ReinitImpact::LeaderAlone => {
+                "leaves the commit rule and is then made anew; until it is back commits are on the leader's disk alone"
+            }
+            ReinitImpact::CommitsWait => {
+                "is made anew; commits wait until it has caught up, as nobody else may acknowledge them"
+            }
+            ReinitImpact::Later => {
+                "is made anew once a leader is open that lets it out of the commit rule; this agent hears of none now"
+            }
+        })
+    }
+}
+
+/// What a `reinit` that is asked for now would come to.
+///
+/// # Errors
+/// Why it can't be done: as `ClusterState::apply` says, or that it would wait for
+/// another standby that is not there.
+pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpact, Unwise> {
+    let state = scene.state;
+    let change = Change::Reinit { node: node.clone() };
+    state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
+    if let Some(follows) = state.standby() {
+        standby_cluster::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
+        return Ok(ReinitImpact::Free);
+    }
+    let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
+    let leader = state.ctl.leader.as_ref().filter(|l| scene.is_heard(l));
+    let leading = leader.and_then(|l| scene.reports.get(&l.node)).and_then(|(r, _)| r.leading.as_ref());
+    let (Some(id), Some(newest), Some(leader)) = (state.member_id(node), newest, leader) else {
+        return Ok(ReinitImpact::Later);
+    };
+    if !state.is_in_rules(&id) {
+        return Ok(ReinitImpact::Free);
+    }
+    let Some(leading) = leading else { return Ok(ReinitImpact::Later) };
+    let others = state.members.iter().filter(|(n, m)| **n != *node && **n != leader.node && stays(m));
+    let others: Vec<MemberId> = others.filter_map(|(n, _)| state.member_id(n)).collect();
+    // As the leader judges it (`sync_standbys::wanted`): nobody is let in while paused.
+    let takes_its_place = |m: &MemberId| {
+        let may = newest.rule.names(m) || !state.ctl.paused;
+        may && state.member(m).is_some_and(|m| m.is_wal_voter() && !m.reinit) && replies(scene, leading, m)
+    };
+    if others.iter().any(takes_its_place) {
+        return Ok(ReinitImpact::Leaves);
+    }
+    if state.settings.durability != Durability::Quorum || state.is_alone(&leader.node) {
+        return Ok(ReinitImpact::LeaderAlone);
+    }
+    let lone = state.rules.len() == 1 && newest.rule.standbys().iter().eq([&id]);
+    let acknowledges = replies(scene, leading, &id);
+    if lone && (!acknowledges || others.is_empty()) {
+        return Ok(ReinitImpact::CommitsWait);
+    }
+    if !lone && !state.is_bound(&id, attached(scene, &id)) {
+        return Ok(ReinitImpact::Free);
+    }
+    let paused = others.iter().any(|m| replies(scene, leading, m));
+    let away = others.into_iter().map(|m| m.node).collect();
+    Err(Unwise::Needed(RequiredStandby {
+        node: node.clone(),
+        acknowledges,
+        rule: newest.rule.clone(),
+        paused,
+        away,
+    }))
+}
+
+/// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
+/// use to the cluster may go, and only while the primary and another standby have theirs.
+#[must_use]
+pub fn may_discard(scene: Scene<'_>, node: &NodeId) -> bool {
+    let state = scene.state;
+    let streams = |node: &NodeId| {
+        scene.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
+    };
+    let is_needed = state.member_id(node).is_none_or(|id| state.is_needed(&id));
+    let has_other = state.members.iter().any(|(other, member)| member.is_data_voter() && streams(other));
+    state.standby().is_none() && !is_needed && !streams(node) && has_other
+}
+
+/// Keeps WAL, and is here to stay.
+fn stays(member: &Member) -> bool {
+    member.kind.keeps_wal() && member.has_seat() && !member.leaving
+}
+
+/// Whether the leader's server has heard it within the limit, as the leader says.
+fn replies(scene: Scene<'_>, leading: &Leading, member: &MemberId) -> bool {
+    leading.hears(member, scene.state.settings.timing.shrink_ms)
+}
+
+/// The newest term to whose leader it attached; one that is not heard may have in any.
+fn attached(scene: Scene<'_>, member: &MemberId) -> Term {
+    let said = scene.reports.get(&member.node).filter(|(r, _)| r.member == *member);
+    said.map_or(scene.state.ctl.term, |(r, _)| r.vows.attached)
+}

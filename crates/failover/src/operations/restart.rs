@@ -1,0 +1,200 @@
+//! Restarting servers, one after the other.
+//!
+//! ```text
+//!   a standby:   its turn ▶ leaves the commit rule ▶ Restart ▶ streams, caught up ▶ "Restarted"
+//!   the leader:  its turn ▶ switchover to a standby, or to itself ▶ runs anew ▶ "Restarted"
+//! ```
+//! A server is known by the pid of its postmaster: one that has another has been restarted,
+//! whoever did it, and nothing is done twice. The next begins only when standbys enough
+//! acknowledge without it, and nobody whose restart has begun is still out. Where a turn gets
+//! nowhere the rest is given up, with the reason in the history: a server that does not come back
+//! with new settings or new programs is better alone with that.
+
+use alloc::string::String;
+use core::ops::Range;
+use core::time::Duration;
+
+use cluster::command::{Change, Member, MemberState};
+use cluster::report::{Leading, ServerReport, ServerState};
+use cluster::state::Phase;
+use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Time};
+
+use crate::election::switchover;
+use crate::replication::rejoin::CAUGHT_UP_BYTES_MAX;
+use crate::replication::upstream;
+use crate::state::View;
+use crate::verdict::{Verdict, Waiting};
+
+/// Longest that one turn may last while the server does not even start.
+pub const TURN_LIMIT: Duration = Duration::from_secs(90);
+
+/// Longest that it may say why it does not: a port that is taken for a moment is free again by then.
+const FAILED_LIMIT: Duration = Duration::from_secs(10);
+
+/// PostgreSQL 11 and 12, as `server_version_num`: their standbys restart to follow in a new term.
+const RESTARTS_TO_FOLLOW: Range<u32> = 110_000..130_000;
+
+/// A standby's part.
+#[must_use]
+pub fn follow_suit(view: &View<'_>) -> Option<Verdict> {
+    let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
+    let leader = view.other_leader().filter(|_| view.phase() == Phase::Open)?;
+    let old = record.restart?;
+    let streams = server.state == ServerState::Standby && server.streaming == Some(view.term());
+    let delayed = !streams && upstream::is_replaying(view);
+    if !streams && !delayed {
+        return None; // It rejoins first, or does so again.
+    }
+    if server.postmaster_pid != old && !began_too_early(view, server) {
+        let end = view.leader_leading()?.end;
+        let back = delayed || end.bytes_past(server.end) <= CAUGHT_UP_BYTES_MAX;
+        return back.then(|| Verdict::ask(Change::Restarted { member: me }));
+    }
+    let stands = matches!(record.state, MemberState::Voter | MemberState::Catchup);
+    if !stands || whose_turn(view) != Some(&view.me.node) {
+        return None;
+    }
+    let enough = missing(view.state, view.leader_leading(), view.timing().shrink_ms, &me).is_none();
+    if !enough && !view.state.restart_anyway {
+        return Some(Verdict::wait(Waiting::Acknowledgers));
+    }
+    // While paused nobody is let out; the others acknowledge all the same.
+    if enough && view.state.is_in_rules(&me) && !view.state.ctl.paused {
+        return Some(Verdict { wants_out: true, ..Verdict::wait(Waiting::LeavingRule) });
+    }
+    let restart = Action::Restart { pid: server.postmaster_pid, term: view.term(), leader: leader.clone() };
+    Some(Verdict { wants_out: enough, ..Verdict::act(view, restart) })
+}
+
+/// Whose turn it is. A turn that has begun lasts: the order changes when another comes to lead, and
+/// that one would carry on to its own server whatever keeps this one's from starting.
+fn whose_turn<'a>(view: &View<'a>) -> Option<&'a NodeId> {
+    let is_out = |node: &&NodeId| {
+        let old = view.state.members.get(*node).and_then(|m| m.restart);
+        let out = |s: &ServerReport| old != Some(s.postmaster_pid) && s.streaming.is_none();
+        !view.state.is_led_by(node) && server_of(view, node).is_some_and(out)
+    };
+    view.state.restarts().into_iter().find(is_out).or(view.state.next_restart())
+}
+
+/// A member's server, as its agent tells.
+fn server_of<'a>(view: &View<'a>, node: &NodeId) -> Option<&'a ServerReport> {
+    if *node == view.me.node {
+        return view.me.server.as_ref();
+    }
+    view.fresh(&view.state.member_id(node)?, view.timing().patience_ms)?.server.as_ref()
+}
+
+/// Where a limit falls, a standby must replay the leader's change before it starts with less. A start
+/// that only served to follow the restarted leader came before that, and does not count.
+fn began_too_early(view: &View<'_>, server: &ServerReport) -> bool {
+    view.state.restart_leader_first
+        && RESTARTS_TO_FOLLOW.contains(&server.version)
+        && view.me.took_turn < view.term()
+}
+
+/// The leader's part: its own turn, and whoever gets nowhere.
+#[must_use]
+pub fn lead(view: &View<'_>) -> Option<Change> {
+    let next = whose_turn(view)?;
+    let (me, record, server) = (view.my_id()?, view.my_member()?, view.server()?);
+    if record.restart.is_some_and(|old| old != server.postmaster_pid) {
+        return Some(Change::Restarted { member: me });
+    }
+    if let Some(why) = stuck(view, next) {
+        return Some(Change::CancelRestart { why: Some(why) });
+    }
+    if *next != view.me.node || view.state.ctl.target.is_some() {
+        return None;
+    }
+    let in_place = view.state.restart_leader_first
+        || !has_heirs(view.state, next)
+        || switchover::would_lose_a_slot(view);
+    let to = in_place.then(|| next.clone());
+    (in_place || switchover::has_ready(view)).then_some(Change::Switchover { to, at_ms: None })
+}
+
+/// Whether anybody else may come to lead at all.
+fn has_heirs(state: &ClusterState, leader: &NodeId) -> bool {
+    state.members.iter().any(|(n, m)| n != leader && m.is_data_voter() && m.leads())
+}
+
+/// Why the turn of `next` ends without its end.
+fn stuck(view: &View<'_>, next: &NodeId) -> Option<String> {
+    let (_, since) = view.timers.turn.as_ref().filter(|(n, _)| n == next)?;
+    let lasts = view.timers.failing_since.is_some_and(|since| view.now.since(since) >= FAILED_LIMIT);
+    if let Some(why) = failing(view).filter(|_| lasts) {
+        return Some(alloc::format!("the server of {next} does not come back ({why})"));
+    }
+    if view.now.since(*since) < TURN_LIMIT {
+        return None;
+    }
+    let id = view.state.member_id(next)?;
+    let why = match view.fresh(&id, view.timing().patience_ms) {
+        _ if *next == view.me.node => "no standby could take over from it",
+        None => "its agent is not heard",
+        Some(r) if r.server.as_ref().is_none_or(|s| s.streaming.is_none()) => {
+            "its server does not follow the leader"
+        }
+        Some(_) => "too few others acknowledge commits meanwhile",
+    };
+    Some(alloc::format!("it was the turn of {next} for {} s, and {why}", TURN_LIMIT.as_secs()))
+}
+
+/// Why the server whose turn it is does not run as a standby, if it says so.
+pub(crate) fn failing<'a>(view: &View<'a>) -> Option<&'a String> {
+    let next = whose_turn(view).filter(|next| **next != view.me.node)?;
+    server_of(view, next).filter(|s| s.streaming.is_none() && s.work.is_none())?.trouble.as_ref()
+}
+
+/// Whose turn it is, and since when nothing has been heard of its going on. A server may have much
+/// to checkpoint before its restart, and much to recover and to stream after it.
+pub(crate) fn turn(view: &View<'_>) -> Option<(NodeId, Time)> {
+    let next = whose_turn(view)?;
+    let old = view.state.members.get(next).and_then(|m| m.restart);
+    let comes_back = |s: &ServerReport| {
+        let catches_up = s.streaming.is_some() && old != Some(s.postmaster_pid);
+        catches_up || (s.state == ServerState::Starting && s.trouble.is_none())
+    };
+    let theirs = view.state.member_id(next).and_then(|id| view.fresh(&id, view.timing().patience_ms));
+    let works = if *next == view.me.node { view.me.work() } else { theirs.and_then(|r| r.progress.as_ref()) };
+    let advances = works.is_some() || server_of(view, next).is_some_and(comes_back);
+    let since = view.timers.turn.as_ref().filter(|(n, _)| n == next && !advances).map(|(_, since)| *since);
+    Some((next.clone(), since.unwrap_or(view.now)))
+}
+
+/// Too few who acknowledge without one that is to be restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AckShortfall {
+    /// How many do.
+    pub there: usize,
+    /// How many must.
+    pub needed: usize,
+}
+
+/// Whether commits would have to wait for `member` while its server is down. Where the
+/// durability allows the leader alone, the others that there are must be there: else nobody
+/// could take over.
+#[must_use]
+pub fn missing(
+    state: &ClusterState,
+    leading: Option<&Leading>,
+    reply_ms_max: u64,
+    member: &MemberId,
+) -> Option<AckShortfall> {
+    let leads = |id: &MemberId| state.ctl.leader.as_ref() == Some(id);
+    let counts = |m: &Member| m.is_wal_voter() || m.may_stand_in() && state.is_in_rules(member);
+    if leads(member) || !state.member(member).is_some_and(counts) {
+        return None;
+    }
+    let acks = state.settings.acks as usize;
+    let needed = match state.settings.durability {
+        Durability::Quorum => acks,
+        Durability::QuorumRelaxed | Durability::Async => acks.min(state.left_without(&member.node)),
+    };
+    let others = state.members.iter().filter(|(_, m)| m.is_wal_voter());
+    let others = others.map(|(n, m)| MemberId::new(n.clone(), m.incarnation));
+    let replies = |id: &MemberId| leading.is_some_and(|l| l.hears(id, reply_ms_max));
+    let there = others.filter(|id| id != member && !leads(id) && replies(id)).count();
+    (there < needed).then_some(AckShortfall { there, needed })
+}

@@ -1,0 +1,299 @@
+//! What an agent knows about itself.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use core::time::Duration;
+
+use cluster::command::{Kind, MemberState};
+use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
+use cluster::standby_cluster::Deed;
+use cluster::state::FIRST_LEVEL;
+use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
+
+use crate::state::own_wal::OwnWal;
+use crate::state::progress::Estimate;
+use crate::state::retry::{Failure, Setback, kind_of};
+use crate::state::source::SourceTracking;
+
+/// One agent's knowledge of itself. Filled by the controller from events.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    /// Our name.
+    pub node: NodeId,
+    /// Random number of this agent process.
+    pub boot: u64,
+    /// What our build understands (`cluster::state::LEVEL`).
+    pub level: u32,
+    /// Its version, for people.
+    pub build: String,
+    /// What we are.
+    pub kind: Kind,
+    /// What we promised, as it is on disk.
+    pub vows: Vows,
+    /// Our server; `None` before the first probe, when nothing may be concluded.
+    pub server: Option<ServerReport>,
+    /// Answer to the term that recruits.
+    pub recruited: Option<Recruited>,
+    /// Whether our WAL may be an older copy.
+    pub wal: OwnWal,
+    /// The newest round of read grants that we granted.
+    pub granted: Option<Grant>,
+    /// The newest rule whose barrier we proved, as leader.
+    pub proof: Option<Proof>,
+    /// What our server tells while it is primary.
+    pub leading: Option<Leading>,
+    /// The newest term in which a checkpoint completed after promotion.
+    pub checkpointed: Term,
+    /// The newest term whose end we prepared by checkpoints.
+    pub prepared: Term,
+    /// Last sign of life of the leader's PostgreSQL: WAL or an answer on its port.
+    pub leader_alive: Option<Time>,
+    /// Since when our postmaster has answered nobody (stopped or hung).
+    pub hung_since: Option<Time>,
+    /// Our host's disk has kept nothing for `STALL_LIMIT`.
+    pub stalled: bool,
+    /// Since when our standby runs without streaming from the current leader.
+    pub not_streaming_since: Option<Time>,
+    /// Whom our server was last told to follow, in which term, and when.
+    pub following: Option<(Term, MemberId, Time)>,
+    /// The newest term in which our server was restarted to follow its leader.
+    pub restarted: Term,
+    /// The newest term in which it was seen to stream.
+    pub streamed: Term,
+    /// The leader from whose running server it got no WAL for `rejoin::FOLLOW_LIMIT`.
+    pub stranded_by: Option<MemberId>,
+    /// How often its recovery has failed since it last kept up with a primary or was rebuilt.
+    pub failed_recoveries: u32,
+    /// The running server was started for a promotion, and has replayed its WAL.
+    pub started: bool,
+    /// The term in which we killed our server, and why.
+    pub killed: Option<(Term, &'static str)>,
+    /// The newest term in which it took its turn in a rolling restart.
+    pub took_turn: Term,
+    /// The directory was just rewound or cloned towards this term's leader.
+    pub rebuilt: Term,
+    /// The cluster that ours follows, if any.
+    pub tracking: SourceTracking,
+    /// It has been a voter, and not quarantined since: its copy is worth keeping.
+    pub sound: bool,
+    /// Last failures by kind of action.
+    pub failures: BTreeMap<&'static str, Failure>,
+    /// Long work under way.
+    pub progress: Option<Progress>,
+    /// How fast that advances.
+    pub estimate: Estimate,
+}
+
+/// "Commits reach an ack set of this rule."
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Proof {
+    /// In which term.
+    pub term: Term,
+    /// Number of the rule.
+    pub sub: u64,
+    /// Everything older is before this.
+    pub lsn: Lsn,
+}
+
+/// What a deed brought.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It is done.
+    Done,
+    /// The ack path is cut and this is our position.
+    Recruited(Recruited),
+    /// A rule is in force and proven up to here.
+    Proven(Lsn),
+}
+
+impl Facts {
+    /// An agent that knows nothing yet but its name and its promises.
+    #[must_use]
+    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: Vows) -> Facts {
+        Facts {
+            node,
+            boot,
+            level: FIRST_LEVEL,
+            build: String::new(),
+            kind,
+            vows,
+            server: None,
+            recruited: None,
+            wal: OwnWal::default(),
+            granted: None,
+            proof: None,
+            leading: None,
+            checkpointed: Term(0),
+            prepared: Term(0),
+            leader_alive: None,
+            hung_since: None,
+            stalled: false,
+            not_streaming_since: None,
+            following: None,
+            restarted: Term(0),
+            streamed: Term(0),
+            stranded_by: None,
+            failed_recoveries: 0,
+            started: false,
+            killed: None,
+            took_turn: Term(0),
+            rebuilt: Term(0),
+            tracking: SourceTracking::default(),
+            sound: false,
+            failures: BTreeMap::new(),
+            progress: None,
+            estimate: Estimate::default(),
+        }
+    }
+
+    /// Why the last try of `kind` failed, if it did.
+    #[must_use]
+    pub fn last_failure(&self, kind: &str) -> Option<&String> {
+        self.failures.get(kind).map(|f| &f.why)
+    }
+
+    /// Why we killed our server in `term`, if we did.
+    pub(crate) fn killed_because(&self, term: Term) -> Option<String> {
+        let unclean = self.vows.resigned >= term && !self.vows.resigned_clean;
+        self.killed.filter(|(killed_in, _)| *killed_in == term && unclean).map(|(_, why)| why.into())
+    }
+
+    /// The long work under way: that of an action, or else of the server itself.
+    pub(crate) fn work(&self) -> Option<&Progress> {
+        self.progress.as_ref().or(self.server.as_ref()?.work.as_ref())
+    }
+
+    /// Takes note of a look at the own server, in `term`.
+    pub(crate) fn probed(&mut self, now: Time, term: Term, server: ServerReport, leading: Option<Leading>) {
+        let recovers = matches!(server.state, ServerState::Standby | ServerState::Starting);
+        let idle = recovers && server.streaming != Some(term);
+        // One that replays its own WAL or the archive's is neither stuck nor stranded, however long that takes.
+        let archive = self.progress.as_ref().is_some_and(|p| p.what == cluster::report::FROM_ARCHIVE);
+        let fed = archive || server.work.is_some();
+        self.note_recovery(&server);
+        self.not_streaming_since = idle.then(|| self.not_streaming_since.filter(|_| !fed).unwrap_or(now));
+        self.tracking.probed(now, server.replay);
+        if self.server.as_ref().is_some_and(|old| ![0, server.postmaster_pid].contains(&old.postmaster_pid)) {
+            self.wal.on_server_stopped();
+        }
+        self.server = Some(server);
+        self.leading = leading;
+    }
+
+    fn note_recovery(&mut self, server: &ServerReport) {
+        let had_failed = self.server.as_ref().is_some_and(|before| before.recovery_failed);
+        if server.recovery_failed && !had_failed {
+            self.failed_recoveries = self.failed_recoveries.saturating_add(1);
+        }
+        if let Some(term) = server.streaming {
+            (self.streamed, self.stranded_by) = (term, None);
+        }
+        if server.state == ServerState::Primary || (server.streaming.is_some() && server.replay >= server.end)
+        {
+            self.failed_recoveries = 0;
+        }
+        self.started &= server.state == ServerState::Starting;
+    }
+
+    /// Takes note of a sign of life of the leader's PostgreSQL, so long ago.
+    pub(crate) fn leader_lives(&mut self, now: Time, ago: Duration) {
+        let at = Time::default() + now.since(Time::default()).saturating_sub(ago);
+        self.leader_alive = self.leader_alive.max(Some(at));
+    }
+
+    /// Forgets what a newer agreed state makes void.
+    pub(crate) fn agreed(&mut self, before: &ClusterState, state: &ClusterState) {
+        let standing = state.members.get(&self.node).map(|m| &m.state);
+        if standing == Some(&MemberState::Voter) {
+            self.rebuilt = Term(0);
+        }
+        if !matches!(standing, Some(MemberState::Clone | MemberState::Catchup)) {
+            self.sound = standing == Some(&MemberState::Voter);
+        }
+        if before.ctl.target.is_some() && state.ctl.target.is_none() {
+            // Buffers get dirty again before the next switchover.
+            self.prepared = Term(0);
+        }
+        if before.standby().is_some() && before.ctl != state.ctl {
+            // How long nothing came from one source says nothing of the next, or of a leader.
+            (self.tracking, self.not_streaming_since) = (SourceTracking::default(), None);
+        }
+    }
+
+    /// Takes note of how a deed ended.
+    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
+        let kind = kind_of(&action);
+        if matches!(action, Action::HandOver { .. }) && outcome.is_err() {
+            self.killed = None;
+        }
+        self.started = action == Action::StartCut && outcome.is_ok();
+        match outcome {
+            Ok(outcome) => {
+                self.failures.remove(kind);
+                self.achieve(now, action, outcome);
+            }
+            Err(setback) => self.fail(now, kind, setback),
+        }
+    }
+
+    /// Takes note of a deed that could not be done.
+    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, setback: Setback) {
+        let (count, of_the_data) = self.failures.get(kind).map_or((0, 0), |f| (f.count, f.of_the_data));
+        let (count, blamed) = (count.saturating_add(1), u32::from(setback.of_the_data));
+        let of_the_data = of_the_data.saturating_add(blamed);
+        self.failures.insert(kind, Failure { count, of_the_data, at, why: setback.why });
+    }
+
+    /// Takes note of what a deed brought.
+    pub(crate) fn achieve(&mut self, now: Time, action: Action, outcome: Outcome) {
+        match (action, outcome) {
+            (Action::Recruit { .. } | Action::FastForward { .. }, Outcome::Recruited(answer)) => {
+                self.recruited = Some(answer);
+            }
+            (
+                Action::Barrier { term, sub, .. } | Action::ChangeRule { term, sub, .. },
+                Outcome::Proven(lsn),
+            ) => {
+                self.proof = Some(Proof { term, sub, lsn });
+            }
+            (Action::Checkpoint { term }, _) => self.checkpointed = term,
+            (Action::Prepare { term }, _) => self.prepared = term,
+            (Action::Restart { term, .. }, _) => self.took_turn = term,
+            (Action::Follow { term, leader, afresh }, _) => {
+                self.restarted = if afresh { term } else { self.restarted };
+                // How long it got nothing from another server says nothing of this one.
+                let moved = self.following.as_ref().is_some_and(|(t, from, _)| *t == term && *from != leader);
+                self.not_streaming_since = self.not_streaming_since.map(|t| if moved { now } else { t });
+                self.following = Some((term, leader, now));
+            }
+            (Action::Rewind { term, .. } | Action::Clone { term, .. }, _) => {
+                self.rebuilt = term;
+                (self.failed_recoveries, self.stranded_by) = (0, None);
+                self.wal.on_rebuilt();
+                self.failures.remove("rewind");
+                self.failures.remove("follow");
+            }
+            (Action::Track { term, address, deed }, _) => match deed {
+                Deed::Stream | Deed::Restart => self.tracking.sent(now, term, address, deed),
+                Deed::Rewind | Deed::Clone => {
+                    self.rebuilt = term;
+                    self.failures.remove("follow-source");
+                }
+            },
+            // Something went wrong with it since.
+            (Action::Fence { .. }, _) => self.rebuilt = Term(0),
+            (
+                Action::Initdb
+                | Action::StartCut
+                | Action::Recruit { .. }
+                | Action::HandOver { .. }
+                | Action::FastForward { .. }
+                | Action::Promote { .. }
+                | Action::Barrier { .. }
+                | Action::ChangeRule { .. }
+                | Action::Stop,
+                _,
+            ) => {}
+        }
+    }
+}
