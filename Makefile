@@ -34,7 +34,7 @@ soak: ## what takes too long for `make test`: storms for HOURS=n, conformance on
 		cargo test --locked --package proxy --test differential -- --nocapture
 	@tools/versions
 	@cargo test --locked --package e2e -- --test-threads 1 ::soak_
-	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: upkeep:: worst::
+	@TANIST_E2E_PG_BIN="$$(tools/postgresql 17)" cargo test --locked --package e2e -- --test-threads 1 failover:: secrets:: settings:: slots:: operations:: worst::
 	@cargo build --locked --quiet --package tanist
 	@tools/handbook --soak
 	@cargo build --locked --quiet --package tanist --package fake-aws --features tanist/aws

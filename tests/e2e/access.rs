@@ -7,13 +7,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use api::verbs::Done;
+use api::requests::Done;
 use api::{Client, ClientError, Status, Trust};
 use peers::certs::Authority;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::story::{PATIENCE, Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
 
 /// The files that declare routes.
 const ROUTERS: [&str; 2] =
@@ -86,11 +86,11 @@ fn every_route_checks_token_and_size(node: &PlannedNode, token: &str) {
     assert!(closed >= 35, "only {closed} routes were found");
 }
 
-async fn secrets_are_not_shown(story: &Story, node: &PlannedNode) {
-    let said = tanist(story, &["settings", "set", &format!("vault.key={SECRET}")]);
+async fn secrets_are_not_shown(cluster: &TestCluster, node: &PlannedNode) {
+    let said = tanist(cluster, &["settings", "set", &format!("vault.key={SECRET}")]);
     assert!(said.contains("vault.key") && !said.contains(SECRET), "{said}");
     let invalid = format!("host all all all trust ldapbindpasswd={SECRET}");
-    let refused = try_tanist(story, &["settings", "hba", "add", &invalid]).unwrap_err();
+    let refused = try_tanist(cluster, &["settings", "hba", "add", &invalid]).unwrap_err();
     assert!(refused.contains("ldap") && !refused.contains(SECRET), "{refused}");
     wait_until(
         || plain(node, "GET /v1/history", "", b"").1.contains("vault.key"),
@@ -101,7 +101,7 @@ async fn secrets_are_not_shown(story: &Story, node: &PlannedNode) {
         let (status, answer) = plain(node, &format!("GET {path}"), "", b"");
         assert!(status != 0 && !answer.contains(SECRET), "{path}: {answer}");
     }
-    assert_private(&story.stage.plan.node_dir(node));
+    assert_private(&cluster.stage.plan.node_dir(node));
 }
 
 /// No file below `path` that other users can read holds the secret.
@@ -127,18 +127,18 @@ fn idle_connections_make_room(node: &PlannedNode) {
 #[test]
 fn the_api_is_closed_by_default_and_keeps_secrets() {
     told(async {
-        let story = Story::begin("access", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        every_route_checks_token_and_size(&leader, &story.stage.client().token.unwrap());
-        secrets_are_not_shown(&story, &leader).await;
+        let cluster = TestCluster::begin("access", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        every_route_checks_token_and_size(&leader, &cluster.stage.client().token.unwrap());
+        secrets_are_not_shown(&cluster, &leader).await;
         idle_connections_make_room(&leader);
-        assert_eq!(story.term().await, term);
+        assert_eq!(cluster.term().await, term);
     });
 }
 
 /// Writes `ca.crt`, `node.crt` and `node.key` of the operator's for a member, and returns their directory.
-fn issue(authority: &Authority, story: &Story, node: &PlannedNode) -> PathBuf {
-    let own = story.stage.plan.node_dir(node).join("own");
+fn issue(authority: &Authority, cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+    let own = cluster.stage.plan.node_dir(node).join("own");
     fs::create_dir_all(&own).unwrap();
     authority.save(&own).unwrap();
     authority.issue(&node.name, std::slice::from_ref(&node.address)).unwrap().save(&own).unwrap();
@@ -176,14 +176,15 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         return;
     }
     told(async {
-        let story =
-            Story::begin_with("tls", |options| (options.isolate, options.nodes) = (true, Some(1))).await;
-        let (node, admin) = (story.leader().await, story.stage.client());
-        let (dir, token) = (story.stage.plan.node_dir(&node), admin.token.clone().unwrap());
+        let cluster =
+            TestCluster::begin_with("tls", |options| (options.isolate, options.nodes) = (true, Some(1)))
+                .await;
+        let (node, admin) = (cluster.leader().await, cluster.stage.client());
+        let (dir, token) = (cluster.stage.plan.node_dir(&node), admin.token.clone().unwrap());
         assert_eq!(plain(&node, "POST /v1/reload", &bearer(&token), b"").0, 200, "as older clients send it");
         assert!(admin.get::<api::Checkup>("/v1/checkup").await.unwrap().plain_tokens);
 
-        let own = issue(&Authority::create("operator").unwrap(), &story, &node);
+        let own = issue(&Authority::create("operator").unwrap(), &cluster, &node);
         fs::write(own.join("token"), READ_TOKEN).unwrap();
         let table = format!(
             "[api]\nrequire_tls = true\nread_token_file = '{0}/token'\ncert = '{0}/node.crt'\nkey = '{0}/node.key'\n",
@@ -193,7 +194,7 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         // As an older version leaves it.
         let store = dir.join("store/raft.redb");
         fs::set_permissions(&store, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(fault::kill_agent(&story.stage, &node));
+        assert!(fault::kill_agent(&cluster.stage, &node));
         wait_until(|| plain(&node, "GET /v1/status", "", b"").0 == 401, "the new configuration").await;
         wait_until(|| plain(&node, "GET /primary", "", b"").0 == 200, "an open health check").await;
         assert_eq!(fs::metadata(store).unwrap().permissions().mode() & 0o777, 0o600);
@@ -240,23 +241,24 @@ fn servers_can_show_the_operators_certificate() {
         return;
     }
     told(async {
-        let mut story =
-            Story::begin_with("own-ca", |options| (options.isolate, options.nodes) = (true, Some(3))).await;
-        story.load.take().unwrap().finish().await;
-        let (authority, nodes) = (Authority::create("operator").unwrap(), story.stage.plan.nodes.clone());
-        let dir = |node| story.stage.plan.node_dir(node);
-        story.stage.stop_all();
+        let mut cluster =
+            TestCluster::begin_with("own-ca", |options| (options.isolate, options.nodes) = (true, Some(3)))
+                .await;
+        cluster.load.take().unwrap().finish().await;
+        let (authority, nodes) = (Authority::create("operator").unwrap(), cluster.stage.plan.nodes.clone());
+        let dir = |node| cluster.stage.plan.node_dir(node);
+        cluster.stage.stop_all();
         for node in &nodes {
-            let own = issue(&authority, &story, node).display().to_string();
+            let own = issue(&authority, &cluster, node).display().to_string();
             let table = format!(
                 "[postgres_tls]\nca = '{own}/ca.crt'\ncert = '{own}/node.crt'\nkey = '{own}/node.key'\n"
             );
             append(&dir(node).join("tanist.toml"), &table);
-            story.stage.start(node).unwrap();
+            cluster.stage.start(node).unwrap();
         }
-        story.whole().await;
+        cluster.whole().await;
         assert!(nodes.iter().all(|node| verifies(node, &dir(node).join("own/ca.crt"))));
-        let checkup = story.stage.client().get::<api::Checkup>("/v1/checkup").await.unwrap();
+        let checkup = cluster.stage.client().get::<api::Checkup>("/v1/checkup").await.unwrap();
         assert!(!checkup.logins.is_empty() && checkup.logins.iter().all(|login| login.refused.is_none()));
 
         // A certificate that the other members would refuse is replaced by the member's own.
@@ -269,7 +271,7 @@ fn servers_can_show_the_operators_certificate() {
         let trusted = fs::read_to_string(dir(&nodes[1]).join("secrets/server-ca.crt")).unwrap();
         assert!(trusted.contains(authority.certificate()));
         let for_clients =
-            sql_beside(&story, &nodes[1], "SELECT pg_read_file(current_setting('ssl_ca_file'))").unwrap();
+            sql_beside(&cluster, &nodes[1], "SELECT pg_read_file(current_setting('ssl_ca_file'))").unwrap();
         assert_eq!(for_clients.matches("BEGIN CERTIFICATE").count(), 1, "{for_clients}");
     });
 }

@@ -1,49 +1,49 @@
 //! Agents that die or freeze beside a healthy server.
 
-use api::verbs::{Done, SwitchoverBody};
+use api::requests::{Done, SwitchoverBody};
 use api::{Client, ClientError, Status};
 use playground::fault;
 
-use crate::story::{PATIENCE, Story, told, wait_until_async};
+use crate::harness::{PATIENCE, TestCluster, told, wait_until_async};
 
 #[test]
 fn an_agent_that_dies_or_freezes_touches_neither_server_nor_term() {
     told(async {
-        let story = Story::begin("agent", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let postmaster = story.stage.pids(&leader).postmaster;
+        let cluster = TestCluster::begin("agent", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let postmaster = cluster.stage.pids(&leader).postmaster;
         for break_it in [fault::kill_agent, fault::freeze_agent] {
-            let agent = story.stage.pids(&leader).agent;
-            assert!(break_it(&story.stage, &leader));
+            let agent = cluster.stage.pids(&leader).agent;
+            assert!(break_it(&cluster.stage, &leader));
             let another = |s: &Status| {
-                let now = story.stage.pids(&leader).agent;
+                let now = cluster.stage.pids(&leader).agent;
                 s.writable && now.is_some() && now != agent
             };
-            story.wait_until("another agent", another).await;
+            cluster.wait_until("another agent", another).await;
             // Others tell of the last one's report for a while. One that is frozen while it starts is
             // given longer by its guard than the server's deadline lasts.
             let urls = vec![format!("http://{}:{}", leader.address, leader.api)];
-            let own = Client { urls, ..story.stage.client() };
+            let own = Client { urls, ..cluster.stage.client() };
             let is_at_work = async || own.get::<Status>("/v1/status").await.is_ok_and(|s| s.writable);
             wait_until_async(is_at_work, "the new agent to be at work").await;
-            story.writes_flow().await;
-            story.whole().await;
+            cluster.writes_flow().await;
+            cluster.whole().await;
         }
-        the_first_answer_of_a_new_agent_is_true(&story).await;
-        assert_eq!(story.stage.pids(&leader).postmaster, postmaster, "PostgreSQL was restarted");
-        assert_eq!(story.term().await, term, "a term began");
-        story.end().await;
+        the_first_answer_of_a_new_agent_is_true(&cluster).await;
+        assert_eq!(cluster.stage.pids(&leader).postmaster, postmaster, "PostgreSQL was restarted");
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.end().await;
     });
 }
 
 /// It once said that there was no cluster, until it had read its store.
-async fn the_first_answer_of_a_new_agent_is_true(story: &Story) {
-    let standby = story.standby().await;
-    let members = story.stage.status().await.unwrap().members;
+async fn the_first_answer_of_a_new_agent_is_true(cluster: &TestCluster) {
+    let standby = cluster.standby().await;
+    let members = cluster.stage.status().await.unwrap().members;
     let api = members.into_iter().find(|m| m.name == standby.name.as_str()).unwrap().api;
-    let client = Client { urls: vec![api], ..story.stage.client() };
+    let client = Client { urls: vec![api], ..cluster.stage.client() };
     let asked = SwitchoverBody { dry_run: true, ..SwitchoverBody::default() };
-    assert!(fault::kill_agent(&story.stage, &standby));
+    assert!(fault::kill_agent(&cluster.stage, &standby));
     let first = async {
         loop {
             match client.send::<Done>("POST", "/v1/switchover", &asked).await {

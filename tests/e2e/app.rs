@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_postgres::NoTls;
 
-use crate::story::{PATIENCE, Story, told};
+use crate::harness::{PATIENCE, TestCluster, told};
 use crate::terminal;
 
 /// Clients of ApacheBench.
@@ -29,9 +29,9 @@ impl Drop for Running {
 }
 
 /// `tanist app` before the story's cluster, and where it listens.
-fn start(story: &Story) -> (Running, String) {
-    let url = story.stage.document().write_url;
-    let mut command = Command::new(&story.stage.plan.binary);
+fn start(cluster: &TestCluster) -> (Running, String) {
+    let url = cluster.stage.document().write_url;
+    let mut command = Command::new(&cluster.stage.plan.binary);
     command.args(["--json", "app", "--listen", "127.0.0.1:0", "--url", &url]).stdout(Stdio::piped());
     let mut app = Running(command.spawn().unwrap());
     let mut line = String::new();
@@ -89,18 +89,18 @@ async fn keys_are_kept(url: &str) {
 }
 
 /// Rows, and different keys among them.
-async fn count(story: &Story) -> (u64, u64) {
+async fn count(cluster: &TestCluster) -> (u64, u64) {
     let (client, connection) =
-        tokio_postgres::connect(&story.stage.document().write_url, NoTls).await.unwrap();
+        tokio_postgres::connect(&cluster.stage.document().write_url, NoTls).await.unwrap();
     tokio::spawn(connection);
     let row = client.query_one("SELECT count(*), count(DISTINCT key) FROM tanist_app", &[]).await.unwrap();
     (row.get::<_, i64>(0).try_into().unwrap(), row.get::<_, i64>(1).try_into().unwrap())
 }
 
 /// Each client of ApacheBench has written since there were `rows`.
-async fn wait_until_more_rows(story: &Story, rows: u64) {
+async fn wait_until_more_rows(cluster: &TestCluster, rows: u64) {
     let began = Instant::now();
-    while count(story).await.0 < rows + 2 * CLIENTS {
+    while count(cluster).await.0 < rows + 2 * CLIENTS {
         assert!(began.elapsed() < PATIENCE, "waited in vain for writes by HTTP");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -121,33 +121,33 @@ fn apache_bench_feels_neither_a_switchover_nor_a_crash() {
         return;
     }
     told(async {
-        let mut story = Story::begin_behind_proxy("app").await;
-        let (_app, url) = start(&story);
+        let mut cluster = TestCluster::begin_behind_proxy("app").await;
+        let (_app, url) = start(&cluster);
         keys_are_kept(&url).await;
-        terminal::top_shows_who_leads(&story).await;
+        terminal::top_shows_who_leads(&cluster).await;
 
-        let body = story.stage.plan.dir.join("body");
+        let body = cluster.stage.plan.dir.join("body");
         std::fs::write(&body, "a write").unwrap();
-        let (before, _) = count(&story).await;
+        let (before, _) = count(&cluster).await;
         let reads = bench(&url, &["-k"]);
         let writes = bench(&url, &["-p", body.to_str().unwrap(), "-T", "text/plain"]);
-        wait_until_more_rows(&story, before).await;
-        story.hand_over().await;
-        story.whole().await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        wait_until_more_rows(&story, count(&story).await.0).await;
+        wait_until_more_rows(&cluster, before).await;
+        cluster.hand_over().await;
+        cluster.whole().await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        wait_until_more_rows(&cluster, count(&cluster).await.0).await;
         assert!(finish(reads) > CLIENTS);
         let acknowledged = finish(writes);
         // What was under way when ApacheBench ended may be there; nothing else more than was told.
-        let (rows, keys) = count(&story).await;
+        let (rows, keys) = count(&cluster).await;
         let written = rows - before;
         assert_eq!(rows, keys, "a write is there twice");
         assert!(
             (acknowledged..=acknowledged + CLIENTS).contains(&written),
             "{acknowledged} told, {written} there"
         );
-        story.load.take().unwrap().finish().await;
+        cluster.load.take().unwrap().finish().await;
     });
 }

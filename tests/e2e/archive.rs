@@ -8,30 +8,30 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::story::{Story, sql_beside, tanist, told, wait_until};
+use crate::harness::{TestCluster, sql_beside, tanist, told, wait_until};
 
 /// Completes `count` segments on `primary` and returns their names.
-fn write_segments(story: &Story, primary: &PlannedNode, count: usize) -> Vec<String> {
+fn write_segments(cluster: &TestCluster, primary: &PlannedNode, count: usize) -> Vec<String> {
     let write = "SELECT pg_walfile_name(pg_switch_wal() - 1) FROM pg_logical_emit_message(false, 'x', 'y')";
-    (0..count).map(|_| sql_beside(story, primary, write).unwrap()).collect()
+    (0..count).map(|_| sql_beside(cluster, primary, write).unwrap()).collect()
 }
 
 /// Makes the primary's archiver fail, and returns segments that it therefore leaves unarchived. Every
 /// standby removes the WAL that it is free to remove.
-async fn build_backlog(story: &Story, primary: &PlannedNode, archive: &Path) -> Vec<String> {
-    let last = write_segments(story, primary, 1).remove(0);
+async fn build_backlog(cluster: &TestCluster, primary: &PlannedNode, archive: &Path) -> Vec<String> {
+    let last = write_segments(cluster, primary, 1).remove(0);
     wait_until(|| archive.join(&last).exists(), "the archiver to catch up").await;
-    fs::write(story.stage.plan.node_dir(primary).join("hold"), "").unwrap();
-    let backlog = write_segments(story, primary, 3);
-    let end = sql_beside(story, primary, "CHECKPOINT; SELECT pg_current_wal_lsn()").unwrap();
+    fs::write(cluster.stage.plan.node_dir(primary).join("hold"), "").unwrap();
+    let backlog = write_segments(cluster, primary, 3);
+    let end = sql_beside(cluster, primary, "CHECKPOINT; SELECT pg_current_wal_lsn()").unwrap();
     let passed = format!(
         "SELECT pg_last_wal_replay_lsn() >= '{end}' AND bool_and(restart_lsn >= '{end}') \
          FROM pg_replication_slots WHERE slot_name <> 'tanist_archive'"
     );
-    for standby in story.stage.plan.data_nodes().filter(|n| n.name != primary.name) {
-        wait_until(|| sql_beside(story, standby, &passed).as_deref() == Ok("t"), "the slots to advance")
+    for standby in cluster.stage.plan.data_nodes().filter(|n| n.name != primary.name) {
+        wait_until(|| sql_beside(cluster, standby, &passed).as_deref() == Ok("t"), "the slots to advance")
             .await;
-        sql_beside(story, standby, "CHECKPOINT").unwrap();
+        sql_beside(cluster, standby, "CHECKPOINT").unwrap();
     }
     backlog
 }
@@ -39,64 +39,64 @@ async fn build_backlog(story: &Story, primary: &PlannedNode, archive: &Path) -> 
 #[test]
 fn every_segment_reaches_the_archive_after_a_switchover_and_after_a_failover() {
     told(async {
-        let story = Story::begin("archive", 3).await;
-        let gaps = |node: &PlannedNode| story.stage.plan.node_dir(node).join("unarchived");
-        let archive = story.stage.plan.node_dir(&story.leader().await).with_file_name("archive");
+        let cluster = TestCluster::begin("archive", 3).await;
+        let gaps = |node: &PlannedNode| cluster.stage.plan.node_dir(node).join("unarchived");
+        let archive = cluster.stage.plan.node_dir(&cluster.leader().await).with_file_name("archive");
         os::durable::make_dir(&archive, 0o700, RunAs::for_server().unwrap()).unwrap();
         // As in PostgreSQL's manual, it fails on a file that is in the archive already.
         let to = archive.join("%f").display().to_string();
         let command = format!("archive_command=test ! -e ../hold && test ! -f {to} && cp %p {to}");
-        tanist(&story, &["settings", "set", "archive_mode=on", &command, "wal_keep_size=0"]);
-        tanist(&story, &["restart"]);
-        story.whole().await;
+        tanist(&cluster, &["settings", "set", "archive_mode=on", &command, "wal_keep_size=0"]);
+        tanist(&cluster, &["restart"]);
+        cluster.whole().await;
 
-        let first = story.leader().await;
-        let backlog = build_backlog(&story, &first, &archive).await;
-        story.hand_over().await;
-        fs::remove_file(story.stage.plan.node_dir(&first).join("hold")).unwrap();
+        let first = cluster.leader().await;
+        let backlog = build_backlog(&cluster, &first, &archive).await;
+        cluster.hand_over().await;
+        fs::remove_file(cluster.stage.plan.node_dir(&first).join("hold")).unwrap();
         wait_until(|| backlog.iter().all(|name| archive.join(name).exists()), "the backlog").await;
-        story.whole().await;
+        cluster.whole().await;
 
-        let (second, term) = (story.leader().await, story.term().await);
-        let backlog = build_backlog(&story, &second, &archive).await;
-        assert!(!story.stage.plan.data_nodes().any(|node| gaps(node).exists()), "a switchover left a gap");
+        let (second, term) = (cluster.leader().await, cluster.term().await);
+        let backlog = build_backlog(&cluster, &second, &archive).await;
+        assert!(!cluster.stage.plan.data_nodes().any(|node| gaps(node).exists()), "a switchover left a gap");
         // The primary dies while it is copying the first of them.
         fs::write(archive.join(&backlog[0]), "truncated").unwrap();
-        fault::kill_node(&story.stage, &second);
-        story.next_term(term).await;
-        let third = story.leader().await;
-        story.stage.start(&second).unwrap();
+        fault::kill_node(&cluster.stage, &second);
+        cluster.next_term(term).await;
+        let third = cluster.leader().await;
+        cluster.stage.start(&second).unwrap();
         wait_until(|| backlog.iter().all(|name| archive.join(name).exists()), "the second backlog").await;
         let kept = gaps(&third).join(&backlog[0]);
         // A refused segment is retried whenever another has been archived.
-        tanist(&story, &["settings", "set", "archive_timeout=2"]);
+        tanist(&cluster, &["settings", "set", "archive_timeout=2"]);
         wait_until(|| kept.exists(), "the refused segment to be recorded as a gap").await;
-        let next = write_segments(&story, &third, 1).remove(0);
+        let next = write_segments(&cluster, &third, 1).remove(0);
         wait_until(|| archive.join(&next).exists(), "the archiver to move on").await;
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn dry_runs_name_unlogged_tables_with_rows_and_adopt_refuses_them() {
     told(async {
-        let story = Story::begin("unlogged", 3).await;
-        let (primary, standby) = (story.leader().await, story.standby().await);
-        let dir = story.stage.plan.node_dir(&primary);
+        let cluster = TestCluster::begin("unlogged", 3).await;
+        let (primary, standby) = (cluster.leader().await, cluster.standby().await);
+        let dir = cluster.stage.plan.node_dir(&primary);
         let adopt = |flags: &[&str]| {
-            let mut command = Command::new(&story.stage.plan.binary);
+            let mut command = Command::new(&cluster.stage.plan.binary);
             command.args(["adopt", "--dry-run", "--name", "db1", "--address", "127.0.0.1"]).args(flags);
             command.arg("--pgdata").arg(dir.join("pgdata")).arg("--data-dir").arg(dir.join("adopted"));
             let out = command.output().unwrap();
             (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
         };
         let emptied = "CREATE UNLOGGED TABLE emptied AS SELECT 1; DELETE FROM emptied";
-        sql_beside(&story, &primary, emptied).unwrap();
+        sql_beside(&cluster, &primary, emptied).unwrap();
         let (accepted, said) = adopt(&[]);
         assert!(accepted && !said.contains("unlogged tables"), "{said}");
 
         // A new database inherits the table from its template.
-        let mut psql = Command::new(story.stage.plan.pg_bin.join("psql"));
+        let mut psql = Command::new(cluster.stage.plan.pg_bin.join("psql"));
         psql.args(["-Xq", "-U", "postgres", "-d", "template1", "-p", &primary.postgres.to_string(), "-h"]);
         psql.arg(dir.join("run")).args(["-c", "CREATE UNLOGGED TABLE \"Carts\" AS SELECT 1"]);
         assert!(psql.args(["-c", "CREATE DATABASE \"a=b\""]).status().unwrap().success());
@@ -106,11 +106,11 @@ fn dry_runs_name_unlogged_tables_with_rows_and_adopt_refuses_them() {
         let (accepted, said) = adopt(&["--discard-unlogged"]);
         assert!(accepted && said.contains(tables), "{said}");
         for verb in ["switchover", "restart"] {
-            let names_them = || tanist(&story, &[verb, "--dry-run"]).contains(tables);
+            let names_them = || tanist(&cluster, &[verb, "--dry-run"]).contains(tables);
             wait_until(names_them, "a dry run that names the tables").await;
         }
-        let said = tanist(&story, &["restart", standby.name.as_str(), "--dry-run"]);
+        let said = tanist(&cluster, &["restart", standby.name.as_str(), "--dry-run"]);
         assert!(!said.contains("unlogged"), "{said}");
-        story.end().await;
+        cluster.end().await;
     });
 }

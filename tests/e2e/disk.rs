@@ -9,21 +9,21 @@ use playground::fault;
 use playground::fault::disk::Disk;
 use playground::layout::{Options, PlannedNode};
 
-use crate::story::{Story, may_be_root, sql_beside, told, wait_until_quiet};
+use crate::harness::{TestCluster, may_be_root, sql_beside, told, wait_until_quiet};
 
 #[test]
 fn a_wiped_disk_comes_back_as_somebody_new() {
     told(async {
-        let story = Story::begin("wiped", 3).await;
-        let standby = story.standby().await;
-        fault::kill_node(&story.stage, &standby);
-        let dir = story.stage.plan.node_dir(&standby);
+        let cluster = TestCluster::begin("wiped", 3).await;
+        let standby = cluster.standby().await;
+        fault::kill_node(&cluster.stage, &standby);
+        let dir = cluster.stage.plan.node_dir(&standby);
         std::fs::remove_dir_all(dir.join("store")).unwrap();
         std::fs::remove_dir_all(dir.join("pgdata")).unwrap();
-        story.stage.start(&standby).unwrap();
-        story.whole().await;
-        story.writes_flow().await;
-        story.end().await;
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }
 
@@ -61,20 +61,20 @@ impl Drop for SmallDisk {
 }
 
 /// Every member has its own.
-async fn on_small_disks(name: &str) -> (Story, Vec<SmallDisk>) {
+async fn on_small_disks(name: &str) -> (TestCluster, Vec<SmallDisk>) {
     let mut disks = Vec::new();
     let mount = |o: &mut Options| disks.extend(["n1", "n2", "n3"].map(|n| SmallDisk::mount(&o.dir.join(n))));
-    let story = Story::begin_with(name, mount).await;
-    (story, disks)
+    let cluster = TestCluster::begin_with(name, mount).await;
+    (cluster, disks)
 }
 
 /// Much log and no data: a server gives up a transaction that can't have data
 /// pages, and panics where it can't have log.
-fn write_log(story: &Story, leader: &PlannedNode) {
+fn write_log(cluster: &TestCluster, leader: &PlannedNode) {
     let write =
         "SELECT count(pg_logical_emit_message(false, 'x', repeat('y', 1000000))) FROM generate_series(1, 60)";
     // Its end is the server's, or it was too slow: either way there is much log.
-    let _ = sql_beside(story, leader, write);
+    let _ = sql_beside(cluster, leader, write);
 }
 
 #[test]
@@ -83,18 +83,18 @@ fn a_full_disk_under_the_leader_hands_the_term_on_and_heals_when_there_is_room()
         return;
     }
     told(async {
-        let (story, disks) = on_small_disks("full").await;
+        let (cluster, disks) = on_small_disks("full").await;
         for _ in 0..2 {
-            let (leader, term) = (story.leader().await, story.term().await);
-            let dir = story.stage.plan.node_dir(&leader);
+            let (leader, term) = (cluster.leader().await, cluster.term().await);
+            let dir = cluster.stage.plan.node_dir(&leader);
             let disk = disks.iter().find(|d| d.0 == dir).unwrap();
             disk.fill();
-            write_log(&story, &leader);
-            story.next_term(term).await;
+            write_log(&cluster, &leader);
+            cluster.next_term(term).await;
             disk.free();
-            story.whole().await;
+            cluster.whole().await;
         }
-        story.end().await;
+        cluster.end().await;
         drop(disks);
     });
 }
@@ -106,17 +106,17 @@ fn full_disks_under_all_stop_writes_until_two_have_room_again() {
         return;
     }
     told(async {
-        let (story, disks) = on_small_disks("all-full").await;
-        let leader = story.leader().await;
+        let (cluster, disks) = on_small_disks("all-full").await;
+        let leader = cluster.leader().await;
         disks.iter().for_each(SmallDisk::fill);
-        write_log(&story, &leader);
-        wait_until_quiet(story.load.as_ref().unwrap()).await;
+        write_log(&cluster, &leader);
+        wait_until_quiet(cluster.load.as_ref().unwrap()).await;
         disks[0].free();
         disks[1].free();
-        story.writes_flow().await;
+        cluster.writes_flow().await;
         disks[2].free();
-        story.whole().await;
-        story.end().await;
+        cluster.whole().await;
+        cluster.end().await;
         drop(disks);
     });
 }
@@ -130,18 +130,18 @@ fn a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_works_again() {
     told(async {
         let images = tempfile::tempdir_in("/var/tmp").unwrap();
         let mut disks = Vec::new();
-        let story = Story::begin_with("hung", |o| {
+        let cluster = TestCluster::begin_with("hung", |o| {
             let disk = |n: &str| Disk::make(&images.path().join(n), &o.dir.join(n)).unwrap();
             disks.extend(["n1", "n2", "n3"].map(disk));
         })
         .await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let dir = story.stage.plan.node_dir(&leader);
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let dir = cluster.stage.plan.node_dir(&leader);
         let hung = disks.iter().find(|d| d.at() == dir).unwrap().hang().unwrap();
-        story.next_term(term).await;
+        cluster.next_term(term).await;
         drop(hung);
-        story.whole().await;
-        story.end().await;
+        cluster.whole().await;
+        cluster.end().await;
         drop(disks);
     });
 }
@@ -153,24 +153,25 @@ fn a_full_disk_under_a_standby_stops_nobody_and_heals_when_there_is_room() {
     }
     told(async {
         let mut disk = None;
-        let story =
-            Story::begin_with("full-standby", |o| disk = Some(SmallDisk::mount(&o.dir.join("n2")))).await;
+        let cluster =
+            TestCluster::begin_with("full-standby", |o| disk = Some(SmallDisk::mount(&o.dir.join("n2"))))
+                .await;
         let disk = disk.unwrap();
-        if story.leader().await.name.as_str() == "n2" {
-            story.hand_over().await;
-            story.whole().await;
+        if cluster.leader().await.name.as_str() == "n2" {
+            cluster.hand_over().await;
+            cluster.whole().await;
         }
-        let term = story.term().await;
+        let term = cluster.term().await;
         disk.fill();
-        let leader = story.leader().await;
-        write_log(&story, &leader);
-        story.writes_flow().await;
-        story.wait_until("it to leave the rule", |s| !s.sync.names.contains(&"n2".to_string())).await;
-        story.writes_flow().await;
+        let leader = cluster.leader().await;
+        write_log(&cluster, &leader);
+        cluster.writes_flow().await;
+        cluster.wait_until("it to leave the rule", |s| !s.sync.names.contains(&"n2".to_string())).await;
+        cluster.writes_flow().await;
         disk.free();
-        story.whole().await;
-        assert_eq!(story.term().await, term, "a term began");
-        story.end().await;
+        cluster.whole().await;
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.end().await;
     });
 }
 
@@ -181,21 +182,21 @@ fn a_full_disk_under_a_wal_witness_stops_nobody_and_heals_when_there_is_room() {
     }
     told(async {
         let mut disk = None;
-        let story = Story::begin_with("full-witness", |o| {
+        let cluster = TestCluster::begin_with("full-witness", |o| {
             (o.nodes, o.wal_witness) = (Some(2), true);
             disk = Some(SmallDisk::mount(&o.dir.join("w1")));
         })
         .await;
-        let (disk, term) = (disk.unwrap(), story.term().await);
+        let (disk, term) = (disk.unwrap(), cluster.term().await);
         disk.fill();
-        let leader = story.leader().await;
-        write_log(&story, &leader);
-        story.writes_flow().await;
-        story.wait_until("it to leave the rule", |s| !s.sync.names.contains(&"w1".to_string())).await;
-        story.writes_flow().await;
+        let leader = cluster.leader().await;
+        write_log(&cluster, &leader);
+        cluster.writes_flow().await;
+        cluster.wait_until("it to leave the rule", |s| !s.sync.names.contains(&"w1".to_string())).await;
+        cluster.writes_flow().await;
         disk.free();
-        story.whole().await;
-        assert_eq!(story.term().await, term, "a term began");
-        story.end().await;
+        cluster.whole().await;
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.end().await;
     });
 }

@@ -8,8 +8,8 @@ use std::process::Command;
 
 use playground::layout::PlannedNode;
 
+use crate::harness::{TestCluster, told, wait_until};
 use crate::neighbours::{Beside, folder, logs, steer, write};
-use crate::story::{Story, told, wait_until};
 
 /// A port that is free for both.
 fn free_port() -> u16 {
@@ -66,8 +66,8 @@ fn leads_to(port: u16, zone: &str, node: &PlannedNode) -> bool {
 #[test]
 fn the_dns_follows_the_leader_here_and_at_a_name_server() {
     told(async {
-        let story = Story::begin("dns", 3).await;
-        let dir = folder(&story);
+        let cluster = TestCluster::begin("dns", 3).await;
+        let dir = folder(&cluster);
         let (port, other, key) = (free_port(), free_port(), dir.join("tanist.key"));
         write(&key, KEY);
         fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
@@ -75,7 +75,7 @@ fn the_dns_follows_the_leader_here_and_at_a_name_server() {
             "\n[dns]\nzone = \"db.test\"\nlisten = [\"127.0.0.1:{port}\"]\n\
              [dns_update]\nserver = \"127.0.0.1:{other}\"\nzone = \"shop.test\"\nbelow = \"db.shop.test\"\nkey_file = {key:?}\n"
         );
-        let _steerer = steer(&story, &dir, &section);
+        let _steerer = steer(&cluster, &dir, &section);
         // The name server is not there yet: that is said, and tried again.
         wait_until(|| logs(&dir).contains("TAN0831"), "word that the name server is not there").await;
         let _bind = bind(&dir, other);
@@ -83,7 +83,7 @@ fn the_dns_follows_the_leader_here_and_at_a_name_server() {
             wait_until(|| leads_to(port, "db.test", &node), "the leader in our zone").await;
             wait_until(|| leads_to(other, "db.shop.test", &node), "the leader at the name server").await;
         };
-        both(story.leader().await).await;
+        both(cluster.leader().await).await;
         assert_eq!(dig(port, &["+short", "primary.db.test"]), "127.0.0.1\n");
         let denied = dig(port, &["+tcp", "nobody.db.test"]);
         assert!(denied.contains("status: NXDOMAIN") && denied.contains(" aa "), "{denied}");
@@ -91,16 +91,16 @@ fn the_dns_follows_the_leader_here_and_at_a_name_server() {
         assert!(dig(port, &["+edns=1", "+noednsneg", "db.test"]).contains("status: BADVERS"));
         assert!(dig(port, &["axfr", "db.test"]).contains("Transfer failed"));
 
-        story.hand_over().await;
-        let next = story.leader().await;
+        cluster.hand_over().await;
+        let next = cluster.leader().await;
         both(next.clone()).await;
         let readable = || dig(port, &["+short", "SRV", "_postgresql._tcp.replica.db.test"]);
         let standbys =
             || readable().lines().count() == 2 && !readable().contains(&format!(" {}.db", next.name));
         wait_until(standbys, "both standbys in the DNS").await;
-        story.lose_leader().await;
-        both(story.leader().await).await;
+        cluster.lose_leader().await;
+        both(cluster.leader().await).await;
         assert_eq!(dig(other, &["+short", "www.shop.test"]), "10.0.0.9\n", "somebody else's record");
-        story.end().await;
+        cluster.end().await;
     });
 }

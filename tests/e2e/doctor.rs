@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::story::{PATIENCE, Story, sql_beside, told};
+use crate::harness::{PATIENCE, TestCluster, sql_beside, told};
 
 /// What a person types, and its exit code.
-fn doctor(story: &Story) -> (Value, Option<i32>) {
-    let mut command = Command::new(&story.stage.plan.binary);
+fn doctor(cluster: &TestCluster) -> (Value, Option<i32>) {
+    let mut command = Command::new(&cluster.stage.plan.binary);
     let out =
-        command.arg("--api").arg(story.stage.client().urls.join(",")).args(["doctor", "--json"]).output();
+        command.arg("--api").arg(cluster.stage.client().urls.join(",")).args(["doctor", "--json"]).output();
     let out = out.unwrap();
     let said = serde_json::from_slice(&out.stdout);
     (said.unwrap_or_else(|e| panic!("{e}: {out:?}")), out.status.code())
@@ -28,10 +28,10 @@ fn findings(said: &Value, code: &str, about: &str) -> Vec<Value> {
 }
 
 /// Asks until it holds: what was changed takes a moment to reach the standbys.
-pub async fn wait_until_said<T>(story: &Story, what: &str, look: impl Fn(&Value) -> Option<T>) -> T {
+pub async fn wait_until_said<T>(cluster: &TestCluster, what: &str, look: impl Fn(&Value) -> Option<T>) -> T {
     let began = Instant::now();
     loop {
-        let (said, _) = doctor(story);
+        let (said, _) = doctor(cluster);
         if let Some(seen) = look(&said) {
             return seen;
         }
@@ -41,14 +41,14 @@ pub async fn wait_until_said<T>(story: &Story, what: &str, look: impl Fn(&Value)
 }
 
 /// Has each found, runs the printed commands in their order, and has each gone.
-async fn found_and_mended(story: &Story, broken: &[(&str, &str)]) {
-    found_and_mended_with(story, broken, || ()).await;
+async fn found_and_mended(cluster: &TestCluster, broken: &[(&str, &str)]) {
+    found_and_mended_with(cluster, broken, || ()).await;
 }
 
 /// The same, and calls `break_again` each time a finding is missing.
-async fn found_and_mended_with(story: &Story, broken: &[(&str, &str)], break_again: impl Fn()) {
+async fn found_and_mended_with(cluster: &TestCluster, broken: &[(&str, &str)], break_again: impl Fn()) {
     let command = |f: &Value| f["command"].as_str().map(ToString::to_string);
-    let commands = wait_until_said(story, "each finding", |said| {
+    let commands = wait_until_said(cluster, "each finding", |said| {
         let found =
             |(code, about): &(&str, &str)| findings(said, code, about).iter().any(|f| command(f).is_some());
         let all = said["findings"].as_array().unwrap();
@@ -64,17 +64,17 @@ async fn found_and_mended_with(story: &Story, broken: &[(&str, &str)], break_aga
     let gone = |said: &Value| {
         broken.iter().all(|(code, about)| findings(said, code, about).is_empty()).then_some(())
     };
-    wait_until_said(story, "no finding", gone).await;
+    wait_until_said(cluster, "no finding", gone).await;
 }
 
-fn sql(story: &Story, node: &PlannedNode, statements: &[&str]) {
+fn sql(cluster: &TestCluster, node: &PlannedNode, statements: &[&str]) {
     for statement in statements {
-        sql_beside(story, node, statement).unwrap();
+        sql_beside(cluster, node, statement).unwrap();
     }
 }
 
-fn append(story: &Story, node: &PlannedNode, file: &str, line: &str) {
-    let path = story.stage.plan.node_dir(node).join("pgdata").join(file);
+fn append(cluster: &TestCluster, node: &PlannedNode, file: &str, line: &str) {
+    let path = cluster.stage.plan.node_dir(node).join("pgdata").join(file);
     writeln!(std::fs::File::options().append(true).open(path).unwrap(), "{line}").unwrap();
 }
 
@@ -85,7 +85,7 @@ pub fn is_well(said: &Value) -> Option<()> {
 }
 
 /// All that one can do to a cluster by SQL on its leader.
-fn break_the_database(story: &Story, leader: &PlannedNode) {
+fn break_the_database(cluster: &TestCluster, leader: &PlannedNode) {
     let statements = [
         "CREATE ROLE \"it's me\"",
         "ALTER ROLE \"it's me\" SET synchronous_commit = off",
@@ -97,49 +97,50 @@ fn break_the_database(story: &Story, leader: &PlannedNode) {
         "ALTER SYSTEM SET max_slot_wal_keep_size = -1",
         "SELECT pg_reload_conf()",
     ];
-    sql(story, leader, &statements);
+    sql(cluster, leader, &statements);
 }
 
 #[test]
 fn what_would_hurt_is_found_and_the_printed_command_mends_it() {
     told(async {
-        let mut story = Story::begin("doctor", 3).await;
-        let (leader, standby) = (story.leader().await, story.standby().await);
-        wait_until_said(&story, "a healthy cluster", is_well).await;
+        let mut cluster = TestCluster::begin("doctor", 3).await;
+        let (leader, standby) = (cluster.leader().await, cluster.standby().await);
+        wait_until_said(&cluster, "a healthy cluster", is_well).await;
 
         // One alone, as most often.
-        sql(&story, &standby, &["ALTER SYSTEM SET max_connections = 50"]);
-        assert_eq!(doctor(&story).1, Some(3));
-        found_and_mended(&story, &[("TAN0754", "max_connections")]).await;
+        sql(&cluster, &standby, &["ALTER SYSTEM SET max_connections = 50"]);
+        assert_eq!(doctor(&cluster).1, Some(3));
+        found_and_mended(&cluster, &[("TAN0754", "max_connections")]).await;
 
         // And a host that somebody has been at.
         let (name, preload) = (standby.name.as_str(), "ALTER SYSTEM SET shared_preload_libraries = 'absent'");
         sql(
-            &story,
+            &cluster,
             &standby,
             &[preload, "ALTER SYSTEM SET synchronous_commit = off", "SELECT pg_wal_replay_pause()"],
         );
-        sql(&story, &standby, &["ALTER SYSTEM SET default_transaction_read_only = on"]);
-        append(&story, &standby, "postgresql.conf", "no_such_setting = 1");
-        append(&story, &standby, "pg_hba.conf", "host all bob 10.0.0.0/8 md5");
+        sql(&cluster, &standby, &["ALTER SYSTEM SET default_transaction_read_only = on"]);
+        append(&cluster, &standby, "postgresql.conf", "no_such_setting = 1");
+        append(&cluster, &standby, "pg_hba.conf", "host all bob 10.0.0.0/8 md5");
         let there = [("TAN0756", "absent"), ("TAN0760", name), ("TAN0765", name), ("TAN0781", name)];
         found_and_mended(
-            &story,
+            &cluster,
             &[&there[..], &[("TAN0755", "no_such_setting"), ("TAN0770", "bob")]].concat(),
         )
         .await;
 
-        break_the_database(&story, &leader);
+        break_the_database(&cluster, &leader);
         let there = [("TAN0760", "it's me"), ("TAN0758", "left_behind"), ("TAN0761", "Scratch")];
         let and = [("TAN0753", "tanist_replication"), ("TAN0767", "german"), ("TAN0763", "nothing bounds")];
         // The agent restores this password every few seconds, possibly before the doctor has looked.
-        let change_password = || sql(&story, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);
-        found_and_mended_with(&story, &[there, and].concat(), change_password).await;
+        let change_password =
+            || sql(&cluster, &leader, &["ALTER ROLE tanist_replication PASSWORD 'another'"]);
+        found_and_mended_with(&cluster, &[there, and].concat(), change_password).await;
 
-        wait_until_said(&story, "a healthy cluster again", is_well).await;
+        wait_until_said(&cluster, "a healthy cluster again", is_well).await;
         // What it calls well is: the next leader gets its standbys.
-        story.hand_over().await;
-        story.whole().await;
-        story.load.take().unwrap().finish().await;
+        cluster.hand_over().await;
+        cluster.whole().await;
+        cluster.load.take().unwrap().finish().await;
     });
 }

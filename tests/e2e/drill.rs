@@ -9,11 +9,11 @@ use drill::app::App;
 use guard::tree::state_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use playground::Stage;
+use playground::LocalCluster;
 use serde_json::Value;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{PATIENCE, binary, options, told, turn, wait_until};
+use crate::harness::{PATIENCE, binary, options, told, turn, wait_until};
 
 const SHORT: &str = "name = 'short'\n[load]\nclients = 4\nrate = 200\nramp_s = 3\n\
     [[step]]\nfault = 'switchover'\ncalm_s = 0.5\n\
@@ -24,7 +24,7 @@ const FROZEN: &str =
     "name = 'frozen'\n[[step]]\nfault = 'freeze-postmaster'\non = 'standby'\nfor_s = 60\ncalm_s = 0\n";
 
 struct Ground {
-    stage: Stage,
+    stage: LocalCluster,
     dir: PathBuf,
 }
 
@@ -56,7 +56,7 @@ fn a_drill_gives_a_verdict_refuses_what_is_wrong_and_leaves_nothing_broken() {
         let _turn = turn().await;
         let options = options("drill");
         let dir = options.dir.clone();
-        let ground = Ground { stage: Stage::up(&options).await.unwrap(), dir: dir.clone() };
+        let ground = Ground { stage: LocalCluster::up(&options).await.unwrap(), dir: dir.clone() };
         refusals(&dir);
         verdict(&dir);
         over_http(&ground).await;
@@ -82,7 +82,7 @@ fn refusals(dir: &Path) {
     refused(&["nonsense"], "TAN0722");
     refused(&["node", "--report", "/no/such/folder/a.html"], "TAN0725");
     // What nobody could write to or read back is known before, also to a rehearsal of the rehearsal.
-    let no_database = Stage::open(dir).unwrap().document().write_url + "-none";
+    let no_database = LocalCluster::open(dir).unwrap().document().write_url + "-none";
     refused(&["switchover", "--dry-run", "--url", &no_database], "TAN0724");
     let (code, _, why) = said(&drill(&dir.join("typo"), &["switchover"]).output().unwrap());
     assert!(code == Some(1) && why.contains("TAN0704"), "{code:?} {why}");

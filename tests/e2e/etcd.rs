@@ -1,14 +1,14 @@
 //! Clusters whose state is kept in a real etcd, which fails as well.
 
-use api::store_config::Store;
+use host_config::store::Store;
 use playground::fault;
 
+use crate::harness::{TestCluster, tanist, told, try_tanist, wait_until, wait_until_quiet};
 use crate::servers::{Etcd, is_there};
-use crate::story::{Story, tanist, told, try_tanist, wait_until, wait_until_quiet};
 
-async fn begin(name: &str, etcd: &Etcd) -> Story {
+async fn begin(name: &str, etcd: &Etcd) -> TestCluster {
     let store: Store = format!("etcd={}", etcd.urls().join(",")).parse().unwrap();
-    Story::begin_with(name, |options| options.store = Some(store)).await
+    TestCluster::begin_with(name, |options| options.store = Some(store)).await
 }
 
 #[test]
@@ -18,32 +18,32 @@ fn leaders_change_over_etcd_and_its_quorum_may_be_lost() {
     }
     let mut etcd = Etcd::start(3, None);
     told(async {
-        let story = begin("etcd", &etcd).await;
-        story.hand_over().await;
+        let cluster = begin("etcd", &etcd).await;
+        cluster.hand_over().await;
         // Its endpoint is the one that some agents ask.
         etcd.kill(0);
-        story.lose_leader().await;
-        story.whole().await;
+        cluster.lose_leader().await;
+        cluster.whole().await;
         // Without a quorum the leader goes on, also when its agent is started anew.
-        let (leader, term) = (story.leader().await, story.term().await);
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
         etcd.kill(1);
-        story.wait_until("the outage", |s| s.problems.iter().any(|p| p.code == "TAN0217")).await;
-        story.writes_flow().await;
-        assert!(fault::kill_agent(&story.stage, &leader));
-        story.writes_flow().await;
-        let standby = story.standby().await;
-        fault::kill_node(&story.stage, &standby);
-        story.stage.start(&standby).unwrap();
-        story.whole().await;
-        story.writes_flow().await;
+        cluster.wait_until("the outage", |s| s.problems.iter().any(|p| p.code == "TAN0217")).await;
+        cluster.writes_flow().await;
+        assert!(fault::kill_agent(&cluster.stage, &leader));
+        cluster.writes_flow().await;
+        let standby = cluster.standby().await;
+        fault::kill_node(&cluster.stage, &standby);
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
+        cluster.writes_flow().await;
         // Nobody is elected, so a leader that dies now is missed until etcd is back.
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        wait_until_quiet(story.load.as_ref().unwrap()).await;
-        assert_eq!(story.term().await, term);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        wait_until_quiet(cluster.load.as_ref().unwrap()).await;
+        assert_eq!(cluster.term().await, term);
         etcd.run(0);
-        story.next_term(term).await;
+        cluster.next_term(term).await;
         etcd.run(1);
-        story.end().await;
+        cluster.end().await;
     });
 }
 
@@ -55,25 +55,25 @@ fn a_restored_etcd_is_not_believed_until_an_operator_says_so() {
     }
     let mut etcd = Etcd::start(1, None);
     told(async {
-        let story = begin("etcd-restored", &etcd).await;
+        let cluster = begin("etcd-restored", &etcd).await;
         etcd.kill(0);
         etcd.copy(0, "e0", "snapshot");
         etcd.run(0);
-        tanist(&story, &["pause"]);
-        tanist(&story, &["resume"]);
+        tanist(&cluster, &["pause"]);
+        tanist(&cluster, &["resume"]);
         etcd.kill(0);
         etcd.copy(0, "snapshot", "e0");
         etcd.run(0);
-        let refused = || try_tanist(&story, &["pause"]).unwrap_err().contains("TAN0215");
+        let refused = || try_tanist(&cluster, &["pause"]).unwrap_err().contains("TAN0215");
         wait_until(refused, "word that etcd was restored").await;
-        story.writes_flow().await;
-        let (term, dead) = (story.term().await, story.standby().await);
-        fault::kill_node(&story.stage, &dead);
-        story.wait_until("its silence", |s| s.problems.iter().any(|p| p.code == "TAN0612")).await;
-        tanist(&story, &["--yes", "force-new-store", "--dead", dead.name.as_str()]);
-        story.next_term(term).await;
+        cluster.writes_flow().await;
+        let (term, dead) = (cluster.term().await, cluster.standby().await);
+        fault::kill_node(&cluster.stage, &dead);
+        cluster.wait_until("its silence", |s| s.problems.iter().any(|p| p.code == "TAN0612")).await;
+        tanist(&cluster, &["--yes", "force-new-store", "--dead", dead.name.as_str()]);
+        cluster.next_term(term).await;
         // It is let in again, as somebody new.
-        story.stage.start(&dead).unwrap();
-        story.end().await;
+        cluster.stage.start(&dead).unwrap();
+        cluster.end().await;
     });
 }

@@ -4,122 +4,122 @@ use cluster::Durability;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::story::{Story, sql_beside, told, wait_until_quiet};
+use crate::harness::{TestCluster, sql_beside, told, wait_until_quiet};
 
 #[test]
 fn a_switchover_there_and_back_loses_nothing() {
     told(async {
-        let story = Story::begin("switchover", 3).await;
+        let cluster = TestCluster::begin("switchover", 3).await;
         for _ in 0..2 {
-            story.hand_over().await;
-            story.writes_flow().await;
-            story.whole().await;
+            cluster.hand_over().await;
+            cluster.writes_flow().await;
+            cluster.whole().await;
         }
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_changed_password_of_our_own_role_keeps_no_term_from_opening() {
     told(async {
-        let story = Story::begin("password", 3).await;
-        let leader = story.leader().await;
-        sql_beside(&story, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'").unwrap();
-        story.hand_over().await;
-        story.writes_flow().await;
-        story.end().await;
+        let cluster = TestCluster::begin("password", 3).await;
+        let leader = cluster.leader().await;
+        sql_beside(&cluster, &leader, "ALTER ROLE tanist_replication PASSWORD 'another'").unwrap();
+        cluster.hand_over().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_killed_postmaster_is_replaced_and_comes_back() {
     told(async {
-        let story = Story::begin("postmaster", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        story.end().await;
+        let cluster = TestCluster::begin("postmaster", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_lost_node_is_replaced_and_rejoins_when_started() {
     told(async {
-        let story = Story::begin("node", 3).await;
-        story.lose_leader().await;
-        story.end().await;
+        let cluster = TestCluster::begin("node", 3).await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_frozen_postmaster_is_as_good_as_dead() {
     told(async {
-        let story = Story::begin("frozen", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::freeze_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        story.end().await;
+        let cluster = TestCluster::begin("frozen", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::freeze_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn without_standbys_writes_stop_rather_than_lie_and_resume() {
     told(async {
-        let story = Story::begin("standbys", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
+        let cluster = TestCluster::begin("standbys", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
         let standbys: Vec<PlannedNode> =
-            story.stage.plan.data_nodes().filter(|n| n.name != leader.name).cloned().collect();
+            cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name).cloned().collect();
         for node in &standbys {
-            fault::kill_node(&story.stage, node);
+            fault::kill_node(&cluster.stage, node);
         }
-        let load = story.load.as_ref().unwrap();
+        let load = cluster.load.as_ref().unwrap();
         let quiet = wait_until_quiet(load).await;
         assert_eq!(load.acknowledged(), quiet, "a write was acknowledged that nobody else has");
-        story.stage.start(&standbys[0]).unwrap();
-        story.writes_flow().await;
-        assert_eq!(story.term().await, term, "a term began");
-        story.stage.start(&standbys[1]).unwrap();
-        story.end().await;
+        cluster.stage.start(&standbys[0]).unwrap();
+        cluster.writes_flow().await;
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.stage.start(&standbys[1]).unwrap();
+        cluster.end().await;
     });
 }
 
 #[test]
 fn everything_killed_at_once_serves_again_by_itself() {
     told(async {
-        let story = Story::begin("everything", 3).await;
-        for node in &story.stage.plan.nodes {
-            fault::kill_node(&story.stage, node);
+        let cluster = TestCluster::begin("everything", 3).await;
+        for node in &cluster.stage.plan.nodes {
+            fault::kill_node(&cluster.stage, node);
         }
-        for node in &story.stage.plan.nodes {
-            story.stage.start(node).unwrap();
+        for node in &cluster.stage.plan.nodes {
+            cluster.stage.start(node).unwrap();
         }
-        story.whole().await;
-        story.writes_flow().await;
-        story.end().await;
+        cluster.whole().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn replay_that_is_paused_stops_neither_revocation_nor_the_way_to_the_new_leader() {
     told(async {
-        let story = Story::begin("paused-replay", 3).await;
-        let leader = story.leader().await;
-        for node in story.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
-            sql_beside(&story, node, "SELECT pg_wal_replay_pause()").unwrap();
+        let cluster = TestCluster::begin("paused-replay", 3).await;
+        let leader = cluster.leader().await;
+        for node in cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
+            sql_beside(&cluster, node, "SELECT pg_wal_replay_pause()").unwrap();
         }
-        story.writes_flow().await;
-        story.lose_leader().await;
-        story.end().await;
+        cluster.writes_flow().await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn async_loses_no_acknowledged_write_when_only_the_postmaster_dies() {
     told(async {
-        let story = Story::begin_with("async", |o| o.durability = Some(Durability::Async)).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        story.end().await;
+        let cluster = TestCluster::begin_with("async", |o| o.durability = Some(Durability::Async)).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        cluster.end().await;
     });
 }

@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 
 use fault_matrix::ledger::{Verdict, read};
-use fault_matrix::{Asked, run};
+use fault_matrix::{RunOptions, run};
 
-use crate::story::{binary, may_be_root, told, turn};
+use crate::harness::{binary, may_be_root, told, turn};
 
 /// On one cluster in each mode.
 const CELLS: [&str; 10] = [
@@ -30,7 +30,7 @@ fn a_part_of_the_fault_matrix_loses_nothing_and_heals() {
     told(async {
         let _turn = turn().await;
         let dir = PathBuf::from(format!("/var/tmp/tanist-e2e-{}-faults", std::process::id()));
-        let asked = Asked {
+        let asked = RunOptions {
             dir: dir.clone(),
             binary: Some(binary()),
             pg_bin: None,

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;
 use tokio_postgres::{Config, NoTls};
 
+use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
 use crate::shutdown::add_local_proxy;
-use crate::story::{Story, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
 
 /// Logs in as `clerk` from 127.0.0.`host`. Returns "admitted" or the error.
 async fn log_in(port: u16, host: u8, database: &str) -> String {
@@ -21,22 +21,22 @@ async fn log_in(port: u16, host: u8, database: &str) -> String {
 #[test]
 fn proxies_apply_the_rules_to_the_address_of_the_client() {
     told(async {
-        let story = Story::begin_behind_proxy("hba").await;
-        let member = story.standby().await;
-        let (local, _) = add_local_proxy(&story, &member).await;
-        let ports = [story.stage.plan.proxy.unwrap().write, local];
+        let cluster = TestCluster::begin_behind_proxy("hba").await;
+        let member = cluster.standby().await;
+        let (local, _) = add_local_proxy(&cluster, &member).await;
+        let ports = [cluster.stage.plan.proxy.unwrap().write, local];
         let expect = async |host, database, outcome: &str| {
             for port in ports {
                 let is_so = async || log_in(port, host, database).await.contains(outcome);
                 wait_until_async(is_so, &format!("'{outcome}' for 127.0.0.{host}, {database}")).await;
             }
         };
-        let hba = |words: &[&str]| tanist(&story, &[&["settings", "hba"], words].concat());
+        let hba = |words: &[&str]| tanist(&cluster, &[&["settings", "hba"], words].concat());
         let roles = "CREATE ROLE staff; CREATE ROLE tills IN ROLE staff; \
                      CREATE ROLE clerk LOGIN PASSWORD 'clerk' IN ROLE tills";
-        sql_beside(&story, &story.leader().await, roles).unwrap();
+        sql_beside(&cluster, &cluster.leader().await, roles).unwrap();
         expect(2, "postgres", "admitted").await;
-        tanist(&story, &["settings", "set", "proxy.database.alias.dbname=postgres"]);
+        tanist(&cluster, &["settings", "set", "proxy.database.alias.dbname=postgres"]);
 
         hba(&["add", "host postgres +staff 127.0.0.2/32 reject"]);
         hba(&["add", "host all +pg_monitor,/^nobody 127.0.0.3/32 reject"]);
@@ -58,12 +58,12 @@ fn proxies_apply_the_rules_to_the_address_of_the_client() {
         let listed = hba(&[]);
         assert!(listed.contains("tanist_replication") && listed.ends_with("# catch-all off\n"), "{listed}");
         expect(3, "x\nforged\u{1b}", "rejects connection").await;
-        let file = story.stage.plan.node_dir(&member).join("tanist.log");
+        let file = cluster.stage.plan.node_dir(&member).join("tanist.log");
         let log = || std::fs::read_to_string(&file).unwrap();
         wait_until(|| log().contains("forged"), "the refusal in the log").await;
         assert!(!log().contains("\nforged") && !log().contains('\u{1b}'), "{}", log());
         hba(&["catch-all", "on"]);
         expect(3, "postgres", "admitted").await;
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }

@@ -13,45 +13,45 @@ use postgres::version::Version;
 use serde_json::Value;
 
 use crate::doctor::{is_well, wait_until_said};
+use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 use crate::proxy::{client, rows};
-use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 
-fn version(story: &Story) -> Version {
-    Programs::find(&story.stage.plan.pg_bin).unwrap().version
+fn version(cluster: &TestCluster) -> Version {
+    Programs::find(&cluster.stage.plan.pg_bin).unwrap().version
 }
 
-fn others<'a>(story: &'a Story, node: &PlannedNode) -> Vec<&'a PlannedNode> {
-    story.stage.plan.data_nodes().filter(|n| n.name != node.name).collect()
+fn others<'a>(cluster: &'a TestCluster, node: &PlannedNode) -> Vec<&'a PlannedNode> {
+    cluster.stage.plan.data_nodes().filter(|n| n.name != node.name).collect()
 }
 
 /// How often that log of all nodes has these words.
-fn logged(story: &Story, file: &str, words: &str) -> usize {
-    let log = |node| fs::read_to_string(story.stage.plan.node_dir(node).join(file)).unwrap();
-    story.stage.plan.data_nodes().map(|node| log(node).matches(words).count()).sum()
+fn logged(cluster: &TestCluster, file: &str, words: &str) -> usize {
+    let log = |node| fs::read_to_string(cluster.stage.plan.node_dir(node).join(file)).unwrap();
+    cluster.stage.plan.data_nodes().map(|node| log(node).matches(words).count()).sum()
 }
 
-async fn wait_until_true(story: &Story, node: &PlannedNode, question: &str) {
-    wait_until(|| sql_beside(story, node, question).as_deref() == Ok("t"), question).await;
+async fn wait_until_true(cluster: &TestCluster, node: &PlannedNode, question: &str) {
+    wait_until(|| sql_beside(cluster, node, question).as_deref() == Ok("t"), question).await;
 }
 
 /// For statements that may be repeated: on a busy machine one try may run out of time.
-async fn wait_until_done(story: &Story, node: &PlannedNode, statement: &str) {
-    wait_until(|| sql_beside(story, node, statement).is_ok(), statement).await;
+async fn wait_until_done(cluster: &TestCluster, node: &PlannedNode, statement: &str) {
+    wait_until(|| sql_beside(cluster, node, statement).is_ok(), statement).await;
 }
 
 #[test]
 fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content() {
     told(async {
-        let story = Story::begin_behind_proxy("promotion").await;
-        let major = version(&story).major();
+        let cluster = TestCluster::begin_behind_proxy("promotion").await;
+        let major = version(&cluster).major();
         for (way, offered, agent_says, server_says) in [
             ("pg_promote", major >= 12, "Function", "received promote request"),
             ("pg_ctl", true, "PgCtl", "received promote request"),
             ("trigger_file", major <= 15, "TriggerFile", "trigger file found"),
         ] {
-            let set = try_tanist(&story, &["settings", "set", &format!("promotion={way}")]);
+            let set = try_tanist(&cluster, &["settings", "set", &format!("promotion={way}")]);
             assert_eq!(
-                tanist(&story, &["settings", "show"]).contains(&format!("\"{way}\"")),
+                tanist(&cluster, &["settings", "show"]).contains(&format!("\"{way}\"")),
                 offered,
                 "{set:?}"
             );
@@ -60,34 +60,37 @@ fn each_way_of_promotion_switches_over_or_is_refused_and_the_doctor_is_content()
                 continue;
             }
             let said = || {
-                (logged(&story, "tanist.log", agent_says), logged(&story, "log/postgres.log", server_says))
+                (
+                    logged(&cluster, "tanist.log", agent_says),
+                    logged(&cluster, "log/postgres.log", server_says),
+                )
             };
             let before = said();
-            story.hand_over().await;
+            cluster.hand_over().await;
             wait_until(|| said().0 > before.0 && said().1 > before.1, way).await;
-            story.writes_flow().await;
-            story.whole().await;
+            cluster.writes_flow().await;
+            cluster.whole().await;
         }
-        wait_until(|| tanist(&story, &["status"]).contains("Nothing is wrong"), "a good status").await;
-        let is_named = |text: String| story.stage.plan.data_nodes().any(|n| text.contains(n.name.as_str()));
+        wait_until(|| tanist(&cluster, &["status"]).contains("Nothing is wrong"), "a good status").await;
+        let is_named = |text: String| cluster.stage.plan.data_nodes().any(|n| text.contains(n.name.as_str()));
         let all_checked = |said: &Value| is_well(said).filter(|()| !is_named(said["unchecked"].to_string()));
-        wait_until_said(&story, "a healthy cluster, with every question answered", all_checked).await;
-        all_went_well(story).await;
+        wait_until_said(&cluster, "a healthy cluster, with every question answered", all_checked).await;
+        all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn a_commit_in_flight_is_resolved_by_the_next_leader() {
     told(async {
-        let story = Story::begin_behind_proxy("in-flight").await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let writer = client(&story.stage.document().write_url).await;
+        let cluster = TestCluster::begin_behind_proxy("in-flight").await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let writer = client(&cluster.stage.document().write_url).await;
         writer.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         // Standbys get the commit and never replay it, so the leader never answers it.
-        for node in others(&story, &leader) {
-            wait_until_done(&story, node, "SELECT pg_wal_replay_pause()").await;
+        for node in others(&cluster, &leader) {
+            wait_until_done(&cluster, node, "SELECT pg_wal_replay_pause()").await;
         }
-        story.writes_flow().await;
+        cluster.writes_flow().await;
         for statement in
             ["BEGIN", "SET LOCAL synchronous_commit = remote_apply", "INSERT INTO kept VALUES (1)"]
         {
@@ -96,44 +99,44 @@ fn a_commit_in_flight_is_resolved_by_the_next_leader() {
         let pid: i32 = writer.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
         let commit = tokio::spawn(async move { writer.batch_execute("COMMIT").await.map(|()| writer) });
         let waits = format!("SELECT wait_event = 'SyncRep' FROM pg_stat_activity WHERE pid = {pid}");
-        wait_until_true(&story, &leader, &waits).await;
-        story.writes_flow().await;
+        wait_until_true(&cluster, &leader, &waits).await;
+        cluster.writes_flow().await;
         assert!(!commit.is_finished());
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
+        fault::kill_node(&cluster.stage, &leader);
+        cluster.next_term(term).await;
         assert_eq!(rows(&commit.await.unwrap().unwrap()).await, 1);
-        story.stage.start(&leader).unwrap();
-        story.whole().await;
+        cluster.stage.start(&leader).unwrap();
+        cluster.whole().await;
 
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        all_went_well(story).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        all_went_well(cluster).await;
     });
 }
 
 /// Has the leader commit what nobody gets, be replaced, and come back. Whether it was cloned for that.
-async fn is_cloned_after_diverging(story: &Story) -> bool {
-    let (old, term) = (story.leader().await, story.term().await);
-    let pgdata = story.stage.plan.node_dir(&old).join("pgdata");
+async fn is_cloned_after_diverging(cluster: &TestCluster) -> bool {
+    let (old, term) = (cluster.leader().await, cluster.term().await);
+    let pgdata = cluster.stage.plan.node_dir(&old).join("pgdata");
     // Held open, so that no new directory gets its number.
     let directory = fs::File::open(&pgdata).unwrap();
-    wait_until_done(story, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").await;
-    for node in others(story, &old) {
-        fault::kill_node(&story.stage, node);
+    wait_until_done(cluster, &old, "CREATE TABLE IF NOT EXISTS astray AS SELECT 0 AS n").await;
+    for node in others(cluster, &old) {
+        fault::kill_node(&cluster.stage, node);
     }
-    wait_until_done(story, &old, "SET synchronous_commit = local; INSERT INTO astray VALUES (1)").await;
-    fault::kill_node(&story.stage, &old);
-    for node in others(story, &old) {
+    wait_until_done(cluster, &old, "SET synchronous_commit = local; INSERT INTO astray VALUES (1)").await;
+    fault::kill_node(&cluster.stage, &old);
+    for node in others(cluster, &old) {
         // As a promotion leaves it that was killed half way.
-        fs::write(story.stage.plan.node_dir(node).join("pgdata").join(TRIGGER_FILE), "").unwrap();
-        story.stage.start(node).unwrap();
+        fs::write(cluster.stage.plan.node_dir(node).join("pgdata").join(TRIGGER_FILE), "").unwrap();
+        cluster.stage.start(node).unwrap();
     }
-    story.next_term(term).await;
-    story.stage.start(&old).unwrap();
-    story.whole().await;
-    wait_until_true(story, &old, "SELECT count(*) = 1 FROM astray").await;
-    assert_eq!(logged(story, "log/postgres.log", "trigger file found"), 0);
+    cluster.next_term(term).await;
+    cluster.stage.start(&old).unwrap();
+    cluster.whole().await;
+    wait_until_true(cluster, &old, "SELECT count(*) = 1 FROM astray").await;
+    assert_eq!(logged(cluster, "log/postgres.log", "trigger file found"), 0);
     fs::metadata(&pgdata).unwrap().ino() != directory.metadata().unwrap().ino()
 }
 
@@ -141,7 +144,7 @@ async fn is_cloned_after_diverging(story: &Story) -> bool {
 fn a_diverged_leader_is_rewound_and_cloned_where_no_pg_rewind_will_do() {
     told(async {
         let programs = PathBuf::from(format!("/var/tmp/tanist-e2e-links-{}", std::process::id()));
-        let story = Story::begin_with("diverged", |options| {
+        let cluster = TestCluster::begin_with("diverged", |options| {
             let real =
                 options.pg_bin.replace(programs.clone()).unwrap_or("/usr/lib/postgresql/15/bin".into());
             fs::create_dir(&programs).unwrap();
@@ -149,11 +152,11 @@ fn a_diverged_leader_is_rewound_and_cloned_where_no_pg_rewind_will_do() {
                 symlink(program.path(), programs.join(program.file_name())).unwrap();
             }
         });
-        let story = story.await;
-        assert_eq!(is_cloned_after_diverging(&story).await, !version(&story).rewinds_standbys());
+        let cluster = cluster.await;
+        assert_eq!(is_cloned_after_diverging(&cluster).await, !version(&cluster).rewinds_standbys());
         fs::remove_file(programs.join("pg_rewind")).unwrap();
-        assert!(is_cloned_after_diverging(&story).await);
-        story.end().await;
+        assert!(is_cloned_after_diverging(&cluster).await);
+        cluster.end().await;
         fs::remove_dir_all(programs).unwrap();
     });
 }

@@ -12,7 +12,7 @@ use playground::fault::process::freeze;
 use playground::layout::PlannedNode;
 use serde_json::Value;
 
-use crate::story::{Story, binary, sql_beside, told, wait_until, wait_until_async};
+use crate::harness::{TestCluster, binary, sql_beside, told, wait_until, wait_until_async};
 
 /// Longest that an answer may take beside a server that gives none, on a machine that is very slow.
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
@@ -80,8 +80,8 @@ fn the_dashboard_asks_what_prometheus_understands() {
 }
 
 /// Roles, streams and slots are the leader's and the standbys' own, on every page.
-async fn check_pages(story: &Story, leader: &PlannedNode) {
-    for node in &story.stage.plan.nodes {
+async fn check_pages(cluster: &TestCluster, leader: &PlannedNode) {
+    for node in &cluster.stage.plan.nodes {
         let mut pages = (0..=INCOMPLETE_SCRAPES_MAX).map(|_| scrape(node, "text/plain"));
         let page = pages.find(|page| tells_of_its_server(page));
         let page = page.unwrap_or_else(|| panic!("{} keeps leaving its server out of a scrape", node.name));
@@ -107,8 +107,8 @@ async fn check_pages(story: &Story, leader: &PlannedNode) {
 }
 
 /// The standbys of `leader` stream from it, by its own word.
-async fn wait_until_all_stream(story: &Story, leader: &PlannedNode) {
-    let others = story.stage.plan.data_nodes().filter(|n| n.name != leader.name);
+async fn wait_until_all_stream(cluster: &TestCluster, leader: &PlannedNode) {
+    let others = cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name);
     let others: Vec<String> = others.map(|n| format!("standby=\"{}\",state=\"streaming\"", n.name)).collect();
     let all = || {
         let page = scrape(leader, "*/*");
@@ -120,30 +120,30 @@ async fn wait_until_all_stream(story: &Story, leader: &PlannedNode) {
 #[test]
 fn figures_follow_the_leader_and_ride_over_a_server_that_hangs() {
     told(async {
-        let mut story = Story::begin("metrics", 3).await;
-        story.whole().await;
-        let first = story.leader().await;
-        wait_until(|| is_asked_in(&story, &first, 1), "a login before the first scrape").await;
-        wait_until_all_stream(&story, &first).await;
-        check_pages(&story, &first).await;
-        story.hand_over().await;
-        story.whole().await;
-        let second = story.leader().await;
-        wait_until_all_stream(&story, &second).await;
-        check_pages(&story, &second).await;
+        let mut cluster = TestCluster::begin("metrics", 3).await;
+        cluster.whole().await;
+        let first = cluster.leader().await;
+        wait_until(|| is_asked_in(&cluster, &first, 1), "a login before the first scrape").await;
+        wait_until_all_stream(&cluster, &first).await;
+        check_pages(&cluster, &first).await;
+        cluster.hand_over().await;
+        cluster.whole().await;
+        let second = cluster.leader().await;
+        wait_until_all_stream(&cluster, &second).await;
+        check_pages(&cluster, &second).await;
         let page = scrape(&first, "*/*");
         let change = format!("reason=\"planned\",from=\"{}\",to=\"{}\"", first.name, second.name);
         assert!(has(&page, &change), "{change} is not in {page}");
-        hangs(&story, &first).await;
-        story.load.take().unwrap().finish().await;
-        fills_up(&story, &second).await;
-        exported(&story);
+        hangs(&cluster, &first).await;
+        cluster.load.take().unwrap().finish().await;
+        fills_up(&cluster, &second).await;
+        exported(&cluster);
     });
 }
 
 /// A server that answers nobody is left out, and the rest is told.
-async fn hangs(story: &Story, node: &PlannedNode) {
-    let pgdata = story.stage.plan.node_dir(node).join("pgdata");
+async fn hangs(cluster: &TestCluster, node: &PlannedNode) {
+    let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     let client = api::Client::of(format!("http://{}:{}", node.address, node.api));
     let server = async || client.get::<Vitals>("/v1/vitals").await.unwrap().server;
     let answers = async || server().await.is_some_and(|s| s.in_recovery && s.commits > 0);
@@ -157,23 +157,23 @@ async fn hangs(story: &Story, node: &PlannedNode) {
 }
 
 /// Whether so many connections to that server are kept for its figures.
-fn is_asked_in(story: &Story, node: &PlannedNode, connections: u32) -> bool {
+fn is_asked_in(cluster: &TestCluster, node: &PlannedNode, connections: u32) -> bool {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE query = 'EXECUTE tanist_vitals'";
-    sql_beside(story, node, count) == Ok(connections.to_string())
+    sql_beside(cluster, node, count) == Ok(connections.to_string())
 }
 
 /// The last connections of a server are for deeds and operators.
-async fn fills_up(story: &Story, node: &PlannedNode) {
+async fn fills_up(cluster: &TestCluster, node: &PlannedNode) {
     wait_until(|| up(node), "the server").await;
     let mut login = tokio_postgres::Config::new();
-    login.host_path(story.stage.plan.node_dir(node).join("run")).port(node.postgres).user("postgres");
+    login.host_path(cluster.stage.plan.node_dir(node).join("run")).port(node.postgres).user("postgres");
     let mut clients = Vec::new();
-    let most = sql_beside(story, node, "SHOW max_connections").unwrap().parse().unwrap();
+    let most = sql_beside(cluster, node, "SHOW max_connections").unwrap().parse().unwrap();
     for _ in 0_u32..most {
         clients.extend(login.connect(tokio_postgres::NoTls).await);
     }
     // There is no room for our question until the agent makes it.
-    wait_until(|| up(node) && is_asked_in(story, node, 0), "a connection that is given back").await;
+    wait_until(|| up(node) && is_asked_in(cluster, node, 0), "a connection that is given back").await;
 }
 
 fn up(node: &PlannedNode) -> bool {
@@ -185,16 +185,16 @@ fn tells_of_its_server(page: &str) -> bool {
 }
 
 /// What is printed for Prometheus names every agent, and Prometheus takes it.
-fn exported(story: &Story) {
-    let urls = story.stage.client().urls.join(",");
+fn exported(cluster: &TestCluster) {
+    let urls = cluster.stage.client().urls.join(",");
     let out =
         Command::new(binary()).args(["export", "prometheus", "--proxy", "a:1", "--api", &urls]).output();
     let out = out.unwrap();
     let text = String::from_utf8(out.stdout).unwrap();
-    for node in &story.stage.plan.nodes {
+    for node in &cluster.stage.plan.nodes {
         assert!(text.contains(&format!("\"{}:{}\"", node.address, node.api)), "{text}");
     }
-    let file = story.stage.plan.dir.join("prometheus.yml");
+    let file = cluster.stage.plan.dir.join("prometheus.yml");
     std::fs::write(&file, text).unwrap();
     promtool(&["check", "config", &file.display().to_string()], "");
 }

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use checker::Fate;
+use checker::CommitOutcome;
 use drill::verdict::examine;
 use os::RunAs;
 use playground::layout::free_port;
 
-use crate::story::{Story, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, tanist, told, try_tanist, wait_until};
 
 /// A program beside the cluster; it ends with the story.
 pub struct Beside(Child);
@@ -36,8 +36,8 @@ impl Drop for Beside {
 }
 
 /// A folder in the cluster's that the neighbours may write to.
-pub fn folder(story: &Story) -> PathBuf {
-    let dir = story.stage.plan.dir.join("beside");
+pub fn folder(cluster: &TestCluster) -> PathBuf {
+    let dir = cluster.stage.plan.dir.join("beside");
     fs::create_dir(&dir).unwrap();
     RunAs::for_server().unwrap().own(&dir).unwrap();
     dir
@@ -49,22 +49,22 @@ pub fn write(path: &Path, text: &str) {
 }
 
 /// `steer` beside a neighbour, with the certificate of the playground's proxy.
-pub fn steer(story: &Story, dir: &Path, neighbour: &str) -> Beside {
-    let proxy = fs::read_to_string(story.stage.plan.dir.join("proxy.toml")).unwrap();
-    let cluster = proxy.split_once("[cluster]").unwrap().1.split_once("[pool]").unwrap().0;
+pub fn steer(cluster: &TestCluster, dir: &Path, neighbour: &str) -> Beside {
+    let proxy = fs::read_to_string(cluster.stage.plan.dir.join("proxy.toml")).unwrap();
+    let table = proxy.split_once("[cluster]").unwrap().1.split_once("[pool]").unwrap().0;
     let config = dir.join("steer.toml");
-    write(&config, &format!("[cluster]{cluster}{neighbour}"));
+    write(&config, &format!("[cluster]{table}{neighbour}"));
     fs::set_permissions(&config, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     // The key is its owner's alone, which is whoever runs this.
     let log = File::create(dir.join("steer.log")).unwrap();
-    let mut command = Command::new(&story.stage.plan.binary);
+    let mut command = Command::new(&cluster.stage.plan.binary);
     command.arg("steer").arg("--config").arg(config).stdin(Stdio::null()).stderr(log);
     Beside(command.spawn().unwrap())
 }
 
 /// The playground's own address, at another port.
-fn at_port(story: &Story, port: u16) -> String {
-    let url = story.stage.document().write_url;
+fn at_port(cluster: &TestCluster, port: u16) -> String {
+    let url = cluster.stage.document().write_url;
     let (front, back) = url.rsplit_once(':').unwrap();
     format!("{front}:{port}/{}", back.split_once('/').unwrap().1)
 }
@@ -78,51 +78,51 @@ pub fn logs(dir: &Path) -> String {
 #[test]
 fn clients_of_haproxy_find_the_next_leader() {
     told(async {
-        let mut story = Story::begin("haproxy", 3).await;
-        let dir = folder(&story);
+        let mut cluster = TestCluster::begin("haproxy", 3).await;
+        let dir = folder(&cluster);
         let (write_port, read_port) = (free_port().unwrap(), free_port().unwrap());
         let socket = dir.join("admin").display().to_string();
         let doors = [format!("127.0.0.1:{write_port}"), format!("127.0.0.1:{read_port}")];
         let asked = ["export", "haproxy", "--write", &doors[0], "--read", &doors[1], "--socket", &socket];
         let config = dir.join("haproxy.cfg");
-        write(&config, &tanist(&story, &asked));
+        write(&config, &tanist(&cluster, &asked));
         let path = config.display().to_string();
         let checked = Command::new("haproxy").args(["-c", "-f", &path]).output().unwrap();
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
         assert!(checked.stderr.is_empty(), "{}", String::from_utf8_lossy(&checked.stderr));
         let _haproxy = Beside::start("haproxy", &["-db", "-f", &path], &dir.join("haproxy.log"));
         let section = format!("\n[haproxy]\nsocket = {socket:?}\nsection = \"playground_write\"\n");
-        let steerer = steer(&story, &dir, &section);
-        story.come_through(&at_port(&story, write_port), 200).await;
+        let steerer = steer(&cluster, &dir, &section);
+        cluster.come_through(&at_port(&cluster, write_port), 200).await;
         let told = || fs::read_to_string(dir.join("steer.log")).unwrap_or_default();
         wait_until(|| told().contains("HAProxy was told who leads"), "HAProxy to be told").await;
-        let reads = at_port(&story, read_port);
+        let reads = at_port(&cluster, read_port);
         let recovering = |url: &str| {
             let out = Command::new("psql").args(["-XAt", "-c", "select pg_is_in_recovery()", url]).output();
             String::from_utf8_lossy(&out.unwrap().stdout).trim().to_string()
         };
         wait_until(|| recovering(&reads) == "t", "readers at a standby").await;
 
-        story.hand_over().await;
-        story.writes_flow().await;
+        cluster.hand_over().await;
+        cluster.writes_flow().await;
         assert!(!told().contains("TAN08"), "{}", logs(&dir));
         // Its own checks are enough.
         drop(steerer);
-        story.lose_leader().await;
-        story.end().await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
     told(async {
-        let mut story = Story::begin("pgbouncer", 3).await;
-        let dir = folder(&story);
+        let mut cluster = TestCluster::begin("pgbouncer", 3).await;
+        let dir = folder(&cluster);
         let port = free_port().unwrap();
-        let url = at_port(&story, port);
+        let url = at_port(&cluster, port);
         let password = url.split_once("postgres:").unwrap().1.split_once('@').unwrap().0;
         let (include, users) = (dir.join("tanist.ini"), dir.join("users"));
-        write(&include, &tanist(&story, &["export", "pgbouncer"]));
+        write(&include, &tanist(&cluster, &["export", "pgbouncer"]));
         write(&users, &format!("\"postgres\" \"{password}\"\n"));
         let ini = dir.join("pgbouncer.ini");
         write(
@@ -138,45 +138,46 @@ fn clients_of_pgbouncer_wait_through_a_switchover_and_outlive_a_lost_leader() {
             Beside::start("pgbouncer", &[&ini.display().to_string()], &dir.join("pgbouncer.log"));
         let console = format!("host=127.0.0.1 port={port} user=postgres password={password}");
         let section = format!("\n[pgbouncer]\nfile = {include:?}\nconsole = {console:?}\n");
-        let _steerer = steer(&story, &dir, &section);
+        let _steerer = steer(&cluster, &dir, &section);
         let told = || fs::read_to_string(dir.join("steer.log")).unwrap_or_default();
         wait_until(|| told().contains("PgBouncer was moved"), "PgBouncer to be moved").await;
-        story.come_through(&url, 200).await;
+        cluster.come_through(&url, 200).await;
         for _ in 0..2 {
-            story.hand_over().await;
-            story.writes_flow().await;
+            cluster.hand_over().await;
+            cluster.writes_flow().await;
         }
-        story.whole().await;
-        let history = story.load.take().unwrap().finish().await;
-        let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != Fate::Acknowledged).collect();
+        cluster.whole().await;
+        let history = cluster.load.take().unwrap().finish().await;
+        let bad: Vec<_> =
+            history.operations.iter().filter(|o| o.fate != CommitOutcome::Acknowledged).collect();
         assert!(bad.is_empty(), "not acknowledged through PgBouncer: {bad:?}\n{}", logs(&dir));
-        let findings = examine(&story.stage, &history).await.unwrap();
+        let findings = examine(&cluster.stage, &history).await.unwrap();
         assert!(findings.is_clean(), "{findings:?}");
 
-        story.load = Some(Story::load(&url, 300));
-        story.writes_flow().await;
-        story.lose_leader().await;
-        story.end().await;
+        cluster.load = Some(TestCluster::load(&url, 300));
+        cluster.writes_flow().await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn what_is_exported_is_what_its_reader_takes() {
     told(async {
-        let story = Story::begin("export", 3).await;
-        let dir = folder(&story);
+        let cluster = TestCluster::begin("export", 3).await;
+        let dir = folder(&cluster);
         let config = dir.join("login.cfg");
-        write(&config, &tanist(&story, &["export", "haproxy", "--login", "haproxy_check"]));
+        write(&config, &tanist(&cluster, &["export", "haproxy", "--login", "haproxy_check"]));
         let checked = Command::new("haproxy").arg("-c").arg("-f").arg(&config).output().unwrap();
         assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-        let refused = try_tanist(&story, &["export", "haproxy", "--login", "x; drop"]).unwrap_err();
+        let refused = try_tanist(&cluster, &["export", "haproxy", "--login", "x; drop"]).unwrap_err();
         assert!(refused.contains("lower-case letters"), "{refused}");
 
-        let password = story.stage.document().write_url.split_once("postgres:").unwrap().1.to_string();
+        let password = cluster.stage.document().write_url.split_once("postgres:").unwrap().1.to_string();
         let password = password.split_once('@').unwrap().0;
         let recovering = |more: &[&str]| {
             let url = tanist(
-                &story,
+                &cluster,
                 &[&["export", "libpq", "--user", "postgres", "--driver", "libpq"], more].concat(),
             );
             let asked = ["-XAt", "-c", "select pg_is_in_recovery()", url.trim()];
@@ -184,6 +185,6 @@ fn what_is_exported_is_what_its_reader_takes() {
             format!("{}{}", String::from_utf8_lossy(&out.stdout).trim(), String::from_utf8_lossy(&out.stderr))
         };
         assert_eq!((recovering(&[]), recovering(&["--read"])), ("f".to_string(), "t".to_string()));
-        story.end().await;
+        cluster.end().await;
     });
 }

@@ -3,17 +3,17 @@
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::story::{PATIENCE, Story, may_be_root, sql_beside, told};
+use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, told};
 
-async fn isolated(name: &str) -> Story {
-    Story::begin_with(name, |options| options.isolate = true).await
+async fn isolated(name: &str) -> TestCluster {
+    TestCluster::begin_with(name, |options| options.isolate = true).await
 }
 
 /// Tries one write as somebody who is cut off together with a server; whether
 /// it was acknowledged.
-fn write_beside(story: &Story, node: &PlannedNode) -> bool {
+fn write_beside(cluster: &TestCluster, node: &PlannedNode) -> bool {
     let insert = "INSERT INTO ledger VALUES (99, extract(epoch FROM clock_timestamp()) * 1000000)";
-    sql_beside(story, node, insert).is_ok()
+    sql_beside(cluster, node, insert).is_ok()
 }
 
 #[test]
@@ -22,17 +22,17 @@ fn a_leader_whose_link_is_cut_acknowledges_nothing_and_comes_back_as_a_standby()
         return;
     }
     told(async {
-        let story = isolated("cut").await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(write_beside(&story, &leader), "a write beside the leader");
-        fault::cut(&story.stage, &leader).unwrap();
-        story.wait_until("the next term", |s| s.term > term && s.writable).await;
-        assert!(!write_beside(&story, &leader), "the old leader acknowledged beside the new one");
-        story.writes_flow().await;
-        fault::heal(&story.stage, &leader).unwrap();
-        let status = story.stage.wait_whole(PATIENCE).await.unwrap();
+        let cluster = isolated("cut").await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(write_beside(&cluster, &leader), "a write beside the leader");
+        fault::cut(&cluster.stage, &leader).unwrap();
+        cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
+        assert!(!write_beside(&cluster, &leader), "the old leader acknowledged beside the new one");
+        cluster.writes_flow().await;
+        fault::heal(&cluster.stage, &leader).unwrap();
+        let status = cluster.stage.wait_whole(PATIENCE).await.unwrap();
         assert_ne!(status.leader.as_deref(), Some(leader.name.as_str()));
-        story.end().await;
+        cluster.end().await;
     });
 }
 
@@ -42,16 +42,16 @@ fn a_standby_whose_link_is_cut_leaves_the_rule_and_comes_back_into_it() {
         return;
     }
     told(async {
-        let story = isolated("cut-standby").await;
-        let (standby, term) = (story.standby().await, story.term().await);
-        fault::cut(&story.stage, &standby).unwrap();
+        let cluster = isolated("cut-standby").await;
+        let (standby, term) = (cluster.standby().await, cluster.term().await);
+        fault::cut(&cluster.stage, &standby).unwrap();
         let out = |s: &api::Status| !s.sync.names.contains(&standby.name.to_string());
-        story.wait_until("it to leave the rule", out).await;
-        story.writes_flow().await;
-        fault::heal(&story.stage, &standby).unwrap();
-        story.whole().await;
-        assert_eq!(story.term().await, term, "a term began");
-        story.end().await;
+        cluster.wait_until("it to leave the rule", out).await;
+        cluster.writes_flow().await;
+        fault::heal(&cluster.stage, &standby).unwrap();
+        cluster.whole().await;
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.end().await;
     });
 }
 
@@ -61,18 +61,18 @@ fn a_leader_whose_port_no_standby_reaches_hands_over() {
         return;
     }
     told(async {
-        let story = isolated("port").await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let data = story.stage.plan.data_nodes();
+        let cluster = isolated("port").await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let data = cluster.stage.plan.data_nodes();
         let others: Vec<PlannedNode> = data.filter(|n| n.name != leader.name).cloned().collect();
-        let closed = fault::link::close_port(&story.stage, &leader, &others).unwrap();
-        let after = story.wait_until("the next term", |s| s.term > term && s.writable).await;
+        let closed = fault::link::close_port(&cluster.stage, &leader, &others).unwrap();
+        let after = cluster.wait_until("the next term", |s| s.term > term && s.writable).await;
         assert_ne!(after.leader.as_deref(), Some(leader.name.as_str()), "elected again");
-        story.writes_flow().await;
+        cluster.writes_flow().await;
         // As a standby it needs nobody to reach its port.
-        story.whole().await;
+        cluster.whole().await;
         drop(closed);
-        assert_eq!(story.term().await, after.term, "a term began");
-        story.end().await;
+        assert_eq!(cluster.term().await, after.term, "a term began");
+        cluster.end().await;
     });
 }

@@ -5,20 +5,20 @@ use playground::layout::PlannedNode;
 use postgres::RunAs;
 use postgres::command::{command, run};
 
-use crate::story::{Story, sql_beside, told, wait_until, wait_until_async};
+use crate::harness::{TestCluster, sql_beside, told, wait_until, wait_until_async};
 
-fn edit_file(story: &Story, node: &PlannedNode, name: &str, edit: fn(String) -> String) {
-    let file = story.stage.plan.node_dir(node).join("pgdata").join(name);
+fn edit_file(cluster: &TestCluster, node: &PlannedNode, name: &str, edit: fn(String) -> String) {
+    let file = cluster.stage.plan.node_dir(node).join("pgdata").join(name);
     std::fs::write(&file, edit(std::fs::read_to_string(&file).unwrap())).unwrap();
 }
 
 #[test]
 fn the_commit_rule_outlasts_edits_of_the_servers_files() {
     told(async {
-        let story = Story::begin("overrides", 3).await;
-        story.whole().await;
-        let leader = story.leader().await;
-        let sql = |text| sql_beside(&story, &leader, text).unwrap_or_default();
+        let cluster = TestCluster::begin("overrides", 3).await;
+        cluster.whole().await;
+        let leader = cluster.leader().await;
+        let sql = |text| sql_beside(&cluster, &leader, text).unwrap_or_default();
         let ruled = || {
             let in_files = "SELECT setting FROM pg_file_settings WHERE name = 'synchronous_standby_names' \
                             ORDER BY seqno DESC LIMIT 1";
@@ -33,40 +33,40 @@ fn the_commit_rule_outlasts_edits_of_the_servers_files() {
             ("tanist.conf", appended),
             ("tanist.sync.conf", appended),
         ] {
-            edit_file(&story, &leader, name, edit);
+            edit_file(&cluster, &leader, name, edit);
             sql("SELECT pg_reload_conf()");
             wait_until(ruled, "the rule, in force again").await;
         }
         // Nobody reloads these but the next leader, for its promotion.
-        for node in story.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
-            edit_file(&story, node, "tanist.conf", appended);
+        for node in cluster.stage.plan.data_nodes().filter(|n| n.name != leader.name) {
+            edit_file(&cluster, node, "tanist.conf", appended);
         }
-        story.hand_over().await;
-        story.writes_flow().await;
-        story.end().await;
+        cluster.hand_over().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_lost_leader_that_is_started_by_hand_takes_no_writes() {
     told(async {
-        let story = Story::begin("by-hand", 3).await;
-        story.whole().await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
-        let dir = story.stage.plan.node_dir(&leader);
+        let cluster = TestCluster::begin("by-hand", 3).await;
+        cluster.whole().await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        fault::kill_node(&cluster.stage, &leader);
+        cluster.next_term(term).await;
+        let dir = cluster.stage.plan.node_dir(&leader);
         let pg_ctl = async |verb: &str| {
             let args = [verb, "--wait", "--pgdata=pgdata", "--log=pgdata/by-hand.log"].map(String::from);
-            let program = story.stage.plan.pg_bin.join("pg_ctl");
+            let program = cluster.stage.plan.pg_bin.join("pg_ctl");
             run("pg_ctl", command(&program, &args, RunAs::for_server().unwrap(), &dir)).await
         };
         // Refused until the killed postmaster has been reaped.
         wait_until_async(async || pg_ctl("start").await.is_ok(), "a start by hand").await;
-        let recovers = sql_beside(&story, &leader, "SELECT pg_is_in_recovery()");
+        let recovers = sql_beside(&cluster, &leader, "SELECT pg_is_in_recovery()");
         pg_ctl("stop").await.unwrap();
         assert_eq!(recovers.as_deref(), Ok("t"));
-        story.stage.start(&leader).unwrap();
-        story.end().await;
+        cluster.stage.start(&leader).unwrap();
+        cluster.end().await;
     });
 }

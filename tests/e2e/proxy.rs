@@ -4,7 +4,7 @@ use playground::fault;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{PATIENCE, Story, all_went_well, told, wait_until};
+use crate::harness::{PATIENCE, TestCluster, all_went_well, told, wait_until};
 
 /// A client of the proxy. Its connection is the only one that it ever has.
 pub async fn client(url: &str) -> Client {
@@ -20,36 +20,36 @@ pub async fn rows(client: &Client) -> i64 {
 #[test]
 fn a_switchover_behind_the_proxy_is_a_pause_and_no_error() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-switchover").await;
-        let idle = client(&story.stage.document().write_url).await;
+        let cluster = TestCluster::begin_behind_proxy("proxy-switchover").await;
+        let idle = client(&cluster.stage.document().write_url).await;
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         let prepared = idle.prepare("INSERT INTO kept VALUES ($1)").await.unwrap();
         idle.execute("SELECT set_config('app.name', 'kept', false)", &[]).await.unwrap();
         for n in 0..2 {
-            story.hand_over().await;
+            cluster.hand_over().await;
             idle.execute(&prepared, &[&n]).await.unwrap();
-            story.writes_flow().await;
-            story.whole().await;
+            cluster.writes_flow().await;
+            cluster.whole().await;
         }
         assert_eq!(rows(&idle).await, 2);
         let name: String = idle.query_one("SELECT current_setting('app.name')", &[]).await.unwrap().get(0);
         assert_eq!(name, "kept", "a setting follows its client");
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn lost_leaders_behind_the_proxy_cost_open_transactions_and_nothing_else() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-lost").await;
-        let url = story.stage.document().write_url;
+        let cluster = TestCluster::begin_behind_proxy("proxy-lost").await;
+        let url = cluster.stage.document().write_url;
         let (idle, open) = (client(&url).await, client(&url).await);
         idle.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
 
         open.batch_execute("BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
-        let (leader, term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
         assert_eq!(rows(&idle).await, 0, "what was not committed is gone");
         let refused = open.batch_execute("INSERT INTO kept VALUES (2)").await.unwrap_err();
         assert_eq!(refused.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{refused}");
@@ -60,23 +60,23 @@ fn lost_leaders_behind_the_proxy_cost_open_transactions_and_nothing_else() {
         open.batch_execute("BEGIN; INSERT INTO kept VALUES (4); COMMIT").await.unwrap();
         assert_eq!(rows(&idle).await, 1, "on the same connection");
 
-        story.whole().await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
+        cluster.whole().await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        fault::kill_node(&cluster.stage, &leader);
+        cluster.next_term(term).await;
         assert_eq!(rows(&idle).await, 1);
-        story.stage.start(&leader).unwrap();
-        all_went_well(story).await;
+        cluster.stage.start(&leader).unwrap();
+        all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-crashes").await;
-        let asker = client(&story.stage.document().write_url).await;
+        let cluster = TestCluster::begin_behind_proxy("proxy-crashes").await;
+        let asker = client(&cluster.stage.document().write_url).await;
         // Each run leaves a line, then kills its backend as the kernel does one that is out of memory.
-        let runs = story.stage.plan.dir.join("runs");
+        let runs = cluster.stage.plan.dir.join("runs");
         std::fs::write(&runs, "").unwrap();
         std::fs::set_permissions(&runs, std::os::unix::fs::PermissionsExt::from_mode(0o666)).unwrap();
         let program = format!("echo >>{}; kill -KILL %s", runs.display());
@@ -91,16 +91,16 @@ fn a_statement_that_crashes_its_server_is_run_on_two_servers_at_most() {
         assert_eq!(error.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE), "{error:?}");
         asker.simple_query("SELECT 1").await.unwrap();
         assert_eq!(std::fs::read_to_string(&runs).unwrap().lines().count(), 2);
-        story.writes_flow().await;
-        story.end().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn readers_are_sent_to_replicas_and_strangers_are_sent_away() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-read").await;
-        let document = story.stage.document();
+        let cluster = TestCluster::begin_behind_proxy("proxy-read").await;
+        let document = cluster.stage.document();
         let reader = client(&document.read_url).await;
         for _ in 0..20 {
             let row = reader.query_one("SELECT pg_is_in_recovery()", &[]).await.unwrap();
@@ -111,27 +111,27 @@ fn readers_are_sent_to_replicas_and_strangers_are_sent_away() {
             let refused = tokio_postgres::connect(&url, NoTls).await.err().expect("a wrong password");
             assert_eq!(refused.code(), Some(&SqlState::INVALID_PASSWORD), "{refused}");
         }
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn a_proxy_that_is_told_to_end_lets_transactions_end_first() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-end").await;
-        let url = story.stage.document().write_url;
+        let cluster = TestCluster::begin_behind_proxy("proxy-end").await;
+        let url = cluster.stage.document().write_url;
         let (idle, open) = (client(&url).await, client(&url).await);
         open.batch_execute("CREATE TABLE kept (n int); BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
-        let proxy = story.stage.proxy_pid().unwrap();
+        let proxy = cluster.stage.proxy_pid().unwrap();
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(proxy), nix::sys::signal::Signal::SIGTERM).unwrap();
         wait_until(|| idle.is_closed(), "the end of an idle connection").await;
         open.batch_execute("INSERT INTO kept VALUES (2)").await.unwrap();
         open.batch_execute("COMMIT").await.unwrap();
         wait_until(|| open.is_closed(), "the end of the connection").await;
-        wait_until(|| story.stage.proxy_pid().is_none(), "the end of the proxy").await;
-        story.stage.start_proxy().unwrap();
+        wait_until(|| cluster.stage.proxy_pid().is_none(), "the end of the proxy").await;
+        cluster.stage.start_proxy().unwrap();
         assert_eq!(rows(&client(&url).await).await, 2);
-        story.writes_flow().await;
-        story.end().await;
+        cluster.writes_flow().await;
+        cluster.end().await;
     });
 }

@@ -8,21 +8,21 @@ use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 use tokio_postgres::error::SqlState;
 
+use crate::harness::{TestCluster, all_went_well, tanist, told, try_tanist, wait_until, wait_until_async};
 use crate::proxy::client;
 use crate::shutdown::add_local_proxy;
-use crate::story::{Story, all_went_well, tanist, told, try_tanist, wait_until, wait_until_async};
 
 #[test]
 fn a_members_proxy_follows_the_settings_of_the_cluster() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-settings").await;
-        let node = story.standby().await;
-        let (_, url) = add_local_proxy(&story, &node).await;
-        let set = |pairs: &[&str]| try_tanist(&story, &[&["settings", "set"], pairs].concat());
-        let show = || tanist(&story, &["settings", "show"]);
+        let cluster = TestCluster::begin_behind_proxy("proxy-settings").await;
+        let node = cluster.standby().await;
+        let (_, url) = add_local_proxy(&cluster, &node).await;
+        let set = |pairs: &[&str]| try_tanist(&cluster, &[&["settings", "set"], pairs].concat());
+        let show = || tanist(&cluster, &["settings", "show"]);
         assert!(show().ends_with("[proxy]\npool.resolve_autocommit = true\n"), "{}", show());
-        refusals_change_nothing(&story);
-        other_clients_of_the_api(&story).await;
+        refusals_change_nothing(&cluster);
+        other_clients_of_the_api(&cluster).await;
 
         // A transaction that is open during the changes survives them.
         let open = client(&url).await;
@@ -31,7 +31,7 @@ fn a_members_proxy_follows_the_settings_of_the_cluster() {
         set(&[connect_query, "proxy.pool.resolve_autocommit="]).unwrap();
         let key = async || client(&url).await.query_one("SELECT current_setting('app.key')", &[]).await;
         wait_until_async(async || key().await.is_ok(), "the connect query").await;
-        nothing_public_has(&story, "hush").await;
+        nothing_public_has(&cluster, "hush").await;
 
         set(&["proxy.hba=[{ type = 'host', address = 'all', method = 'reject' }]"]).unwrap();
         let is_rejected = async || {
@@ -44,7 +44,7 @@ fn a_members_proxy_follows_the_settings_of_the_cluster() {
         let said = set(&["proxy.threads=2"]).unwrap();
         assert!(said.contains("when a proxy is restarted: proxy.threads"), "{said}");
         wait_until(|| show().contains("restart required for threads"), "the pending restart").await;
-        let config = story.stage.plan.node_dir(&node).join("tanist.toml");
+        let config = cluster.stage.plan.node_dir(&node).join("tanist.toml");
         let pid = || playground::processes::running("proxy", &config.display().to_string());
         let old = pid().unwrap();
         kill(Pid::from_raw(old), Signal::SIGKILL).unwrap();
@@ -55,29 +55,29 @@ fn a_members_proxy_follows_the_settings_of_the_cluster() {
         set(&["proxy=recommended"]).unwrap();
         wait_until_async(async || tokio_postgres::connect(&url, NoTls).await.is_ok(), "the reset").await;
         assert!(key().await.is_err());
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }
 
-fn refusals_change_nothing(story: &Story) {
-    let revision = || tanist(story, &["settings", "show"]);
+fn refusals_change_nothing(cluster: &TestCluster) {
+    let revision = || tanist(cluster, &["settings", "show"]);
     let before = revision();
-    let missing = format!("proxy.auth.hba_file={}", story.stage.plan.dir.join("missing").display());
+    let missing = format!("proxy.auth.hba_file={}", cluster.stage.plan.dir.join("missing").display());
     for (pair, code, why) in [
         ("proxy.pool.sise=5", "TAN0630", "unknown field `sise`"),
         ("proxy.listen=['127.0.0.1:1']", "TAN0630", "is not a cluster-wide proxy setting"),
         (&missing, "TAN0630", "does not exist"),
         ("proxy.database.shop.password=hush", "TAN0031", "auth.file"),
     ] {
-        let said = try_tanist(story, &["settings", "set", pair]).unwrap_err();
+        let said = try_tanist(cluster, &["settings", "set", pair]).unwrap_err();
         assert!(said.contains(code) && said.contains(why) && !said.contains("hush"), "{said}");
     }
     assert_eq!(revision(), before);
 }
 
 /// The agent refuses a password by itself, and a client of an older version clears nothing.
-async fn other_clients_of_the_api(story: &Story) {
-    let api = story.stage.client();
+async fn other_clients_of_the_api(cluster: &TestCluster) {
+    let api = cluster.stage.client();
     let put =
         async |settings| api.send::<Value>("PUT", "/v1/settings", &json!({ "settings": settings })).await;
     let entry = json!({ "proxy": { "database": "[{ name = 'a', user = 'b', password = 'hush' }]" } });
@@ -88,16 +88,16 @@ async fn other_clients_of_the_api(story: &Story) {
 }
 
 /// Checks what can be read without the token, and the logs.
-async fn nothing_public_has(story: &Story, secret: &str) {
-    for node in story.stage.document().nodes {
+async fn nothing_public_has(cluster: &TestCluster, secret: &str) {
+    for node in cluster.stage.document().nodes {
         let api = api::Client::of(node.api);
         for path in ["/v1/settings", "/v1/history", "/v1/status"] {
             let said: Value = api.get(path).await.unwrap();
             assert!(!said.to_string().contains(secret), "{path}: {said}");
         }
     }
-    for node in &story.stage.plan.nodes {
-        let log = fs::read_to_string(story.stage.plan.node_dir(node).join("tanist.log")).unwrap();
+    for node in &cluster.stage.plan.nodes {
+        let log = fs::read_to_string(cluster.stage.plan.node_dir(node).join("tanist.log")).unwrap();
         assert!(!log.contains(secret), "{log}");
     }
 }

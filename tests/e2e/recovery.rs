@@ -3,43 +3,43 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use api::verbs::{Done, FailoverBody};
+use api::requests::{Done, FailoverBody};
 use guard::tree;
 use playground::fault::{self, process};
 use playground::layout::PlannedNode;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{PATIENCE, Story, sql_beside, tanist, told, wait_until, wait_until_async};
+use crate::harness::{PATIENCE, TestCluster, sql_beside, tanist, told, wait_until, wait_until_async};
 
-fn pgdata(story: &Story, node: &PlannedNode) -> PathBuf {
-    story.stage.plan.node_dir(node).join("pgdata")
+fn pgdata(cluster: &TestCluster, node: &PlannedNode) -> PathBuf {
+    cluster.stage.plan.node_dir(node).join("pgdata")
 }
 
-fn server_log(story: &Story, node: &PlannedNode) -> String {
-    std::fs::read_to_string(story.stage.plan.node_dir(node).join("log/postgres.log")).unwrap()
+fn server_log(cluster: &TestCluster, node: &PlannedNode) -> String {
+    std::fs::read_to_string(cluster.stage.plan.node_dir(node).join("log/postgres.log")).unwrap()
 }
 
 /// The processes of a server whose title has these words.
-fn titled(story: &Story, node: &PlannedNode, words: &str) -> Vec<i32> {
+fn titled(cluster: &TestCluster, node: &PlannedNode, words: &str) -> Vec<i32> {
     let has =
         |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|t| t.contains(words));
-    tree::pids(&pgdata(story, node)).into_iter().filter(has).collect()
+    tree::pids(&pgdata(cluster, node)).into_iter().filter(has).collect()
 }
 
 async fn try_connect(
-    story: &Story,
+    cluster: &TestCluster,
     node: &PlannedNode,
     database: &str,
 ) -> Result<Client, tokio_postgres::Error> {
     let mut config = tokio_postgres::Config::new();
-    config.host_path(story.stage.plan.node_dir(node).join("run")).port(node.postgres);
+    config.host_path(cluster.stage.plan.node_dir(node).join("run")).port(node.postgres);
     let (client, connection) = config.user("postgres").dbname(database).connect(NoTls).await?;
     tokio::spawn(connection);
     Ok(client)
 }
 
-async fn session(story: &Story, node: &PlannedNode, statements: &str) -> Client {
-    let client = try_connect(story, node, "postgres").await.unwrap();
+async fn session(cluster: &TestCluster, node: &PlannedNode, statements: &str) -> Client {
+    let client = try_connect(cluster, node, "postgres").await.unwrap();
     client.batch_execute(statements).await.unwrap();
     client
 }
@@ -49,25 +49,25 @@ async fn wait_until_it_has_lasted(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-fn lose_power(story: &Story) {
-    let nodes = &story.stage.plan.nodes;
+fn lose_power(cluster: &TestCluster) {
+    let nodes = &cluster.stage.plan.nodes;
     let frozen: Vec<_> = nodes
         .iter()
-        .map(|n| process::freeze(&story.stage.pids(n).agent.into_iter().collect::<Vec<_>>()))
+        .map(|n| process::freeze(&cluster.stage.pids(n).agent.into_iter().collect::<Vec<_>>()))
         .collect();
-    nodes.iter().for_each(|node| fault::kill_node(&story.stage, node));
+    nodes.iter().for_each(|node| fault::kill_node(&cluster.stage, node));
     drop(frozen);
-    nodes.iter().for_each(|node| story.stage.start(node).unwrap());
+    nodes.iter().for_each(|node| cluster.stage.start(node).unwrap());
 }
 
 /// Lets every startup process run for a moment at a time, for `seconds` after the first has shown
 /// progress in `status`.
-async fn wait_until_replay_has_crawled(story: &Story, seconds: u64) {
+async fn wait_until_replay_has_crawled(cluster: &TestCluster, seconds: u64) {
     let (began, mut shown) = (Instant::now(), None::<Instant>);
     while shown.is_none_or(|at| at.elapsed().as_secs() < seconds) {
         assert!(began.elapsed() < PATIENCE, "status never showed the recovery");
         let startups: Vec<i32> =
-            story.stage.plan.nodes.iter().flat_map(|n| titled(story, n, ": startup")).collect();
+            cluster.stage.plan.nodes.iter().flat_map(|n| titled(cluster, n, ": startup")).collect();
         let frozen = process::freeze(&startups);
         tokio::time::sleep(Duration::from_millis(if startups.len() < 3 && shown.is_none() {
             20
@@ -75,7 +75,7 @@ async fn wait_until_replay_has_crawled(story: &Story, seconds: u64) {
             250
         }))
         .await;
-        let status = serde_json::to_string(&story.stage.status().await).unwrap();
+        let status = serde_json::to_string(&cluster.stage.status().await).unwrap();
         shown = shown.or(status.contains("replaying WAL").then(Instant::now));
         drop(frozen);
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -85,68 +85,68 @@ async fn wait_until_replay_has_crawled(story: &Story, seconds: u64) {
 #[test]
 fn a_recovery_that_advances_is_not_ended_however_long_it_takes() {
     told(async {
-        let story = Story::begin("long-recovery", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        session(&story, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
-        lose_power(&story);
-        wait_until_replay_has_crawled(&story, 9).await;
-        story.next_term(term).await;
-        assert_eq!(story.term().await, term + 1, "one election is enough");
-        story.end().await;
+        let cluster = TestCluster::begin("long-recovery", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        session(&cluster, &leader, "CREATE TABLE big AS SELECT generate_series(1, 2000000)").await;
+        lose_power(&cluster);
+        wait_until_replay_has_crawled(&cluster, 9).await;
+        cluster.next_term(term).await;
+        assert_eq!(cluster.term().await, term + 1, "one election is enough");
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_standby_that_accepts_no_login_is_promoted() {
     told(async {
-        let story = Story::begin("no-login", 3).await;
+        let cluster = TestCluster::begin("no-login", 3).await;
         // The standbys replay the lock on pg_class and hold it until they are promoted.
-        let (leader, term) = (story.leader().await, story.term().await);
-        let locking = session(&story, &leader, "BEGIN; CLUSTER pg_class USING pg_class_oid_index").await;
-        let other = try_connect(&story, &leader, "template1").await.unwrap();
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let locking = session(&cluster, &leader, "BEGIN; CLUSTER pg_class USING pg_class_oid_index").await;
+        let other = try_connect(&cluster, &leader, "template1").await.unwrap();
         other.batch_execute("CREATE TABLE flushes_the_lock ()").await.unwrap();
-        let standby = story.standby().await;
-        wait_until_async(async || sql_beside(&story, &standby, "SELECT").is_err(), "logins to block").await;
-        fault::kill_node(&story.stage, &leader);
+        let standby = cluster.standby().await;
+        wait_until_async(async || sql_beside(&cluster, &standby, "SELECT").is_err(), "logins to block").await;
+        fault::kill_node(&cluster.stage, &leader);
         drop(locking);
-        story.next_term(term).await;
-        story.stage.start(&leader).unwrap();
-        story.whole().await;
+        cluster.next_term(term).await;
+        cluster.stage.start(&leader).unwrap();
+        cluster.whole().await;
 
         // With more than 64 subtransactions open, no standby gets a snapshot from this checkpoint.
-        let (leader, term) = (story.leader().await, story.term().await);
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
         let savepoints = "SAVEPOINT s; INSERT INTO nested VALUES (1);".repeat(100);
         let _open =
-            session(&story, &leader, &format!("CREATE TABLE nested (n int); COMMIT; BEGIN; {savepoints}"))
+            session(&cluster, &leader, &format!("CREATE TABLE nested (n int); COMMIT; BEGIN; {savepoints}"))
                 .await;
-        session(&story, &leader, "CHECKPOINT; CREATE TABLE after_the_checkpoint ()").await;
-        for node in story.stage.plan.data_nodes() {
-            let replayed = async || sql_beside(&story, node, "SELECT FROM after_the_checkpoint").is_ok();
+        session(&cluster, &leader, "CHECKPOINT; CREATE TABLE after_the_checkpoint ()").await;
+        for node in cluster.stage.plan.data_nodes() {
+            let replayed = async || sql_beside(&cluster, node, "SELECT FROM after_the_checkpoint").is_ok();
             wait_until_async(replayed, "the checkpoint to be replayed").await;
-            session(&story, node, "CHECKPOINT").await;
+            session(&cluster, node, "CHECKPOINT").await;
         }
-        lose_power(&story);
-        story.next_term(term).await;
+        lose_power(&cluster);
+        cluster.next_term(term).await;
         let promoted =
-            std::fs::read_to_string(story.stage.plan.node_dir(&story.leader().await).join("tanist.log"));
+            std::fs::read_to_string(cluster.stage.plan.node_dir(&cluster.leader().await).join("tanist.log"));
         assert!(promoted.unwrap().contains("promoted without one"), "the server accepted a login after all");
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_primary_that_cannot_be_observed_is_left_alone() {
     told(async {
-        let story = Story::begin("unobserved", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let postmaster = story.stage.pids(&leader).postmaster;
-        let working = try_connect(&story, &leader, "template1").await.unwrap();
+        let cluster = TestCluster::begin("unobserved", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let postmaster = cluster.stage.pids(&leader).postmaster;
+        let working = try_connect(&cluster, &leader, "template1").await.unwrap();
 
-        let locking = session(&story, &leader, "BEGIN; LOCK pg_class").await;
-        assert!(fault::kill_agent(&story.stage, &leader));
+        let locking = session(&cluster, &leader, "BEGIN; LOCK pg_class").await;
+        assert!(fault::kill_agent(&cluster.stage, &leader));
         wait_until_it_has_lasted(8).await;
         working.batch_execute("CREATE TABLE while_locked ()").await.unwrap();
-        let blocked = titled(&story, &leader, "[local]").len();
+        let blocked = titled(&cluster, &leader, "[local]").len();
         assert!(blocked <= 8, "{blocked} of the agent's logins wait for the lock");
         drop(locking);
 
@@ -154,15 +154,15 @@ fn a_primary_that_cannot_be_observed_is_left_alone() {
         let fill = async |held: &mut Vec<Client>, seconds| {
             let began = Instant::now();
             while began.elapsed().as_secs() < seconds || held.len() < 180 {
-                held.extend(try_connect(&story, &leader, "postgres").await);
+                held.extend(try_connect(&cluster, &leader, "postgres").await);
             }
         };
         fill(&mut held, 1).await;
         // The slots of the old agent must be taken before the new one starts.
-        let guard = process::freeze(&[story.stage.pids(&leader).guard.unwrap()]);
-        assert!(fault::kill_agent(&story.stage, &leader));
+        let guard = process::freeze(&[cluster.stage.pids(&leader).guard.unwrap()]);
+        assert!(fault::kill_agent(&cluster.stage, &leader));
         wait_until_async(
-            async || try_connect(&story, &leader, "postgres").await.map(|c| held.push(c)).is_ok(),
+            async || try_connect(&cluster, &leader, "postgres").await.map(|c| held.push(c)).is_ok(),
             "a slot",
         )
         .await;
@@ -171,31 +171,31 @@ fn a_primary_that_cannot_be_observed_is_left_alone() {
         working.batch_execute("CREATE TABLE while_full ()").await.unwrap();
         drop(held);
 
-        story.writes_flow().await;
-        assert_eq!((story.term().await, story.stage.pids(&leader).postmaster), (term, postmaster));
+        cluster.writes_flow().await;
+        assert_eq!((cluster.term().await, cluster.stage.pids(&leader).postmaster), (term, postmaster));
 
-        assert!(fault::freeze_postmaster(&story.stage, &leader));
-        story.next_term(term).await;
-        let history = tanist(&story, &["history", "--json"]);
+        assert!(fault::freeze_postmaster(&cluster.stage, &leader));
+        cluster.next_term(term).await;
+        let history = tanist(&cluster, &["history", "--json"]);
         assert!(history.contains("killed its server because its postmaster was stopped"), "{history}");
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
     told(async {
-        let mut story = Story::begin("repair", 3).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        story.load.take().unwrap().finish().await;
-        let admin = try_connect(&story, &leader, "template1").await.unwrap();
+        let mut cluster = TestCluster::begin("repair", 3).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        cluster.load.take().unwrap().finish().await;
+        let admin = try_connect(&cluster, &leader, "template1").await.unwrap();
         admin
             .batch_execute("ALTER DATABASE postgres ALLOW_CONNECTIONS false CONNECTION LIMIT 0")
             .await
             .unwrap();
         let open = "SELECT datconnlimit FROM pg_database WHERE datname = 'postgres'";
         wait_until_async(
-            async || sql_beside(&story, &leader, open).as_deref() == Ok("-1"),
+            async || sql_beside(&cluster, &leader, open).as_deref() == Ok("-1"),
             "the database to open",
         )
         .await;
@@ -214,43 +214,44 @@ fn roles_and_the_database_that_a_superuser_has_changed_are_restored() {
             let ran = tokio::time::timeout(PATIENCE, admin.batch_execute(statement)).await.expect(statement);
             assert!(ran.is_ok() || statement.contains("RENAME"), "{statement}: {ran:?}");
         }
-        story.whole().await;
-        assert_eq!(story.term().await, term);
-        fault::kill_node(&story.stage, &leader);
-        story.wait_until("a failover", |s| s.term > term && s.writable).await;
-        story.stage.start(&leader).unwrap();
-        story.whole().await;
+        cluster.whole().await;
+        assert_eq!(cluster.term().await, term);
+        fault::kill_node(&cluster.stage, &leader);
+        cluster.wait_until("a failover", |s| s.term > term && s.writable).await;
+        cluster.stage.start(&leader).unwrap();
+        cluster.whole().await;
     });
 }
 
 #[test]
 fn a_switchover_waits_for_its_checkpoint_and_not_for_readers() {
     told(async {
-        let story = Story::begin("slow-switchover", 3).await;
-        let (leader, target) = (story.leader().await, story.standby().await);
+        let cluster = TestCluster::begin("slow-switchover", 3).await;
+        let (leader, target) = (cluster.leader().await, cluster.standby().await);
         let no_limit = ["settings", "set", "max_standby_streaming_delay=-1"];
-        tanist(&story, &no_limit);
+        tanist(&cluster, &no_limit);
         let unlimited =
-            async || sql_beside(&story, &target, "SHOW max_standby_streaming_delay").as_deref() == Ok("-1");
+            async || sql_beside(&cluster, &target, "SHOW max_standby_streaming_delay").as_deref() == Ok("-1");
         wait_until_async(unlimited, "the setting").await;
-        let primary = session(&story, &leader, "CREATE TABLE contested ()").await;
-        wait_until_async(async || sql_beside(&story, &target, "TABLE contested").is_ok(), "the table").await;
-        let reader = session(&story, &target, "BEGIN; TABLE contested").await;
+        let primary = session(&cluster, &leader, "CREATE TABLE contested ()").await;
+        wait_until_async(async || sql_beside(&cluster, &target, "TABLE contested").is_ok(), "the table")
+            .await;
+        let reader = session(&cluster, &target, "BEGIN; TABLE contested").await;
         primary.batch_execute("DROP TABLE contested").await.unwrap();
 
-        let frozen = process::freeze(&titled(&story, &leader, ": checkpointer"));
+        let frozen = process::freeze(&titled(&cluster, &leader, ": checkpointer"));
         assert_eq!(frozen.count(), 1);
-        tanist(&story, &["switchover", "--no-wait", "--to", target.name.as_str()]);
+        tanist(&cluster, &["switchover", "--no-wait", "--to", target.name.as_str()]);
         wait_until_it_has_lasted(12).await;
-        assert!(story.stage.status().await.unwrap().switchover.is_some(), "it was called off");
+        assert!(cluster.stage.status().await.unwrap().switchover.is_some(), "it was called off");
         drop(frozen);
-        story
+        cluster
             .wait_until("the target to lead", |s| {
                 s.writable && s.leader.as_deref() == Some(target.name.as_str())
             })
             .await;
         assert!(reader.batch_execute("SELECT").await.is_err(), "the reader still blocks replay");
-        story.end().await;
+        cluster.end().await;
     });
 }
 
@@ -264,24 +265,24 @@ enum Step {
 }
 
 /// Waits until the elected server has come to `step`, and returns its node.
-async fn wait_until_promotion_reaches(story: &Story, step: Step, term: u64) -> (PlannedNode, u64) {
-    let (began, client) = (Instant::now(), story.stage.client());
+async fn wait_until_promotion_reaches(cluster: &TestCluster, step: Step, term: u64) -> (PlannedNode, u64) {
+    let (began, client) = (Instant::now(), cluster.stage.client());
     let (node, term) = loop {
         let status = client.best("/v1/status", |s: &api::Status| (s.term, s.revision)).await.ok();
         let elected = status.filter(|s| s.term > term && s.phase != "revoking");
         if let Some((leader, term)) = elected.and_then(|s| Some((s.leader?, s.term))) {
-            break (story.stage.plan.node(&leader).unwrap().clone(), term);
+            break (cluster.stage.plan.node(&leader).unwrap().clone(), term);
         }
         assert!(began.elapsed() < PATIENCE, "nobody was elected after term {term}");
     };
     // Elections reserve every second timeline.
     let history =
-        |timeline: u64| pgdata(story, &node).join(format!("pg_wal/{timeline:08X}.history")).exists();
+        |timeline: u64| pgdata(cluster, &node).join(format!("pg_wal/{timeline:08X}.history")).exists();
     let reached = || match step {
         Step::Elected => true,
         Step::PlaceholdersWritten => history(2 * term - 1),
         Step::HistoryWritten => history(2 * term),
-        Step::RecoveryEnded => history(2 * term) && titled(story, &node, ": startup").is_empty(),
+        Step::RecoveryEnded => history(2 * term) && titled(cluster, &node, ": startup").is_empty(),
     };
     // Another term may have replaced this one.
     let elected_at = Instant::now();
@@ -297,40 +298,40 @@ fn promotions_that_are_aborted_again_and_again_leave_every_standby_able_to_follo
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) % n
         };
-        let story = Story::begin("aborted-promotions", 3).await;
-        let (leader, mut term) = (story.leader().await, story.term().await);
-        assert!(fault::kill_postmaster(&story.stage, &leader));
+        let cluster = TestCluster::begin("aborted-promotions", 3).await;
+        let (leader, mut term) = (cluster.leader().await, cluster.term().await);
+        assert!(fault::kill_postmaster(&cluster.stage, &leader));
         let steps = [Step::Elected, Step::PlaceholdersWritten, Step::HistoryWritten, Step::RecoveryEnded];
         for round in 0..16 {
             let step = steps[(round + below(2) as usize) % steps.len()];
-            let (node, elected_in) = wait_until_promotion_reaches(&story, step, term).await;
+            let (node, elected_in) = wait_until_promotion_reaches(&cluster, step, term).await;
             term = elected_in;
             match below(3) {
-                0 => drop(fault::kill_postmaster(&story.stage, &node)),
+                0 => drop(fault::kill_postmaster(&cluster.stage, &node)),
                 1 => {
-                    fault::kill_node(&story.stage, &node);
-                    story.stage.start(&node).unwrap();
+                    fault::kill_node(&cluster.stage, &node);
+                    cluster.stage.start(&node).unwrap();
                 }
-                _ => drop(fault::kill_agent(&story.stage, &node)),
+                _ => drop(fault::kill_agent(&cluster.stage, &node)),
             }
             // Ends the term if the fault did not; refused if it did.
             let ends = async || {
                 let body = FailoverBody { term: Some(term), ..FailoverBody::default() };
-                let _: Result<Done, _> = story.stage.client().send("POST", "/v1/failover", &body).await;
-                story.stage.status().await.is_some_and(|s| s.term > term)
+                let _: Result<Done, _> = cluster.stage.client().send("POST", "/v1/failover", &body).await;
+                cluster.stage.status().await.is_some_and(|s| s.term > term)
             };
             wait_until_async(ends, "the term to end").await;
         }
-        story.next_term(term).await;
-        story.whole().await;
-        for node in story.stage.plan.data_nodes() {
-            let log = server_log(&story, node);
+        cluster.next_term(term).await;
+        cluster.whole().await;
+        for node in cluster.stage.plan.data_nodes() {
+            let log = server_log(&cluster, node);
             let bad = log.lines().find(|l| {
                 l.contains("PANIC")
                     || l.contains("could not receive timeline history file from the primary server: ERROR")
             });
             assert_eq!(bad, None, "on {}", node.name);
         }
-        story.end().await;
+        cluster.end().await;
     });
 }

@@ -1,7 +1,7 @@
 //! Whoever routes clients is told by the agents, before and after.
 
+use api::requests::{Done, SwitchoverBody};
 use api::routes::{Drained, Routes};
-use api::verbs::{Done, SwitchoverBody};
 use cluster::state::Phase;
 use peers::subscription::{Said, Saying};
 use peers::{Identity, subscribe};
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{PATIENCE, Story, told};
+use crate::harness::{PATIENCE, TestCluster, told};
 
 /// Everything that an agent has told, oldest first.
 type Told = watch::Receiver<Vec<Routes>>;
@@ -30,8 +30,8 @@ impl Drop for Proxy {
 }
 
 impl Proxy {
-    async fn watch(story: &Story) -> Proxy {
-        let plan = &story.stage.plan;
+    async fn watch(cluster: &TestCluster) -> Proxy {
+        let plan = &cluster.stage.plan;
         let (certificate, key) = plan.proxy_files();
         let identity = Identity::load(&plan.dir.join("ca.crt"), &certificate, &key).unwrap();
         let mut proxy = Proxy { told: Vec::new(), says: Vec::new(), tasks: Vec::new() };
@@ -65,8 +65,8 @@ impl Proxy {
 }
 
 /// A session on `node`, with a transaction that has written.
-async fn writer(story: &Story, node: &PlannedNode) -> Client {
-    let password = story.stage.plan.superuser_password();
+async fn writer(cluster: &TestCluster, node: &PlannedNode) -> Client {
+    let password = cluster.stage.plan.superuser_password();
     let mut config = tokio_postgres::Config::new();
     config.host(&node.address).port(node.postgres).user("postgres").dbname("postgres");
     let (client, connection) = config.password(password).connect(NoTls).await.unwrap();
@@ -86,20 +86,20 @@ async fn wait_until_told(told: &mut Told, holds: impl Fn(&Routes) -> bool) {
 #[test]
 fn a_switchover_is_pushed_before_and_after() {
     told(async {
-        let story = Story::begin("routes", 3).await;
-        story.whole().await;
-        let (old, term) = (story.leader().await, story.term().await);
-        let mut proxy = Proxy::watch(&story).await;
+        let cluster = TestCluster::begin("routes", 3).await;
+        cluster.whole().await;
+        let (old, term) = (cluster.leader().await, cluster.term().await);
+        let mut proxy = Proxy::watch(&cluster).await;
         proxy.wait_until_all(|r| r.leader.as_ref() == Some(&old.name) && r.term == term).await;
-        let writer = writer(&story, &old).await;
-        let place = story.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
+        let writer = writer(&cluster, &old).await;
+        let place = cluster.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
         let drain = async {
             wait_until_told(&mut proxy.told[place], |r| r.handing_over).await;
             writer.batch_execute("commit").await.expect("it had a moment to end");
             proxy.say_drained(term).await;
         };
-        tokio::join!(story.hand_over(), drain);
-        let (new, after) = (story.leader().await, story.term().await);
+        tokio::join!(cluster.hand_over(), drain);
+        let (new, after) = (cluster.leader().await, cluster.term().await);
         proxy.wait_until_all(|r| r.leader.as_ref() == Some(&new.name) && r.term == after).await;
         for told in &proxy.told {
             let all = told.borrow().clone();
@@ -116,21 +116,21 @@ fn a_switchover_is_pushed_before_and_after() {
             let opening = last.openings.iter().find(|o| o.term == after).unwrap();
             assert!(opening.survives && opening.next_xid.is_some(), "{opening:?}");
         }
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn a_hand_over_that_is_called_off_holds_nobody_any_more() {
     told(async {
-        let story = Story::begin("called-off", 3).await;
-        story.whole().await;
-        let client = story.stage.client();
+        let cluster = TestCluster::begin("called-off", 3).await;
+        cluster.whole().await;
+        let client = cluster.stage.client();
         for _ in 0..CALLED_OFF_TRIES {
-            let mut proxy = Proxy::watch(&story).await;
+            let mut proxy = Proxy::watch(&cluster).await;
             // It never says that it has drained, so there is time to call it off.
-            let (old, term) = (story.leader().await, story.term().await);
-            let place = story.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
+            let (old, term) = (cluster.leader().await, cluster.term().await);
+            let place = cluster.stage.plan.nodes.iter().position(|n| n.name == old.name).unwrap();
             let asked: Result<Done, _> =
                 client.send("POST", "/v1/switchover", &SwitchoverBody::default()).await;
             asked.unwrap();
@@ -140,11 +140,11 @@ fn a_hand_over_that_is_called_off_holds_nobody_any_more() {
             let mut told = proxy.told[place].clone();
             let after = |all: &Vec<Routes>| all.iter().skip_while(|r| !r.handing_over).any(over);
             timeout(PATIENCE, told.wait_for(after)).await.unwrap().unwrap();
-            story.whole().await;
-            if cancelled.is_ok() && story.term().await == term {
-                assert_eq!(story.leader().await.name, old.name);
-                story.writes_flow().await;
-                return story.end().await;
+            cluster.whole().await;
+            if cancelled.is_ok() && cluster.term().await == term {
+                assert_eq!(cluster.leader().await.name, old.name);
+                cluster.writes_flow().await;
+                return cluster.end().await;
             }
         }
         panic!("{CALLED_OFF_TRIES} switchovers were over before they could be called off");

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use api::Client;
-use api::verbs::Done;
-use checker::Fate;
+use api::requests::Done;
+use checker::CommitOutcome;
 use drill::verdict::examine;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,12 +17,12 @@ use postgres::{NodeDir, RunAs, Secrets};
 use serde_json::{Value, json};
 use tokio_postgres::NoTls;
 
-use crate::story::{PATIENCE, Story, sql_beside, tanist, told, try_tanist, wait_until_async};
+use crate::harness::{PATIENCE, TestCluster, sql_beside, tanist, told, try_tanist, wait_until_async};
 
 const ROTATE: [&str; 3] = ["certs", "rotate", "--secrets"];
 
-fn secrets_of(story: &Story, node: &PlannedNode) -> Secrets {
-    let dir = NodeDir::new(story.stage.plan.node_dir(node)).unwrap();
+fn secrets_of(cluster: &TestCluster, node: &PlannedNode) -> Secrets {
+    let dir = NodeDir::new(cluster.stage.plan.node_dir(node)).unwrap();
     Secrets::load(&dir.secrets()).unwrap().unwrap()
 }
 
@@ -46,200 +46,206 @@ async fn refusals(node: &PlannedNode, secrets: &Secrets) -> Vec<String> {
 }
 
 /// A story whose clients have a role of their own, as applications should.
-async fn begin(name: &str, ask: impl FnOnce(&mut Options)) -> Story {
-    let mut story = Story::begin_behind_proxy_with(name, ask).await;
-    let leader = story.leader().await;
+async fn begin(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+    let mut cluster = TestCluster::begin_behind_proxy_with(name, ask).await;
+    let leader = cluster.leader().await;
     for sql in ["CREATE ROLE shop LOGIN PASSWORD 'of-the-shop'", "GRANT ALL ON ledger TO shop"] {
-        sql_beside(&story, &leader, sql).unwrap();
+        sql_beside(&cluster, &leader, sql).unwrap();
     }
-    let refused = try_tanist(&story, &ROTATE).unwrap_err();
+    let refused = try_tanist(&cluster, &ROTATE).unwrap_err();
     assert!(refused.contains("TAN0668"), "the superuser's clients would be shut out: {refused}");
-    story.come_through(&url(&story), 200).await;
-    end_superusers(&story).await;
-    story
+    cluster.come_through(&url(&cluster), 200).await;
+    end_superusers(&cluster).await;
+    cluster
 }
 
-fn url(story: &Story) -> String {
-    let port = story.stage.plan.proxy.unwrap().write;
+fn url(cluster: &TestCluster) -> String {
+    let port = cluster.stage.plan.proxy.unwrap().write;
     format!("postgresql://shop:of-the-shop@127.0.0.1:{port}/postgres")
 }
 
 /// The proxy keeps connections of the clients before for a while.
-async fn end_superusers(story: &Story) {
+async fn end_superusers(cluster: &TestCluster) {
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'postgres' AND client_addr IS NOT NULL";
-    let nodes: Vec<PlannedNode> = story.stage.plan.data_nodes().cloned().collect();
-    let gone = async || nodes.iter().all(|node| sql_beside(story, node, end).is_ok_and(|ended| ended == "0"));
+    let nodes: Vec<PlannedNode> = cluster.stage.plan.data_nodes().cloned().collect();
+    let gone =
+        async || nodes.iter().all(|node| sql_beside(cluster, node, end).is_ok_and(|ended| ended == "0"));
     wait_until_async(gone, "the superuser's clients to be gone").await;
 }
 
 /// A node's passwords and token, as they stand in such a file.
-fn set(story: &Story, node: &PlannedNode) -> Value {
-    let token = std::fs::read_to_string(story.stage.plan.token_file_of(node)).unwrap();
-    json!({ "passwords": secrets_of(story, node).reveal(), "token": token.trim() })
+fn set(cluster: &TestCluster, node: &PlannedNode) -> Value {
+    let token = std::fs::read_to_string(cluster.stage.plan.token_file_of(node)).unwrap();
+    json!({ "passwords": secrets_of(cluster, node).reveal(), "token": token.trim() })
 }
 
 /// Files that hold two sets of secrets.
-fn between(story: &Story) -> Vec<PathBuf> {
-    let file = |node| story.stage.plan.node_dir(node).join("secrets.between");
-    story.stage.plan.nodes.iter().map(file).filter(|f| f.exists()).collect()
+fn between(cluster: &TestCluster) -> Vec<PathBuf> {
+    let file = |node| cluster.stage.plan.node_dir(node).join("secrets.between");
+    cluster.stage.plan.nodes.iter().map(file).filter(|f| f.exists()).collect()
 }
 
 #[test]
 fn new_passwords_shut_out_whoever_knew_the_old_ones_and_nobody_else() {
     told(async {
-        let mut story = begin("secrets", |o| o.nodes = Some(3)).await;
-        let (leader, standby, term) = (story.leader().await, story.standby().await, story.term().await);
-        let (old, token) =
-            (secrets_of(&story, &leader), std::fs::read_to_string(story.stage.plan.token_file()).unwrap());
+        let mut cluster = begin("secrets", |o| o.nodes = Some(3)).await;
+        let (leader, standby, term) = (cluster.leader().await, cluster.standby().await, cluster.term().await);
+        let (old, token) = (
+            secrets_of(&cluster, &leader),
+            std::fs::read_to_string(cluster.stage.plan.token_file()).unwrap(),
+        );
         assert_eq!(refusals(&leader, &old).await, Vec::<String>::new());
         let streams = "SELECT string_agg(pid::text, ',' ORDER BY pid) FROM pg_stat_replication";
-        let before = sql_beside(&story, &leader, streams).unwrap();
+        let before = sql_beside(&cluster, &leader, streams).unwrap();
 
-        fault::kill_node(&story.stage, &standby);
-        let refused = try_tanist(&story, &ROTATE).unwrap_err();
+        fault::kill_node(&cluster.stage, &standby);
+        let refused = try_tanist(&cluster, &ROTATE).unwrap_err();
         assert!(refused.contains("TAN0665") && refused.contains(standby.name.as_str()), "{refused}");
-        assert_eq!((secrets_of(&story, &leader), between(&story)), (old.clone(), Vec::new()));
-        story.stage.start(&standby).unwrap();
-        story.whole().await;
+        assert_eq!((secrets_of(&cluster, &leader), between(&cluster)), (old.clone(), Vec::new()));
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
 
         // What is told of a server that has just been killed may be of before.
         let anew = async || {
-            let now = sql_beside(&story, &leader, streams).unwrap();
+            let now = sql_beside(&cluster, &leader, streams).unwrap();
             now != before && now.contains(',')
         };
         wait_until_async(anew, "it to stream anew").await;
-        let streamed = sql_beside(&story, &leader, streams).unwrap();
-        let said = tanist(&story, &ROTATE);
+        let streamed = sql_beside(&cluster, &leader, streams).unwrap();
+        let said = tanist(&cluster, &ROTATE);
         assert!(said.contains("and the superuser have new passwords"), "{said}");
-        assert_eq!(sql_beside(&story, &leader, streams).unwrap(), streamed, "a stream was cut");
-        assert_eq!((story.term().await, between(&story)), (term, Vec::new()));
-        let new = secrets_of(&story, &leader);
-        for node in story.stage.plan.data_nodes() {
-            assert_eq!(secrets_of(&story, node), new);
+        assert_eq!(sql_beside(&cluster, &leader, streams).unwrap(), streamed, "a stream was cut");
+        assert_eq!((cluster.term().await, between(&cluster)), (term, Vec::new()));
+        let new = secrets_of(&cluster, &leader);
+        for node in cluster.stage.plan.data_nodes() {
+            assert_eq!(secrets_of(&cluster, node), new);
             let good = async || refusals(node, &new).await.is_empty();
             wait_until_async(good, "a standby to have replayed the new passwords").await;
             let refused = refusals(node, &old).await;
             assert!(refused.len() == 4 && refused.iter().all(|r| r.contains("password")), "{refused:?}");
         }
-        let stale = Client { token: Some(token.trim().to_string()), ..story.stage.client() };
+        let stale = Client { token: Some(token.trim().to_string()), ..cluster.stage.client() };
         for url in &stale.urls {
             let one = Client { urls: vec![url.clone()], ..stale.clone() };
             let refused = one.send::<Done>("POST", "/v1/pause", &()).await.unwrap_err().to_string();
             assert!(refused.contains("TAN0615"), "{refused}");
         }
 
-        let people = story.stage.document().write_url;
+        let people = cluster.stage.document().write_url;
         let come_in = async || tokio_postgres::connect(&people, NoTls).await.is_ok();
         wait_until_async(come_in, "the superuser to come in by its new password").await;
-        story.hand_over().await;
-        story.writes_flow().await;
-        story.whole().await;
-        let history = story.load.take().unwrap().finish().await;
-        let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != Fate::Acknowledged).collect();
+        cluster.hand_over().await;
+        cluster.writes_flow().await;
+        cluster.whole().await;
+        let history = cluster.load.take().unwrap().finish().await;
+        let bad: Vec<_> =
+            history.operations.iter().filter(|o| o.fate != CommitOutcome::Acknowledged).collect();
         assert!(bad.is_empty(), "not acknowledged through the proxy: {bad:?}");
-        let findings = examine(&story.stage, &history).await.unwrap();
+        let findings = examine(&cluster.stage, &history).await.unwrap();
         assert!(findings.acknowledged > 0 && findings.is_clean(), "{findings:?}");
 
-        story.load = Some(Story::load(&url(&story), 300));
-        story.writes_flow().await;
-        story.lose_leader().await;
-        story.end().await;
+        cluster.load = Some(TestCluster::load(&url(&cluster), 300));
+        cluster.writes_flow().await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 /// Asks until it is done: while nobody leads it is refused, and who was killed answers nothing.
-async fn rotate(story: &Story) {
+async fn rotate(cluster: &TestCluster) {
     let mut said = String::new();
     let done = async || {
-        said = try_tanist(story, &ROTATE).unwrap_or_else(|why| why);
+        said = try_tanist(cluster, &ROTATE).unwrap_or_else(|why| why);
         said.contains("the old ones are refused")
     };
     wait_until_async(done, "new passwords").await;
 }
 
 /// Everybody has one set, the same, and whoever leads lets everybody in by it.
-async fn settled(story: &Story) {
-    assert_eq!(between(story), Vec::<PathBuf>::new());
-    let leader = story.leader().await;
-    let secrets = secrets_of(story, &leader);
-    assert!(story.stage.plan.nodes.iter().all(|node| secrets_of(story, node) == secrets));
+async fn settled(cluster: &TestCluster) {
+    assert_eq!(between(cluster), Vec::<PathBuf>::new());
+    let leader = cluster.leader().await;
+    let secrets = secrets_of(cluster, &leader);
+    assert!(cluster.stage.plan.nodes.iter().all(|node| secrets_of(cluster, node) == secrets));
     assert_eq!(refusals(&leader, &secrets).await, Vec::<String>::new());
 }
 
 /// Has the first node's agent carry new passwords round, and kills it at a moment.
-async fn kill_in_the_middle(story: &Story, is_now: impl Fn(&Secrets) -> bool + Sync) {
-    story.whole().await;
-    let first = &story.stage.plan.nodes[0];
-    let (old, agent) = (secrets_of(story, first), story.stage.pids(first).agent.unwrap());
+async fn kill_in_the_middle(cluster: &TestCluster, is_now: impl Fn(&Secrets) -> bool + Sync) {
+    cluster.whole().await;
+    let first = &cluster.stage.plan.nodes[0];
+    let (old, agent) = (secrets_of(cluster, first), cluster.stage.pids(first).agent.unwrap());
     std::thread::scope(|both| {
-        let asked = both.spawn(|| try_tanist(story, &ROTATE));
+        let asked = both.spawn(|| try_tanist(cluster, &ROTATE));
         let began = Instant::now();
         while !is_now(&old) && !asked.is_finished() && began.elapsed() < PATIENCE {}
         kill(Pid::from_raw(agent), Signal::SIGKILL).unwrap();
     });
-    assert!(!between(story).is_empty(), "it was no moment in the middle");
+    assert!(!between(cluster).is_empty(), "it was no moment in the middle");
 }
 
 #[test]
 fn new_passwords_at_the_worst_moments_shut_nobody_out() {
     told(async {
-        let story = begin("secrets-worst", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
+        let cluster = begin("secrets-worst", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
         // Two ask at once, while the leader changes.
         std::thread::scope(|both| {
-            for node in &story.stage.plan.nodes[..2] {
+            for node in &cluster.stage.plan.nodes[..2] {
                 let api = format!("http://{}:{}", node.address, node.api);
-                let mut one = Command::new(&story.stage.plan.binary);
-                one.args(["--api", &api, "--token-file"]).arg(story.stage.plan.token_file()).args(ROTATE);
+                let mut one = Command::new(&cluster.stage.plan.binary);
+                one.args(["--api", &api, "--token-file"]).arg(cluster.stage.plan.token_file()).args(ROTATE);
                 both.spawn(move || one.output().unwrap());
             }
-            let _ = try_tanist(&story, &["switchover"]);
+            let _ = try_tanist(&cluster, &["switchover"]);
         });
-        story.writes_flow().await;
-        rotate(&story).await;
-        settled(&story).await;
+        cluster.writes_flow().await;
+        rotate(&cluster).await;
+        settled(&cluster).await;
 
         // Whoever carries them round is killed: when he alone knows them, when all do, and when one uses them.
-        let leader = story.leader().await;
+        let leader = cluster.leader().await;
         let moments: [&(dyn Fn(&Secrets) -> bool + Sync); 3] = [
-            &|_| !between(&story).is_empty(),
-            &|_| between(&story).len() == story.stage.plan.nodes.len(),
-            &|old| secrets_of(&story, &leader) != *old,
+            &|_| !between(&cluster).is_empty(),
+            &|_| between(&cluster).len() == cluster.stage.plan.nodes.len(),
+            &|old| secrets_of(&cluster, &leader) != *old,
         ];
         for moment in moments {
-            kill_in_the_middle(&story, moment).await;
-            story.writes_flow().await;
-            rotate(&story).await;
-            settled(&story).await;
+            kill_in_the_middle(&cluster, moment).await;
+            cluster.writes_flow().await;
+            rotate(&cluster).await;
+            settled(&cluster).await;
         }
         // And whoever leads is lost with it.
-        kill_in_the_middle(&story, moments[2]).await;
-        story.lose_leader().await;
-        story.whole().await;
-        rotate(&story).await;
-        settled(&story).await;
+        kill_in_the_middle(&cluster, moments[2]).await;
+        cluster.lose_leader().await;
+        cluster.whole().await;
+        rotate(&cluster).await;
+        settled(&cluster).await;
 
         // One that was offered them, and was out when the others went on, gets them when it is let in again.
         // Not the first node: verbs are given with its token.
-        if story.leader().await.name != story.stage.plan.nodes[0].name {
-            story.hand_over().await;
-            story.whole().await;
+        if cluster.leader().await.name != cluster.stage.plan.nodes[0].name {
+            cluster.hand_over().await;
+            cluster.whole().await;
         }
-        let (leader, standby) = (story.leader().await, story.standby().await);
+        let (leader, standby) = (cluster.leader().await, cluster.standby().await);
         let address = format!("{}:{}", standby.address, standby.peers);
-        fault::kill_node(&story.stage, &standby);
-        story.wait_until("the witness alone", |s| s.sync.names == ["w1"]).await;
-        tanist(&story, &["member", "remove", standby.name.as_str()]);
-        story.wait_until("it to be out", |s| s.members.iter().all(|m| m.name != standby.name.as_str())).await;
-        let old = set(&story, &leader);
-        rotate(&story).await;
-        let next = json!({ "set": set(&story, &leader), "newer": true });
+        fault::kill_node(&cluster.stage, &standby);
+        cluster.wait_until("the witness alone", |s| s.sync.names == ["w1"]).await;
+        tanist(&cluster, &["member", "remove", standby.name.as_str()]);
+        cluster
+            .wait_until("it to be out", |s| s.members.iter().all(|m| m.name != standby.name.as_str()))
+            .await;
+        let old = set(&cluster, &leader);
+        rotate(&cluster).await;
+        let next = json!({ "set": set(&cluster, &leader), "newer": true });
         let offered = json!({ "used": old, "other": next }).to_string();
-        let file = story.stage.plan.node_dir(&standby).join("secrets.between");
+        let file = cluster.stage.plan.node_dir(&standby).join("secrets.between");
         durable::replace(&file, offered.as_bytes(), RunAs::current()).unwrap();
-        tanist(&story, &["member", "add", standby.name.as_str(), &address]);
-        story.stage.start(&standby).unwrap();
-        story.whole().await;
-        settled(&story).await;
-        story.end().await;
+        tanist(&cluster, &["member", "add", standby.name.as_str(), &address]);
+        cluster.stage.start(&standby).unwrap();
+        cluster.whole().await;
+        settled(&cluster).await;
+        cluster.end().await;
     });
 }

@@ -9,38 +9,38 @@ use nix::unistd::Pid;
 use playground::layout::PlannedNode;
 use tokio_postgres::NoTls;
 
+use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
 use crate::proxy::{client, rows};
-use crate::story::{Story, all_went_well, sql_beside, tanist, told, wait_until, wait_until_async};
 
-fn terminate(story: &Story, node: &PlannedNode) {
-    kill(Pid::from_raw(story.stage.pids(node).guard.unwrap()), Signal::SIGTERM).unwrap();
+fn terminate(cluster: &TestCluster, node: &PlannedNode) {
+    kill(Pid::from_raw(cluster.stage.pids(node).guard.unwrap()), Signal::SIGTERM).unwrap();
 }
 
-async fn wait_until_stopped(story: &Story, node: &PlannedNode) {
-    wait_until(|| story.stage.pids(node).guard.is_none(), "the guard to end").await;
+async fn wait_until_stopped(cluster: &TestCluster, node: &PlannedNode) {
+    wait_until(|| cluster.stage.pids(node).guard.is_none(), "the guard to end").await;
 }
 
-fn log(story: &Story, node: &PlannedNode) -> String {
-    fs::read_to_string(story.stage.plan.node_dir(node).join("tanist.log")).unwrap()
+fn log(cluster: &TestCluster, node: &PlannedNode) -> String {
+    fs::read_to_string(cluster.stage.plan.node_dir(node).join("tanist.log")).unwrap()
 }
 
-fn is_shut_down_cleanly(story: &Story, node: &PlannedNode) -> bool {
-    let pgdata = story.stage.plan.node_dir(node).join("pgdata");
+fn is_shut_down_cleanly(cluster: &TestCluster, node: &PlannedNode) -> bool {
+    let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     wal::clean_shutdown(&pgdata).unwrap().is_some()
 }
 
 /// Restarts `node` with a proxy of its own; returns that proxy's port and URL.
-pub async fn add_local_proxy(story: &Story, node: &PlannedNode) -> (u16, String) {
+pub async fn add_local_proxy(cluster: &TestCluster, node: &PlannedNode) -> (u16, String) {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let [write, read] = listeners.map(|l| l.local_addr().unwrap().port());
-    story.stage.stop(node);
-    let path = story.stage.plan.node_dir(node).join("tanist.toml");
+    cluster.stage.stop(node);
+    let path = cluster.stage.plan.node_dir(node).join("tanist.toml");
     let config = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("{config}\n[proxy]\nwrite_port = {write}\nread_port = {read}\n")).unwrap();
-    story.stage.start(node).unwrap();
-    story.whole().await;
-    let shared = story.stage.plan.proxy.unwrap().write;
-    let url = story.stage.document().write_url.replace(&format!(":{shared}"), &format!(":{write}"));
+    cluster.stage.start(node).unwrap();
+    cluster.whole().await;
+    let shared = cluster.stage.plan.proxy.unwrap().write;
+    let url = cluster.stage.document().write_url.replace(&format!(":{shared}"), &format!(":{write}"));
     wait_until_async(async || tokio_postgres::connect(&url, NoTls).await.is_ok(), "the local proxy").await;
     (write, url)
 }
@@ -48,53 +48,53 @@ pub async fn add_local_proxy(story: &Story, node: &PlannedNode) -> (u16, String)
 #[test]
 fn stopping_the_primary_is_a_switchover_and_stopping_a_standby_drains_its_proxy() {
     told(async {
-        let story = Story::begin_behind_proxy("stop").await;
-        let (primary, term) = (story.leader().await, story.term().await);
-        terminate(&story, &primary);
-        wait_until_stopped(&story, &primary).await;
-        story.next_term(term).await;
-        let history = tanist(&story, &["history"]);
+        let cluster = TestCluster::begin_behind_proxy("stop").await;
+        let (primary, term) = (cluster.leader().await, cluster.term().await);
+        terminate(&cluster, &primary);
+        wait_until_stopped(&cluster, &primary).await;
+        cluster.next_term(term).await;
+        let history = tanist(&cluster, &["history"]);
         assert!(history.contains("took over as planned"), "{history}");
-        assert_eq!(story.term().await, term + 1, "{history}");
+        assert_eq!(cluster.term().await, term + 1, "{history}");
 
-        let (port, url) = add_local_proxy(&story, &primary).await;
+        let (port, url) = add_local_proxy(&cluster, &primary).await;
         let open = client(&url).await;
         open.batch_execute("CREATE TABLE kept (n int)").await.unwrap();
         open.batch_execute("BEGIN; INSERT INTO kept VALUES (1)").await.unwrap();
-        terminate(&story, &primary);
+        terminate(&cluster, &primary);
         wait_until(|| TcpStream::connect(("127.0.0.1", port)).is_err(), "the proxy to close its port").await;
-        assert_eq!(sql_beside(&story, &primary, "SELECT 1").unwrap(), "1", "PostgreSQL outlasts the drain");
+        assert_eq!(sql_beside(&cluster, &primary, "SELECT 1").unwrap(), "1", "PostgreSQL outlasts the drain");
         open.batch_execute("INSERT INTO kept VALUES (2); COMMIT").await.unwrap();
-        wait_until_stopped(&story, &primary).await;
-        assert_eq!(rows(&client(&story.stage.document().write_url).await).await, 2);
-        assert_eq!(story.term().await, term + 1, "a standby's stop changes no primary");
-        story.stage.start(&primary).unwrap();
-        all_went_well(story).await;
+        wait_until_stopped(&cluster, &primary).await;
+        assert_eq!(rows(&client(&cluster.stage.document().write_url).await).await, 2);
+        assert_eq!(cluster.term().await, term + 1, "a standby's stop changes no primary");
+        cluster.stage.start(&primary).unwrap();
+        all_went_well(cluster).await;
     });
 }
 
 #[test]
 fn a_primary_stops_without_a_switchover_when_all_stop_or_failover_is_paused() {
     told(async {
-        let story = Story::begin("stop-all", 3).await;
-        let (primary, nodes) = (story.leader().await, &story.stage.plan.nodes);
-        nodes.iter().filter(|n| n.name != primary.name).for_each(|node| terminate(&story, node));
-        terminate(&story, &primary);
+        let cluster = TestCluster::begin("stop-all", 3).await;
+        let (primary, nodes) = (cluster.leader().await, &cluster.stage.plan.nodes);
+        nodes.iter().filter(|n| n.name != primary.name).for_each(|node| terminate(&cluster, node));
+        terminate(&cluster, &primary);
         for node in nodes {
-            wait_until_stopped(&story, node).await;
+            wait_until_stopped(&cluster, node).await;
         }
-        assert!(!log(&story, &primary).contains("makes no progress"), "{}", log(&story, &primary));
-        nodes.iter().for_each(|node| story.stage.start(node).unwrap());
-        story.whole().await;
+        assert!(!log(&cluster, &primary).contains("makes no progress"), "{}", log(&cluster, &primary));
+        nodes.iter().for_each(|node| cluster.stage.start(node).unwrap());
+        cluster.whole().await;
 
-        let primary = story.leader().await;
-        tanist(&story, &["pause"]);
-        terminate(&story, &primary);
-        wait_until_stopped(&story, &primary).await;
-        assert!(log(&story, &primary).contains("ready to stop: failover is paused"));
-        tanist(&story, &["resume"]);
-        story.stage.start(&primary).unwrap();
-        story.end().await;
+        let primary = cluster.leader().await;
+        tanist(&cluster, &["pause"]);
+        terminate(&cluster, &primary);
+        wait_until_stopped(&cluster, &primary).await;
+        assert!(log(&cluster, &primary).contains("ready to stop: failover is paused"));
+        tanist(&cluster, &["resume"]);
+        cluster.stage.start(&primary).unwrap();
+        cluster.end().await;
     });
 }
 
@@ -102,18 +102,18 @@ fn a_primary_stops_without_a_switchover_when_all_stop_or_failover_is_paused() {
 #[test]
 fn the_shutdown_checkpoint_outlasts_the_deadline_of_the_agent() {
     told(async {
-        let story = Story::begin("stop-slowly", 1).await;
-        let primary = story.leader().await;
+        let cluster = TestCluster::begin("stop-slowly", 1).await;
+        let primary = cluster.leader().await;
         let find = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        let checkpointer = Pid::from_raw(sql_beside(&story, &primary, find).unwrap().parse().unwrap());
+        let checkpointer = Pid::from_raw(sql_beside(&cluster, &primary, find).unwrap().parse().unwrap());
         kill(checkpointer, Signal::SIGSTOP).unwrap();
-        terminate(&story, &primary);
-        wait_until(|| story.stage.pids(&primary).agent.is_none(), "the agent to end").await;
+        terminate(&cluster, &primary);
+        wait_until(|| cluster.stage.pids(&primary).agent.is_none(), "the agent to end").await;
         let deadline = Duration::from_millis(cluster::Timing::default().guard_deadline_ms);
         let ended = std::time::Instant::now();
         wait_until(|| ended.elapsed() > deadline + Duration::from_secs(1), "the deadline to pass").await;
         kill(checkpointer, Signal::SIGCONT).unwrap();
-        wait_until_stopped(&story, &primary).await;
-        assert!(is_shut_down_cleanly(&story, &primary), "{}", log(&story, &primary));
+        wait_until_stopped(&cluster, &primary).await;
+        assert!(is_shut_down_cleanly(&cluster, &primary), "{}", log(&cluster, &primary));
     });
 }

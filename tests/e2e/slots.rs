@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::story::{Story, sql_beside, tanist, told, wait_until};
-use crate::upkeep::release;
+use crate::harness::{TestCluster, sql_beside, tanist, told, wait_until};
+use crate::operations::release;
 
 const READ: &str = "SELECT data FROM pg_logical_slot_get_changes('cdc', NULL, NULL)";
 
@@ -16,22 +16,22 @@ fn rows(text: &str) -> BTreeSet<u32> {
     text.lines().filter_map(id).collect()
 }
 
-fn has_copy(story: &Story, node: &PlannedNode) -> bool {
+fn has_copy(cluster: &TestCluster, node: &PlannedNode) -> bool {
     let copy =
         "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary";
-    sql_beside(story, node, copy).is_ok_and(|n| n == "1")
+    sql_beside(cluster, node, copy).is_ok_and(|n| n == "1")
 }
 
 /// A standby copies a slot once its reader has come past what the standby keeps.
-async fn read_until_copied(story: &Story, leader: &PlannedNode, seen: &mut BTreeSet<u32>) {
-    let ask = |sql: &str| sql_beside(story, leader, sql).unwrap();
+async fn read_until_copied(cluster: &TestCluster, leader: &PlannedNode, seen: &mut BTreeSet<u32>) {
+    let ask = |sql: &str| sql_beside(cluster, leader, sql).unwrap();
     let copied = || {
         ask("SELECT pg_log_standby_snapshot()");
         seen.extend(rows(&ask(READ)));
-        story.stage.plan.data_nodes().all(|n| n.name == leader.name || has_copy(story, n))
+        cluster.stage.plan.data_nodes().all(|n| n.name == leader.name || has_copy(cluster, n))
     };
     wait_until(copied, "copies of the slot").await;
-    story
+    cluster
         .wait_until("nobody to tell of a missing copy", |s| s.members.iter().all(|m| m.note.is_empty()))
         .await;
 }
@@ -39,78 +39,82 @@ async fn read_until_copied(story: &Story, leader: &PlannedNode, seen: &mut BTree
 #[test]
 fn a_subscriber_goes_on_with_the_next_leader_and_misses_nothing() {
     told(async {
-        let story = Story::begin_with("slots", |o| o.pg_bin = Some(release("17"))).await;
-        tanist(&story, &["settings", "set", "wal_level=logical"]);
-        tanist(&story, &["restart"]);
-        let first = story.leader().await;
-        let ask = |sql: &str| sql_beside(&story, &first, sql).unwrap();
+        let cluster = TestCluster::begin_with("slots", |o| o.pg_bin = Some(release("17"))).await;
+        tanist(&cluster, &["settings", "set", "wal_level=logical"]);
+        tanist(&cluster, &["restart"]);
+        let first = cluster.leader().await;
+        let ask = |sql: &str| sql_beside(&cluster, &first, sql).unwrap();
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)");
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
         let mut seen = BTreeSet::new();
-        read_until_copied(&story, &first, &mut seen).await;
+        read_until_copied(&cluster, &first, &mut seen).await;
         // The original that stays behind on a former leader must give way to a copy.
-        story.hand_over().await;
-        let leader = story.leader().await;
-        read_until_copied(&story, &leader, &mut seen).await;
-        reads_on_after_a_failover(&story, &leader, seen).await;
-        story.whole().await;
-        story.end().await;
+        cluster.hand_over().await;
+        let leader = cluster.leader().await;
+        read_until_copied(&cluster, &leader, &mut seen).await;
+        reads_on_after_a_failover(&cluster, &leader, seen).await;
+        cluster.whole().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn before_17_a_copy_is_made_by_a_restart_follows_its_slot_and_goes_with_it() {
     told(async {
-        let story = Story::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
-        tanist(&story, &["settings", "set", "wal_level=logical"]);
-        tanist(&story, &["restart"]);
-        story.whole().await;
-        let leader = story.leader().await;
-        let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
+        let cluster = TestCluster::begin_with("slot-copies", |o| o.pg_bin = Some(release("15"))).await;
+        tanist(&cluster, &["settings", "set", "wal_level=logical"]);
+        tanist(&cluster, &["restart"]);
+        cluster.whole().await;
+        let leader = cluster.leader().await;
+        let ask = |sql: &str| sql_beside(&cluster, &leader, sql).unwrap();
         ask("CREATE TABLE sold (id integer PRIMARY KEY)");
         ask("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')");
         // At once: no standby has heard of the slot yet.
-        tanist(&story, &["restart"]);
+        tanist(&cluster, &["restart"]);
         let first = leader;
-        story.whole().await;
+        cluster.whole().await;
         let frozen =
             "SELECT count(*) FROM pg_replication_slots WHERE pg_is_in_recovery() AND xmin IS NOT NULL";
-        let forgets = || sql_beside(&story, &first, frozen).is_ok_and(|n| n == "0");
+        let forgets = || sql_beside(&cluster, &first, frozen).is_ok_and(|n| n == "0");
         wait_until(forgets, "the former leader to forget its standbys' feedback").await;
-        let leader = story.leader().await;
-        let ask = |sql: &str| sql_beside(&story, &leader, sql).unwrap();
+        let leader = cluster.leader().await;
+        let ask = |sql: &str| sql_beside(&cluster, &leader, sql).unwrap();
         ask("INSERT INTO sold SELECT generate_series(1, 50)");
         let seen = rows(&ask(READ));
         let position = "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = 'cdc'";
         let all_are_at = |lsn: &str| {
-            story.stage.plan.data_nodes().all(|n| sql_beside(&story, n, position).is_ok_and(|at| at == lsn))
+            cluster
+                .stage
+                .plan
+                .data_nodes()
+                .all(|n| sql_beside(&cluster, n, position).is_ok_and(|at| at == lsn))
         };
         let confirmed = ask(position);
         wait_until(|| all_are_at(&confirmed), "the copies to follow").await;
-        story.whole().await;
-        reads_on_after_a_failover(&story, &leader, seen).await;
-        sql_beside(&story, &story.leader().await, "SELECT pg_drop_replication_slot('cdc')").unwrap();
+        cluster.whole().await;
+        reads_on_after_a_failover(&cluster, &leader, seen).await;
+        sql_beside(&cluster, &cluster.leader().await, "SELECT pg_drop_replication_slot('cdc')").unwrap();
         wait_until(|| all_are_at(""), "the copies to go").await;
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 /// Rows 1 to 50 were `seen`; 50 more are written before the leader is lost and 50 after, and all arrive.
-async fn reads_on_after_a_failover(story: &Story, leader: &PlannedNode, mut seen: BTreeSet<u32>) {
-    sql_beside(story, leader, "INSERT INTO sold SELECT generate_series(51, 100)").unwrap();
-    let term = story.term().await;
-    fault::kill_node(&story.stage, leader);
-    story.next_term(term).await;
-    let next = story.leader().await;
-    sql_beside(story, &next, "INSERT INTO sold SELECT generate_series(101, 150)").unwrap();
+async fn reads_on_after_a_failover(cluster: &TestCluster, leader: &PlannedNode, mut seen: BTreeSet<u32>) {
+    sql_beside(cluster, leader, "INSERT INTO sold SELECT generate_series(51, 100)").unwrap();
+    let term = cluster.term().await;
+    fault::kill_node(&cluster.stage, leader);
+    cluster.next_term(term).await;
+    let next = cluster.leader().await;
+    sql_beside(cluster, &next, "INSERT INTO sold SELECT generate_series(101, 150)").unwrap();
     wait_until(
         || {
-            seen.extend(sql_beside(story, &next, READ).map(|text| rows(&text)).unwrap_or_default());
+            seen.extend(sql_beside(cluster, &next, READ).map(|text| rows(&text)).unwrap_or_default());
             seen.len() == 150
         },
         "every row to arrive",
     )
     .await;
-    story.stage.start(leader).unwrap();
+    cluster.stage.start(leader).unwrap();
 }

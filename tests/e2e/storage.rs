@@ -9,7 +9,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use postgres::RunAs;
 
-use crate::story::{Story, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
 
 /// Moves `path` to `volume` and leaves a link in its place.
 fn move_and_link(path: &Path, volume: &Path) {
@@ -23,40 +23,40 @@ fn server_directory(path: PathBuf) -> PathBuf {
 }
 
 /// Runs `cause` and waits until `node` streams again with none of the files of its old copy.
-async fn is_recloned_by(story: &Story, node: &PlannedNode, cause: impl AsyncFnOnce()) {
-    let pgdata = story.stage.plan.node_dir(node).join("pgdata");
+async fn is_recloned_by(cluster: &TestCluster, node: &PlannedNode, cause: impl AsyncFnOnce()) {
+    let pgdata = cluster.stage.plan.node_dir(node).join("pgdata");
     // A file directly in a linked `pg_wal` that PostgreSQL did not name is the user's, and is kept.
     let old = [pgdata.join("base/old"), pgdata.join("pg_wal/archive_status/old")];
     old.iter().for_each(|file| fs::write(file, "").unwrap());
     cause().await;
     wait_until(|| !old.iter().any(|file| file.exists()), "the old copy to be replaced").await;
-    wait_until_streaming(story, node).await;
+    wait_until_streaming(cluster, node).await;
 }
 
-async fn wait_until_streaming(story: &Story, node: &PlannedNode) {
-    let streams = || sql_beside(story, node, "SELECT status FROM pg_stat_wal_receiver");
+async fn wait_until_streaming(cluster: &TestCluster, node: &PlannedNode) {
+    let streams = || sql_beside(cluster, node, "SELECT status FROM pg_stat_wal_receiver");
     wait_until(|| streams().as_deref() == Ok("streaming"), "the new copy to stream").await;
-    story.whole().await;
+    cluster.whole().await;
 }
 
 #[test]
 fn a_reclone_keeps_linked_volumes_and_damaged_lock_files_block_no_start() {
     told(async {
-        let story = Story::begin("volumes", 3).await;
-        let (primary, standby) = (story.leader().await, story.standby().await);
-        let (dir, name) = (story.stage.plan.node_dir(&standby), standby.name.as_str());
+        let cluster = TestCluster::begin("volumes", 3).await;
+        let (primary, standby) = (cluster.leader().await, cluster.standby().await);
+        let (dir, name) = (cluster.stage.plan.node_dir(&standby), standby.name.as_str());
         let (pgdata, data, wal) = (dir.join("pgdata"), dir.join("data-volume"), dir.join("wal-volume"));
-        let theirs = server_directory(story.stage.plan.node_dir(&primary).join("space"));
-        sql_beside(&story, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", theirs.display()))
+        let theirs = server_directory(cluster.stage.plan.node_dir(&primary).join("space"));
+        sql_beside(&cluster, &primary, &format!("CREATE TABLESPACE space LOCATION '{}'", theirs.display()))
             .unwrap();
         let has_space =
-            || sql_beside(&story, &standby, "SELECT count(*) FROM pg_tablespace").as_deref() == Ok("3");
+            || sql_beside(&cluster, &standby, "SELECT count(*) FROM pg_tablespace").as_deref() == Ok("3");
         wait_until(has_space, "the tablespace to be replayed").await;
         // On one host the standby's copy would overwrite the primary's tablespace.
-        let refusal = try_tanist(&story, &["reinit", name]).unwrap_err();
+        let refusal = try_tanist(&cluster, &["reinit", name]).unwrap_err();
         assert!(refusal.contains("TAN0492") && refusal.contains("Nothing was changed"), "{refusal}");
 
-        fault::kill_node(&story.stage, &standby);
+        fault::kill_node(&cluster.stage, &standby);
         move_and_link(&pgdata.join("pg_wal"), &wal);
         move_and_link(&pgdata, &data);
         fs::write(pgdata.join("postmaster.pid"), b"\xff\xfe\0\0").unwrap();
@@ -64,23 +64,23 @@ fn a_reclone_keeps_linked_volumes_and_damaged_lock_files_block_no_start() {
         let (ours, config) = (server_directory(dir.join("space")), dir.join("tanist.toml"));
         let section = format!("\n[replica]\ntablespaces = {{ space = '{}' }}\n", ours.display());
         fs::write(&config, fs::read_to_string(&config).unwrap() + &section).unwrap();
-        story.stage.start(&standby).unwrap();
+        cluster.stage.start(&standby).unwrap();
         wait_until(has_space, "a start despite the lock files").await;
-        story.whole().await;
+        cluster.whole().await;
 
         let interrupted_reinit = async || {
-            tanist(&story, &["reinit", name]);
+            tanist(&cluster, &["reinit", name]);
             wait_until(|| wal.join("tanist.new").exists(), "a copy to begin").await;
-            fault::kill_node(&story.stage, &standby);
-            story.stage.start(&standby).unwrap();
+            fault::kill_node(&cluster.stage, &standby);
+            cluster.stage.start(&standby).unwrap();
         };
-        is_recloned_by(&story, &standby, interrupted_reinit).await;
+        is_recloned_by(&cluster, &standby, interrupted_reinit).await;
         assert_eq!(fs::read_link(&pgdata).unwrap(), data);
         assert_eq!(fs::read_link(pgdata.join("pg_wal")).unwrap(), wal);
         let location = "SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 'space'";
-        assert_eq!(sql_beside(&story, &standby, location).unwrap(), ours.display().to_string());
+        assert_eq!(sql_beside(&cluster, &standby, location).unwrap(), ours.display().to_string());
         assert!([&data, &wal, &ours].iter().all(|volume| !volume.join("tanist.new").exists()));
-        story.end().await;
+        cluster.end().await;
     });
 }
 
@@ -117,41 +117,41 @@ fn a_mounted_data_directory_is_cloned_in_place_and_only_if_there_is_room() {
         return;
     }
     told(async {
-        let story = Story::begin("mounted", 3).await;
-        let standby = story.standby().await;
-        let (dir, name) = (story.stage.plan.node_dir(&standby), standby.name.as_str());
-        story.stage.stop(&standby);
+        let cluster = TestCluster::begin("mounted", 3).await;
+        let standby = cluster.standby().await;
+        let (dir, name) = (cluster.stage.plan.node_dir(&standby), standby.name.as_str());
+        cluster.stage.stop(&standby);
         fs::remove_dir_all(dir.join("pgdata")).unwrap();
         let mount = Mount::new(dir.join("pgdata"));
-        story.stage.start(&standby).unwrap();
-        wait_until_streaming(&story, &standby).await;
+        cluster.stage.start(&standby).unwrap();
+        wait_until_streaming(&cluster, &standby).await;
         assert!(!mount.0.join("lost+found").exists(), "a base backup of this member would fail");
 
         mount.leave_free(20);
-        let started = || sql_beside(&story, &standby, "SELECT pg_postmaster_start_time()").unwrap();
+        let started = || sql_beside(&cluster, &standby, "SELECT pg_postmaster_start_time()").unwrap();
         let before = started();
-        let refusal = try_tanist(&story, &["reinit", name]).unwrap_err();
+        let refusal = try_tanist(&cluster, &["reinit", name]).unwrap_err();
         assert!(refusal.contains("TAN0461") && refusal.contains("Free up space"), "{refusal}");
-        story.writes_flow().await;
-        story.whole().await;
+        cluster.writes_flow().await;
+        cluster.whole().await;
         assert_eq!(started(), before, "the refused reinit restarted the server");
 
         // A copy that cannot be started gives way to the new one.
-        story.stage.stop(&standby);
+        cluster.stage.stop(&standby);
         fs::write(mount.0.join("PG_VERSION"), "9.6\n").unwrap();
-        story.stage.start(&standby).unwrap();
+        cluster.stage.start(&standby).unwrap();
         let unfit = |m: &api::status::MemberStatus| m.trouble.as_ref().is_some_and(|t| t.contains("TAN0404"));
-        story.wait_until("the refusal to start", |s| s.members.iter().any(unfit)).await;
+        cluster.wait_until("the refusal to start", |s| s.members.iter().any(unfit)).await;
         // Until the member has left the synchronous set, its old copy may not be deleted to make room.
         let is_accepted = || {
-            let answer = try_tanist(&story, &["reinit", name]);
+            let answer = try_tanist(&cluster, &["reinit", name]);
             answer.inspect_err(|refusal| assert!(refusal.contains("TAN0461"), "{refusal}")).is_ok()
         };
         let reinit = async || wait_until(is_accepted, "reinit to be accepted").await;
-        is_recloned_by(&story, &standby, reinit).await;
+        is_recloned_by(&cluster, &standby, reinit).await;
         assert_ne!(fs::metadata(&mount.0).unwrap().dev(), fs::metadata(&dir).unwrap().dev());
         let top = dir.parent().unwrap().to_owned();
-        story.end().await;
+        cluster.end().await;
         drop(mount);
         // The mount point kept the story from removing its directory.
         let _ = fs::remove_dir_all(top);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use playground::fault::process::{Target, find, freeze};
 use tokio_postgres::{Client, NoTls};
 
-use crate::story::{Story, told, wait_until};
+use crate::harness::{TestCluster, told, wait_until};
 
 async fn client(url: &str) -> Client {
     let (client, connection) = tokio_postgres::connect(url, NoTls).await.unwrap();
@@ -17,12 +17,12 @@ async fn client(url: &str) -> Client {
 }
 
 /// The story's proxy, begun anew with strict reads: where its figures are.
-fn begin_strictly(story: &Story) -> u16 {
+fn begin_strictly(cluster: &TestCluster) -> u16 {
     let port = playground::layout::free_port().unwrap();
-    let mut file = OpenOptions::new().append(true).open(story.stage.plan.dir.join("proxy.toml")).unwrap();
+    let mut file = OpenOptions::new().append(true).open(cluster.stage.plan.dir.join("proxy.toml")).unwrap();
     write!(file, "read_consistency = \"strict\"\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n").unwrap();
-    story.stage.stop_proxy();
-    story.stage.start_proxy().unwrap();
+    cluster.stage.stop_proxy();
+    cluster.stage.start_proxy().unwrap();
     port
 }
 
@@ -40,19 +40,19 @@ fn figure(port: u16, name: &str) -> Option<u64> {
 #[test]
 fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failovers() {
     told(async {
-        let story = Story::begin_behind_proxy("proxy-strict").await;
-        let port = begin_strictly(&story);
-        let url = story.stage.document().write_url;
+        let cluster = TestCluster::begin_behind_proxy("proxy-strict").await;
+        let port = begin_strictly(&cluster);
+        let url = cluster.stage.document().write_url;
         let reader = client(&url).await;
         reader.batch_execute("SELECT 1").await.unwrap();
         assert_eq!(figure(port, "lease_valid"), Some(1));
-        story.whole().await;
-        let leader = story.leader().await;
+        cluster.whole().await;
+        let leader = cluster.leader().await;
         let waits = figure(port, "lease_waits_total").unwrap();
         // Neither another agent that could stand by it, nor a guard that would start one anew.
-        let others = story.stage.plan.nodes.iter().filter(|n| n.name != leader.name);
+        let others = cluster.stage.plan.nodes.iter().filter(|n| n.name != leader.name);
         let pids: Vec<i32> = others
-            .flat_map(|n| [find(&story.stage, n, Target::Guard), find(&story.stage, n, Target::Agent)])
+            .flat_map(|n| [find(&cluster.stage, n, Target::Guard), find(&cluster.stage, n, Target::Agent)])
             .flatten()
             .collect();
         assert_eq!(pids.len(), 4);
@@ -64,18 +64,18 @@ fn strict_reads_wait_while_nobody_stands_by_the_leader_and_ride_through_failover
         assert!(!reads.is_finished(), "it was read though nobody stands by the leader");
         drop(frozen);
         let reader = reads.await.unwrap().unwrap();
-        story.writes_flow().await;
-        story.whole().await;
-        story.hand_over().await;
+        cluster.writes_flow().await;
+        cluster.whole().await;
+        cluster.hand_over().await;
         reader.batch_execute("SELECT 3").await.unwrap();
-        story.whole().await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        playground::fault::kill_node(&story.stage, &leader);
-        story.next_term(term).await;
+        cluster.whole().await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        playground::fault::kill_node(&cluster.stage, &leader);
+        cluster.next_term(term).await;
         reader.batch_execute("SELECT 4").await.unwrap();
-        story.stage.start(&leader).unwrap();
-        story.writes_flow().await;
-        story.whole().await;
-        story.end().await;
+        cluster.stage.start(&leader).unwrap();
+        cluster.writes_flow().await;
+        cluster.whole().await;
+        cluster.end().await;
     });
 }

@@ -4,16 +4,16 @@ use std::io::{ErrorKind, Read, Write};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use crate::story::{Story, wait_until};
+use crate::harness::{TestCluster, wait_until};
 
 /// To the other screen, and back from it.
 const TAKEN: &str = "\x1b[?1049h";
 const GIVEN_BACK: &str = "\x1b[?1049l";
 
 /// Opens `top`, waits until it says who leads, and quits.
-pub async fn top_shows_who_leads(story: &Story) {
-    let document = story.stage.document();
-    let binary = story.stage.plan.binary.display();
+pub async fn top_shows_who_leads(cluster: &TestCluster) {
+    let document = cluster.stage.document();
+    let binary = cluster.stage.plan.binary.display();
     let top = format!("stty rows 24 cols 80; exec '{binary}' --api {} top", document.api.join(","));
     // `script` makes a terminal of its own for what it runs.
     let mut command = Command::new("script");

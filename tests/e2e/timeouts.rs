@@ -9,17 +9,17 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use tokio_postgres::error::SqlState;
 
+use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, tanist, told, wait_until};
 use crate::proxy::client;
-use crate::story::{PATIENCE, Story, may_be_root, sql_beside, tanist, told, wait_until};
 
 /// Longer than any timeout that Tanist applies to its own connections.
 const STALL: &str = "SELECT pg_sleep(8)";
 /// Megabytes in a transfer: more than all socket buffers on its way hold.
 const MEGABYTES: usize = 48;
 
-fn psql(story: &Story, url: &str, sql: &str) -> Child {
-    let mut command = Command::new(story.stage.plan.pg_bin.join("psql"));
-    command.args(["-XAt", url, "-c", sql]).env("PGPASSWORD", story.stage.plan.superuser_password());
+fn psql(cluster: &TestCluster, url: &str, sql: &str) -> Child {
+    let mut command = Command::new(cluster.stage.plan.pg_bin.join("psql"));
+    command.args(["-XAt", url, "-c", sql]).env("PGPASSWORD", cluster.stage.plan.superuser_password());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -30,37 +30,37 @@ fn output(psql: Child) -> Vec<u8> {
     out.stdout
 }
 
-async fn wait_until_answer(story: &Story, node: &PlannedNode, sql: &str, answer: &str) {
+async fn wait_until_answer(cluster: &TestCluster, node: &PlannedNode, sql: &str, answer: &str) {
     let what = format!("{} to answer '{sql}' with '{answer}'", node.name);
-    wait_until(|| sql_beside(story, node, sql).as_deref() == Ok(answer), &what).await;
+    wait_until(|| sql_beside(cluster, node, sql).as_deref() == Ok(answer), &what).await;
 }
 
 #[test]
 fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
     told(async {
-        let story = Story::begin("stalls", 3).await;
-        let (leader, standby) = (story.leader().await, story.standby().await);
-        let exported = tanist(&story, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
-        let proxy = story.stage.document().write_url;
+        let cluster = TestCluster::begin("stalls", 3).await;
+        let (leader, standby) = (cluster.leader().await, cluster.standby().await);
+        let exported = tanist(&cluster, &["export", "libpq", "--user", "postgres", "--driver", "libpq"]);
+        let proxy = cluster.stage.document().write_url;
         let urls = [exported.trim(), proxy.as_str()];
-        sql_beside(&story, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()").unwrap();
-        wait_until_answer(&story, &standby, "SELECT count(*) FROM queried", "0").await;
+        sql_beside(&cluster, &leader, "CREATE TABLE loaded (line text); CREATE TABLE queried ()").unwrap();
+        wait_until_answer(&cluster, &standby, "SELECT count(*) FROM queried", "0").await;
         let on_standby = format!("postgresql://postgres@127.0.0.1:{}/postgres", standby.postgres);
-        let query = psql(&story, &on_standby, &format!("SELECT count(*) FROM queried; {STALL}"));
+        let query = psql(&cluster, &on_standby, &format!("SELECT count(*) FROM queried; {STALL}"));
         let locks = "SELECT count(*) FROM pg_locks WHERE relation = 'queried'::regclass";
-        wait_until_answer(&story, &standby, locks, "1").await;
+        wait_until_answer(&cluster, &standby, locks, "1").await;
 
         // The lock stalls replay behind the query, the loads behind itself, and the readers until it is released.
         let locker = client(&proxy).await;
         locker.batch_execute("BEGIN; LOCK queried; SELECT pg_switch_wal()").await.unwrap();
         let wait = "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN LOCK queried; RETURN NULL; END';
                     CREATE TRIGGER wait BEFORE INSERT ON loaded FOR EACH ROW EXECUTE FUNCTION wait()";
-        sql_beside(&story, &leader, wait).unwrap();
+        sql_beside(&cluster, &leader, wait).unwrap();
         let dump =
             format!("COPY (SELECT repeat('x', 1048575) FROM generate_series(1, {MEGABYTES})) TO STDOUT");
-        let readers = urls.map(|url| psql(&story, url, &dump));
+        let readers = urls.map(|url| psql(&cluster, url, &dump));
         let loads = urls.map(|url| {
-            let mut load = psql(&story, url, "COPY loaded FROM STDIN");
+            let mut load = psql(&cluster, url, "COPY loaded FROM STDIN");
             std::thread::spawn(move || {
                 let line = "x".repeat(1023) + "\n";
                 // A load that was cut off says why when it ends.
@@ -70,7 +70,7 @@ fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
         });
         let stalled = "SELECT count(*) FROM pg_stat_activity \
                        WHERE query LIKE 'COPY%' AND wait_event IN ('ClientWrite', 'relation')";
-        wait_until_answer(&story, &leader, stalled, "4").await;
+        wait_until_answer(&cluster, &leader, stalled, "4").await;
         locker.batch_execute(&format!("{STALL}; COMMIT")).await.unwrap();
 
         for reader in readers {
@@ -81,41 +81,42 @@ fn stalled_readers_bulk_loads_and_standby_queries_are_waited_for() {
             assert_eq!(output(load.join().unwrap()), b"COPY 0\n");
         }
         output(query);
-        story.end().await;
+        cluster.end().await;
     });
 }
 
 #[test]
 fn replication_timeouts_are_short_between_members_and_the_operators_for_everybody_else() {
     told(async {
-        let story = Story::begin_with("timeouts", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
-        tanist(&story, &["settings", "set", "wal_sender_timeout=1h", "wal_receiver_timeout=2h"]);
+        let cluster =
+            TestCluster::begin_with("timeouts", |o| (o.nodes, o.wal_witness) = (Some(2), true)).await;
+        tanist(&cluster, &["settings", "set", "wal_sender_timeout=1h", "wal_receiver_timeout=2h"]);
         let show = "SELECT concat_ws(' ', current_setting('wal_sender_timeout'), \
                     current_setting('wal_receiver_timeout'), current_setting('wal_retrieve_retry_interval'))";
         for switchover in [false, true] {
             if switchover {
-                story.hand_over().await;
+                cluster.hand_over().await;
             }
-            wait_until_answer(&story, &story.leader().await, show, "1h 2h 5s").await;
-            wait_until_answer(&story, &story.standby().await, show, "1h 5s 100ms").await;
-            story.whole().await;
+            wait_until_answer(&cluster, &cluster.leader().await, show, "1h 2h 5s").await;
+            wait_until_answer(&cluster, &cluster.standby().await, show, "1h 5s 100ms").await;
+            cluster.whole().await;
         }
-        let (leader, standby) = (story.leader().await, story.standby().await);
-        let walreceiver = sql_beside(&story, &standby, "SELECT pid FROM pg_stat_wal_receiver").unwrap();
-        let witness = story.stage.pids(story.stage.plan.node("w1").unwrap()).agent.unwrap();
+        let (leader, standby) = (cluster.leader().await, cluster.standby().await);
+        let walreceiver = sql_beside(&cluster, &standby, "SELECT pid FROM pg_stat_wal_receiver").unwrap();
+        let witness = cluster.stage.pids(cluster.stage.plan.node("w1").unwrap()).agent.unwrap();
         for (name, receiver) in [(standby.name.as_str(), walreceiver.parse().unwrap()), ("w1", witness)] {
             let walsender =
                 format!("SELECT pid FROM pg_stat_replication WHERE application_name ~ '^{name}_'");
-            let before = sql_beside(&story, &leader, &walsender).unwrap();
+            let before = sql_beside(&cluster, &leader, &walsender).unwrap();
             assert!(!before.is_empty(), "{name} does not stream");
             kill(Pid::from_raw(receiver), Signal::SIGSTOP).unwrap();
-            let ended = || sql_beside(&story, &leader, &walsender).is_ok_and(|pid| pid != before);
+            let ended = || sql_beside(&cluster, &leader, &walsender).is_ok_and(|pid| pid != before);
             wait_until(ended, "the walsender of a silent member to end").await;
             // The guard may have replaced a frozen agent already.
             let _ = kill(Pid::from_raw(receiver), Signal::SIGCONT);
-            story.whole().await;
+            cluster.whole().await;
         }
-        story.end().await;
+        cluster.end().await;
     });
 }
 
@@ -125,27 +126,27 @@ fn a_proxy_that_is_cut_off_from_the_primary_gives_up_its_connections_and_says_so
         return;
     }
     told(async {
-        let story = Story::begin_behind_proxy_with("proxy-cut-off", |o| o.isolate = true).await;
-        let (leader, term) = (story.leader().await, story.term().await);
-        let open = client(&story.stage.document().write_url).await;
+        let cluster = TestCluster::begin_behind_proxy_with("proxy-cut-off", |o| o.isolate = true).await;
+        let (leader, term) = (cluster.leader().await, cluster.term().await);
+        let open = client(&cluster.stage.document().write_url).await;
         open.batch_execute("BEGIN").await.unwrap();
         let address = open.query_one("SELECT host(inet_client_addr())", &[]).await.unwrap().get(0);
         let proxy_host = PlannedNode { address, ..leader.clone() };
-        let closed = fault::link::close_port(&story.stage, &leader, &[proxy_host]).unwrap();
+        let closed = fault::link::close_port(&cluster.stage, &leader, &[proxy_host]).unwrap();
 
         // No failover follows, and TCP alone would retransmit this for a quarter of an hour.
         let answer = tokio::time::timeout(PATIENCE, open.batch_execute("SELECT 1")).await.unwrap();
         assert_eq!(answer.unwrap_err().code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
         let trouble = |s: &api::Status| s.proxies.iter().find_map(|proxy| proxy.trouble.clone());
-        let status = story.wait_until("the proxy to report it", |s| trouble(s).is_some()).await;
+        let status = cluster.wait_until("the proxy to report it", |s| trouble(s).is_some()).await;
         assert!(trouble(&status).unwrap().contains(&leader.address), "{status:?}");
-        let log = std::fs::read_to_string(story.stage.plan.dir.join("proxy.log")).unwrap();
+        let log = std::fs::read_to_string(cluster.stage.plan.dir.join("proxy.log")).unwrap();
         assert!(log.contains("TAN0817"), "{log}");
 
         drop(closed);
-        story.writes_flow().await;
-        story.wait_until("the report to end", |s| !s.proxies.is_empty() && trouble(s).is_none()).await;
-        assert_eq!(story.term().await, term, "a term began");
-        story.end().await;
+        cluster.writes_flow().await;
+        cluster.wait_until("the report to end", |s| !s.proxies.is_empty() && trouble(s).is_none()).await;
+        assert_eq!(cluster.term().await, term, "a term began");
+        cluster.end().await;
     });
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use playground::fault;
 use serde_json::Value;
 
-use crate::story::{PATIENCE, Story, told, wait_until};
+use crate::harness::{PATIENCE, TestCluster, told, wait_until};
 
 /// Takes what a collector would, and gives each trace to whoever asks for it.
 fn collector() -> (String, mpsc::Receiver<Value>) {
@@ -47,25 +47,25 @@ fn take(mut stream: TcpStream) -> Option<Value> {
 #[test]
 fn a_switchover_is_a_trace() {
     told(async {
-        let story = Story::begin("traces", 3).await;
+        let cluster = TestCluster::begin("traces", 3).await;
         let (url, traces) = collector();
-        for node in &story.stage.plan.nodes {
-            let path = story.stage.plan.node_dir(node).join("tanist.toml");
+        for node in &cluster.stage.plan.nodes {
+            let path = cluster.stage.plan.node_dir(node).join("tanist.toml");
             let config = fs::read_to_string(&path).unwrap();
             fs::write(&path, format!("traces = \"{url}\"\n{config}")).unwrap();
-            let old = story.stage.pids(node).agent;
-            fault::kill_agent(&story.stage, node);
-            let back = || story.stage.pids(node).agent.is_some_and(|pid| Some(pid) != old);
+            let old = cluster.stage.pids(node).agent;
+            fault::kill_agent(&cluster.stage, node);
+            let back = || cluster.stage.pids(node).agent.is_some_and(|pid| Some(pid) != old);
             wait_until(back, "the agent that was killed").await;
-            story.whole().await;
+            cluster.whole().await;
         }
-        story.hand_over().await;
-        let leader = story.leader().await.name.to_string();
+        cluster.hand_over().await;
+        let leader = cluster.leader().await.name.to_string();
         let spans = tokio::task::block_in_place(|| heard(&traces, &leader));
         let names: Vec<&str> = spans.iter().filter_map(|s| s["name"].as_str()).collect();
         let wanted = ["switchover", "prepare and hand over", "choose a leader", "open its server"];
         assert_eq!(names, wanted, "{spans:?}");
-        story.end().await;
+        cluster.end().await;
     });
 }
 

@@ -14,10 +14,10 @@ use nix::unistd::Pid;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::proxy::client;
-use crate::story::{
-    Story, all_went_well, binary, sql_beside, tanist, told, try_tanist, wait_until, wait_until_async,
+use crate::harness::{
+    TestCluster, all_went_well, binary, sql_beside, tanist, told, try_tanist, wait_until, wait_until_async,
 };
+use crate::proxy::client;
 
 /// The commit of the last release.
 const RELEASE: &str = "c2a09d6";
@@ -28,35 +28,35 @@ const RELEASE_LEVEL: u32 = 1;
 fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
     let Some(released) = released() else { return };
     told(async {
-        let story = created_by(&released, "rolling").await;
-        install_this_build(&story);
-        let (first, term) = (story.standby().await, story.term().await);
-        reload(&story, &first).await;
-        assert_eq!(story.term().await, term, "a reload caused an election");
+        let cluster = created_by(&released, "rolling").await;
+        install_this_build(&cluster);
+        let (first, term) = (cluster.standby().await, cluster.term().await);
+        reload(&cluster, &first).await;
+        assert_eq!(cluster.term().await, term, "a reload caused an election");
 
         // Each version hands over to the other, and both follow a primary of the other.
-        let old: Vec<_> = story.stage.plan.data_nodes().filter(|n| n.name != first.name).collect();
+        let old: Vec<_> = cluster.stage.plan.data_nodes().filter(|n| n.name != first.name).collect();
         for to in [&first, old[0]] {
-            tanist(&story, &["switchover", "--to", to.name.as_str()]);
-            story.whole().await;
-            story.writes_flow().await;
-            assert_eq!(story.leader().await.name, to.name);
+            tanist(&cluster, &["switchover", "--to", to.name.as_str()]);
+            cluster.whole().await;
+            cluster.writes_flow().await;
+            assert_eq!(cluster.leader().await.name, to.name);
         }
-        tanist(&story, &["settings", "set", "work_mem=7MB"]);
-        let refused = try_tanist(&story, &["settings", "set", "proxy.pool.size=5"]).unwrap_err();
+        tanist(&cluster, &["settings", "set", "work_mem=7MB"]);
+        let refused = try_tanist(&cluster, &["settings", "set", "proxy.pool.size=5"]).unwrap_err();
         assert!(refused.contains("TAN0130"), "{refused}");
-        assert!(old.iter().all(|node| !runs_this_build(&story, node)));
+        assert!(old.iter().all(|node| !runs_this_build(&cluster, node)));
 
         // An old standby is upgraded by a restart, and the old primary by a reload.
-        story.stage.stop(old[1]);
-        story.stage.start(old[1]).unwrap();
-        story.whole().await;
-        reload(&story, old[0]).await;
-        is_upgraded(&story, "7MB").await;
-        story.hand_over().await;
-        story.writes_flow().await;
+        cluster.stage.stop(old[1]);
+        cluster.stage.start(old[1]).unwrap();
+        cluster.whole().await;
+        reload(&cluster, old[0]).await;
+        is_upgraded(&cluster, "7MB").await;
+        cluster.hand_over().await;
+        cluster.writes_flow().await;
         // The proxy is still the old one.
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }
 
@@ -64,26 +64,26 @@ fn a_cluster_of_the_last_release_is_upgraded_host_by_host_under_load() {
 fn a_cluster_of_the_last_release_opens_after_a_full_stop() {
     let Some(released) = released() else { return };
     told(async {
-        let story = created_by(&released, "full-stop").await;
+        let cluster = created_by(&released, "full-stop").await;
         // One member is left with a crashed server, as by a power loss.
-        fault::kill_node(&story.stage, &story.standby().await);
-        story.stage.down(false).unwrap();
-        install_this_build(&story);
-        for node in &story.stage.plan.nodes {
-            story.stage.start(node).unwrap();
+        fault::kill_node(&cluster.stage, &cluster.standby().await);
+        cluster.stage.down(false).unwrap();
+        install_this_build(&cluster);
+        for node in &cluster.stage.plan.nodes {
+            cluster.stage.start(node).unwrap();
         }
-        story.whole().await;
-        story.stage.start_proxy().unwrap();
-        story.writes_flow().await;
-        is_upgraded(&story, "6MB").await;
-        story.lose_leader().await;
-        story.end().await;
+        cluster.whole().await;
+        cluster.stage.start_proxy().unwrap();
+        cluster.writes_flow().await;
+        is_upgraded(&cluster, "6MB").await;
+        cluster.lose_leader().await;
+        cluster.end().await;
     });
 }
 
 /// A cluster under load whose every file was written by the release, with a setting and a switchover in its past.
-async fn created_by(released: &Path, name: &str) -> Story {
-    let story = Story::begin_behind_proxy_with(name, |options| {
+async fn created_by(released: &Path, name: &str) -> TestCluster {
+    let cluster = TestCluster::begin_behind_proxy_with(name, |options| {
         let mut up = Command::new(released);
         up.args(["playground", "up", "--base-port", "0", "--dir"]).arg(&options.dir);
         if let Some(pg_bin) = &options.pg_bin {
@@ -91,53 +91,53 @@ async fn created_by(released: &Path, name: &str) -> Story {
         }
         run(&mut up);
     });
-    let story = story.await;
-    tanist(&story, &["settings", "set", "work_mem=6MB"]);
-    story.hand_over().await;
-    story.whole().await;
-    story
+    let cluster = cluster.await;
+    tanist(&cluster, &["settings", "set", "work_mem=6MB"]);
+    cluster.hand_over().await;
+    cluster.whole().await;
+    cluster
 }
 
 /// Replaces the program as a package does; processes that run keep the old one.
-fn install_this_build(story: &Story) {
-    let new = story.stage.plan.binary.with_extension("new");
+fn install_this_build(cluster: &TestCluster) {
+    let new = cluster.stage.plan.binary.with_extension("new");
     fs::copy(binary(), &new).unwrap();
     fs::File::open(&new).unwrap().sync_all().unwrap();
-    fs::rename(&new, &story.stage.plan.binary).unwrap();
+    fs::rename(&new, &cluster.stage.plan.binary).unwrap();
 }
 
-fn runs_this_build(story: &Story, node: &PlannedNode) -> bool {
-    let installed = fs::metadata(&story.stage.plan.binary).unwrap().ino();
+fn runs_this_build(cluster: &TestCluster, node: &PlannedNode) -> bool {
+    let installed = fs::metadata(&cluster.stage.plan.binary).unwrap().ino();
     let runs = |pid: i32| fs::metadata(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.ino() == installed);
-    let pids = story.stage.pids(node);
+    let pids = cluster.stage.pids(node);
     pids.guard.is_some_and(runs) && pids.agent.is_some_and(runs)
 }
 
 /// Upgrades a host as `systemctl reload tanist` does, which leaves its server running.
-async fn reload(story: &Story, node: &PlannedNode) {
-    let before = story.stage.pids(node);
+async fn reload(cluster: &TestCluster, node: &PlannedNode) {
+    let before = cluster.stage.pids(node);
     kill(Pid::from_raw(before.guard.unwrap()), Signal::SIGUSR2).unwrap();
-    wait_until(|| runs_this_build(story, node), "the new version").await;
-    story.whole().await;
-    story.writes_flow().await;
-    assert_eq!(story.stage.pids(node).postmaster, before.postmaster, "{} was restarted", node.name);
+    wait_until(|| runs_this_build(cluster, node), "the new version").await;
+    cluster.whole().await;
+    cluster.writes_flow().await;
+    assert_eq!(cluster.stage.pids(node).postmaster, before.postmaster, "{} was restarted", node.name);
 }
 
 /// Every member runs this build at its level, and has the settings that were made before.
-async fn is_upgraded(story: &Story, work_mem: &str) {
-    for node in story.stage.plan.data_nodes() {
-        assert!(runs_this_build(story, node), "{}", node.name);
-        let shown = || sql_beside(story, node, "SHOW work_mem").as_deref() == Ok(work_mem);
+async fn is_upgraded(cluster: &TestCluster, work_mem: &str) {
+    for node in cluster.stage.plan.data_nodes() {
+        assert!(runs_this_build(cluster, node), "{}", node.name);
+        let shown = || sql_beside(cluster, node, "SHOW work_mem").as_deref() == Ok(work_mem);
         wait_until(shown, "the setting").await;
     }
-    let through_proxy = client(&story.stage.document().write_url).await;
+    let through_proxy = client(&cluster.stage.document().write_url).await;
     assert_eq!(through_proxy.query_one("SHOW work_mem", &[]).await.unwrap().get::<_, &str>(0), work_mem);
     let level = cluster::state::LEVEL;
     if level > RELEASE_LEVEL {
-        let raised = async || tanist(story, &["history"]).contains(&format!("level {level}"));
+        let raised = async || tanist(cluster, &["history"]).contains(&format!("level {level}"));
         wait_until_async(raised, "the level to be raised").await;
     }
-    assert!(!tanist(story, &["settings", "show"]).contains("resolve_autocommit"), "the defaults changed");
+    assert!(!tanist(cluster, &["settings", "show"]).contains("resolve_autocommit"), "the defaults changed");
 }
 
 /// The binary of the last release; `None`, and the test is skipped, in a tree without that history.

@@ -12,7 +12,7 @@ use playground::fault;
 use playground::layout::PlannedNode;
 use playground::netns::Network;
 
-use crate::story::{Story, may_be_root, told, wait_until};
+use crate::harness::{TestCluster, may_be_root, told, wait_until};
 
 /// For how long an address stays that nobody speaks for.
 const LEASE: Duration = Duration::from_secs(3);
@@ -20,39 +20,39 @@ const LEASE: Duration = Duration::from_secs(3);
 const LATE: Duration = Duration::from_secs(1);
 
 /// The addresses of network `10.87.N`, for both versions.
-fn addresses(story: &Story) -> [String; 2] {
-    let net = story.stage.plan.nodes[0].address.rsplit_once('.').unwrap().0.to_string();
+fn addresses(cluster: &TestCluster) -> [String; 2] {
+    let net = cluster.stage.plan.nodes[0].address.rsplit_once('.').unwrap().0.to_string();
     [format!("{net}.100"), "fd87::100".to_string()]
 }
 
 /// All members with a virtual address, in a network that has both versions, and where somebody else has one of them.
-async fn floating(name: &str) -> Story {
-    let story = Story::begin_with(name, |options| options.isolate = true).await;
-    let [v4, v6] = addresses(&story);
-    at_bridge(&story, "add", "fd87::254/64");
-    at_bridge(&story, "add", &format!("{v4}/32"));
-    for node in &story.stage.plan.nodes {
-        story.stage.stop(node);
-        let path = story.stage.plan.node_dir(node).join("tanist.toml");
+async fn floating(name: &str) -> TestCluster {
+    let cluster = TestCluster::begin_with(name, |options| options.isolate = true).await;
+    let [v4, v6] = addresses(&cluster);
+    at_bridge(&cluster, "add", "fd87::254/64");
+    at_bridge(&cluster, "add", &format!("{v4}/32"));
+    for node in &cluster.stage.plan.nodes {
+        cluster.stage.stop(node);
+        let path = cluster.stage.plan.node_dir(node).join("tanist.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
         config["postgres"]["listen"] = toml::Value::from(vec!["*"]);
         let section = format!("interface = \"eth0\"\naddresses = [\"{v4}/24\", \"{v6}/64\"]\n");
         config.insert("virtual_ip".to_string(), section.parse::<toml::Table>().unwrap().into());
         fs::write(&path, config.to_string()).unwrap();
     }
-    for node in &story.stage.plan.nodes {
-        story.stage.start(node).unwrap();
+    for node in &cluster.stage.plan.nodes {
+        cluster.stage.start(node).unwrap();
     }
-    let logs = || story.stage.plan.nodes.iter().map(|n| story.stage.plan.node_dir(n).join("tanist.log"));
+    let logs = || cluster.stage.plan.nodes.iter().map(|n| cluster.stage.plan.node_dir(n).join("tanist.log"));
     let told = || logs().any(|log| fs::read_to_string(log).unwrap().contains("TAN0521"));
     wait_until(told, "word that somebody else has the address").await;
-    at_bridge(&story, "del", &format!("{v4}/32"));
-    story.whole().await;
-    story
+    at_bridge(&cluster, "del", &format!("{v4}/32"));
+    cluster.whole().await;
+    cluster
 }
 
-fn at_bridge(story: &Story, deed: &str, address: &str) {
-    let port = story.stage.plan.network.unwrap().netns(&story.stage.plan.nodes[0].name);
+fn at_bridge(cluster: &TestCluster, deed: &str, address: &str) {
+    let port = cluster.stage.plan.network.unwrap().netns(&cluster.stage.plan.nodes[0].name);
     let bridge = port.split_once('-').unwrap().0;
     let mut command = Command::new("ip");
     command.args(["address", deed, address, "dev", bridge]);
@@ -75,10 +75,10 @@ struct Witness {
 }
 
 impl Witness {
-    fn begin(story: &Story) -> Witness {
-        let (network, nodes) = (story.stage.plan.network.unwrap(), story.stage.plan.nodes.clone());
+    fn begin(cluster: &TestCluster) -> Witness {
+        let (network, nodes) = (cluster.stage.plan.network.unwrap(), cluster.stage.plan.nodes.clone());
         let (over, looks) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (ends, counted, addresses) = (over.clone(), looks.clone(), addresses(story));
+        let (ends, counted, addresses) = (over.clone(), looks.clone(), addresses(cluster));
         let look = move || {
             while !ends.load(Ordering::Relaxed) {
                 for address in &addresses {
@@ -111,38 +111,38 @@ impl Drop for Witness {
 }
 
 /// A client that connects to the address. On this stage the port tells which host it reaches.
-fn client(story: &Story, address: &str, sql: &str) -> Command {
+fn client(cluster: &TestCluster, address: &str, sql: &str) -> Command {
     let host = if address.contains(':') { format!("[{address}]") } else { address.to_string() };
-    let mut url = story.stage.document().direct_url;
-    for node in &story.stage.plan.nodes {
+    let mut url = cluster.stage.document().direct_url;
+    for node in &cluster.stage.plan.nodes {
         url = url.replace(&format!("{}:", node.address), &format!("{host}:"));
     }
     // The certificate names the host, and not an address that moves.
     let url = url.replace("connect_timeout=2", "connect_timeout=1").replace("verify-full", "verify-ca");
     // Nothing but the word of the other side ends a connection.
     let url = url.replace("keepalives_idle=1", "keepalives=0");
-    let mut command = Command::new(story.stage.plan.pg_bin.join("psql"));
+    let mut command = Command::new(cluster.stage.plan.pg_bin.join("psql"));
     command.args(["-XAtc", sql, &url]);
     command
 }
 
-fn takes_writes(story: &Story, address: &str) -> bool {
-    client(story, address, "create temp table t ()").output().unwrap().status.success()
+fn takes_writes(cluster: &TestCluster, address: &str) -> bool {
+    client(cluster, address, "create temp table t ()").output().unwrap().status.success()
 }
 
 /// A session that has a question open.
-fn session(story: &Story) -> Child {
-    client(story, &addresses(story)[0], "select pg_sleep(3600)").stderr(Stdio::null()).spawn().unwrap()
+fn session(cluster: &TestCluster) -> Child {
+    client(cluster, &addresses(cluster)[0], "select pg_sleep(3600)").stderr(Stdio::null()).spawn().unwrap()
 }
 
 async fn wait_until_ended(mut session: Child, after: &str) {
     wait_until(|| session.try_wait().unwrap().is_some(), &format!("a session to end after {after}")).await;
 }
 
-async fn wait_until_reached(story: &Story, after: &str) {
+async fn wait_until_reached(cluster: &TestCluster, after: &str) {
     let began = Instant::now();
-    for address in addresses(story) {
-        wait_until(|| takes_writes(story, &address), &format!("{address} after {after}")).await;
+    for address in addresses(cluster) {
+        wait_until(|| takes_writes(cluster, &address), &format!("{address} after {after}")).await;
         eprintln!("{address} takes writes {:?} after {after}", began.elapsed());
     }
 }
@@ -153,46 +153,46 @@ fn an_address_moves_with_the_leader_and_is_never_at_two_hosts() {
         return;
     }
     told(async {
-        let story = floating("vip").await;
-        wait_until_reached(&story, "the start").await;
-        let witness = Witness::begin(&story);
-        let (first, waiting) = (story.leader().await, session(&story));
-        story.hand_over().await;
+        let cluster = floating("vip").await;
+        wait_until_reached(&cluster, "the start").await;
+        let witness = Witness::begin(&cluster);
+        let (first, waiting) = (cluster.leader().await, session(&cluster));
+        cluster.hand_over().await;
         wait_until_ended(waiting, "a switchover").await;
-        wait_until_reached(&story, "a switchover").await;
+        wait_until_reached(&cluster, "a switchover").await;
 
         // An agent that begins anew does not know that somebody who led before, and is away, has it no more.
-        story.stage.stop(&first);
-        let leader = story.leader().await;
-        assert!(fault::kill_agent(&story.stage, &leader));
-        let (began, network) = (Instant::now(), story.stage.plan.network.unwrap());
+        cluster.stage.stop(&first);
+        let leader = cluster.leader().await;
+        assert!(fault::kill_agent(&cluster.stage, &leader));
+        let (began, network) = (Instant::now(), cluster.stage.plan.network.unwrap());
         while began.elapsed() < LEASE + LATE {
             assert!(
-                has(network, &leader, &addresses(&story)[0]),
+                has(network, &leader, &addresses(&cluster)[0]),
                 "it went {:?} after its agent",
                 began.elapsed()
             );
         }
-        story.stage.start(&first).unwrap();
-        story.whole().await;
+        cluster.stage.start(&first).unwrap();
+        cluster.whole().await;
 
         // Every process of the host dies at once, and its kernel lives on.
-        let (lost, term) = (story.leader().await, story.term().await);
-        let waiting = session(&story);
-        fault::kill_node(&story.stage, &lost);
-        wait_until_reached(&story, "the death of the leader's host").await;
-        story.next_term(term).await;
+        let (lost, term) = (cluster.leader().await, cluster.term().await);
+        let waiting = session(&cluster);
+        fault::kill_node(&cluster.stage, &lost);
+        wait_until_reached(&cluster, "the death of the leader's host").await;
+        cluster.next_term(term).await;
         wait_until_ended(waiting, "the death of the leader's host").await;
-        story.stage.start(&lost).unwrap();
-        story.whole().await;
+        cluster.stage.start(&lost).unwrap();
+        cluster.whole().await;
 
         // It lives, with clients of its own maybe, and hears nobody.
-        let cut = story.leader().await;
-        fault::cut(&story.stage, &cut).unwrap();
-        wait_until_reached(&story, "the leader's host was cut off").await;
-        fault::heal(&story.stage, &cut).unwrap();
-        story.whole().await;
-        wait_until_reached(&story, "it came back").await;
+        let cut = cluster.leader().await;
+        fault::cut(&cluster.stage, &cut).unwrap();
+        wait_until_reached(&cluster, "the leader's host was cut off").await;
+        fault::heal(&cluster.stage, &cut).unwrap();
+        cluster.whole().await;
+        wait_until_reached(&cluster, "it came back").await;
         witness.end();
     });
 }

@@ -1,16 +1,16 @@
 //! The worst days: the store's majority lost, and what comes back afterwards.
 
-use api::verbs::{Done, FoundingBody};
+use api::requests::{Done, NewStoreBody};
 use api::{Client, ClientError};
-use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE};
+use drill::load::{CLIENTS, INSERT_LIMIT, Load, PAUSE, WriterOptions};
 use drill::verdict::examine;
 use playground::fault;
 use playground::layout::PlannedNode;
 
-use crate::story::{PATIENCE, Story, told, wait_until_async};
+use crate::harness::{PATIENCE, TestCluster, told, wait_until_async};
 
 async fn found(client: &Client, dead: &[&PlannedNode], dry_run: bool) -> Result<Done, ClientError> {
-    let body = FoundingBody { dead: dead.iter().map(|n| n.name.clone()).collect(), dry_run };
+    let body = NewStoreBody { dead: dead.iter().map(|n| n.name.clone()).collect(), dry_run };
     client.send("POST", "/v1/store/new", &body).await
 }
 
@@ -21,20 +21,20 @@ fn code(answer: &Result<Done, ClientError>) -> String {
 #[test]
 fn a_lone_survivor_founds_the_store_anew_and_the_dead_come_back_as_new_members() {
     told(async {
-        let mut story = Story::begin("founding", 3).await;
-        let (leader, survivor) = (story.leader().await, story.standby().await);
+        let mut cluster = TestCluster::begin("founding", 3).await;
+        let (leader, survivor) = (cluster.leader().await, cluster.standby().await);
         let other =
-            story.stage.plan.data_nodes().find(|n| ![&leader.name, &survivor.name].contains(&&n.name));
+            cluster.stage.plan.data_nodes().find(|n| ![&leader.name, &survivor.name].contains(&&n.name));
         let other = other.unwrap().clone();
-        assert_eq!(code(&found(&story.stage.client(), &[&other], false).await), "TAN0654");
+        assert_eq!(code(&found(&cluster.stage.client(), &[&other], false).await), "TAN0654");
         // Everybody has all of it: what is lost below is nobody's.
-        let before = story.load.take().unwrap().finish().await;
-        assert!(examine(&story.stage, &before).await.unwrap().is_clean());
-        let term = story.term().await;
+        let before = cluster.load.take().unwrap().finish().await;
+        assert!(examine(&cluster.stage, &before).await.unwrap().is_clean());
+        let term = cluster.term().await;
         for node in [&leader, &other] {
-            fault::kill_node(&story.stage, node);
+            fault::kill_node(&cluster.stage, node);
         }
-        let client = story.stage.client();
+        let client = cluster.stage.client();
         let dead = [&leader, &other];
         wait_until_async(async || found(&client, &dead, true).await.is_ok(), "the founding to be allowed")
             .await;
@@ -43,19 +43,19 @@ fn a_lone_survivor_founds_the_store_anew_and_the_dead_come_back_as_new_members()
         assert!(dead.iter().all(|n| foretold.contains(n.name.as_str())), "{foretold}");
         let done = found(&client, &dead, false).await.unwrap();
         assert!(done.term > term + 1000, "{done:?}");
-        story.wait_until("the survivor to lead alone", |s| s.writable && s.term > term).await;
-        let manner = |client| Manner { client: 100 + client, pause: PAUSE, limit: INSERT_LIMIT };
-        let manners: Vec<Manner> = (0..CLIENTS).map(manner).collect();
-        story.load = Some(Load::start_with(&story.stage.document().direct_url, &manners).unwrap());
-        story.writes_flow().await;
+        cluster.wait_until("the survivor to lead alone", |s| s.writable && s.term > term).await;
+        let manner = |client| WriterOptions { client: 100 + client, pause: PAUSE, limit: INSERT_LIMIT };
+        let manners: Vec<WriterOptions> = (0..CLIENTS).map(manner).collect();
+        cluster.load = Some(Load::start_with(&cluster.stage.document().direct_url, &manners).unwrap());
+        cluster.writes_flow().await;
         // Both at once: a majority of the old store.
         for node in dead {
-            story.stage.start(node).unwrap();
+            cluster.stage.start(node).unwrap();
         }
-        let whole = story.stage.wait_whole(PATIENCE).await.unwrap();
+        let whole = cluster.stage.wait_whole(PATIENCE).await.unwrap();
         assert_eq!(whole.leader.as_deref(), Some(survivor.name.as_str()), "{whole:?}");
         assert_eq!(code(&found(&client, &dead, false).await), "TAN0654", "a second time");
-        assert!(examine(&story.stage, &before).await.unwrap().is_clean());
-        story.end().await;
+        assert!(examine(&cluster.stage, &before).await.unwrap().is_clean());
+        cluster.end().await;
     });
 }

@@ -4,99 +4,46 @@
 //! the rare thing it is.
 
 /// A crate, and those of ours that it may name in its Cargo.toml (tests included).
+#[rustfmt::skip]
 pub const EDGES: &[(&str, &[&str])] = &[
-    // Words.
+    // Shared types and pure state machines.
     ("cluster", &[]),
-    // Machines: they only think.
     ("failover", &["cluster"]),
     ("checker", &["cluster"]),
     ("consensus", &[]),
     ("wire", &[]),
     ("route", &["wire", "cluster"]),
-    // Hands: they touch the world and decide nothing.
+    // I/O.
     ("text-file", &[]),
-    ("api", &["route", "text-file", "cluster"]),
+    ("host-config", &["text-file", "cluster"]),
+    ("api", &["host-config", "route", "text-file", "cluster"]),
     ("peers", &["text-file", "cluster"]),
     ("os", &[]),
-    ("guard", &["os", "cluster"]),
+    ("guard", &["os"]),
     ("wal", &["os", "cluster"]),
     ("postgres", &["guard", "wal", "os", "text-file", "cluster"]),
     ("rds", &["text-file", "cluster"]),
     ("neighbours", &["cluster"]),
     ("store", &["consensus", "peers", "text-file", "cluster"]),
-    // It thinks, about documents of the API.
-    ("doctor", &["api"]),
     // Programs.
-    (
-        "agent",
-        &[
-            "failover",
-            "store",
-            "peers",
-            "postgres",
-            "guard",
-            "wal",
-            "os",
-            "rds",
-            "neighbours",
-            "api",
-            "text-file",
-            "cluster",
-        ],
-    ),
-    ("proxy", &["route", "wire", "peers", "rds", "api", "text-file", "cluster"]),
-    // Stages. `playground` uses `peers` for the certificates and `postgres` for the passwords and processes of the
-    // nodes that it sets up.
+    ("doctor", &["api"]),
+    ("agent", &["failover", "store", "peers", "postgres", "guard", "wal", "os", "rds", "neighbours", "api",
+        "host-config", "text-file", "cluster"]),
+    ("proxy", &["route", "wire", "peers", "rds", "api", "host-config", "text-file", "cluster"]),
+    ("playground", &["api", "host-config", "peers", "postgres", "guard", "cluster"]),
+    ("drill", &["playground", "checker", "api", "host-config", "text-file", "cluster"]),
+    ("cli", &["agent", "proxy", "drill", "doctor", "playground", "store", "peers", "postgres", "guard", "os", "rds",
+        "neighbours", "api", "host-config", "failover", "route", "checker", "consensus", "wire", "text-file",
+        "cluster"]),
+    // Development only.
     ("sim", &["failover", "route", "wire", "consensus", "checker", "cluster"]),
     ("model", &["cluster"]),
     ("fuzz", &["proxy", "wal", "route", "wire", "cluster"]),
-    // Amazon, for tests: it must share no mistake with our client.
+    // The fake must share no mistake with our client.
     ("fake-aws", &[]),
-    ("playground", &["api", "peers", "postgres", "guard", "cluster"]),
-    ("drill", &["playground", "checker", "api", "text-file", "cluster"]),
     ("fault-matrix", &["drill", "playground", "checker", "api", "cluster"]),
-    (
-        "e2e",
-        &[
-            "fault-matrix",
-            "drill",
-            "playground",
-            "checker",
-            "api",
-            "peers",
-            "postgres",
-            "guard",
-            "wal",
-            "os",
-            "cluster",
-        ],
-    ),
-    (
-        "cli",
-        &[
-            "agent",
-            "proxy",
-            "drill",
-            "doctor",
-            "playground",
-            "store",
-            "peers",
-            "postgres",
-            "guard",
-            "os",
-            "rds",
-            "neighbours",
-            "api",
-            "failover",
-            "route",
-            "checker",
-            "consensus",
-            "wire",
-            "text-file",
-            "cluster",
-        ],
-    ),
-    // Chores stand outside.
+    ("e2e", &["fault-matrix", "drill", "playground", "checker", "api", "host-config", "peers", "postgres", "guard",
+        "wal", "os", "cluster"]),
     ("xtask", &[]),
 ];
 

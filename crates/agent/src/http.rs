@@ -17,12 +17,12 @@ mod v1;
 use std::sync::Arc;
 use std::time::Instant;
 
-use api::{HostConfig, host_config};
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post, put};
 use guard::client::Client as Guard;
+use host_config::HostConfig;
 use peers::{Admission, Peers};
 use store::Store;
 use tokio::net::TcpListener;

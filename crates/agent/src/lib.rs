@@ -49,6 +49,7 @@ mod wal_transfer;
 mod wal_witness;
 
 pub use base::error::StartError;
+pub use base::paths::{guard_socket, pgdata};
 pub use membership::join::{JoinAnswer, JoinRequest};
 pub use security::token;
 pub use setup::{host, preflight};

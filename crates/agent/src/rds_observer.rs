@@ -15,11 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster::command::{Change, Command};
-use cluster::rds::seen::{Observation, Panel};
+use cluster::rds::Observers;
+use cluster::rds::observation::Observation;
 use cluster::rds::step::Step;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
-use failover::rds::upkeep::{self, Described};
+use failover::rds::reconcile::{self, Described};
 use failover::rds::{Ages, decide};
 use rds::Aws;
 use store::Store;
@@ -66,7 +67,7 @@ impl Observer {
         loop {
             sleep(TURN).await;
             let snapshot = self.shared.aged();
-            let Some(panel) = Panel::of(&snapshot.state, &snapshot.reports) else { continue };
+            let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) else { continue };
             self.keep_tasks(&panel, &mut tasks);
             let ages = clocks.read(&panel);
             let decided = decide(&panel, &self.me, ages);
@@ -88,7 +89,7 @@ impl Observer {
         }
     }
 
-    fn keep_tasks(self: &Arc<Self>, panel: &Panel<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
+    fn keep_tasks(self: &Arc<Self>, panel: &Observers<'_>, tasks: &mut BTreeMap<NodeId, JoinSet<()>>) {
         let all = &panel.fleet.instances;
         tasks.retain(|name, _| all.contains_key(name));
         self.watches().retain(|name, _| all.contains_key(name));
@@ -105,11 +106,11 @@ impl Observer {
     }
 
     /// By one observer: two whose descriptions are of different ages would undo each other's.
-    fn survey(&self, panel: &Panel<'_>) -> Option<Step> {
+    fn survey(&self, panel: &Observers<'_>) -> Option<Step> {
         let primary = &panel.fleet.primary;
-        upkeep::is_ours(panel, &self.me, primary).then(|| {
+        reconcile::is_ours(panel, &self.me, primary).then(|| {
             let listed = self.watch(primary, |w| w.listed.clone());
-            upkeep::survey(panel, &self.described(), &listed)
+            reconcile::survey(panel, &self.described(), &listed)
         })?
     }
 
@@ -152,7 +153,7 @@ struct Clocks {
 }
 
 impl Clocks {
-    fn read(&mut self, panel: &Panel<'_>) -> Ages {
+    fn read(&mut self, panel: &Observers<'_>) -> Ages {
         let (ctl, fleet) = (&panel.state.ctl, panel.fleet);
         let closed = age(&mut self.closed, (fleet.opened, ctl.phase == Phase::Open));
         Ages {

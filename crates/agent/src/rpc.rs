@@ -5,7 +5,7 @@
 
 use api::proxies::ProxyStatus;
 use bytes::Bytes;
-use cluster::standby::Source;
+use cluster::standby_cluster::Source;
 use cluster::{NodeId, Settings};
 use peers::Peers;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ use crate::secret_rotation::state::{KnownSecrets, SecretSet, SecretsState, SetDi
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Call {
-    /// What its server says of these settings: a `postgres::perform::Judgement`.
+    /// What its server says of these settings: a `postgres::Validation`.
     Settings(Box<Settings>),
     /// Whether it agrees that `founder` founds the store anew: `true`, or why not.
     Follow { founder: NodeId },
@@ -64,7 +64,7 @@ pub enum Call {
     Secrets(SecretsCall),
     /// About a cluster that ours follows, or that is to follow ours.
     Standby(StandbyCall),
-    /// Of the leader: a list of `postgres::perform::LogicalSlot`.
+    /// Of the leader: a list of `postgres::LogicalSlot`.
     LogicalSlots,
     /// Of the leader: the names of its logical slots with `failover`.
     FailoverSlots,
@@ -133,7 +133,7 @@ pub enum StandbyCall {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StorageCall {
-    /// How far the WAL is known to be archived: a `postgres::perform::Archived`, or `null`.
+    /// How far the WAL is known to be archived: a `postgres::Archived`, or `null`.
     Archived,
     /// Why a new copy of the database could not be stored, with the error code; or `null`.
     CheckCopy {

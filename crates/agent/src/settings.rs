@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster::NodeId;
 use cluster::report::ServerState;
 use postgres::Error;
-use postgres::perform::Hands;
+use postgres::LocalServer;
 use store::Store;
 
 use crate::base::snapshot::Shared;
@@ -21,7 +21,7 @@ const LOOK: Duration = Duration::from_millis(300);
 const LOOK_AT_REST: Duration = Duration::from_secs(3);
 
 /// Keeps the files of a running server, and what it has read of them, as agreed.
-pub(crate) async fn keep(local: Arc<Hands>, shared: Arc<Shared>, store: Store, me: NodeId) {
+pub(crate) async fn keep(local: Arc<LocalServer>, shared: Arc<Shared>, store: Store, me: NodeId) {
     let (mut done, mut said) = (None, String::new());
     let mut agreed = store.watch();
     let mut rested = false;

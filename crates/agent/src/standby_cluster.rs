@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use api::standby::Link;
 use cluster::command::Kind;
-use cluster::standby::{Follows, Look, Notice, Source, Stage};
+use cluster::standby_cluster::{Follows, Notice, Source, SourceProbe, Stage};
 use cluster::{ClusterState, NodeId};
 use failover::Event;
-use failover::standby::forecast::gather;
+use failover::standby_cluster::forecast::gather;
 use os::durable;
 use peers::Peers;
-use postgres::perform::{Access, Hands};
 use postgres::secrets::Password;
+use postgres::{Access, LocalServer};
 use postgres::{NodeDir, RunAs};
 use serde_json::{Value, json};
 use store::Store;
@@ -32,7 +32,7 @@ use crate::base::random::random_number;
 use crate::base::snapshot::Shared;
 use crate::rpc::{self, Call, StandbyCall};
 
-pub use failover::standby::forecast::UNCONFIRMED;
+pub use failover::standby_cluster::forecast::UNCONFIRMED;
 
 /// Between two looks at the source.
 const LOOK: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ pub(crate) fn keep_password(dir: &NodeDir, password: &str) -> postgres::Result<(
     Ok(durable::replace_if_other(&path, password.as_bytes(), RunAs::current()).map(drop)?)
 }
 
-pub(crate) fn password(local: &Hands, source: &Source) -> Result<Password, String> {
+pub(crate) fn password(local: &LocalServer, source: &Source) -> Result<Password, String> {
     let text = std::fs::read_to_string(file(&local.site().dir, &source.password_sha256)).ok();
     let right = text.filter(|text| sha256(text.as_bytes()) == source.password_sha256);
     right
@@ -81,7 +81,7 @@ pub(crate) fn notice(state: &ClusterState) -> Option<String> {
 pub(crate) struct StandbyCluster {
     pub me: NodeId,
     pub kind: Kind,
-    pub local: Arc<Hands>,
+    pub local: Arc<LocalServer>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
 }
@@ -165,7 +165,7 @@ impl StandbyCluster {
 
 /// In a promotion a look counts only once the source could see ours (`failover::standby`). The end of the
 /// promotion bounds that wait.
-async fn look_in_stage(local: &Arc<Hands>, follows: &Follows, proxy: Option<String>) -> Look {
+async fn look_in_stage(local: &Arc<LocalServer>, follows: &Follows, proxy: Option<String>) -> SourceProbe {
     if follows.stage == Stage::Following {
         return look_again(local, &follows.source, proxy).await;
     }
@@ -177,7 +177,7 @@ async fn look_in_stage(local: &Arc<Hands>, follows: &Follows, proxy: Option<Stri
 }
 
 /// A proxy that answered `before` is kept: the stream moves with it.
-async fn look_again(local: &Arc<Hands>, source: &Source, before: Option<String>) -> Look {
+async fn look_again(local: &Arc<LocalServer>, source: &Source, before: Option<String>) -> SourceProbe {
     let access = local.access("source-look", source, &password(local, source)?).map_err(|e| e.to_string())?;
     if let Some(proxy) = before.filter(|address| source.proxies.contains(address))
         && let Ok(sight) = look_at(local, &access, source.sysid, &proxy).await
@@ -188,7 +188,7 @@ async fn look_again(local: &Arc<Hands>, source: &Source, before: Option<String>)
 }
 
 /// The leader by the first proxy that leads to one; else the best of what the servers say themselves.
-async fn look_everywhere(local: &Arc<Hands>, access: &Access, source: &Source) -> Look {
+async fn look_everywhere(local: &Arc<LocalServer>, access: &Access, source: &Source) -> SourceProbe {
     let (mut asked, mut looks) = (JoinSet::new(), BTreeMap::new());
     for address in source.proxies.iter().chain(&source.servers) {
         let address = address.clone();
@@ -204,7 +204,7 @@ async fn look_everywhere(local: &Arc<Hands>, access: &Access, source: &Source) -
     gather(source, &looks)
 }
 
-pub(crate) async fn look_at(local: &Hands, access: &Access, sysid: u64, address: &str) -> Look {
+pub(crate) async fn look_at(local: &LocalServer, access: &Access, sysid: u64, address: &str) -> SourceProbe {
     match local.sight(access, address).await {
         Ok(sight) if sight.sysid == sysid => Ok(sight),
         Ok(sight) => Err(format!("{address} has another database, with system identifier {}", sight.sysid)),

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api::HostConfig;
 use cluster::Time;
 use cluster::command::Kind;
-use failover::facts::Facts;
+use failover::Facts;
 use failover::{Controller, Event};
+use guard::agent_deadline;
 use guard::client::Client as Guard;
-use guard::second_hand;
+use host_config::HostConfig;
 use peers::{Identity, Peers, Subscribers};
 use postgres::config::{Floor, ServerConfig, Transport};
-use postgres::perform::{Hands, Site};
 use postgres::{Keyring, Programs};
+use postgres::{LocalServer, Site};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
@@ -52,12 +52,12 @@ use crate::wal_witness::receiver::WalWitness;
 use crate::wal_witness::retention;
 use crate::{http, rds_observer};
 
-pub use crate::base::paths::{guard_socket, pgdata};
+use crate::base::paths::guard_socket;
 
 /// The guard is told the deadline, and a thread of its own keeps it too, which no runtime that stands still holds up.
-fn keep_deadline(local: Arc<Hands>, deadline: watch::Receiver<Option<Time>>) -> Result<(), StartError> {
+fn keep_deadline(local: Arc<LocalServer>, deadline: watch::Receiver<Option<Time>>) -> Result<(), StartError> {
     tokio::spawn(probes::arm(local.clone(), deadline));
-    let keep = move || second_hand::keep(&local.site().guard, &local.site().dir.pgdata());
+    let keep = move || agent_deadline::keep(&local.site().guard, &local.site().dir.pgdata());
     let thread = std::thread::Builder::new().name("deadline".into()).spawn(keep);
     let failed = |e: std::io::Error| postgres::Error::Guard {
         deed: "have its deadline kept by the agent as well",
@@ -151,7 +151,7 @@ fn facts(config: &HostConfig, durable_state: &DurableState) -> Facts {
 fn dispatcher(
     config: &HostConfig,
     (identity, secret_store): (Identity, Arc<SecretStore>),
-    local: &Arc<Hands>,
+    local: &Arc<LocalServer>,
     peers: &Peers,
     shared: &Arc<Shared>,
     runtime: &Handle,
@@ -201,7 +201,7 @@ fn spawn_membership_tasks(
     config: &HostConfig,
     peers: &Peers,
     (store, shared): (&Store, &Arc<Shared>),
-    local: &Arc<Hands>,
+    local: &Arc<LocalServer>,
     runtime: &Handle,
 ) {
     if let Some(guests) = peers.guests() {
@@ -221,7 +221,7 @@ fn spawn_membership_tasks(
 /// All that looks at our own server, and at its disk.
 fn watch_server(
     config: &HostConfig,
-    local: &Arc<Hands>,
+    local: &Arc<LocalServer>,
     (view, shared): (&ClusterView, &Arc<Shared>),
     (events, again): (&mpsc::UnboundedSender<Event>, &Arc<Notify>),
     runtime: &Handle,
@@ -246,7 +246,7 @@ fn wal_witness(
     Ok(Some(Arc::new(local)))
 }
 
-fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<Hands, StartError> {
+fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<LocalServer, StartError> {
     let (bin_dir, port, listen) = match &config.postgres {
         Some(p) => (p.bin_dir.clone(), p.port, p.listen.clone()),
         None => (PathBuf::new(), 0, Vec::new()),
@@ -278,5 +278,8 @@ fn local_server(config: &HostConfig, guard: Guard, secrets: &Keyring) -> Result<
     let transport = if tls.is_some() { Transport::Tls { ca } } else { Transport::Plain };
     let server = ServerConfig { tls, ..server };
     let log = dir.log_file();
-    Ok(Hands::new(Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log }, server))
+    Ok(LocalServer::new(
+        Site { dir, programs, run_as, secrets: secrets.clone(), transport, guard, log },
+        server,
+    ))
 }

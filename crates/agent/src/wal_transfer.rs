@@ -8,15 +8,15 @@
 
 use std::sync::Arc;
 
-use api::HostConfig;
 use bytes::Bytes;
 use cluster::command::Kind;
 use cluster::{ClusterState, Lineage, Lsn, MemberId, NodeId, Timeline};
+use host_config::HostConfig;
 use peers::Peers;
 use postgres::Error;
-use postgres::perform::Hands;
-use postgres::salvage::{PIECE_BYTES_MAX, Piece, Shelf, Stage};
+use postgres::LocalServer;
 use serde::{Deserialize, Serialize};
+use wal::fetch::{PIECE_BYTES_MAX, Piece, StagedWal, WalSource};
 use wal::history;
 
 use crate::base::paths::{pgdata, wal_dir};
@@ -66,7 +66,7 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
         _ if !may => no(format!("{from} has no seat with a database here")),
         Err(why) => no(why.to_string()),
         Ok(request) => {
-            let read = postgres::blocking::off_loop(move || look_up(&shelf(&config)?, request));
+            let read = postgres::blocking::off_loop(move || look_up(&wal_source(&config)?, request));
             read.await.unwrap_or_else(|why| no(why.to_string()))
         }
     };
@@ -76,11 +76,11 @@ pub async fn answer(config: Arc<HostConfig>, state: &ClusterState, from: &NodeId
     body.into()
 }
 
-fn look_up(shelf: &Shelf, request: Request) -> postgres::Result<(Response, Vec<u8>)> {
+fn look_up(wal_source: &WalSource, request: Request) -> postgres::Result<(Response, Vec<u8>)> {
     match request {
-        Request::Histories => Ok((Response::Histories(shelf.histories()?), Vec::new())),
+        Request::Histories => Ok((Response::Histories(wal_source.histories()?), Vec::new())),
         Request::Bytes { timeline, at, bytes_max } => {
-            let Piece { timeline, at, bytes } = shelf.read(timeline, at, bytes_max)?;
+            let Piece { timeline, at, bytes } = wal_source.read(timeline, at, bytes_max)?;
             Ok((Response::Bytes { timeline, at }, bytes))
         }
     }
@@ -96,11 +96,11 @@ pub async fn fetch(
     address: &str,
     range: &WalRange,
     ours: Timeline,
-    local: &Hands,
+    local: &LocalServer,
     progress: impl Fn(Lsn),
 ) -> postgres::Result<()> {
     let site = local.site();
-    let mut stage = Stage::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
+    let mut stage = StagedWal::begin(&site.dir.pgdata(), ours, range.from, site.run_as)?;
     let mut lineage = Lineage { ancestors: Vec::new(), timeline: range.timeline };
     let (Response::Histories(histories), _) = ask(peers, address, range, Request::Histories).await? else {
         return Err(unasked());
@@ -154,10 +154,10 @@ fn unasked() -> Error {
 }
 
 /// Where the WAL is that we may be asked for.
-fn shelf(config: &HostConfig) -> postgres::Result<Shelf> {
+fn wal_source(config: &HostConfig) -> postgres::Result<WalSource> {
     if config.kind == Kind::Data {
-        Shelf::of_server(&pgdata(config))
+        Ok(WalSource::of_server(&pgdata(config))?)
     } else {
-        Shelf::of_witness(&wal_dir(config))
+        Ok(WalSource::of_witness(&wal_dir(config))?)
     }
 }

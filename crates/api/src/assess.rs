@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use cluster::command::{Kind, Member, MemberState};
 use cluster::health::{Stalls, missing_wal};
-use cluster::rds::seen::Panel;
+use cluster::rds::Observers;
 use cluster::rds::step::Step;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Phase, Switchover};
@@ -54,7 +54,7 @@ pub fn status_with(
     (stalls, proxies): (&Stalls, &[ProxyStatus]),
 ) -> Status {
     let mut status = of_members(state, reports, waiting, etcd, stalls);
-    if let Some(panel) = Panel::of(state, reports) {
+    if let Some(panel) = Observers::of(state, reports) {
         rds::complete(&mut status, &panel);
     }
     // Without a primary every proxy holds its clients, and the cause is listed already.
@@ -80,7 +80,7 @@ fn of_members(
     let primary = leader.and_then(|l| fresh(&l.node));
     let rule = weakest_rule(state);
     let names = rule.iter().flat_map(|r| r.standbys()).map(|m| m.node.to_string()).collect();
-    let acks = rule.as_ref().map_or(0, cluster::Rule::acks);
+    let acks = rule.as_ref().map_or(0, cluster::SyncRule::acks);
     let present = state.members.iter().filter(|(_, m)| m.state != MemberState::Removed);
     let members: Vec<MemberStatus> =
         present.map(|(n, m)| member(state, n, m, (fresh(n), primary), stalls)).collect();
@@ -158,7 +158,7 @@ fn of_each_member<'a>(
 
 /// While one rule replaces another a commit may have obeyed either: what holds is the weaker one.
 /// Until somebody is elected, those of the term before bind.
-fn weakest_rule(state: &ClusterState) -> Option<cluster::Rule> {
+fn weakest_rule(state: &ClusterState) -> Option<cluster::SyncRule> {
     let own = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
     own.or_else(|| state.rules.iter().map(|r| &r.rule).min_by_key(|r| r.acks())).cloned()
 }

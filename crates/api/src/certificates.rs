@@ -15,7 +15,7 @@ pub struct HostCertificate {
     /// The print of the authority that signed it; empty: none that the host believes.
     pub by: String,
     /// Whom the host believes.
-    pub believed: Vec<Believed>,
+    pub believed: Vec<TrustedCa>,
     /// Its passwords and its token are being replaced, and the old ones are good there still.
     #[serde(default)]
     pub replaces_secrets: bool,
@@ -23,7 +23,7 @@ pub struct HostCertificate {
 
 /// An authority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Believed {
+pub struct TrustedCa {
     /// SHA-256 of its certificate, lower-case hexadecimal.
     pub print: String,
     /// Its name.

@@ -45,7 +45,7 @@ pub struct Checkup {
     /// Logins at the other members' servers that were tried, with this member's own passwords.
     pub logins: Vec<Login>,
     /// Lines of `pg_hba.conf` that Tanist did not write.
-    pub foreign_hba: Vec<HbaLine>,
+    pub foreign_hba: Vec<HbaFileRule>,
     /// What could not be found out, and why.
     pub unchecked: Vec<Unchecked>,
 }
@@ -86,7 +86,7 @@ pub struct Login {
 /// A line of `pg_hba.conf`, with values of options left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct HbaLine {
+pub struct HbaFileRule {
     /// The file.
     pub file: String,
     /// Its number there, from 1.

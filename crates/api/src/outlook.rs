@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use cluster::command::{Kind, MemberState};
 use cluster::report::{Leading, StandbyProgress};
-use cluster::{ClusterState, Durability, MemberId, Rule};
+use cluster::{ClusterState, Durability, MemberId, SyncRule};
 use serde::{Deserialize, Serialize};
 
 use crate::units::bytes;
@@ -74,7 +74,7 @@ impl Margin {
 /// The forecast while `leads` takes writes; `heard` are the members whose agents are heard.
 #[must_use]
 pub fn outlook(state: &ClusterState, leads: &Leading, heard: usize) -> Outlook {
-    let rule = state.newest_rule().map_or_else(Rule::leader_only, |r| r.rule.clone());
+    let rule = state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let asynchronous = state.settings.durability == Durability::Async;
     let limit = state.settings.timing.shrink_ms;
     let replies = |m: &MemberId| leads.hears(m, limit);
@@ -172,7 +172,7 @@ mod tests {
             state.members.insert(name.node.clone(), member);
         }
         let standbys = BTreeSet::from_iter(names[1..].iter().cloned());
-        let rule = if acks == 0 { Rule::leader_only() } else { Rule::new(standbys, acks).unwrap() };
+        let rule = if acks == 0 { SyncRule::leader_only() } else { SyncRule::new(standbys, acks).unwrap() };
         (state.ctl.leader, state.ctl.paused) = (Some(names[0].clone()), paused);
         state.rules.push(ActiveRule { term: Term(0), leader: names[0].clone(), sub: 1, rule, mode });
         let row = |member: &MemberId| StandbyProgress {

@@ -36,7 +36,7 @@ pub struct FailoverBody {
 /// its majority.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct FoundingBody {
+pub struct NewStoreBody {
     /// Who is declared dead: exactly those that the agent does not hear.
     pub dead: Vec<NodeId>,
     /// Only say what would happen.

@@ -1,7 +1,7 @@
 //! A standby cluster in `/v1`: the link by which it follows, its verbs, and its part of the status.
 
 use cluster::Settings;
-use cluster::standby::Source;
+use cluster::standby_cluster::Source;
 use host_config::check_address;
 use serde::{Deserialize, Serialize};
 

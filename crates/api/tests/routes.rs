@@ -6,7 +6,7 @@ use api::routes::{Drained, Fate, OPENINGS_MAX, Opening, Own, RanIn, Role, Routes
 use cluster::command::{Kind, Member, MemberState};
 use cluster::report::{Leading, Report, ServerReport, ServerState};
 use cluster::state::{Control, Election, Phase, Switchover};
-use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline};
+use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline};
 
 fn node(name: &str) -> NodeId {
     NodeId::new(name).expect("a good name")
@@ -76,7 +76,7 @@ fn election(term: u64, tli: u32, parent: u32, next_xid: Option<u64>) -> Election
         tli: Timeline(tli),
         parent_tli: Timeline(parent),
         base: Position::new(Term(term.saturating_sub(1)), Lsn::ZERO),
-        rule: Rule::leader_only(),
+        rule: SyncRule::leader_only(),
         opened,
     }
 }

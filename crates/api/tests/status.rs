@@ -88,7 +88,7 @@ fn where_no_writes_are_taken_the_advice_is_what_can_be_done() {
 #[test]
 fn settings_that_are_not_kept_or_that_stop_clients_writes_are_problems() {
     let (leader, standby) = (MemberId::new(node("n1"), 1), MemberId::new(node("n2"), 1));
-    let rule = cluster::Rule::new([standby].into(), 1).expect("one can give one");
+    let rule = cluster::SyncRule::new([standby].into(), 1).expect("one can give one");
     let mode = cluster::Durability::Quorum;
     let mut state = ClusterState {
         ctl: Control {
@@ -119,7 +119,7 @@ struct Healthy {
 impl Healthy {
     fn new() -> Healthy {
         let (id, term, end) = (|name| MemberId::new(node(name), 1), Term(3), Lsn(1000));
-        let rule = cluster::Rule::new([id("n2"), id("n3")].into(), 1).expect("one of two");
+        let rule = cluster::SyncRule::new([id("n2"), id("n3")].into(), 1).expect("one of two");
         let mode = cluster::Durability::Quorum;
         let state = ClusterState {
             members: ["n1", "n2", "n3"].map(|n| (node(n), member(MemberState::Voter))).into(),

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::history::Fate;
+use crate::history::CommitOutcome;
 
 /// One appending by one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Append {
     /// When its fate was known.
     pub ended: Duration,
     /// Its fate.
-    pub fate: Fate,
+    pub fate: CommitOutcome,
     /// The timeline of the server that acknowledged it; 0 where none did.
     pub timeline: u32,
 }

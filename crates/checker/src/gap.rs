@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::history::{Fate, History};
+use crate::history::{CommitOutcome, History};
 
 /// The longest time without an acknowledgement to any client between two moments.
 #[must_use]
@@ -15,7 +15,7 @@ pub fn longest(history: &History, from: Duration, to: Duration) -> Duration {
 /// When that was.
 #[must_use]
 pub fn widest(history: &History, from: Duration, to: Duration) -> (Duration, Duration) {
-    let mut moments: Vec<Duration> = history.with(Fate::Acknowledged).map(|o| o.ended).collect();
+    let mut moments: Vec<Duration> = history.with(CommitOutcome::Acknowledged).map(|o| o.ended).collect();
     moments.retain(|m| *m >= from && *m <= to);
     moments.extend([from, to]);
     moments.sort_unstable();
@@ -31,7 +31,13 @@ mod tests {
     #[test]
     fn the_longest_silence_counts_from_edge_to_edge() {
         let ms = Duration::from_millis;
-        let op = |at| Operation { client: 0, seq: at, sent: ms(at), ended: ms(at), fate: Fate::Acknowledged };
+        let op = |at| Operation {
+            client: 0,
+            seq: at,
+            sent: ms(at),
+            ended: ms(at),
+            fate: CommitOutcome::Acknowledged,
+        };
         let history = History { operations: [op(10), op(400), op(420)].into() };
         assert_eq!(longest(&history, ms(0), ms(500)), ms(390));
         assert_eq!(longest(&history, ms(410), ms(900)), ms(480));

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 /// How an operation ended, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum CommitOutcome {
     /// The server said that it is done.
     Acknowledged,
     /// The server said that it was not done.
@@ -26,7 +26,7 @@ pub struct Operation {
     /// When its fate was known.
     pub ended: Duration,
     /// Its fate.
-    pub fate: Fate,
+    pub fate: CommitOutcome,
 }
 
 impl Operation {
@@ -46,7 +46,7 @@ pub struct History {
 
 impl History {
     /// Those that ended so.
-    pub fn with(&self, fate: Fate) -> impl Iterator<Item = &Operation> {
+    pub fn with(&self, fate: CommitOutcome) -> impl Iterator<Item = &Operation> {
         self.operations.iter().filter(move |o| o.fate == fate)
     }
 }

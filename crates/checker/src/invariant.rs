@@ -5,6 +5,3 @@ pub mod append;
 pub mod no_resurrect;
 pub mod one_acker;
 pub mod register;
-
-// The former name, which other crates still import.
-pub use one_acker as one_at_a_time;

@@ -15,7 +15,4 @@ pub mod history;
 pub mod invariant;
 pub mod register;
 
-pub use history::{Fate, History, Operation};
-
-// The former name, which other crates still import.
-pub use invariant as law;
+pub use history::{CommitOutcome, History, Operation};

@@ -6,11 +6,11 @@
 
 use core::time::Duration;
 
-use crate::history::Fate;
+use crate::history::CommitOutcome;
 
 /// What was done to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum RegisterAccess {
     /// This value was written.
     Write(u64),
     /// This value was read; `None` if no answer came.
@@ -19,17 +19,17 @@ pub enum Deed {
 
 /// One deed of one client on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Touch {
+pub struct RegisterOperation {
     /// On which key.
     pub key: u32,
     /// What.
-    pub deed: Deed,
+    pub deed: RegisterAccess,
     /// When it was sent, since the history began.
     pub sent: Duration,
     /// When its fate was known.
     pub ended: Duration,
     /// Its fate.
-    pub fate: Fate,
+    pub fate: CommitOutcome,
     /// The timeline of the server that acknowledged it; 0 where none did.
     pub timeline: u32,
 }

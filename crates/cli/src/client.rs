@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::address_book::each_once;
-use api::host_config::{HostConfig, each};
 use api::{Client, ClientError, Status, Trust};
-use playground::Stage;
+use host_config::address_book::each_once;
+use host_config::{HostConfig, each};
+use playground::LocalCluster;
 
 /// The default path of a host's configuration.
 pub const CONFIG: &str = "/etc/tanist/tanist.toml";
@@ -14,7 +14,7 @@ const DEFAULT: &str = "http://127.0.0.1:8008";
 
 /// `--api`, else `$TANIST_API`, else the playground here, else this host's own agent, else the default.
 pub fn discover(api: Option<&str>, token_file: Option<&Path>, ca_file: Option<&Path>) -> Result<Client> {
-    let playground = Stage::open(Path::new("./playground")).ok().map(|stage| stage.client());
+    let playground = LocalCluster::open(Path::new("./playground")).ok().map(|stage| stage.client());
     // A user who cannot read the file needs no more than the default.
     let host = HostConfig::load(Path::new(CONFIG)).ok();
     let named = api.map(ToString::to_string).or_else(|| std::env::var("TANIST_API").ok());
@@ -60,7 +60,7 @@ fn named_client(list: &str, playground: Option<Client>, host: Option<&HostConfig
 /// The client of this host's cluster, with the strongest token that this user can read.
 pub fn of_host(host: &HostConfig) -> Client {
     let mut files = std::iter::once(&host.token_file).chain(&host.api.read_token_file);
-    let trust = if std::fs::File::open(&host.tls.ca).is_ok() { host.trust() } else { Trust::Prefer };
+    let trust = if std::fs::File::open(&host.tls.ca).is_ok() { Trust::of_host(host) } else { Trust::Prefer };
     Client { urls: agents(host), token: files.find_map(|file| token(file).ok()), trust }
 }
 

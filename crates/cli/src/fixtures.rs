@@ -3,8 +3,8 @@
 use api::history::Entry;
 use api::outlook::Outlook;
 use api::proxies::ProxyStatus;
+use api::requests::Problem;
 use api::status::{MemberStatus, Status, Sync};
-use api::verbs::Problem;
 
 /// 2026-12-18 14:03:22 UTC.
 pub const AT: u64 = 1_797_602_602_000;

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::verbs::Done;
+use api::requests::Done;
 use api::{Client, Status, history};
 use cluster::NodeId;
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use agent::host::adopt::Running;
-use agent::host::{Place, Ports, unit};
+use agent::host::{HostLayout, Ports, unit};
 use anyhow::{Context, Result, anyhow};
-use api::store_config::{Kind, Store};
+use host_config::store::{Kind, Store};
 
 use crate::client::CONFIG;
 
@@ -16,7 +16,7 @@ pub struct StoreArgs {
     #[arg(long, default_value = "embedded", value_name = "STORE")]
     store: Store,
     /// What the keys of all clusters in that etcd begin with.
-    #[arg(long, default_value = api::store_config::PREFIX, value_name = "PREFIX")]
+    #[arg(long, default_value = host_config::store::PREFIX, value_name = "PREFIX")]
     etcd_prefix: String,
     /// etcd's user.
     #[arg(long, value_name = "NAME", requires = "etcd_password_file")]
@@ -102,7 +102,7 @@ pub fn cluster_name(text: &str) -> Result<String, String> {
 
 impl HostArgs {
     /// `pgdata`: of the server that is taken over.
-    pub fn place(&self, pgdata: Option<&Path>) -> Result<Place> {
+    pub fn place(&self, pgdata: Option<&Path>) -> Result<HostLayout> {
         let unit = self.unit.as_deref().map(|name| name.trim_end_matches(".service"));
         unit.map_or(Ok(()), |name| unit::check(name, pgdata))?;
         let absolute = |path: &Path| std::path::absolute(path).context("TAN0046: the folder has no name");
@@ -118,7 +118,7 @@ impl HostArgs {
         }
         let missing = "TAN0037: --address is missing: how the other hosts reach this one, such as db1.example.com or 10.0.0.1. Nothing was changed";
         let address = self.address.as_deref().context(missing)?;
-        Ok(Place {
+        Ok(HostLayout {
             address: address.trim_start_matches('[').trim_end_matches(']').to_string(),
             dir: absolute(&self.dir)?,
             data_dir: absolute(&self.data_dir)?,
@@ -135,7 +135,9 @@ impl HostArgs {
 
 /// Hands the unit that the new configuration at `path` names, if any, to the guard.
 pub fn hand_over_unit(path: &Path) -> Result<()> {
-    let Some(name) = api::HostConfig::load(path)?.postgres.and_then(|p| p.unit) else { return Ok(()) };
+    let Some(name) = host_config::HostConfig::load(path)?.postgres.and_then(|p| p.unit) else {
+        return Ok(());
+    };
     unit::drive(&name, path).map_err(|why| {
         anyhow!("TAN0840: this host is a member, but {name} has no drop-in: {why}. 'tanist export systemd postgres' prints it; then start Tanist")
     })
@@ -153,7 +155,7 @@ pub fn start_command(path: &Path) -> String {
 }
 
 /// What would happen to the server, and its users.
-pub fn takeover_plan(running: &Running, place: &Place) -> Vec<String> {
+pub fn takeover_plan(running: &Running, place: &HostLayout) -> Vec<String> {
     let (pgdata, port) = (running.pgdata.display(), running.port);
     let mut plan = vec![format!(
         "PostgreSQL in {pgdata} is restarted once, on the same port ({port}). Its data is moved to {}, on the same disk.",

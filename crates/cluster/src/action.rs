@@ -5,8 +5,8 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::sync_rule::Rule;
-use crate::standby_cluster::Deed;
+use crate::protocol::sync_rule::SyncRule;
+use crate::standby_cluster::FollowAction;
 use crate::types::{Lsn, MemberId, Term, Timeline};
 
 /// One deed on the own server.
@@ -56,7 +56,7 @@ pub enum Action {
         /// The timeline to open.
         timeline: Timeline,
         /// The rule to open under.
-        rule: Rule,
+        rule: SyncRule,
         /// Its number.
         sub: u64,
     },
@@ -65,7 +65,7 @@ pub enum Action {
         /// The term.
         term: Term,
         /// The rule.
-        rule: Rule,
+        rule: SyncRule,
         /// Its number.
         sub: u64,
     },
@@ -74,9 +74,9 @@ pub enum Action {
         /// The term.
         term: Term,
         /// The rule before.
-        from: Rule,
+        from: SyncRule,
         /// The rule to come.
-        to: Rule,
+        to: SyncRule,
         /// Its number.
         sub: u64,
     },
@@ -120,7 +120,7 @@ pub enum Action {
         /// A proxy or a server of that cluster, `host:port`.
         address: String,
         /// How.
-        deed: Deed,
+        deed: FollowAction,
     },
     /// Complete a checkpoint after promotion (C9).
     Checkpoint {

@@ -17,7 +17,7 @@ mod standby_cluster;
 mod sync_rule;
 mod trigger;
 
-use crate::command::{Change, Command, Step};
+use crate::command::{Change, Command, StandbyChange};
 use crate::history::Event;
 use crate::history::reason::Reason;
 use crate::refused::Refused;
@@ -31,7 +31,8 @@ impl ClusterState {
     /// Why it is refused; the state is then unchanged.
     pub fn apply(&self, command: &Command) -> Result<ClusterState, Refused> {
         let mut next = self.clone();
-        let claims = matches!(command.change, Change::Claim { .. } | Change::Standby(Step::Begin { .. }));
+        let claims =
+            matches!(command.change, Change::Claim { .. } | Change::Standby(StandbyChange::Begin { .. }));
         if !claims && !self.exists() {
             return Err(Refused::NoCluster);
         }

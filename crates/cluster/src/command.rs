@@ -11,12 +11,12 @@ use crate::fleet::{self, Fleet};
 use crate::history::incident::{INCIDENT_LEVEL, Incident};
 use crate::plan::Task;
 use crate::policy::Settings;
-use crate::protocol::sync_rule::Rule;
-use crate::standby_cluster::{Order, Source};
+use crate::protocol::sync_rule::SyncRule;
+use crate::standby_cluster::{PromotionOrder, Source};
 use crate::state::FIRST_LEVEL;
 use crate::types::{Lsn, MemberId, NodeId, StoreId, Term, Timeline};
 
-pub use crate::member::{Addresses, Kind, Member, MemberState, Registration, Tags, Ticket};
+pub use crate::member::{Addresses, Invitation, Kind, Member, MemberState, Registration, Tags};
 pub use crate::protocol::ballot::{Ballot, Evidence};
 pub use crate::protocol::election::Trigger;
 
@@ -90,7 +90,7 @@ pub enum Change {
         /// Number of the rule it changes from.
         from_sub: u64,
         /// The rule it changes to.
-        rule: Rule,
+        rule: SyncRule,
         /// Who agrees that those dropped are gone (C-13); the leader does not count.
         agreed_by: BTreeSet<NodeId>,
     },
@@ -106,7 +106,7 @@ pub enum Change {
         lsn: Lsn,
     },
     /// Into or out of following another cluster.
-    Standby(Step),
+    Standby(StandbyChange),
     /// Register a node that may join.
     AddMember {
         /// Its name.
@@ -239,7 +239,7 @@ pub enum Change {
         /// Whom.
         node: NodeId,
         /// What of it may be known.
-        ticket: Ticket,
+        ticket: Invitation,
     },
     /// A one-time token is shown: it is good once.
     Redeem {
@@ -268,7 +268,7 @@ pub enum Change {
 impl Change {
     /// The store's id, where this makes a cluster.
     pub fn claimed_store(&mut self) -> Option<&mut u64> {
-        if let Change::Standby(Step::Begin { claim, .. }) = self {
+        if let Change::Standby(StandbyChange::Begin { claim, .. }) = self {
             return claim.claimed_store();
         }
         if let Change::Claim { store, .. } = self { Some(store) } else { None }
@@ -287,7 +287,7 @@ impl Change {
 
 /// The changes of a standby cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Step {
+pub enum StandbyChange {
     /// Make a cluster that follows from its first moment.
     Begin {
         /// A `Change::Claim`.
@@ -311,13 +311,13 @@ pub enum Step {
         /// The term in which this was judged.
         term: Term,
         /// On what terms.
-        order: Order,
+        order: PromotionOrder,
     },
     /// The election that ends a promotion.
     TakeOver {
         /// The word of who is to lead.
         leader: Evidence,
         /// The rule to open under.
-        rule: Rule,
+        rule: SyncRule,
     },
 }

@@ -187,7 +187,7 @@ pub struct Instance {
     /// Its endpoint, `host:port`; empty while it has none.
     pub address: String,
     /// What it is to the cluster.
-    pub standing: Standing,
+    pub standing: InstanceMembership,
     /// RDS may have been told to promote it.
     pub was_tried: bool,
     /// And RDS has taken that on.
@@ -199,7 +199,7 @@ pub struct Instance {
 /// What an instance is to the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Standing {
+pub enum InstanceMembership {
     /// The primary, or a replica of it.
     #[default]
     Serving,
@@ -276,7 +276,7 @@ impl Fleet {
 
     /// The primary and its replicas.
     pub fn serving(&self) -> impl Iterator<Item = (&NodeId, &Instance)> {
-        self.instances.iter().filter(|(_, i)| i.standing == Standing::Serving)
+        self.instances.iter().filter(|(_, i)| i.standing == InstanceMembership::Serving)
     }
 
     /// Those that follow the primary.

@@ -53,25 +53,13 @@ pub use command::Command;
 pub use history::incident;
 pub use history::reason::{self, Reason};
 pub use policy::{Durability, Promotion, Settings, Timing, redact};
-pub use protocol::election_state::{self, Vows};
+pub use protocol::election_state::{self, ElectionState};
 pub use protocol::lineage::{self, Lineage};
-pub use protocol::sync_rule::{ActiveRule, Rule, Unsatisfiable};
+pub use protocol::sync_rule::{ActiveRule, SyncRule, Unsatisfiable};
 pub use query::{health, raft_voters, recruited};
 pub use refused::Refused;
 pub use report::Report;
 pub use state::ClusterState;
 pub use types::{
-    BadLsn, Lsn, MemberId, NodeId, Position, Store, StoreId, Term, Time, Timeline, address, node,
+    BadLsn, Lsn, MemberId, NodeId, Position, StoreId, StoreRelation, Term, Time, Timeline, address, node,
 };
-
-// Former paths that other crates still import.
-pub use {election_state as local, raft_voters as seats};
-#[doc(hidden)]
-pub mod refounded {
-    pub use crate::Store;
-}
-#[doc(hidden)]
-pub mod standby {
-    pub use crate::command::Step;
-    pub use crate::standby_cluster::*;
-}

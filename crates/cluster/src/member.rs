@@ -154,7 +154,7 @@ pub struct Member {
     /// Its server is to be restarted: the postmaster with this pid is to go.
     pub restart: Option<u32>,
     /// What whoever joins in this name, or wants its certificate anew, has to show.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<Invitation>,
     /// Where the host that showed the last token listens: no other gets a new seat in this name,
     /// whatever certificate it still has. Empty where none was shown.
     pub redeemed_at: String,
@@ -162,7 +162,7 @@ pub struct Member {
 
 /// A one-time token, as the cluster knows it: never the token itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct Invitation {
     /// SHA-256 of the token's secret, lower-case hexadecimal.
     pub sha256: String,
     /// Good until then, Unix milliseconds.

@@ -4,26 +4,19 @@
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 
-use crate::fleet::observation::{Answer, Observation, REACH_MS, Said, Sighting};
+use crate::fleet::observation::{AwsStatus, InstanceObservation, Observation, REACH_MS, SqlStatus};
 use crate::fleet::status::is_ready;
 use crate::report::Report;
 use crate::state::ClusterState;
 use crate::types::NodeId;
 
 pub use crate::fleet::{
-    Fleet, INSTANCES_MAX, Instance, InstanceId, OBSERVERS_MIN, PROXY_LEASE_MS, Policy, Shape, Standing,
-    Storage, observation, status, step,
+    Fleet, INSTANCES_MAX, Instance, InstanceId, InstanceMembership, OBSERVERS_MIN, PROXY_LEASE_MS, Policy,
+    Shape, Storage, observation, status, step,
 };
 
-// A former path that other crates still import.
-#[doc(hidden)]
-pub mod seen {
-    pub use super::Panel;
-    pub use super::observation::*;
-}
-
 /// The observers that are heard now.
-pub struct Panel<'a> {
+pub struct Observers<'a> {
     /// What is agreed.
     pub state: &'a ClusterState,
     /// Its instances.
@@ -32,16 +25,19 @@ pub struct Panel<'a> {
     pub heard: BTreeMap<&'a NodeId, (&'a Observation, u64)>,
 }
 
-impl<'a> Panel<'a> {
+impl<'a> Observers<'a> {
     /// `None` for a cluster that runs its own servers.
     #[must_use]
-    pub fn of(state: &'a ClusterState, reports: &'a BTreeMap<NodeId, (Report, u64)>) -> Option<Panel<'a>> {
+    pub fn of(
+        state: &'a ClusterState,
+        reports: &'a BTreeMap<NodeId, (Report, u64)>,
+    ) -> Option<Observers<'a>> {
         let fleet = state.rds.as_deref()?;
         let counts =
             |r: &Report, age: u64| age < PROXY_LEASE_MS && state.member(&r.member).is_some_and(|m| m.votes());
         let heard = reports.iter().filter(|(_, (report, age))| counts(report, *age));
         let heard = heard.filter_map(|(name, (report, age))| Some((name, (report.rds.as_deref()?, *age))));
-        Some(Panel { state, fleet, heard: heard.collect() })
+        Some(Observers { state, fleet, heard: heard.collect() })
     }
 
     /// How many observers have a vote.
@@ -57,13 +53,16 @@ impl<'a> Panel<'a> {
     }
 
     /// Who sees `name` how, and the age of that word.
-    pub fn sightings(&self, name: &NodeId) -> impl Iterator<Item = (&'a NodeId, &'a Sighting, u64)> {
+    pub fn sightings(
+        &self,
+        name: &NodeId,
+    ) -> impl Iterator<Item = (&'a NodeId, &'a InstanceObservation, u64)> {
         self.heard.iter().filter_map(move |(who, (o, age))| Some((*who, o.sightings.get(name)?, *age)))
     }
 
     /// The newest answer of `name` and its age, unless it is missed since.
     #[must_use]
-    pub fn answer(&self, name: &NodeId) -> Option<(Answer, u64)> {
+    pub fn answer(&self, name: &NodeId) -> Option<(SqlStatus, u64)> {
         let all = self
             .sightings(name)
             .filter_map(|(_, s, age)| s.answer.map(|(a, ms)| (a, ms.saturating_add(age))));
@@ -77,14 +76,14 @@ impl<'a> Panel<'a> {
     }
 
     /// What Amazon last told each observer about `name`, and its age.
-    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a Said, u64)> {
+    pub fn all_said(&self, name: &NodeId) -> impl Iterator<Item = (&'a AwsStatus, u64)> {
         let all = self.sightings(name);
         all.filter_map(|(_, s, age)| s.said.as_ref().map(|(said, ms)| (said, ms.saturating_add(age))))
     }
 
     /// The newest of those.
     #[must_use]
-    pub fn said(&self, name: &NodeId) -> Option<(&'a Said, u64)> {
+    pub fn said(&self, name: &NodeId) -> Option<(&'a AwsStatus, u64)> {
         self.all_said(name).min_by_key(|(_, ms)| *ms)
     }
 
@@ -123,7 +122,7 @@ impl<'a> Panel<'a> {
     ///
     /// # Errors
     /// Why not, in words that follow its name.
-    pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<Answer, String> {
+    pub fn promotable(&self, name: &NodeId, within_ms: u64) -> Result<SqlStatus, String> {
         let (answer, _) = self.answer(name).ok_or("does not answer")?;
         let (said, _) =
             self.said(name).filter(|(_, age)| *age < within_ms).ok_or("is not described by RDS")?;

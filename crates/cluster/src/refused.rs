@@ -4,9 +4,9 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::reason::Missing;
+use crate::history::reason::MissingEvidence;
 use crate::protocol::election::Phase;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::types::{MemberId, NodeId, StoreId, Term};
 
 /// A sentence that is fixed in the code, or was read off the wire.
@@ -42,7 +42,7 @@ pub enum Refused {
     NoTrigger(Text),
     /// C-3.
     #[error("the election can't be shown to keep every acknowledged commit: {0}")]
-    NotRecruited(Missing),
+    NotRecruited(MissingEvidence),
     /// The candidate can't lead.
     #[error("{node} can't lead: {why}")]
     CandidateUnfit {
@@ -63,7 +63,7 @@ pub enum Refused {
     #[error("the commit rule '{rule}' can't be taken: {why}")]
     BadRule {
         /// Which.
-        rule: Rule,
+        rule: SyncRule,
         /// Why not.
         why: Text,
     },

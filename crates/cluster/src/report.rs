@@ -12,9 +12,9 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::fleet::observation::Observation;
-use crate::protocol::election_state::Vows;
+use crate::protocol::election_state::ElectionState;
 use crate::protocol::lineage::Lineage;
-use crate::standby_cluster::Look;
+use crate::standby_cluster::SourceProbe;
 use crate::state::LEVEL;
 use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term};
 
@@ -40,13 +40,13 @@ pub struct Report {
     /// For each other node: milliseconds since the sender last heard it.
     pub hears: BTreeMap<NodeId, u64>,
     /// The sender misses the leader of this term (C-23), for so many milliseconds.
-    pub misses: Option<Missing>,
+    pub misses: Option<Suspicion>,
     /// The sender follows a leader, whose PostgreSQL has shown no sign of life (WAL, an
     /// answer on its port) for so many milliseconds. It is looked at only once it has been
     /// silent for longer than an idle stream is.
     pub leader_server_silent_ms: Option<u64>,
     /// The sender's durable promises.
-    pub vows: Vows,
+    pub vows: ElectionState,
     /// Answer to the current term's recruiting, once the ack path is cut.
     pub recruited: Option<Recruited>,
     /// Whether the sender's WAL is known to hold every commit that it has acknowledged.
@@ -60,7 +60,7 @@ pub struct Report {
     pub server: Option<ServerReport>,
     /// In a standby cluster, the sender's last look at the source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source: Option<Look>,
+    pub source: Option<SourceProbe>,
     /// What only a leader knows.
     pub leading: Option<Leading>,
     /// Long work under way, for people to see.
@@ -99,7 +99,7 @@ impl Report {
             hears: BTreeMap::new(),
             misses: None,
             leader_server_silent_ms: None,
-            vows: Vows::default(),
+            vows: ElectionState::default(),
             recruited: None,
             wal: WalTrust::Verified,
             asks: None,
@@ -121,7 +121,7 @@ impl Report {
 
 /// "I miss the leader."
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Missing {
+pub struct Suspicion {
     /// Of which term.
     pub term: Term,
     /// For how long it has been silent.

@@ -57,12 +57,12 @@ pub enum Stage {
     /// Nobody leads, and nobody is elected.
     Following,
     /// Members cut their streams and say how far they have come.
-    Promoting(Order),
+    Promoting(PromotionOrder),
 }
 
 /// What an operator was told of a promotion, and agreed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct PromotionOrder {
     /// Nobody leads who has less.
     pub least: Point,
     /// Where the source's WAL ended.
@@ -94,7 +94,7 @@ pub struct Point {
 
 /// What a member does to its server on behalf of the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deed {
+pub enum FollowAction {
     /// Stream; take from the WAL archive what does not come that way.
     Stream,
     /// The same, after a restart.
@@ -106,11 +106,11 @@ pub enum Deed {
 }
 
 /// What a server of the source said, or why none did.
-pub type Look = Result<Sight, String>;
+pub type SourceProbe = Result<SourceServer, String>;
 
 /// What a server of the source said of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sight {
+pub struct SourceServer {
     /// Where it was asked.
     pub address: String,
     /// Its system identifier.
@@ -152,7 +152,7 @@ impl Follows {
     }
 }
 
-impl Sight {
+impl SourceServer {
     /// Up to where a log with this past and this end is the source's as well.
     #[must_use]
     pub fn shared(&self, lineage: &Lineage, end: Lsn) -> Lsn {
@@ -227,7 +227,7 @@ impl fmt::Display for Promoted {
 /// What happened, for the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum News {
+pub enum StandbyEvent {
     /// It is to follow the cluster of this name.
     Follows(String),
     /// Its leader has stopped there.
@@ -238,13 +238,15 @@ pub enum News {
     Promoted(Promoted),
 }
 
-impl fmt::Display for News {
+impl fmt::Display for StandbyEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            News::Follows(source) => write!(f, "this cluster is to follow '{source}'"),
-            News::Demoted(end) => write!(f, "this cluster was demoted: its writes ended at {end}"),
-            News::Asked => f.write_str("an operator wants this cluster promoted"),
-            News::Promoted(how) => write!(f, "this cluster follows '{}' no longer; {how}", how.source),
+            StandbyEvent::Follows(source) => write!(f, "this cluster is to follow '{source}'"),
+            StandbyEvent::Demoted(end) => write!(f, "this cluster was demoted: its writes ended at {end}"),
+            StandbyEvent::Asked => f.write_str("an operator wants this cluster promoted"),
+            StandbyEvent::Promoted(how) => {
+                write!(f, "this cluster follows '{}' no longer; {how}", how.source)
+            }
         }
     }
 }

@@ -9,6 +9,6 @@ mod time;
 
 pub use lsn::{BadLsn, Lsn, Position, Timeline};
 pub use node::{MemberId, NodeId};
-pub use store_id::{Store, StoreId};
+pub use store_id::{StoreId, StoreRelation};
 pub use term::Term;
 pub use time::Time;

@@ -5,7 +5,7 @@ mod common;
 
 use cluster::command::{Addresses, Change, Evidence, MemberState};
 use cluster::lineage::Branch;
-use cluster::{ClusterState, Durability, Lineage, Lsn, Position, Reason, Rule, Term, Timeline};
+use cluster::{ClusterState, Durability, Lineage, Lsn, Position, Reason, SyncRule, Term, Timeline};
 use common::*;
 
 fn revoking() -> ClusterState {
@@ -103,7 +103,7 @@ fn c3_all_rules_of_a_change_and_of_older_terms_count() {
 #[test]
 fn c6_a_change_that_postgresql_can_not_make_in_one_step_is_refused() {
     let s = three();
-    let asked = |rule: Rule| code(ask(&s, "n1", change_rule(1, 2, rule, &["n3"])));
+    let asked = |rule: SyncRule| code(ask(&s, "n1", change_rule(1, 2, rule, &["n3"])));
     assert_eq!(asked(rule(&["n2", "n3"], 2)), "accepted");
     let s = must(&s, "n1", change_rule(1, 2, rule(&["n2", "n3"], 2), &[]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
@@ -214,17 +214,17 @@ fn c13_a_leader_asks_for_fewer_acknowledgements_only_as_settings_or_others_say()
 fn c15_only_relaxed_and_those_who_are_alone_wait_for_nobody() {
     let begin_and_elect = |s: ClusterState| {
         let s = must(&s, "n2", begin(&s, missed(&["n2", "w"])));
-        code(ask(&s, "n2", elect(&s, "n2", vec![says("n2", 2, 300)], Rule::leader_only())))
+        code(ask(&s, "n2", elect(&s, "n2", vec![says("n2", 2, 300)], SyncRule::leader_only())))
     };
     assert_eq!(begin_and_elect(cluster(&["n1", "n2", "w"], Durability::QuorumRelaxed)), "accepted");
     assert_eq!(begin_and_elect(cluster(&["n1", "n2", "w"], Durability::Quorum)), "TAN0109");
     // After the shrink only the leader's own word elects.
     let s = cluster(&["n1", "n2", "w"], Durability::QuorumRelaxed);
-    let s = must(&s, "n1", change_rule(1, 2, Rule::leader_only(), &["w"]));
+    let s = must(&s, "n1", change_rule(1, 2, SyncRule::leader_only(), &["w"]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
     assert_eq!(code(ask(&s, "n2", begin(&s, missed(&["n2", "w"])))), "TAN0105");
     let s = must(&s, "n2", begin(&s, operator(None, &[])));
-    let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, Rule::leader_only())));
+    let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only())));
     assert_eq!(try_with(vec![says("n2", 2, 300)]), "TAN0106");
     let old = Evidence { resigned: Term(1), ..says("n1", 2, 300) };
     assert_eq!(try_with(vec![says("n2", 2, 300), old]), "accepted");
@@ -233,7 +233,7 @@ fn c15_only_relaxed_and_those_who_are_alone_wait_for_nobody() {
 #[test]
 fn c16_the_claim_is_the_first_election_and_starts_with_the_leader_alone() {
     let s = must(&ClusterState::default(), "n1", claim(&["n1", "n2"], Durability::Quorum));
-    assert_eq!((s.rules.len(), s.rules[0].rule.clone()), (1, Rule::leader_only()));
+    assert_eq!((s.rules.len(), s.rules[0].rule.clone()), (1, SyncRule::leader_only()));
     assert_eq!((s.elections[0].term, s.elections[0].tli), (Term(1), Timeline(2)));
     assert_eq!(code(ask(&s, "n2", claim(&["n1", "n2"], Durability::Quorum))), "TAN0101");
     assert_eq!(code(ask(&ClusterState::default(), "w", claim(&["n1", "w"], Durability::Quorum))), "TAN0107");
@@ -256,7 +256,7 @@ fn c18_what_is_given_up_is_what_only_the_dead_have() {
     assert_eq!(try_with(vec![says("n3", 2, 250)]), "TAN0106", "n2 was not given up");
     assert_eq!(try_with(vec![says("n3", 2, 250), says("n2", 2, 300)]), "TAN0106", "n2 has more");
     let after = must(&s, "n3", begin(&s, operator(None, &["n1", "n2"])));
-    let lone = elect(&after, "n3", vec![says("n3", 2, 250)], Rule::leader_only());
+    let lone = elect(&after, "n3", vec![says("n3", 2, 250)], SyncRule::leader_only());
     let opened_alone = must(&after, "n3", lone);
     assert_eq!(opened_alone.rules.len(), 2, "older rules stay until it opened");
     let back = set_state("n1", MemberState::Voter, 1);
@@ -269,7 +269,7 @@ fn c18_what_is_given_up_is_what_only_the_dead_have() {
 #[test]
 fn c18_a_voter_outside_the_rule_must_speak_too() {
     let s = cluster(&["n1", "n2", "n3", "w"], Durability::QuorumRelaxed);
-    let s = must(&s, "n1", change_rule(1, 2, Rule::leader_only(), &["w"]));
+    let s = must(&s, "n1", change_rule(1, 2, SyncRule::leader_only(), &["w"]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
     let s = must(&s, "n3", begin(&s, operator(None, &["n1"])));
     let one = vec![says("n3", 2, 250)];
@@ -281,12 +281,12 @@ fn c18_a_voter_outside_the_rule_must_speak_too() {
 #[test]
 fn c3_a_leader_that_has_not_resigned_still_acknowledges_alone() {
     let s = cluster(&["n1", "n2", "w"], Durability::QuorumRelaxed);
-    let s = must(&s, "n1", change_rule(1, 2, Rule::leader_only(), &["w"]));
+    let s = must(&s, "n1", change_rule(1, 2, SyncRule::leader_only(), &["w"]));
     let s = must(&s, "n1", Change::RuleEnd { term: Term(1), keep: 3, drop: 2, lsn: Lsn(300) });
     let s = must(&s, "n1", begin(&s, operator(None, &["n2"])));
     // n1's word discovers all there is, but it is not blocked before it resigned.
     let alive = vec![says("n1", 2, 300)];
-    assert_eq!(code(ask(&s, "n1", elect(&s, "n1", alive, Rule::leader_only()))), "TAN0106");
+    assert_eq!(code(ask(&s, "n1", elect(&s, "n1", alive, SyncRule::leader_only()))), "TAN0106");
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn c26_async_waits_for_the_time_of_a_majority_and_believes_one_of_them() {
     let s = cluster(&["n1", "n2", "n3"], Durability::Async);
     let s = must(&s, "n2", begin(&s, missed(&["n2", "n3"])));
     let timed = |name: &str, time_fenced| Evidence { time_fenced, ..says(name, 2, 250) };
-    let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, Rule::leader_only())));
+    let try_with = |e: Vec<Evidence>| code(ask(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only())));
     assert_eq!(try_with(vec![timed("n2", true), timed("n3", false)]), "TAN0106");
     assert_eq!(try_with(vec![timed("n2", true), timed("n2", true)]), "TAN0106", "one voice, said twice");
     assert_eq!(try_with(vec![timed("n2", true), timed("n3", true)]), "accepted");
@@ -329,7 +329,7 @@ fn c26_what_an_async_leader_of_unknown_end_may_have_lost_is_in_the_history() {
     let s = must(&s, "n2", begin(&s, missed(&["n2", "n3"])));
     let timed = |name: &str| Evidence { time_fenced: true, ..says(name, 2, 250) };
     let loss = |e: Vec<Evidence>| {
-        let after = must(&s, "n2", elect(&s, "n2", e, Rule::leader_only()));
+        let after = must(&s, "n2", elect(&s, "n2", e, SyncRule::leader_only()));
         let told = |r: &Reason| matches!(r, Reason::MayBeLost { .. });
         after.history.iter().map(|e| e.reason.clone()).find(told)
     };
@@ -371,7 +371,7 @@ fn c12_the_time_of_grants_is_never_shortened() {
 fn c26_a_leader_alone_changes_its_promise_by_a_rule_of_the_same_members() {
     let mut s = cluster(&["n1", "n2", "n3"], Durability::Async);
     let sub = s.sub_next;
-    let alone = |s: &ClusterState, sub| ask(s, "n1", change_rule(1, sub, Rule::leader_only(), &[]));
+    let alone = |s: &ClusterState, sub| ask(s, "n1", change_rule(1, sub, SyncRule::leader_only(), &[]));
     assert_eq!(code(alone(&s, sub)), "TAN0122", "it promises that already");
     for mode in [Durability::Quorum, Durability::QuorumRelaxed] {
         s.settings.durability = mode;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use cluster::command::{Addresses, Change, MemberState, Tags};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, Store, StoreId, Term};
+use cluster::{ClusterState, Durability, MemberId, NodeId, Refused, StoreId, StoreRelation, Term};
 
 use common::*;
 
@@ -110,10 +110,10 @@ fn nonsense_is_refused() {
 #[test]
 fn the_newer_store_goes_before_the_older() {
     let id = |generation, id| StoreId { generation, id };
-    assert_eq!(id(1, 5).judge(id(2, 6)), Store::Newer);
-    assert_eq!(id(2, 5).judge(id(1, 6)), Store::Older);
-    assert_eq!(id(2, 5).judge(id(2, 6)), Store::Rival);
-    assert_eq!(id(2, 5).judge(id(0, 0)), Store::Same, "it knows none yet");
+    assert_eq!(id(1, 5).judge(id(2, 6)), StoreRelation::Newer);
+    assert_eq!(id(2, 5).judge(id(1, 6)), StoreRelation::Older);
+    assert_eq!(id(2, 5).judge(id(2, 6)), StoreRelation::Rival);
+    assert_eq!(id(2, 5).judge(id(0, 0)), StoreRelation::Same, "it knows none yet");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod common;
 
-use cluster::command::{Change, Tags, Ticket};
+use cluster::command::{Change, Invitation, Tags};
 use cluster::plan::Task;
 use cluster::{ClusterState, Durability, Reason, Settings};
 use common::{ask, cluster, code, member, must, node, three};
@@ -112,7 +112,7 @@ fn proxy_settings_need_their_level_and_the_history_shows_no_sql() {
 
 #[test]
 fn a_token_is_good_once_in_its_name_and_for_a_while() {
-    let ticket = |sha256: &str| Ticket { sha256: sha256.into(), until_ms: 1000 };
+    let ticket = |sha256: &str| Invitation { sha256: sha256.into(), until_ms: 1000 };
     let s = must(&three(), "n1", Change::Invite { node: node("n2"), ticket: ticket("a") });
     let show = |s: &ClusterState, name: &str, sha256: &str, at_ms: u64| {
         let addresses = cluster::command::Addresses { peers: "db9:8009".into(), ..Default::default() };

@@ -10,7 +10,7 @@ use cluster::command::{Addresses, Ballot, Change, Command, Evidence, MemberState
 use cluster::lineage::Branch;
 use cluster::state::{HISTORY_MAX, Phase};
 use cluster::{
-    ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Rule, Settings, Term, Timeline,
+    ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Settings, SyncRule, Term, Timeline,
 };
 use common::{claim, node, three};
 use proptest::prelude::*;
@@ -44,10 +44,10 @@ impl Cup<'_> {
         MemberId::new(node, if self.die(8) == 0 { life + 1 } else { life })
     }
 
-    fn rule(&mut self, s: &ClusterState) -> Rule {
+    fn rule(&mut self, s: &ClusterState) -> SyncRule {
         let nodes = self.nodes();
         let ids: BTreeSet<MemberId> = nodes.iter().filter_map(|n| s.member_id(n)).collect();
-        Rule::new(ids, u32::from(self.die(3))).unwrap_or_else(|_| Rule::leader_only())
+        SyncRule::new(ids, u32::from(self.die(3))).unwrap_or_else(|_| SyncRule::leader_only())
     }
 
     fn term(&mut self, s: &ClusterState) -> Term {

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use api::requests::{Ability, Notice};
 use api::status::MemberStatus;
-use api::verbs::{Ability, Notice};
 use api::{Client, ClientError, Status};
-use playground::Stage;
+use playground::LocalCluster;
 use playground::fault::clock;
 
 use crate::error::DrillError;
@@ -29,7 +29,7 @@ pub struct Cluster {
     /// Every agent, with the token.
     pub client: Client,
     /// If it is a playground.
-    pub stage: Option<Stage>,
+    pub stage: Option<LocalCluster>,
     /// Where clients write.
     pub write_url: String,
     /// Where they read.

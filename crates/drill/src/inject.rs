@@ -10,10 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use api::requests::{Done, FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
-use api::verbs::{Done, FaultBody, SwitchoverBody};
 use playground::fault::clock::Clock;
-use playground::{HEALTHY_LIMIT, Stage, StageError};
+use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
 
 use crate::cluster::{Cluster, Survey};
 use crate::plan::{Fault, Step};
@@ -82,31 +82,35 @@ pub async fn clear_away(cluster: &Cluster, step: &Step, node: &MemberStatus) -> 
     restart(stage, &node.name, Vec::new()).await.map_err(|e| e.to_string())
 }
 
-async fn restart(stage: &Stage, node: &str, environment: Vec<(String, String)>) -> Result<(), StageError> {
+async fn restart(
+    stage: &LocalCluster,
+    node: &str,
+    environment: Vec<(String, String)>,
+) -> Result<(), PlaygroundError> {
     let (stage, name) = (stage.clone(), node.to_string());
     let restarted = tokio::task::spawn_blocking(move || {
-        let node = stage.plan.node(&name).ok_or(StageError::NoNode(name.clone()))?;
+        let node = stage.plan.node(&name).ok_or(PlaygroundError::NoNode(name.clone()))?;
         stage.stop(node);
         stage.start_with(node, &environment)
     });
-    restarted.await.unwrap_or_else(|e| Err(StageError::Material(e.to_string())))
+    restarted.await.unwrap_or_else(|e| Err(PlaygroundError::Material(e.to_string())))
 }
 
-fn clock_file(stage: &Stage, node: &str) -> std::path::PathBuf {
+fn clock_file(stage: &LocalCluster, node: &str) -> std::path::PathBuf {
     stage.plan.dir.join(format!("{node}.clock"))
 }
 
-fn jump(stage: &Stage, node: &MemberStatus, lasts: Duration) -> Result<String, String> {
+fn jump(stage: &LocalCluster, node: &MemberStatus, lasts: Duration) -> Result<String, String> {
     let file = clock_file(stage, &node.name);
     let right = vec!["cp".to_string(), text(&file.with_extension("right")), text(&file)];
-    let words = |e: StageError| e.to_string();
+    let words = |e: PlaygroundError| e.to_string();
     Clock::new(&file.with_extension("right")).map_err(words)?;
     later(lasts, &right).map_err(|e| e.to_string())?;
     Clock::new(&file).and_then(|c| c.set(JUMP_S)).map_err(words)?;
     Ok("the playground, by libfaketime".to_string())
 }
 
-fn start_again(stage: &Stage, node: &str) -> Vec<String> {
+fn start_again(stage: &LocalCluster, node: &str) -> Vec<String> {
     let words = ["playground", "start", node, "--dir"].map(ToString::to_string);
     std::iter::once(text(&stage.plan.binary)).chain(words).chain([text(&stage.plan.dir)]).collect()
 }

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use checker::Fate;
+use checker::CommitOutcome;
 use checker::append::Append;
-use checker::law::append::Lists;
-use checker::register::{Deed, Touch};
+use checker::invariant::append::Lists;
+use checker::register::{RegisterAccess, RegisterOperation};
 use tokio::task::JoinHandle;
 use tokio_postgres::{Client, SimpleQueryMessage, SimpleQueryRow};
 
@@ -54,7 +54,7 @@ pub async fn prepare(url: &str) -> Result<(), String> {
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
     /// On registers.
-    pub touches: Vec<Touch>,
+    pub touches: Vec<RegisterOperation>,
     /// On lists.
     pub appends: Vec<Append>,
 }
@@ -127,7 +127,7 @@ struct KeyClient {
 struct Answer {
     sent: Duration,
     ended: Duration,
-    fate: Fate,
+    fate: CommitOutcome,
     said: Vec<SimpleQueryMessage>,
 }
 
@@ -152,8 +152,8 @@ impl KeyClient {
             );
             let a = self.ask(&mut line, &sql).await;
             let timeline = a.timeline();
-            let deed = Deed::Write(value);
-            self.note(Touch { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
+            let deed = RegisterAccess::Write(value);
+            self.note(RegisterOperation { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
         }
     }
 
@@ -166,8 +166,12 @@ impl KeyClient {
             let a = self.ask(&mut line, &sql).await;
             let (timeline, value) = (a.timeline(), a.row().and_then(|r| number(r, "value")));
             // Without its row it was given a value that nobody wrote, which the invariant finds.
-            let deed = Deed::Read(if a.fate == Fate::Acknowledged { value.or(Some(u64::MAX)) } else { None });
-            self.note(Touch { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
+            let deed = RegisterAccess::Read(if a.fate == CommitOutcome::Acknowledged {
+                value.or(Some(u64::MAX))
+            } else {
+                None
+            });
+            self.note(RegisterOperation { key, deed, sent: a.sent, ended: a.ended, fate: a.fate, timeline });
         }
     }
 
@@ -190,7 +194,7 @@ impl KeyClient {
         }
     }
 
-    fn note(&self, touch: Touch) {
+    fn note(&self, touch: RegisterOperation) {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).touches.push(touch);
     }
 
@@ -205,16 +209,16 @@ impl KeyClient {
         }
         let sent = self.began.elapsed();
         let Some(client) = line.as_ref() else {
-            return Answer { sent, ended: sent, fate: Fate::Failed, said: Vec::new() };
+            return Answer { sent, ended: sent, fate: CommitOutcome::Failed, said: Vec::new() };
         };
         // The simple protocol: its answer is complete only after the commit.
         let done = tokio::time::timeout(ANSWER_LIMIT, client.simple_query(sql)).await;
         let (fate, said) = match done {
-            Ok(Ok(said)) => (Fate::Acknowledged, said),
+            Ok(Ok(said)) => (CommitOutcome::Acknowledged, said),
             Ok(Err(e)) => (fate_of(&e), Vec::new()),
-            Err(_) => (Fate::Unknown, Vec::new()),
+            Err(_) => (CommitOutcome::Unknown, Vec::new()),
         };
-        if fate != Fate::Acknowledged {
+        if fate != CommitOutcome::Acknowledged {
             *line = None;
         }
         Answer { sent, ended: self.began.elapsed(), fate, said }

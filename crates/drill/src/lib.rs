@@ -31,8 +31,3 @@ pub use crate::error::DrillError;
 pub use crate::outcome::Outcome;
 pub use crate::plan::Plan;
 pub use crate::run::{Progress, play, ready};
-
-/// The paths by which the command line imports the items above.
-pub mod rehearsal {
-    pub use crate::{Cluster, DrillError, Outcome, Progress, cluster, plan, play, ready, report, run, suite};
-}

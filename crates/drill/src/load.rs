@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use checker::{Fate, History, Operation};
+use checker::{CommitOutcome, History, Operation};
 use tokio::task::JoinHandle;
 use tokio_postgres::Client;
 
@@ -47,7 +47,7 @@ impl Load {
     /// # Errors
     /// What is wrong with the URL.
     pub fn start(url: &str, clients: u32) -> Result<Load, String> {
-        let plain = |client| Manner { client, pause: PAUSE, limit: INSERT_LIMIT };
+        let plain = |client| WriterOptions { client, pause: PAUSE, limit: INSERT_LIMIT };
         Load::start_with(url, &(0..clients).map(plain).collect::<Vec<_>>())
     }
 
@@ -55,7 +55,7 @@ impl Load {
     ///
     /// # Errors
     /// What is wrong with the URL.
-    pub fn start_with(url: &str, clients: &[Manner]) -> Result<Load, String> {
+    pub fn start_with(url: &str, clients: &[WriterOptions]) -> Result<Load, String> {
         let server = Server::new(url)?;
         let (stop, ledger, began) =
             (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())), Instant::now());
@@ -84,7 +84,7 @@ impl Load {
     #[must_use]
     pub fn acknowledged(&self) -> usize {
         let ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
-        ledger.iter().filter(|o| o.fate == Fate::Acknowledged).count()
+        ledger.iter().filter(|o| o.fate == CommitOutcome::Acknowledged).count()
     }
 
     /// Stops the writers and gives what they were told.
@@ -101,7 +101,7 @@ impl Load {
 
 /// How one client behaves.
 #[derive(Clone, Copy, Debug)]
-pub struct Manner {
+pub struct WriterOptions {
     /// Its number, in every row that it writes.
     pub client: u32,
     /// Between two rows.
@@ -111,7 +111,7 @@ pub struct Manner {
 }
 
 struct Writer {
-    manner: Manner,
+    manner: WriterOptions,
     server: Server,
     stop: Arc<AtomicBool>,
     ledger: Arc<Mutex<Vec<Operation>>>,
@@ -135,14 +135,14 @@ impl Writer {
             let insert = format!("INSERT INTO ledger VALUES ({}, {seq})", self.manner.client);
             let done = tokio::time::timeout(self.manner.limit, client.batch_execute(&insert)).await;
             let fate = match &done {
-                Ok(Ok(())) => Fate::Acknowledged,
+                Ok(Ok(())) => CommitOutcome::Acknowledged,
                 Ok(Err(e)) => fate_of(e),
-                Err(_) => Fate::Unknown,
+                Err(_) => CommitOutcome::Unknown,
             };
             let operation =
                 Operation { client: self.manner.client, seq, sent, ended: self.began.elapsed(), fate };
             self.ledger.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
-            if fate != Fate::Acknowledged {
+            if fate != CommitOutcome::Acknowledged {
                 line = None;
             }
             tokio::time::sleep(self.manner.pause).await;
@@ -152,10 +152,10 @@ impl Writer {
 
 /// What an error says of the write: a server that refused it did not do it,
 /// unless it was being shut down while the commit waited.
-pub(crate) fn fate_of(e: &tokio_postgres::Error) -> Fate {
+pub(crate) fn fate_of(e: &tokio_postgres::Error) -> CommitOutcome {
     match e.as_db_error().map(|d| d.code().code()) {
-        Some("25006" | "57P03" | "53300") => Fate::Failed,
-        Some(_) | None => Fate::Unknown,
+        Some("25006" | "57P03" | "53300") => CommitOutcome::Failed,
+        Some(_) | None => CommitOutcome::Unknown,
     }
 }
 

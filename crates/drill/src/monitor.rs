@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::verbs::{Done, Notice};
+use api::requests::{Done, Notice};
 use api::{Client, ClientError};
 use serde::Serialize;
 use tokio::task::JoinHandle;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use api::verbs::Fault as GuardFault;
+use api::requests::Fault as GuardFault;
 use serde::{Deserialize, Serialize};
 
 use crate::error::DrillError;

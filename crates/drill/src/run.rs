@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use api::history;
-use api::verbs::Notice;
+use api::requests::Notice;
 
 use crate::cluster::{Cluster, LOOK, Survey};
 use crate::error::DrillError;
@@ -30,7 +30,7 @@ const FLOW: u64 = 50;
 const DEAD: Duration = Duration::from_secs(60);
 
 /// A plan that can be played here, and what of it can't.
-pub struct Stand {
+pub struct PreparedDrill {
     /// On what.
     pub cluster: Cluster,
     /// As it was found.
@@ -56,7 +56,7 @@ pub enum Progress {
 ///
 /// # Errors
 /// Why it can't be.
-pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<Stand, DrillError> {
+pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<PreparedDrill, DrillError> {
     let survey = cluster.survey().await?;
     cluster.meet(&survey);
     let is_role = |step: &Step| matches!(step.on.as_str(), "leader" | "standby");
@@ -77,7 +77,7 @@ pub async fn ready(mut cluster: Cluster, mut plan: Plan, named: bool) -> Result<
         return Err(DrillError::Nothing { plan: plan.name, why: why.join("; ") });
     }
     cluster.try_logins(&survey.status).await?;
-    Ok(Stand { cluster, survey, plan, left_out, table: format!("tanist_drill_{}", unix_ms()) })
+    Ok(PreparedDrill { cluster, survey, plan, left_out, table: format!("tanist_drill_{}", unix_ms()) })
 }
 
 /// After a drill that was broken off: guards undo what they did for it as soon as they
@@ -93,8 +93,12 @@ pub async fn leave(cluster: &Cluster, table: &str) -> bool {
 ///
 /// # Errors
 /// When the load can't begin. What goes wrong later is in the outcome.
-pub async fn play(stand: Stand, again: String, tell: &dyn Fn(&Progress)) -> Result<Outcome, DrillError> {
-    let Stand { cluster, survey, plan, mut left_out, table } = stand;
+pub async fn play(
+    stand: PreparedDrill,
+    again: String,
+    tell: &dyn Fn(&Progress),
+) -> Result<Outcome, DrillError> {
+    let PreparedDrill { cluster, survey, plan, mut left_out, table } = stand;
     let transport = Transport::to(&cluster, table).map_err(DrillError::NoWrites)?;
     let (notice, postgres) = take_stage(&cluster, &plan, &transport).await?;
     let began_cpu = cpu_time();

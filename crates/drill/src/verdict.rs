@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use checker::law::{ack_durable, no_resurrect};
-use checker::{Fate, History};
-use playground::Stage;
+use checker::invariant::{ack_durable, no_resurrect};
+use checker::{CommitOutcome, History};
+use playground::LocalCluster;
 
 use crate::load::read_back;
 
@@ -45,7 +45,7 @@ impl Findings {
 /// what it lacks then will never come.
 fn has_caught_up(history: &History, held: &BTreeSet<(u32, u64)>) -> bool {
     let mut last = BTreeMap::new();
-    for write in history.with(Fate::Acknowledged) {
+    for write in history.with(CommitOutcome::Acknowledged) {
         let seq = last.entry(write.client).or_insert(write.seq);
         *seq = write.seq.max(*seq);
     }
@@ -56,12 +56,12 @@ fn has_caught_up(history: &History, held: &BTreeSet<(u32, u64)>) -> bool {
 ///
 /// # Errors
 /// When a member can't be read at all.
-pub async fn examine(stage: &Stage, history: &History) -> Result<Findings, String> {
+pub async fn examine(stage: &LocalCluster, history: &History) -> Result<Findings, String> {
     let count = |fate| history.with(fate).count();
     let mut findings = Findings {
-        acknowledged: count(Fate::Acknowledged),
-        unknown: count(Fate::Unknown),
-        failed: count(Fate::Failed),
+        acknowledged: count(CommitOutcome::Acknowledged),
+        unknown: count(CommitOutcome::Unknown),
+        failed: count(CommitOutcome::Failed),
         ..Findings::default()
     };
     for node in stage.plan.data_nodes() {
@@ -99,8 +99,9 @@ mod tests {
         let write =
             |client, seq, fate| Operation { client, seq, sent: Duration::ZERO, ended: Duration::ZERO, fate };
         let acknowledged =
-            [(1, 2), (1, 1), (2, 1)].map(|(client, seq)| write(client, seq, Fate::Acknowledged));
-        let history = History { operations: [&acknowledged[..], &[write(2, 2, Fate::Unknown)]].concat() };
+            [(1, 2), (1, 1), (2, 1)].map(|(client, seq)| write(client, seq, CommitOutcome::Acknowledged));
+        let history =
+            History { operations: [&acknowledged[..], &[write(2, 2, CommitOutcome::Unknown)]].concat() };
         assert!(!has_caught_up(&history, &BTreeSet::from([(1, 1), (1, 2)])));
         assert!(!has_caught_up(&history, &BTreeSet::from([(1, 1), (2, 1)])));
         assert!(has_caught_up(&history, &BTreeSet::from([(1, 2), (2, 1)])), "(1, 1) is lost, not late");

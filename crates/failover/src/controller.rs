@@ -2,7 +2,7 @@
 //! into what the shell must do that it is not doing already.
 //!
 //! The shell hands in events with the moment they happened and carries out the
-//! effects. It sends a fresh `Probed` and `Vows` before each `Done`, so that a
+//! effects. It sends a fresh `Probed` and `ElectionState` before each `Done`, so that a
 //! deed is judged by what it changed and not by its return.
 
 pub mod pace;
@@ -16,17 +16,17 @@ use core::time::Duration;
 
 use cluster::command::Change;
 use cluster::report::{Leading, Progress, Report, ServerReport, WalTrust};
-use cluster::standby_cluster::Look;
+use cluster::standby_cluster::SourceProbe;
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, MemberId, NodeId, Term, Time, Vows};
+use cluster::{Action, ClusterState, ElectionState, MemberId, NodeId, Term, Time};
 
 use crate::decide::decide;
 use crate::election::{ballot, fencing, suspicion, switchover, wal_trust};
-use crate::lease::{self, Lease, LeaseTable, Ticket};
+use crate::lease::{self, Lease, LeaseTable, RequestId};
 use crate::operations::{level, restart};
 use crate::replication::{isolation, rejoin, sync_standbys, upstream};
-use crate::state::retry::{self, Setback, preempts};
-use crate::state::{Facts, Heard, Outcome, Timers, View};
+use crate::state::retry::{self, ActionError, preempts};
+use crate::state::{Facts, Outcome, PeerReport, Timers, View};
 use crate::verdict::{Verdict, Waiting};
 use crate::vip::{self, VipClaim};
 
@@ -51,9 +51,9 @@ pub enum Event {
     /// The own server was probed; `leading` while it is primary.
     Probed(Box<ServerReport>, Option<Box<Leading>>),
     /// The cluster that ours follows in this term was asked how it is.
-    Looked(Term, Box<Look>),
+    Looked(Term, Box<SourceProbe>),
     /// What is on disk now.
-    Vows(Box<Vows>),
+    Vows(Box<ElectionState>),
     /// The WAL directory was checked for a restore; `None` if it is unchanged since the last check.
     WalChecked(Option<WalTrust>),
     /// The leader's PostgreSQL sent WAL or answered on its port, so long ago.
@@ -67,9 +67,9 @@ pub enum Event {
     /// How far long work is.
     Progress(Option<Progress>),
     /// A deed ended.
-    Done(Box<Action>, Result<Outcome, Setback>),
+    Done(Box<Action>, Result<Outcome, ActionError>),
     /// A proxy asks for a lease.
-    LeaseAsked(Ticket),
+    LeaseAsked(RequestId),
     /// A command was answered: accepted or not.
     Submitted(Result<(), String>),
 }
@@ -95,7 +95,7 @@ pub struct Controller {
     facts: Facts,
     lease_table: LeaseTable,
     state: Arc<ClusterState>,
-    peers: BTreeMap<NodeId, Heard>,
+    peers: BTreeMap<NodeId, PeerReport>,
     timers: Timers,
     running: Option<Action>,
     submitting: Option<Change>,
@@ -306,7 +306,7 @@ impl Controller {
         }
     }
 
-    fn done(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
+    fn done(&mut self, now: Time, action: Action, outcome: Result<Outcome, ActionError>) {
         if self.running.as_ref() == Some(&action) {
             self.running = None;
             self.facts.progress = None;
@@ -347,7 +347,7 @@ impl Controller {
     /// Takes in a report, unless a newer one of the same agent was heard.
     fn hear(&mut self, now: Time, report: Report) {
         let node = report.member.node.clone();
-        let stale = |old: &Heard| old.report.boot == report.boot && old.report.seq >= report.seq;
+        let stale = |old: &PeerReport| old.report.boot == report.boot && old.report.seq >= report.seq;
         if self.peers.get(&node).is_some_and(stale) {
             return;
         }
@@ -367,7 +367,7 @@ impl Controller {
             self.facts.granted = Some(grant);
             self.timers.ends.granted = self.timers.ends.granted.max(until);
         }
-        self.peers.insert(node, Heard { at: now, report });
+        self.peers.insert(node, PeerReport { at: now, report });
     }
 
     /// What follows from the passing of time alone.

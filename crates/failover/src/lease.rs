@@ -29,7 +29,7 @@ const REQUESTS_EACH_MAX: usize = 8;
 
 /// Whose question it is, for whoever carries the answer back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct RequestId {
     /// Which subscriber.
     pub from: u64,
     /// Which of its questions.
@@ -40,7 +40,7 @@ pub struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// Whom it is for.
-    pub ticket: Ticket,
+    pub ticket: RequestId,
     /// The term that the sender leads.
     pub term: Term,
     /// How long, from when the proxy sent its question, by the proxy's own clock.
@@ -50,7 +50,7 @@ pub struct Lease {
 /// One who asks for a lease.
 #[derive(Clone, Copy, Debug)]
 struct LeaseRequest {
-    ticket: Ticket,
+    ticket: RequestId,
     /// The newest round when it asked: grants of a later one count.
     after: u64,
     at: Time,
@@ -69,7 +69,7 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     /// Somebody asks for a lease.
-    pub(crate) fn request(&mut self, at: Time, ticket: Ticket, timing: &Timing) {
+    pub(crate) fn request(&mut self, at: Time, ticket: RequestId, timing: &Timing) {
         let mine = |a: &LeaseRequest| a.ticket.from == ticket.from;
         if self.requests.iter().filter(|a| mine(a)).count() >= REQUESTS_EACH_MAX {
             let oldest = self.requests.iter().position(mine);

@@ -48,21 +48,6 @@ pub use decide::decide;
 pub use election::{fencing, suspicion};
 pub use operations::{forecast, incidents, plans, restart, shutdown};
 pub use replication::{rejoin, replay, sync_standbys};
-pub use state::retry::{self, Setback};
-pub use state::{Facts, Heard, Outcome, Timers, View};
+pub use state::retry::{self, ActionError};
+pub use state::{Facts, Outcome, PeerReport, Timers, View};
 pub use verdict::{Verdict, Waiting};
-
-// Former paths that other crates still import.
-pub use {standby_cluster as standby, sync_standbys as rules};
-#[doc(hidden)]
-pub mod facts {
-    pub use crate::Facts;
-}
-#[doc(hidden)]
-pub mod speech {
-    pub use crate::STALL_LIMIT;
-}
-#[doc(hidden)]
-pub mod view {
-    pub use crate::Heard;
-}

@@ -15,17 +15,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use cluster::rds::observation::{REACH_MS, Said};
+use cluster::rds::observation::{AwsStatus, REACH_MS};
 use cluster::rds::status::{BACKING_UP, is_ready};
 use cluster::rds::step::Step;
-use cluster::rds::{OBSERVERS_MIN, PROXY_LEASE_MS, Panel};
+use cluster::rds::{OBSERVERS_MIN, Observers, PROXY_LEASE_MS};
 use cluster::state::Phase;
 use cluster::{Lsn, NodeId};
 
 use status::{Condition, condition};
-
-// The former name, which other crates still import.
-pub use reconcile as upkeep;
 
 /// Silence is counted from the last answer, so the primary may have lived for so long in it.
 const PROBE_MS: u64 = 500;
@@ -51,7 +48,7 @@ pub struct Ages {
 ///
 /// # Errors
 /// What it waits for, in words that follow "waits".
-pub fn decide(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Option<Step>, String> {
+pub fn decide(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Option<Step>, String> {
     match panel.state.ctl.phase {
         Phase::Open => revoke(panel),
         Phase::Revoking => elect(panel, ages).map(Some),
@@ -63,21 +60,26 @@ pub fn decide(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Option<Step>
 ///
 /// # Errors
 /// Why no replica would do.
-pub fn forecast(panel: &Panel<'_>, to: Option<&NodeId>, any_loss: bool, ages: Ages) -> Result<Step, String> {
+pub fn forecast(
+    panel: &Observers<'_>,
+    to: Option<&NodeId>,
+    any_loss: bool,
+    ages: Ages,
+) -> Result<Step, String> {
     let bound = (!any_loss).then_some(panel.fleet.policy.loss_bound_ms);
     let (candidate, loss_ms) = best(panel, |name| to.is_none_or(|to| to == name), bound, ages)?;
     let catches_up = !any_loss && panel.writes(&panel.fleet.primary);
     Ok(Step::Elect { candidate, loss_ms: if catches_up { Some(0) } else { loss_ms } })
 }
 
-fn revoke(panel: &Panel<'_>) -> Result<Option<Step>, String> {
+fn revoke(panel: &Observers<'_>) -> Result<Option<Step>, String> {
     let Some((missed_by, silent_ms)) = missed(panel) else { return Ok(None) };
     must_be_gone(panel)?;
     Ok(Some(Step::Revoke { missed_by, silent_ms }))
 }
 
 /// The majority that misses the primary in this term, and for how long the first of them does.
-fn missed(panel: &Panel<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
+fn missed(panel: &Observers<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
     let silent = panel.sightings(&panel.fleet.primary).filter(|(who, sighting, _)| {
         sighting.silent_ms >= panel.fleet.policy.gone_after_ms
             && panel.heard[who].0.term == panel.state.ctl.term
@@ -87,7 +89,7 @@ fn missed(panel: &Panel<'_>) -> Option<(BTreeSet<NodeId>, u64)> {
     times.into_iter().min().filter(|_| panel.is_majority(who.len())).map(|ms| (who, ms))
 }
 
-fn must_be_gone(panel: &Panel<'_>) -> Result<(), String> {
+fn must_be_gone(panel: &Observers<'_>) -> Result<(), String> {
     let (primary, policy) = (&panel.fleet.primary, &panel.fleet.policy);
     if panel.state.ctl.paused {
         return Err("for 'tanist resume' or 'tanist failover': automatic failover is paused".into());
@@ -112,7 +114,7 @@ fn must_be_gone(panel: &Panel<'_>) -> Result<(), String> {
     Err(format!("for the way to {primary} to be mended, or for 'tanist failover': {sign}"))
 }
 
-fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
+fn elect(panel: &Observers<'_>, ages: Ages) -> Result<Step, String> {
     let (fleet, ctl) = (panel.fleet, &panel.state.ctl);
     let lives = !fleet.is_deposed() && panel.writes(&fleet.primary);
     // A write from before the term may be the last that it ever took.
@@ -161,12 +163,12 @@ fn elect(panel: &Panel<'_>, ages: Ages) -> Result<Step, String> {
 }
 
 /// What Amazon was asked less long ago than this, it was asked after the primary had gone.
-fn gone_ms(panel: &Panel<'_>, ages: Ages) -> u64 {
+fn gone_ms(panel: &Observers<'_>, ages: Ages) -> u64 {
     ages.closed.saturating_add(panel.fleet.policy.gone_after_ms.saturating_sub(PROBE_MS))
 }
 
 /// RDS's own failover loses nothing, and its event comes late: a Multi-AZ primary is waited for without one.
-fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
+fn leave_to_rds(panel: &Observers<'_>, ages: Ages) -> Result<(), String> {
     let (name, policy) = (&panel.fleet.primary, &panel.fleet.policy);
     let said = panel.said(name);
     let agreed = panel.fleet.instances.get(name).is_some_and(|i| i.shape.multi_az);
@@ -174,7 +176,7 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
     let recovers =
         panel.sightings(name).any(|(_, s, _)| s.recovering_ms.is_some_and(|ms| ms < policy.gone_after_ms));
     // An observer that does not miss the primary reads no events, so one report of a reason to wait is enough.
-    let reported = |flag: fn(&Said) -> bool| {
+    let reported = |flag: fn(&AwsStatus) -> bool| {
         said.is_some_and(|(s, _)| flag(s)) || panel.all_said(name).any(|(s, age)| age < REACH_MS && flag(s))
     };
     let is_checked = panel.all_said(name).any(|(s, age)| !s.events_unknown && age < gone_ms(panel, ages));
@@ -213,7 +215,7 @@ fn leave_to_rds(panel: &Panel<'_>, ages: Ages) -> Result<(), String> {
 
 /// Of those that `may`, the replica with the most WAL, and what it would lose; among equals one of the primary's region.
 fn best(
-    panel: &Panel<'_>,
+    panel: &Observers<'_>,
     may: impl Fn(&NodeId) -> bool,
     bound_ms: Option<u64>,
     ages: Ages,
@@ -237,7 +239,7 @@ fn best(
 
 /// Say it has all up to 9 s ago, and proxies let go 5 s ago, or 3 s ago if they were cut off: 6 s may be lost.
 fn judge(
-    panel: &Panel<'_>,
+    panel: &Observers<'_>,
     name: &NodeId,
     bound_ms: Option<u64>,
     ages: Ages,
@@ -262,7 +264,7 @@ fn judge(
     }
 }
 
-fn promote(panel: &Panel<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
+fn promote(panel: &Observers<'_>, me: &NodeId, ages: Ages) -> Result<Step, String> {
     let fleet = panel.fleet;
     let name = fleet.candidate.as_ref().ok_or("for a candidate")?;
     if panel.writes(name) {

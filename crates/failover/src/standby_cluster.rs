@@ -12,11 +12,11 @@ use alloc::collections::BTreeSet;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use cluster::command::{Change, Evidence, Kind, Member, MemberState, Step};
+use cluster::command::{Change, Evidence, Kind, Member, MemberState, StandbyChange};
 use cluster::report::ServerState;
-use cluster::standby_cluster::{Follows, Order, Point, SourceEnd, Stage};
+use cluster::standby_cluster::{Follows, Point, PromotionOrder, SourceEnd, Stage};
 use cluster::state::Phase;
-use cluster::{Action, Durability, MemberId, Rule};
+use cluster::{Action, Durability, MemberId, SyncRule};
 
 use crate::election::{ballot, fencing};
 use crate::state::View;
@@ -65,25 +65,29 @@ pub(crate) fn step_down(view: &View<'_>) -> Option<Verdict> {
     let scanned = view.me.recruited.as_ref().filter(|r| r.term == term.next());
     let said = ballot::evidence_of(&view.my_id()?, vows, scanned, term.next());
     if said.position.is_some_and(|p| p.term == term) {
-        return Some(Verdict::ask(Change::Standby(Step::Demoted(said))));
+        return Some(Verdict::ask(Change::Standby(StandbyChange::Demoted(said))));
     }
     scanned.is_none().then(|| Verdict::act(view, Action::Recruit { term: term.next() }))
 }
 
 /// Two clusters that follow each other may be promoted at once. A look of this term was begun after our
 /// server withdrew its notice, so at least one of the two misses the other's, and goes back to following.
-fn conclude(view: &View<'_>, follows: &Follows, order: Order) -> Verdict {
+fn conclude(view: &View<'_>, follows: &Follows, order: PromotionOrder) -> Verdict {
     if let SourceEnd::Final(_) = order.end {
         let Some(look) = &view.me.tracking.look else { return Verdict::wait(Waiting::Source) };
         if forecast::source_end(view.state, follows, look) != order.end {
             let (source, rewinds_below) = (follows.source.clone(), follows.rewinds_below);
-            return Verdict::ask(Change::Standby(Step::Follow { term: view.term(), source, rewinds_below }));
+            return Verdict::ask(Change::Standby(StandbyChange::Follow {
+                term: view.term(),
+                source,
+                rewinds_below,
+            }));
         }
     }
     take_over(view, order).map_or(Verdict::wait(Waiting::Candidate), Verdict::ask)
 }
 
-fn take_over(view: &View<'_>, order: Order) -> Option<Change> {
+fn take_over(view: &View<'_>, order: PromotionOrder) -> Option<Change> {
     let alive =
         |id: &MemberId| id.node == view.me.node || view.fresh(id, view.timing().patience_ms).is_some();
     let mut all = ballot::evidence(view, view.term());
@@ -98,11 +102,14 @@ fn take_over(view: &View<'_>, order: Order) -> Option<Change> {
         (order.least <= point).then(|| (point, m.tags.priority, Reverse(e.member.clone())))
     };
     let leader = all.iter().filter(|e| rank(e).is_some()).max_by_key(|e| rank(e))?;
-    Some(Change::Standby(Step::TakeOver { leader: leader.clone(), rule: opening_rule(view, leader, &all) }))
+    Some(Change::Standby(StandbyChange::TakeOver {
+        leader: leader.clone(),
+        rule: opening_rule(view, leader, &all),
+    }))
 }
 
 /// Those who can follow the leader as they are; with none it begins alone, as a new cluster does.
-fn opening_rule(view: &View<'_>, leader: &Evidence, all: &[Evidence]) -> Rule {
+fn opening_rule(view: &View<'_>, leader: &Evidence, all: &[Evidence]) -> SyncRule {
     let state = view.state;
     let counts = |m: &Member| m.kind == Kind::Data && m.is_wal_voter();
     let follows = |e: &&Evidence| {
@@ -116,5 +123,5 @@ fn opening_rule(view: &View<'_>, leader: &Evidence, all: &[Evidence]) -> Rule {
         standbys.retain(across);
     }
     let acks = state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
-    Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
+    SyncRule::new(standbys, acks).unwrap_or_else(|_| SyncRule::leader_only())
 }

@@ -14,6 +14,6 @@ mod view;
 
 pub use facts::{Facts, Outcome, Proof};
 pub use own_wal::OwnWal;
-pub use snapshot::{ALIVE_MS, HEARD_MS, Scene};
+pub use snapshot::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
 pub use timers::{LATE_MAX, LeaseExpiry, Preparation, Timers, UpstreamHealth};
-pub use view::{Heard, View};
+pub use view::{PeerReport, View};

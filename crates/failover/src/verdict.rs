@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use cluster::command::Change;
-use cluster::reason::Missing;
+use cluster::reason::MissingEvidence;
 use cluster::{Action, NodeId, Term};
 
 use crate::state::{View, retry};
@@ -64,7 +64,7 @@ pub enum Waiting {
     /// An operator must decide about this member.
     Operator(String),
     /// C-3 does not hold yet.
-    Positions(Missing),
+    Positions(MissingEvidence),
     /// C-3 holds only by WAL that may be an older copy.
     UnverifiedWal {
         /// Members whose WAL directory was replaced.

@@ -20,9 +20,6 @@ use crate::log::say;
 use crate::protocol::{Fault, Order};
 use crate::server::Server;
 
-// Temporary: a former path that other crates still use.
-pub use crate::cgroup::throttle as disk;
-
 /// Longest that a fault may last.
 pub const TIME_MS_MAX: u64 = 60_000;
 /// A drill that was not heard of for so long is over, and so is what it had done.

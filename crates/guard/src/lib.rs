@@ -68,10 +68,6 @@ pub use agent::{FIRST_WORD, SILENCE};
 pub use error::GuardError;
 pub use lock::LOCK_FILE;
 
-// Temporary: former paths that other crates still use.
-pub use agent_deadline as second_hand;
-pub use vip as address;
-
 /// The loop looks at everything at least this often.
 const TURN: Duration = Duration::from_millis(100);
 /// A turn that took longer held up the guard itself: it heard nobody meanwhile.

@@ -29,9 +29,6 @@ pub struct Listeners {
     pub socket: Option<String>,
 }
 
-// Temporary: a former name that other crates still use.
-pub use Listeners as Doors;
-
 /// Name of the section for those who write; `steer` is told it.
 #[must_use]
 pub fn write_section(cluster: &str) -> String {

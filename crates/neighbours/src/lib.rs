@@ -5,7 +5,7 @@
 //! limited time.
 //!
 //! [`haproxy`], [`pgbouncer`] and [`libpq`] write configuration for a list of [`Server`]s. At run time the first
-//! two and [`dns`] are given each new [`Scene`] and report whether they have applied it.
+//! two and [`dns`] are given each new [`Topology`] and report whether they have applied it.
 
 pub mod dns;
 pub mod haproxy;
@@ -16,4 +16,4 @@ mod steer;
 pub mod text;
 
 pub use server::{Address, Server};
-pub use steer::{Drained, Scene, Standing, Steered, all_drained};
+pub use steer::{Drained, Standing, Steered, Topology, all_drained};

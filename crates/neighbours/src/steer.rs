@@ -8,7 +8,7 @@ use crate::Address;
 
 /// Who leads, as far as that is known now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Scene {
+pub struct Topology {
     /// Name of the cluster.
     pub cluster: String,
     /// The term.
@@ -34,7 +34,7 @@ pub struct Standing {
     pub readable: bool,
 }
 
-impl Scene {
+impl Topology {
     /// Who leads, among the servers.
     #[must_use]
     pub fn leading(&self) -> Option<&Standing> {
@@ -58,7 +58,7 @@ pub fn all_drained(drained: &Drained) -> Option<u64> {
 pub struct Steered {
     name: &'static str,
     drained: watch::Sender<Drained>,
-    pub(crate) scene: watch::Receiver<Scene>,
+    pub(crate) scene: watch::Receiver<Topology>,
 }
 
 impl Steered {
@@ -70,7 +70,11 @@ impl Steered {
 
     /// For the neighbour `name`, which has answered nothing yet.
     #[must_use]
-    pub fn new(name: &'static str, scene: watch::Receiver<Scene>, board: &watch::Sender<Drained>) -> Steered {
+    pub fn new(
+        name: &'static str,
+        scene: watch::Receiver<Topology>,
+        board: &watch::Sender<Drained>,
+    ) -> Steered {
         let steered = Steered { name, drained: board.clone(), scene };
         steered.say_drained(None);
         steered

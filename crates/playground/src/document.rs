@@ -6,7 +6,7 @@ use cluster::command::Kind;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{PlannedNode, PlannedProxy};
-use crate::local_cluster::Stage;
+use crate::local_cluster::LocalCluster;
 use crate::netns::INTERFACE;
 
 /// The document of `playground up` and `status`.
@@ -74,7 +74,7 @@ pub struct NodeDocument {
     pub interface: Option<String>,
 }
 
-impl Stage {
+impl LocalCluster {
     /// The document of this cluster, as it is now.
     #[must_use]
     pub fn document(&self) -> Document {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Why a local cluster could not be had.
 #[derive(Debug, thiserror::Error)]
-pub enum StageError {
+pub enum PlaygroundError {
     /// No PostgreSQL.
     #[error(
         "TAN0701: no PostgreSQL was found in the usual places. Install it ('make demo' does), or say where it is with --pg-bin DIR"
@@ -79,7 +79,7 @@ pub enum StageError {
 }
 
 /// Wraps an I/O error with the path that it concerns.
-pub fn dir_error(path: &Path) -> impl FnOnce(std::io::Error) -> StageError {
+pub fn dir_error(path: &Path) -> impl FnOnce(std::io::Error) -> PlaygroundError {
     let path = path.display().to_string();
-    move |e| StageError::Folder { path, why: e.to_string() }
+    move |e| PlaygroundError::Folder { path, why: e.to_string() }
 }

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use api::store_config::{self, Store};
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
+use host_config::store::{self, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::netns::Network;
@@ -208,7 +208,7 @@ pub fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let prefix = format!("{}/{name}-{:x}", store.prefix, since.as_micros());
-    (store.kind == store_config::Kind::Etcd).then(|| Store { prefix, ..store.clone() })
+    (store.kind == store::Kind::Etcd).then(|| Store { prefix, ..store.clone() })
 }
 
 /// Whether two paths are one folder.

@@ -15,7 +15,7 @@ use std::process::Command;
 use cluster::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::error::StageError;
+use crate::error::PlaygroundError;
 
 /// The interface of a node, in its namespace.
 pub const INTERFACE: &str = "eth0";
@@ -28,14 +28,14 @@ pub struct Network {
     number: u8,
 }
 
-fn ip(arguments: &[&str]) -> Result<String, StageError> {
+fn ip(arguments: &[&str]) -> Result<String, PlaygroundError> {
     let out = Command::new("ip").args(arguments).output();
-    let out = out.map_err(|e| StageError::Network(format!("'ip' can't be run ({e})")))?;
+    let out = out.map_err(|e| PlaygroundError::Network(format!("'ip' can't be run ({e})")))?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
     let why = String::from_utf8_lossy(&out.stderr).trim().to_string();
-    Err(StageError::Network(format!("'ip {}' failed: {why}", arguments.join(" "))))
+    Err(PlaygroundError::Network(format!("'ip {}' failed: {why}", arguments.join(" "))))
 }
 
 impl Network {
@@ -44,11 +44,11 @@ impl Network {
     ///
     /// # Errors
     /// `Network`.
-    pub fn make(dir: &Path) -> Result<Network, StageError> {
+    pub fn make(dir: &Path) -> Result<Network, PlaygroundError> {
         if let Some(left) = Network::of(dir) {
             return Ok(left);
         }
-        let mut last = StageError::Network("every number is taken".to_string());
+        let mut last = PlaygroundError::Network("every number is taken".to_string());
         for number in 1..=NETWORKS_MAX {
             let network = Network { number };
             // Making a bridge of a name that exists fails, so this is a claim.
@@ -71,7 +71,7 @@ impl Network {
         name.strip_prefix("tanist")?.parse().ok().map(|number| Network { number })
     }
 
-    fn configure(self, dir: &Path) -> Result<(), StageError> {
+    fn configure(self, dir: &Path) -> Result<(), PlaygroundError> {
         let bridge = self.bridge();
         ip(&["link", "set", &bridge, "alias", &dir.display().to_string()])?;
         ip(&["addr", "add", &format!("10.87.{}.254/24", self.number), "dev", &bridge])?;
@@ -104,7 +104,7 @@ impl Network {
         binary: &Path,
         node: &NodeId,
         address: &str,
-    ) -> Result<Command, StageError> {
+    ) -> Result<Command, PlaygroundError> {
         self.claim_again(dir)?;
         self.join(node, address)?;
         // 'ip netns exec' would hide the cgroups, without which a guard can't slow a disk.
@@ -114,19 +114,19 @@ impl Network {
     }
 
     /// The bridge again, after it was taken away.
-    fn claim_again(self, dir: &Path) -> Result<(), StageError> {
+    fn claim_again(self, dir: &Path) -> Result<(), PlaygroundError> {
         let bridge = self.bridge();
         let Ok(shown) = ip(&["link", "show", "dev", &bridge]) else {
             ip(&["link", "add", &bridge, "type", "bridge"])?;
             return self.configure(dir);
         };
         let ours = shown.contains(&format!("alias {}", dir.display()));
-        let taken = || StageError::Network(format!("'{bridge}' belongs to another cluster now"));
+        let taken = || PlaygroundError::Network(format!("'{bridge}' belongs to another cluster now"));
         if ours { Ok(()) } else { Err(taken()) }
     }
 
     /// A namespace for `node` with a cable to the bridge, unless it has one.
-    fn join(self, node: &NodeId, address: &str) -> Result<(), StageError> {
+    fn join(self, node: &NodeId, address: &str) -> Result<(), PlaygroundError> {
         let name = self.netns(node);
         if Path::new("/run/netns").join(&name).exists() {
             return Ok(());
@@ -155,7 +155,7 @@ impl Network {
     ///
     /// # Errors
     /// `Network`.
-    pub fn cut(self, node: &NodeId) -> Result<(), StageError> {
+    pub fn cut(self, node: &NodeId) -> Result<(), PlaygroundError> {
         ip(&["link", "set", &self.netns(node), "nomaster"]).map(|_| ())
     }
 
@@ -163,7 +163,7 @@ impl Network {
     ///
     /// # Errors
     /// `Network`.
-    pub fn heal(self, node: &NodeId) -> Result<(), StageError> {
+    pub fn heal(self, node: &NodeId) -> Result<(), PlaygroundError> {
         ip(&["link", "set", &self.netns(node), "master", &self.bridge()]).map(|_| ())
     }
 }

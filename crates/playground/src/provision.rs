@@ -7,20 +7,20 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-use api::host_config::{Hooks, HostConfig, Listed, Listen, Postgres, Tls};
 use cluster::NodeId;
 use cluster::command::Kind;
+use host_config::{Hooks, HostConfig, Listed, Listen, Postgres, Tls};
 use peers::certs::Authority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
-use crate::error::{StageError, dir_error};
+use crate::error::{PlaygroundError, dir_error};
 use crate::layout::{Options, PROXY, Plan, PlannedNode};
 
 impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
-    pub(crate) fn provision(&self, owner: RunAs) -> Result<(), StageError> {
-        let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
+    pub(crate) fn provision(&self, owner: RunAs) -> Result<(), PlaygroundError> {
+        let material = |e: &dyn std::fmt::Display| PlaygroundError::Material(e.to_string());
         let ca = Authority::create("playground").map_err(|e| material(&e))?;
         ca.save(&self.dir).map_err(|e| material(&e))?;
         let proxy = NodeId::new(PROXY).map_err(|e| material(&e))?;
@@ -50,8 +50,8 @@ impl Plan {
         ca: &Authority,
         secrets: &Secrets,
         owner: RunAs,
-    ) -> Result<(), StageError> {
-        let material = |e: &dyn std::fmt::Display| StageError::Material(e.to_string());
+    ) -> Result<(), PlaygroundError> {
+        let material = |e: &dyn std::fmt::Display| PlaygroundError::Material(e.to_string());
         let dir = self.node_dir(node);
         let home = postgres::NodeDir::new(&dir).map_err(|e| material(&e))?;
         home.create(owner).map_err(|e| material(&e))?;
@@ -104,11 +104,11 @@ impl Plan {
             priority: 0,
             traces: None,
             hooks: Hooks::default(),
-            replica: api::replica::Replica::default(),
+            replica: host_config::replica::Replica::default(),
             virtual_ip: None,
-            wal_max_mb: api::host_config::wal_max_mb(),
+            wal_max_mb: host_config::wal_max_mb(),
             listen: Listen { api: at(node, node.api), peers: at(node, node.peers) },
-            api: api::host_config::ApiAccess::default(),
+            api: host_config::ApiAccess::default(),
             postgres_tls: None,
             tls: Tls { ca: dir.join("ca.crt"), cert: dir.join("node.crt"), key: dir.join("node.key") },
             postgres: (node.kind == Kind::Data).then_some(server),
@@ -120,7 +120,7 @@ impl Plan {
     }
 
     /// Writes the proxy's configuration, if the cluster has one.
-    fn provision_proxy(&self) -> Result<(), StageError> {
+    fn provision_proxy(&self) -> Result<(), PlaygroundError> {
         let Some(proxy) = self.proxy else { return Ok(()) };
         let (cert, key) = self.proxy_files();
         let agents: Vec<String> =
@@ -139,7 +139,7 @@ impl Plan {
     }
 }
 
-pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), StageError> {
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), PlaygroundError> {
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
@@ -152,7 +152,7 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), StageError
 
 /// A folder that the server's user can reach: the one asked for, or one under
 /// the system's temporary storage that survives, with a pointer left behind.
-pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
+pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, PlaygroundError> {
     fs::create_dir_all(asked).map_err(dir_error(asked))?;
     let asked = asked.canonicalize().map_err(dir_error(asked))?;
     let open = |p: &Path| fs::metadata(p).is_ok_and(|m| m.permissions().mode() & 0o001 != 0);
@@ -176,7 +176,7 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, StageError> {
 
 /// The program to run, copied to where the cluster is, so that a rebuild does
 /// not change what runs.
-pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<PathBuf, StageError> {
+pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<PathBuf, PlaygroundError> {
     let own = || std::env::current_exe().map_err(dir_error(dir));
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");

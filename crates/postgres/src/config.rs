@@ -25,7 +25,7 @@ pub(crate) mod upstream;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use cluster::{MemberId, Promotion, Rule};
+use cluster::{MemberId, Promotion, SyncRule};
 use host::Host;
 use os::RunAs;
 use os::durable;
@@ -220,7 +220,7 @@ pub fn write_nobody(dir: &NodeDir, owner: RunAs) -> Result<bool> {
 ///
 /// # Errors
 /// `Os`.
-pub fn write_rule(dir: &NodeDir, rule: &Rule, differences: &Differences, owner: RunAs) -> Result<bool> {
+pub fn write_rule(dir: &NodeDir, rule: &SyncRule, differences: &Differences, owner: RunAs) -> Result<bool> {
     let mut text = setting_line("synchronous_standby_names", &rule.to_setting());
     if differences.failover_slots {
         let slots: Vec<String> = rule.standbys().iter().map(MemberId::slot_name).collect();

@@ -41,7 +41,7 @@ pub mod version;
 pub mod witness;
 
 pub use archive::{Archived, PausedArchiver};
-pub use config::replica::{Means, Method};
+pub use config::replica::{Method, ReplicaMethods};
 pub use error::{Error, Result};
 pub use instance::Site;
 pub use layout::NodeDir;
@@ -57,43 +57,4 @@ pub use replication::source::{Access, split_address};
 pub use secrets::{Keyring, Secrets};
 pub use server::LocalServer;
 pub use settings::roles::Superuser;
-pub use settings::validate::{Judgement, Waits};
-
-// Temporary: former paths that other crates still use.
-pub use diagnostics as checkup;
-pub use wal::WalPosition as WalEnd;
-#[doc(hidden)]
-pub mod salvage {
-    use std::path::Path;
-
-    use wal::fetch::WalSource;
-    pub use wal::fetch::{PIECE_BYTES_MAX, Piece, StagedWal as Stage};
-
-    /// A `WalSource` whose constructors return this crate's error.
-    pub struct Shelf(WalSource);
-
-    impl Shelf {
-        pub fn of_server(pgdata: &Path) -> crate::Result<Shelf> {
-            Ok(Shelf(WalSource::of_server(pgdata)?))
-        }
-
-        pub fn of_witness(dir: &Path) -> crate::Result<Shelf> {
-            Ok(Shelf(WalSource::of_witness(dir)?))
-        }
-    }
-
-    impl std::ops::Deref for Shelf {
-        type Target = WalSource;
-
-        fn deref(&self) -> &WalSource {
-            &self.0
-        }
-    }
-}
-#[doc(hidden)]
-pub mod perform {
-    pub use crate::{
-        Access, Archived, CopyOrder, Judgement, LocalServer as Hands, Means, Method, Probe, PromoteOrder,
-        Site, SlotNeed, Superuser, split_address, stats as vitals,
-    };
-}
+pub use settings::validate::{Validation, Waits};

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::report::Progress;
-use cluster::standby::{Sight, Source};
-use cluster::{Lineage, Lsn, MemberId, Rule, Term, Timeline};
+use cluster::standby_cluster::{Source, SourceServer};
+use cluster::{Lineage, Lsn, MemberId, SyncRule, Term, Timeline};
 use wal::WalPosition;
 use wal::fetch::StagedWal;
 
 use crate::archive::{Archived, Archiver, PausedArchiver};
 use crate::config::ServerConfig;
-use crate::config::replica::Means;
+use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::instance::{Failures, Instance, LastSeen, Site, WalScanner};
 use crate::lifecycle::{self, Follower, Lifecycle, PromoteOrder, Promoter};
 use crate::observe::probe::{Probe, ProbedParts, Prober};
-use crate::observe::stats::{self, Gauge};
+use crate::observe::stats::{self, StatsReader};
 use crate::rebuild::{CopyOrder, Rebuilder};
 use crate::replication::failover_slots::FailoverSlots;
 use crate::replication::pacing::Pacer;
@@ -28,7 +28,7 @@ use crate::secrets::Password;
 use crate::settings::Settings;
 use crate::settings::pending::PendingRestart;
 use crate::settings::roles::{Roles, Superuser};
-use crate::settings::validate::Judgement;
+use crate::settings::validate::Validation;
 
 /// The PostgreSQL server on this host.
 ///
@@ -236,12 +236,12 @@ impl LocalServer {
 /// Replication.
 impl LocalServer {
     /// Writes a WAL record and waits until the standbys of `rule` have flushed it. Returns its end.
-    pub async fn barrier(&self, rule: &Rule, limit: Duration) -> Result<Lsn> {
+    pub async fn barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
         self.sync.barrier(rule, limit).await
     }
 
     /// Puts `to` in force. Returns a position up to which the standbys of `to` have all WAL.
-    pub async fn change_rule(&self, from: &Rule, to: &Rule) -> Result<Lsn> {
+    pub async fn change_rule(&self, from: &SyncRule, to: &SyncRule) -> Result<Lsn> {
         self.sync.change_rule(from, to).await
     }
 
@@ -301,7 +301,7 @@ impl LocalServer {
     }
 
     /// Queries the role, history and WAL range of the source's server at `address`.
-    pub async fn sight(&self, access: &Access, address: &str) -> Result<Sight> {
+    pub async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
         self.sources.sight(access, address).await
     }
 }
@@ -327,7 +327,7 @@ impl LocalServer {
     pub async fn copy_obstacle(
         &self,
         address: &str,
-        replica: &Means,
+        replica: &ReplicaMethods,
         may_discard: bool,
     ) -> Result<Option<Error>> {
         self.rebuilder.copy_obstacle(address, replica, may_discard).await
@@ -366,7 +366,7 @@ impl LocalServer {
         &self,
         timeline: Timeline,
         unarchived: Option<Lsn>,
-        replica: &Means,
+        replica: &ReplicaMethods,
     ) -> Result<()> {
         self.archiver.close_archive_gaps(timeline, unarchived, replica).await
     }
@@ -406,7 +406,7 @@ impl LocalServer {
     }
 
     /// Has PostgreSQL validate a configuration without putting it in force.
-    pub async fn judge(&self, asked: ServerConfig) -> Result<Judgement> {
+    pub async fn judge(&self, asked: ServerConfig) -> Result<Validation> {
         self.settings.validate(asked).await
     }
 
@@ -481,7 +481,7 @@ impl LocalServer {
     }
 
     /// Opens a connection for reading statistics.
-    pub async fn gauge(&self) -> Result<Gauge> {
+    pub async fn gauge(&self) -> Result<StatsReader> {
         stats::gauge(&self.pg).await
     }
 
@@ -491,8 +491,8 @@ impl LocalServer {
     }
 
     /// Records how an action ended, so that probes report a file error.
-    pub fn note_deed(&self, failed: Option<&Error>) {
-        self.failures.note_deed(failed);
+    pub fn note_action(&self, failed: Option<&Error>) {
+        self.failures.note_action(failed);
     }
 
     /// Records how a rewind or clone ended, so that probes report a failure.

@@ -8,7 +8,7 @@ mod real;
 use std::collections::BTreeMap;
 
 use cluster::report::ServerState;
-use cluster::{Lsn, MemberId, Rule, Timeline};
+use cluster::{Lsn, MemberId, SyncRule, Timeline};
 use guard::tree;
 use postgres::PromoteOrder;
 use postgres::RunAs;
@@ -148,7 +148,7 @@ async fn a_server_that_follows_a_timeline_of_nobody_is_promoted_from_its_own() {
         history::install(&pg_wal, Timeline(timeline), &grown, owner).unwrap();
     }
     wait_until("it to follow them", || server.log().contains("new target timeline is 3"));
-    let order = PromoteOrder { timeline: Timeline(6), rule: Rule::leader_only() };
+    let order = PromoteOrder { timeline: Timeline(6), rule: SyncRule::leader_only() };
     local.promote(order, |_| async { Ok(()) }).await.unwrap();
     let pasts = history::lineage(&pg_wal, Timeline(6)).unwrap();
     assert!(!pasts.contains(Timeline(2)) && !pasts.contains(Timeline(3)), "{pasts:?}");

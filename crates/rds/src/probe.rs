@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use cluster::rds::seen::Answer;
+use cluster::rds::observation::SqlStatus;
 use cluster::rds::{Instance, Policy};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ pub enum Failure {
 /// A server's response to a probe.
 pub struct Reply {
     /// What is reported to the other observers.
-    pub answer: Answer,
+    pub answer: SqlStatus,
     /// Whether its transactions are read-only. PostgreSQL commits a logical message even then.
     pub is_read_only: bool,
 }
@@ -122,7 +122,7 @@ impl Probe {
             let SimpleQueryMessage::Row(row) = message else { return None };
             let column = |n: usize| row.try_get(n).ok().flatten();
             let lag_ms = column(2).and_then(|ms| ms.parse::<i64>().ok()).map(|ms| ms.max(0).unsigned_abs());
-            let answer = Answer { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
+            let answer = SqlStatus { wrote: column(0)? == "f", lsn: column(1)?.parse().ok()?, lag_ms };
             Some(Reply { answer, is_read_only: column(3)? == "on" })
         });
         answer.ok_or_else(|| Failure::Trouble("its answer can't be read".into()))

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster::rds::InstanceId;
-use cluster::rds::seen::Description;
-use cluster::rds::step::Order;
+use cluster::rds::observation::Description;
+use cluster::rds::step::RdsRequest;
 
 use crate::{Datum, DbCluster, Error, Event, Point};
 
@@ -42,7 +42,7 @@ impl Aws {
         match *self.0 {}
     }
 
-    pub async fn order(&self, _: &Order, _: impl Fn() -> bool) -> Result<(), Error> {
+    pub async fn order(&self, _: &RdsRequest, _: impl Fn() -> bool) -> Result<(), Error> {
         match *self.0 {}
     }
 

@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use cluster::command::{Kind, Member, MemberState};
-use cluster::rds::seen::Panel;
+use cluster::rds::Observers;
 use cluster::report::{Leading, Report, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Term};
@@ -212,7 +212,7 @@ pub fn routes(
         members: seated.map(|(n, m)| member(state, n, m, reports.get(n), leading)).collect(),
         openings: if ctl.phase == Phase::Open { openings(&state.elections) } else { Vec::new() },
     };
-    if let Some(panel) = Panel::of(state, reports) {
+    if let Some(panel) = Observers::of(state, reports) {
         over_rds::complete(&mut routes, &panel);
     }
     routes

@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::requests::{Done, SwitchoverBody, TagsBody};
 use api::status::MemberStatus;
-use api::verbs::{Done, SwitchoverBody, TagsBody};
 use cluster::Durability;
 use drill::keys;
 use drill::keys::Keys;
-use drill::load::{Load, Manner, prepare};
+use drill::load::{Load, WriterOptions, prepare};
 use playground::fault::disk::Disk;
 use playground::fault::process::Target;
 use playground::fault::{disk, process};
 use playground::layout::{NODES, Options, PlannedNode};
-use playground::{Stage, StageError, dir_error};
+use playground::{LocalCluster, PlaygroundError, dir_error};
 
-use crate::options::Asked;
+use crate::options::RunOptions;
 
 /// Longest that a cluster may take to be whole after its fault has ended.
 pub const HEAL_LIMIT: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ const LOOK: Duration = Duration::from_millis(100);
 /// A cluster in a mode.
 pub struct Harness {
     /// It.
-    pub stage: Stage,
+    pub stage: LocalCluster,
     /// Its nodes' disks, in order.
     pub disks: Vec<Disk>,
     /// Its mode.
@@ -65,8 +65,8 @@ impl Harness {
     /// A new one, after what an earlier run left is gone.
     ///
     /// # Errors
-    /// Any `StageError`.
-    pub async fn up(asked: &Asked, mode: Durability) -> Result<Harness, StageError> {
+    /// Any `PlaygroundError`.
+    pub async fn up(asked: &RunOptions, mode: Durability) -> Result<Harness, PlaygroundError> {
         let dir = home(asked, mode);
         clear_away(&dir)?;
         let images = images(&dir);
@@ -86,7 +86,7 @@ impl Harness {
             isolate: true,
             store: None,
         };
-        let stage = Stage::up(&options).await?;
+        let stage = LocalCluster::up(&options).await?;
         let harness = Harness { stage, disks, mode, cells: 0, cascaded: None };
         let url = harness.url();
         let unhealthy = |why: String| harness.unhealthy(why);
@@ -101,8 +101,8 @@ impl Harness {
         self.stage.document().direct_url
     }
 
-    fn unhealthy(&self, why: String) -> StageError {
-        StageError::Unhealthy { waited: FLOW_LIMIT, why, dir: self.stage.plan.dir.display().to_string() }
+    fn unhealthy(&self, why: String) -> PlaygroundError {
+        PlaygroundError::Unhealthy { waited: FLOW_LIMIT, why, dir: self.stage.plan.dir.display().to_string() }
     }
 
     /// Numbers of this cell's clients.
@@ -116,11 +116,11 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn load(&mut self) -> Result<Loads, StageError> {
+    pub async fn load(&mut self) -> Result<Loads, PlaygroundError> {
         self.cells += 1;
         let limit = |client| if client % 2 == 0 { HASTY } else { PATIENT };
-        let manner = |client| Manner { client, pause: PAUSE, limit: limit(client) };
-        let manners: Vec<Manner> = self.clients().map(manner).collect();
+        let manner = |client| WriterOptions { client, pause: PAUSE, limit: limit(client) };
+        let manners: Vec<WriterOptions> = self.clients().map(manner).collect();
         let rows = Load::start_with(&self.url(), &manners).map_err(|e| self.unhealthy(e))?;
         let keys = Keys::start(&self.url(), self.cells, rows.began()).await;
         let keys = keys.map_err(|e| self.unhealthy(e))?;
@@ -133,7 +133,7 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn wait_until_writes_flow(&self, loads: &Loads) -> Result<(), StageError> {
+    pub async fn wait_until_writes_flow(&self, loads: &Loads) -> Result<(), PlaygroundError> {
         let (before, began) = (loads.rows.acknowledged(), Instant::now());
         while loads.rows.acknowledged() < before + FLOW {
             if began.elapsed() > FLOW_LIMIT {
@@ -149,14 +149,14 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn wait_whole(&self) -> Result<Status, StageError> {
+    pub async fn wait_whole(&self) -> Result<Status, PlaygroundError> {
         self.wait_whole_once().await?;
         tokio::time::sleep(LOOK * 5).await;
         self.wait_whole_once().await
     }
 
     /// A cascaded standby need not be in the commit rule, and may have fallen back to the primary.
-    async fn wait_whole_once(&self) -> Result<Status, StageError> {
+    async fn wait_whole_once(&self) -> Result<Status, PlaygroundError> {
         if self.cascaded.is_none() {
             return self.stage.wait_whole(HEAL_LIMIT).await;
         }
@@ -164,7 +164,11 @@ impl Harness {
         self.wait_until("a member does not stream", |s| s.writable && s.members.iter().all(well)).await
     }
 
-    async fn wait_until(&self, or_else: &str, holds: impl Fn(&Status) -> bool) -> Result<Status, StageError> {
+    async fn wait_until(
+        &self,
+        or_else: &str,
+        holds: impl Fn(&Status) -> bool,
+    ) -> Result<Status, PlaygroundError> {
         let began = Instant::now();
         while began.elapsed() < HEAL_LIMIT {
             if let Some(status) = self.stage.status().await.filter(&holds) {
@@ -179,9 +183,9 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn cascade_from(&mut self, upstream: &PlannedNode) -> Result<(), StageError> {
+    pub async fn cascade_from(&mut self, upstream: &PlannedNode) -> Result<(), PlaygroundError> {
         let other = self.roles().await?.1.into_iter().find(|n| n.name != upstream.name);
-        let other = other.ok_or_else(|| StageError::NoNode("second standby".into()))?.name;
+        let other = other.ok_or_else(|| PlaygroundError::NoNode("second standby".into()))?.name;
         self.tag_upstream(other.as_str(), upstream.name.as_str()).await?;
         self.cascaded = Some(other.to_string());
         let cascades = |_: &Status| !process::find(&self.stage, upstream, Target::Walsender).is_empty();
@@ -192,13 +196,13 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn end_cascade(&mut self) -> Result<(), StageError> {
+    pub async fn end_cascade(&mut self) -> Result<(), PlaygroundError> {
         let Some(node) = self.cascaded.take() else { return Ok(()) };
         self.tag_upstream(&node, "").await?;
         self.wait_whole().await.map(drop)
     }
 
-    async fn tag_upstream(&self, node: &str, upstream: &str) -> Result<(), StageError> {
+    async fn tag_upstream(&self, node: &str, upstream: &str) -> Result<(), PlaygroundError> {
         let body = TagsBody { upstream: Some(upstream.into()), ..TagsBody::default() };
         let path = format!("/v1/members/{node}/tags");
         let done: Result<Done, _> = self.stage.client().send("POST", &path, &body).await;
@@ -209,7 +213,7 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn roles(&self) -> Result<(PlannedNode, Vec<PlannedNode>), StageError> {
+    pub async fn roles(&self) -> Result<(PlannedNode, Vec<PlannedNode>), PlaygroundError> {
         let status = self.wait_whole().await?;
         let leads = |n: &&PlannedNode| status.leader.as_deref() == Some(n.name.as_str());
         let leader = self.stage.plan.data_nodes().find(leads).cloned();
@@ -222,7 +226,7 @@ impl Harness {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn hand_over_to(&self, node: &PlannedNode) -> Result<(), StageError> {
+    pub async fn hand_over_to(&self, node: &PlannedNode) -> Result<(), PlaygroundError> {
         for _ in 0..SWITCHOVER_TRIES {
             if self.roles().await?.0.name == node.name {
                 return Ok(());
@@ -238,7 +242,7 @@ impl Harness {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn down(self) -> Result<(), StageError> {
+    pub fn down(self) -> Result<(), PlaygroundError> {
         let dir = self.stage.plan.dir.clone();
         self.stage.down(false)?;
         drop(self.disks);
@@ -246,7 +250,7 @@ impl Harness {
     }
 }
 
-fn home(asked: &Asked, mode: Durability) -> PathBuf {
+fn home(asked: &RunOptions, mode: Durability) -> PathBuf {
     asked.dir.join(mode.to_string())
 }
 
@@ -255,9 +259,9 @@ fn images(dir: &Path) -> PathBuf {
 }
 
 /// Removes the cluster in `dir` and its disks, also after a run that was killed.
-fn clear_away(dir: &Path) -> Result<(), StageError> {
+fn clear_away(dir: &Path) -> Result<(), PlaygroundError> {
     disk::thaw(dir);
-    if let Ok(former) = Stage::open(dir) {
+    if let Ok(former) = LocalCluster::open(dir) {
         former.down(false)?;
     }
     disk::clear_away(dir);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cluster::Durability;
-use playground::StageError;
+use playground::PlaygroundError;
 use playground::fault::clock::Clock;
 use playground::fault::link::Direction;
 use playground::fault::process::{Frozen, Target};
@@ -46,12 +46,12 @@ enum ActiveFault {
 /// Chooses whom the cell hits, and makes ready what must be there before.
 ///
 /// # Errors
-/// Any `StageError`.
-pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, StageError> {
+/// Any `PlaygroundError`.
+pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, PlaygroundError> {
     let mut ready = None;
     if let Fault::Clock(_) = cell.fault {
         let (_, standbys) = harness.roles().await?;
-        let node = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
+        let node = standbys.first().cloned().ok_or_else(|| PlaygroundError::NoNode("standby".into()))?;
         let file = harness.stage.plan.dir.join(format!("{}.clock", node.name));
         let clock = Clock::new(&file)?;
         block_in_place(|| harness.stage.stop(&node));
@@ -62,7 +62,7 @@ pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, StageError
         ready = Some((clock, node));
     }
     let (leader, standbys) = harness.roles().await?;
-    let first = standbys.first().cloned().ok_or_else(|| StageError::NoNode("standby".into()))?;
+    let first = standbys.first().cloned().ok_or_else(|| PlaygroundError::NoNode("standby".into()))?;
     let by_role = if cell.role == Role::Standby { first } else { leader.clone() };
     let (clock, node) = ready.map_or((None, by_role), |(clock, node)| (Some(clock), node));
     let all = harness.stage.plan.data_nodes();
@@ -75,7 +75,7 @@ pub async fn victim(harness: &Harness, cell: &Cell) -> Result<Victim, StageError
 /// # Errors
 /// What kept it from being made, in words.
 pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(Instant, Instant), String> {
-    let words = |e: StageError| e.to_string();
+    let words = |e: PlaygroundError| e.to_string();
     // A client of the standby's, for the cell that ends one; the load has none there.
     let session = match (cell.fault, cell.role) {
         (Fault::Process(Target::Backend, _), Role::Standby) => reader(harness, &victim.node).await,
@@ -113,7 +113,7 @@ pub async fn inject(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<(
 
 fn begin(harness: &Harness, cell: &Cell, victim: &Victim) -> Result<ActiveFault, String> {
     let (stage, node) = (&harness.stage, &victim.node);
-    let words = |e: StageError| e.to_string();
+    let words = |e: PlaygroundError| e.to_string();
     let disk = || {
         let at = stage.plan.node_dir(node);
         harness.disks.iter().find(|d| d.at() == at).ok_or("the node has no disk of its own".to_string())

@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use cluster::Durability;
-use playground::{StageError, dir_error};
+use playground::{PlaygroundError, dir_error};
 use serde::{Deserialize, Serialize};
 
 use crate::cell::{Cell, all};
@@ -62,7 +62,7 @@ pub struct CellResult {
 ///
 /// # Errors
 /// `Folder`, when the file can't be read or is none of ours.
-pub fn read(path: &Path) -> Result<BTreeMap<String, CellResult>, StageError> {
+pub fn read(path: &Path) -> Result<BTreeMap<String, CellResult>, PlaygroundError> {
     if !path.exists() {
         return Ok(BTreeMap::new());
     }
@@ -76,7 +76,7 @@ pub fn read(path: &Path) -> Result<BTreeMap<String, CellResult>, StageError> {
 ///
 /// # Errors
 /// `Folder`.
-pub fn add(path: &Path, line: &CellResult) -> Result<(), StageError> {
+pub fn add(path: &Path, line: &CellResult) -> Result<(), PlaygroundError> {
     let text = serde_json::to_string(line).map_err(|e| dir_error(path)(e.into()))?;
     let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(dir_error(path))?;
     file.write_all((text + "\n").as_bytes()).map_err(dir_error(path))
@@ -86,7 +86,7 @@ pub fn add(path: &Path, line: &CellResult) -> Result<(), StageError> {
 ///
 /// # Errors
 /// `Folder`.
-pub fn write_table(path: &Path, lines: &BTreeMap<String, CellResult>) -> Result<(), StageError> {
+pub fn write_table(path: &Path, lines: &BTreeMap<String, CellResult>) -> Result<(), PlaygroundError> {
     fs::write(path, table(lines)).map_err(dir_error(path))
 }
 

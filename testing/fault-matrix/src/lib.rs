@@ -23,5 +23,5 @@ mod options;
 mod run;
 mod verify;
 
-pub use options::Asked;
+pub use options::RunOptions;
 pub use run::run;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Parser;
 use fault_matrix::ledger::Verdict;
-use fault_matrix::{Asked, run as run_matrix};
+use fault_matrix::{RunOptions, run as run_matrix};
 
 /// A cell failed.
 const LIMIT_NOT_MET: u8 = 3;
@@ -52,7 +52,7 @@ struct Args {
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
     let args = Args::parse();
-    let asked = Asked {
+    let asked = RunOptions {
         dir: args.dir.clone(),
         binary: Some(std::path::absolute(&args.binary)?),
         pg_bin: args.pg_bin.clone(),

@@ -7,7 +7,7 @@ use crate::cell::{Cell, all};
 
 /// What is to be run.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct RunOptions {
     /// Where clusters are made; each mode has a folder there.
     pub dir: PathBuf,
     /// Tanist's program; `None` is this one.
@@ -28,7 +28,7 @@ pub struct Asked {
     pub time: Option<Duration>,
 }
 
-impl Asked {
+impl RunOptions {
     /// The cells that are meant and not impossible.
     #[must_use]
     pub fn cells(&self) -> Vec<Cell> {

@@ -6,13 +6,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use playground::layout::find_postgres;
-use playground::{StageError, dir_error};
+use playground::{PlaygroundError, dir_error};
 use tokio::task::block_in_place;
 
 use crate::cell::Cell;
 use crate::harness::Harness;
 use crate::ledger::{CellResult, Verdict};
-use crate::options::Asked;
+use crate::options::RunOptions;
 use crate::verify::verify;
 use crate::{inject, ledger};
 
@@ -22,8 +22,8 @@ const AWAY_LIMIT: Duration = Duration::from_secs(30);
 /// Runs them; `tell` is told of each. Gives the lines of this run.
 ///
 /// # Errors
-/// Any `StageError` that leaves nothing to go on with.
-pub async fn run(asked: &Asked, tell: impl Fn(&str)) -> Result<Vec<CellResult>, StageError> {
+/// Any `PlaygroundError` that leaves nothing to go on with.
+pub async fn run(asked: &RunOptions, tell: impl Fn(&str)) -> Result<Vec<CellResult>, PlaygroundError> {
     let began = Instant::now();
     fs::create_dir_all(&asked.dir).map_err(dir_error(&asked.dir))?;
     let mut harness: Option<Harness> = None;
@@ -75,7 +75,11 @@ fn words(line: &CellResult) -> String {
 }
 
 /// One cell, on the cluster that there is if it has the right mode.
-async fn one(asked: &Asked, harness: &mut Option<Harness>, cell: &Cell) -> Result<CellResult, StageError> {
+async fn one(
+    asked: &RunOptions,
+    harness: &mut Option<Harness>,
+    cell: &Cell,
+) -> Result<CellResult, PlaygroundError> {
     if harness.as_ref().is_some_and(|s| s.mode != cell.mode)
         && let Some(other) = harness.take()
     {
@@ -106,7 +110,7 @@ async fn one(asked: &Asked, harness: &mut Option<Harness>, cell: &Cell) -> Resul
 }
 
 async fn played(harness: &mut Harness, cell: &Cell, line: &mut CellResult) -> Result<(), String> {
-    let before = |e: StageError| format!("before the fault: {e}");
+    let before = |e: PlaygroundError| format!("before the fault: {e}");
     let victim = inject::victim(harness, cell).await.map_err(before)?;
     if cell.needs_cascade() {
         harness.cascade_from(&victim.node).await.map_err(before)?;
@@ -145,7 +149,7 @@ async fn told(harness: &Harness, revision: u64, term: u64) -> (u64, Vec<String>)
     (last, events.iter().map(|e| format!("term {} {}: {}", e.term, e.by, e.what)).collect())
 }
 
-fn blank(asked: &Asked, cell: &Cell) -> CellResult {
+fn blank(asked: &RunOptions, cell: &Cell) -> CellResult {
     CellResult {
         cell: cell.id(),
         verdict: Verdict::Fail,
@@ -164,14 +168,14 @@ fn blank(asked: &Asked, cell: &Cell) -> CellResult {
 }
 
 /// `15.20`, as `postgres --version` says last but for the packager's words.
-fn version(asked: &Asked) -> Option<String> {
+fn version(asked: &RunOptions) -> Option<String> {
     let bin = asked.pg_bin.clone().or_else(find_postgres)?;
     let out = Command::new(bin.join("postgres")).arg("--version").output().ok()?;
     Some(String::from_utf8_lossy(&out.stdout).split_whitespace().nth(2)?.to_string())
 }
 
 /// Copies the logs of a cell that failed, for whoever looks into it.
-fn keep_logs(asked: &Asked, harness: Option<&Harness>, cell: &Cell) {
+fn keep_logs(asked: &RunOptions, harness: Option<&Harness>, cell: &Cell) {
     let Some(harness) = harness else { return };
     let to = asked.dir.join("failed").join(cell.id().replace('/', "-"));
     let _ = fs::create_dir_all(&to);

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use checker::law::one_at_a_time::{Answer, outlived};
-use checker::law::{ack_durable, append, no_resurrect, register};
-use checker::{Fate, History, Operation, gap};
+use checker::invariant::one_acker::{Acknowledgement, outlived};
+use checker::invariant::{ack_durable, append, no_resurrect, register};
+use checker::{CommitOutcome, History, Operation, gap};
 use cluster::Durability;
 use cluster::policy::Timing;
 use drill::load::read_back_of;
@@ -58,17 +58,18 @@ pub async fn verify(
     wrong.extend(members_differ(harness, &rows, &active).await?);
     let back = no_resurrect::resurrected(&rows, &active).len();
     tell(&mut wrong, back, "refused writes that are there");
-    let answers: Vec<Answer> = seen
-        .touches
-        .iter()
-        .filter(|t| t.fate == Fate::Acknowledged)
-        .map(|t| Answer { sent: t.sent, ended: t.ended, timeline: t.timeline })
-        .chain(seen.appends.iter().filter(|a| a.fate == Fate::Acknowledged).map(|a| Answer {
-            sent: a.sent,
-            ended: a.ended,
-            timeline: a.timeline,
-        }))
-        .collect();
+    let answers: Vec<Acknowledgement> =
+        seen.touches
+            .iter()
+            .filter(|t| t.fate == CommitOutcome::Acknowledged)
+            .map(|t| Acknowledgement { sent: t.sent, ended: t.ended, timeline: t.timeline })
+            .chain(
+                seen.appends
+                    .iter()
+                    .filter(|a| a.fate == CommitOutcome::Acknowledged)
+                    .map(|a| Acknowledgement { sent: a.sent, ended: a.ended, timeline: a.timeline }),
+            )
+            .collect();
     tell(&mut wrong, outlived(&answers).len(), "acknowledgements by a server that had been replaced");
     let lost = ack_durable::lost(&rows, &active);
     let lost_appends = append::lost(&seen.appends, &lists);
@@ -82,8 +83,8 @@ pub async fn verify(
         wrong.extend(append::impossible(&seen.appends, &lists).into_iter().take(WORDS));
     }
     Ok(Findings {
-        acknowledged: rows.with(Fate::Acknowledged).count(),
-        unknown: rows.with(Fate::Unknown).count(),
+        acknowledged: rows.with(CommitOutcome::Acknowledged).count(),
+        unknown: rows.with(CommitOutcome::Unknown).count(),
         deeds: answers.len(),
         lost: lost.len() + lost_appends.len(),
         away: gap::longest(&rows, from, to),
@@ -111,7 +112,7 @@ async fn members_differ(
             match read_back_of(&url, harness.clients()).await {
                 Ok(own) if own == *active => break,
                 Ok(own) if late => {
-                    let lacks = rows.with(Fate::Acknowledged).map(Operation::key);
+                    let lacks = rows.with(CommitOutcome::Acknowledged).map(Operation::key);
                     let lacks = lacks.filter(|k| active.contains(k) && !own.contains(k)).count();
                     let more = own.difference(active).count();
                     wrong.push(format!(

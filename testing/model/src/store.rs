@@ -355,9 +355,9 @@ impl Store {
 
     fn renamed_state(&self, s: &ClusterState, names: &[Index; NODES_MAX]) -> ClusterState {
         let index = |m: &MemberId| names[index_of(m) as usize];
-        let rule = |r: &cluster::Rule| {
+        let rule = |r: &cluster::SyncRule| {
             let standbys = r.standbys().iter().map(|m| member(index(m))).collect();
-            cluster::Rule::new(standbys, r.acks()).expect("as many standbys as before")
+            cluster::SyncRule::new(standbys, r.acks()).expect("as many standbys as before")
         };
         let mut out = s.clone();
         let old = (0..self.nodes).filter_map(|i| Some((i, s.members.get(&node(i))?.clone())));
@@ -451,15 +451,16 @@ fn index_of(member: &MemberId) -> Index {
     member.node.as_str().as_bytes()[1] - b'1'
 }
 
-fn rule_of(rule: Rule) -> cluster::Rule {
+fn rule_of(rule: Rule) -> cluster::SyncRule {
     if rule == Rule::LEADER_ONLY {
-        return cluster::Rule::leader_only();
+        return cluster::SyncRule::leader_only();
     }
     let standbys = (0..NODES_MAX as u8).filter(|i| rule.names(*i)).map(member).collect();
-    cluster::Rule::new(standbys, rule.acks().into()).expect("only rules that can be satisfied are asked for")
+    cluster::SyncRule::new(standbys, rule.acks().into())
+        .expect("only rules that can be satisfied are asked for")
 }
 
-fn short(rule: &cluster::Rule) -> Rule {
+fn short(rule: &cluster::SyncRule) -> Rule {
     if rule.is_leader_only() {
         return Rule::LEADER_ONLY;
     }

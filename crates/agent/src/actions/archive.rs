@@ -5,12 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::replica::{self, Replica};
 use cluster::report::ServerState;
 use cluster::{Lsn, NodeId, Term, Timeline};
 use failover::Event;
 use failover::forecast::may_discard;
-use postgres::perform::{Archived, CopyOrder, Hands, Means, Method};
+use host_config::replica::{self, Replica};
+use postgres::{Archived, CopyOrder, LocalServer, Method, ReplicaMethods};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -22,14 +22,14 @@ use crate::rpc::{Call, StorageCall, call_agent};
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 /// A host's `[replica]`, in the form that `postgres` takes.
-pub(crate) fn means(config: &Replica) -> Means {
+pub(crate) fn means(config: &Replica) -> ReplicaMethods {
     let method = |method: &replica::Method| match method {
         replica::Method::Basebackup => Method::Basebackup,
         replica::Method::Incremental => Method::Incremental(config.incremental_base.clone()),
         replica::Method::Pgbackrest => Method::Pgbackrest(config.pgbackrest.clone()),
         replica::Method::Command => Method::Command(config.command.clone()),
     };
-    Means {
+    ReplicaMethods {
         methods: config.methods.iter().map(method).collect(),
         limit: config.limit_s.map(Duration::from_secs),
         tablespaces: config.tablespaces.clone(),
@@ -39,7 +39,7 @@ pub(crate) fn means(config: &Replica) -> Means {
 }
 
 /// Keeps this member's archived position current for as long as the agent runs.
-pub(crate) async fn keep_position(local: Arc<Hands>, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep_position(local: Arc<LocalServer>, shared: Arc<Shared>, me: NodeId) {
     loop {
         shared.periodic.rest(Duration::ZERO).await;
         local.refresh_archive_gaps();
@@ -49,7 +49,7 @@ pub(crate) async fn keep_position(local: Arc<Hands>, shared: Arc<Shared>, me: No
     }
 }
 
-async fn update_position(local: &Hands, snapshot: &Snapshot, me: &NodeId) -> postgres::Result<()> {
+async fn update_position(local: &LocalServer, snapshot: &Snapshot, me: &NodeId) -> postgres::Result<()> {
     let leader = snapshot.state.ctl.leader.as_ref().map(|leader| &leader.node);
     let Some((report, _)) = leader.and_then(|node| snapshot.reports.get(node)) else { return Ok(()) };
     let Some((server, leading)) = report.server.as_ref().zip(report.leading.as_ref()) else { return Ok(()) };

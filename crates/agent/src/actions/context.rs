@@ -6,7 +6,7 @@ use cluster::Term;
 use failover::Event;
 use peers::Peers;
 use postgres::Error as PostgresError;
-use postgres::perform::{Hands, Means};
+use postgres::{LocalServer, ReplicaMethods};
 use store::Store;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -24,7 +24,7 @@ use crate::wal_witness::receiver::WalWitness;
 #[derive(Clone)]
 pub struct ActionContext {
     /// The own server.
-    pub local: Arc<Hands>,
+    pub local: Arc<LocalServer>,
     /// What a witness that keeps WAL has in its place.
     pub wal: Option<Arc<WalWitness>>,
     /// Other agents, who may have WAL for us.
@@ -40,7 +40,7 @@ pub struct ActionContext {
     /// Commands of the operator's.
     pub hooks: Hooks,
     /// How copies are made here, and how the WAL archive is read.
-    pub replica: Arc<Means>,
+    pub replica: Arc<ReplicaMethods>,
     /// Addresses that this host has while it leads.
     pub vips: VipManager,
     /// The store, to validate a promotion.
@@ -54,7 +54,10 @@ pub struct ActionContext {
 }
 
 impl ActionContext {
-    pub(crate) fn persist(&self, change: impl FnOnce(&mut cluster::Vows)) -> Result<(), PostgresError> {
+    pub(crate) fn persist(
+        &self,
+        change: impl FnOnce(&mut cluster::ElectionState),
+    ) -> Result<(), PostgresError> {
         self.durable_state.persist(change).map_err(|e| called_off(&e.to_string()))
     }
 

@@ -9,13 +9,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::local::{Promoting, Rebuild};
+use cluster::election_state::{Promoting, Rebuild};
 use cluster::report::{Progress, Recruited};
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lsn, MemberId, Position, Rule, Term, Time};
-use failover::{Event, Outcome, Setback};
+use cluster::{Action, ClusterState, Lsn, MemberId, Position, SyncRule, Term, Time};
+use failover::{ActionError, Event, Outcome};
 use postgres::Error as PostgresError;
-use postgres::perform::PromoteOrder;
+use postgres::PromoteOrder;
 use store::Store;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -71,18 +71,19 @@ impl Executor {
                 Ok(_) => tracing::info!(?action, "done"),
                 Err(why) => tracing::warn!(?action, %why, "failed"),
             }
-            context.local.note_deed(outcome.as_ref().err());
+            context.local.note_action(outcome.as_ref().err());
             if failover::retry::is_rebuild(&action) {
                 context.local.note_rebuild(outcome.as_ref().err());
             }
-            let setback = |e: PostgresError| Setback { why: e.to_string(), of_the_data: e.is_of_the_data() };
+            let setback =
+                |e: PostgresError| ActionError { why: e.to_string(), of_the_data: e.is_of_the_data() };
             context.tell_end(action, outcome.map_err(setback)).await;
         }));
     }
 }
 
 impl ActionContext {
-    async fn tell_end(&self, action: Action, outcome: Result<Outcome, Setback>) {
+    async fn tell_end(&self, action: Action, outcome: Result<Outcome, ActionError>) {
         self.tell(Event::Vows(Box::new(self.durable_state.vows())));
         match &self.wal {
             Some(wal) => self.tell(Event::Probed(Box::new(wal.look().await.server), None)),
@@ -171,7 +172,7 @@ impl ActionContext {
 
     /// Where nobody acknowledges it for long, somebody may have changed our roles' passwords: no standby could log in
     /// then, and no term would ever open.
-    async fn barrier(&self, rule: &Rule) -> Result<Lsn, PostgresError> {
+    async fn barrier(&self, rule: &SyncRule) -> Result<Lsn, PostgresError> {
         let mut proving = pin!(self.local.barrier(rule, BARRIER_LIMIT));
         if let Ok(proven) = timeout(ROLES_AFTER, &mut proving).await {
             return proven;

@@ -9,10 +9,10 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::host_config::Hooks as Config;
-use api::{HostConfig, status};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term};
+use host_config::Hooks as Config;
+use host_config::HostConfig;
 use rustix::process::{Pid, Signal, kill_process_group};
 use store::Store;
 use tokio::process::{Child, Command};
@@ -124,7 +124,7 @@ impl Hooks {
         let mut hook = Command::new(program);
         hook.args(arguments).args([event, role.word(), &state.cluster]).envs(self.fixed.iter().cloned());
         hook.env("TANIST_EVENT", event).env("TANIST_ROLE", role.word()).env("TANIST_LEADER", leader);
-        hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", status::why(state));
+        hook.env("TANIST_TERM", state.ctl.term.0.to_string()).env("TANIST_REASON", api::assess::why(state));
         // What it says goes where our own log goes.
         let child = hook.stdin(Stdio::null()).process_group(0).spawn();
         let mut group = Group(child.map_err(|e| format!("can't be run: '{program}': {e}"))?);

@@ -16,7 +16,7 @@ use api::routes::{Drained, Own, Routes, routes};
 use bytes::Bytes;
 use cluster::{ClusterState, Term};
 use failover::Event;
-use failover::lease::{Lease, Ticket};
+use failover::lease::{Lease, RequestId};
 use peers::Subscribers;
 use peers::subscribers::{LeaseAsk, Present};
 use tokio::time::timeout;
@@ -135,7 +135,7 @@ impl Routing {
 #[must_use]
 pub fn asked(said: &LeaseAsk) -> Option<Event> {
     let ask = Ask::from_bytes(&said.body)?;
-    Some(Event::LeaseAsked(Ticket { from: said.from, seq: ask.seq }))
+    Some(Event::LeaseAsked(RequestId { from: said.from, seq: ask.seq }))
 }
 
 fn is_drained(said: Option<&Bytes>, term: Term) -> bool {

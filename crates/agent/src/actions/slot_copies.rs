@@ -9,7 +9,7 @@ use std::time::Duration;
 use cluster::NodeId;
 use cluster::state::Phase;
 use peers::Peers;
-use postgres::perform::Hands;
+use postgres::LocalServer;
 use tokio::time::timeout;
 
 use crate::base::snapshot::{Shared, Snapshot};
@@ -19,7 +19,7 @@ use crate::rpc::{Call, call_agent};
 pub(crate) const ASK: Duration = Duration::from_secs(2);
 
 /// Runs as long as the agent does.
-pub(crate) async fn keep(local: Arc<Hands>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
+pub(crate) async fn keep(local: Arc<LocalServer>, peers: Peers, shared: Arc<Shared>, me: NodeId) {
     let mut said = None;
     loop {
         shared.periodic.rest(ASK).await;
@@ -32,12 +32,12 @@ pub(crate) async fn keep(local: Arc<Hands>, peers: Peers, shared: Arc<Shared>, m
 }
 
 /// Asks once more: the restart that follows may be meant for a slot that was made a moment ago.
-pub(crate) async fn before_restart(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) {
+pub(crate) async fn before_restart(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &NodeId) {
     // Without an answer, what was told before holds.
     let _ = timeout(ASK, follow(local, peers, snapshot, me)).await;
 }
 
-async fn follow(local: &Hands, peers: &Peers, snapshot: &Snapshot, me: &NodeId) -> Result<(), String> {
+async fn follow(local: &LocalServer, peers: &Peers, snapshot: &Snapshot, me: &NodeId) -> Result<(), String> {
     let state = &snapshot.state;
     let streams = snapshot.reports.get(me).and_then(|(report, _)| report.server.as_ref()?.streaming);
     let follows = state.ctl.phase == Phase::Open && streams == Some(state.ctl.term);

@@ -2,11 +2,11 @@
 //!
 //! Never changes a directory on the word of an older look: the source is asked again first.
 
-use cluster::local::Rebuild;
-use cluster::standby::{Deed, Sight};
+use cluster::election_state::Rebuild;
+use cluster::standby_cluster::{FollowAction, SourceServer};
 use cluster::{Term, Timeline};
 use failover::Event;
-use postgres::perform::{Access, CopyOrder};
+use postgres::{Access, CopyOrder};
 use postgres::{Error, Result};
 
 use super::context::ActionContext;
@@ -14,7 +14,7 @@ use crate::standby_cluster::{look_at, password};
 
 impl ActionContext {
     /// Carries out `Action::Track`.
-    pub(crate) async fn track(&self, term: Term, address: &str, deed: Deed) -> Result<()> {
+    pub(crate) async fn track(&self, term: Term, address: &str, deed: FollowAction) -> Result<()> {
         let state = self.view.state();
         let follows = state.standby().filter(|_| state.ctl.term == term);
         let source = &follows.ok_or_else(|| Error::CalledOff("the term has ended".into()))?.source;
@@ -23,13 +23,13 @@ impl ActionContext {
         self.local.set_access(Some(access.clone()));
         self.promise_to_follow(term)?;
         match deed {
-            Deed::Stream => self.stream(term, &access, address).await,
-            Deed::Restart => {
+            FollowAction::Stream => self.stream(term, &access, address).await,
+            FollowAction::Restart => {
                 self.local.stop_and_cut_off().await?;
                 self.local.follow(term, address).await
             }
-            Deed::Rewind => self.rewind_to(&access, address).await,
-            Deed::Clone => {
+            FollowAction::Rewind => self.rewind_to(&access, address).await,
+            FollowAction::Clone => {
                 let order = self.order(address, self.sight(&access, address).await.ok());
                 let copy = self.local.copy_from(order, |p| self.tell(Event::Progress(Some(p))));
                 // Such a failure comes before the old directory is touched.
@@ -45,11 +45,11 @@ impl ActionContext {
         }
     }
 
-    async fn sight(&self, access: &Access, address: &str) -> Result<Sight> {
+    async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
         look_at(&self.local, access, self.view.sysid(), address).await.map_err(Error::CalledOff)
     }
 
-    fn order<'a>(&'a self, address: &'a str, sight: Option<Sight>) -> CopyOrder<'a> {
+    fn order<'a>(&'a self, address: &'a str, sight: Option<SourceServer>) -> CopyOrder<'a> {
         CopyOrder { timeline: sight.map_or(Timeline(0), |s| s.lineage.timeline), ..self.copy_order(address) }
     }
 

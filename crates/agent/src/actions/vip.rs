@@ -7,10 +7,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
-use guard::address::is_here;
 use guard::client::Client as Guard;
 use guard::protocol::Hold;
+use guard::vip::is_here;
+use host_config::HostConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,6 +1,6 @@
 //! Actions on a witness that keeps WAL.
 
-use cluster::local::Rebuild;
+use cluster::election_state::Rebuild;
 use cluster::report::Recruited;
 use cluster::{Action, Lsn, Term};
 use failover::Outcome;

@@ -5,8 +5,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use cluster::command::Member;
 use cluster::lineage::term_of;
 use cluster::{ClusterState, Lsn, MemberId, NodeId, Position, Term};
-use postgres::perform::{Probe, SlotNeed, split_address};
-use postgres::{Error as PostgresError, WalEnd};
+use postgres::Error as PostgresError;
+use postgres::{Probe, SlotNeed, split_address};
+use wal::WalPosition;
 
 /// The newest agreed state, as this agent knows it.
 #[derive(Clone, Debug)]
@@ -62,7 +63,7 @@ impl ClusterView {
     /// C-1: the term of the timeline that owns the last complete record, by
     /// that record's start.
     #[must_use]
-    pub fn position_of(&self, end: &WalEnd) -> Option<Position> {
+    pub fn position_of(&self, end: &WalPosition) -> Option<Position> {
         let owner = end.lineage.owner_of(end.last_start);
         let state = self.state();
         // WAL of the cluster that we follow is of no term of ours.

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cluster::Vows;
+use cluster::ElectionState;
 
 /// The election state and its file, shared by the main loop and the actions.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl DurableState {
 
     /// What is promised, on disk.
     #[must_use]
-    pub fn vows(&self) -> Vows {
+    pub fn vows(&self) -> ElectionState {
         self.lock().vows().clone()
     }
 
@@ -41,7 +41,7 @@ impl DurableState {
     ///
     /// # Errors
     /// As `StateFile::write`; nothing is then promised anew.
-    pub fn persist(&self, change: impl FnOnce(&mut Vows)) -> Result<(), DurableStateError> {
+    pub fn persist(&self, change: impl FnOnce(&mut ElectionState)) -> Result<(), DurableStateError> {
         let mut file = self.lock();
         let mut vows = file.vows().clone();
         change(&mut vows);
@@ -67,7 +67,7 @@ const HEADER_BYTES: usize = 20;
 struct StateFile {
     file: File,
     seq: u64,
-    vows: Vows,
+    vows: ElectionState,
 }
 
 /// What may go wrong with the file.
@@ -112,8 +112,8 @@ impl StateFile {
         let file = options.open(path).map_err(io)?;
         if fresh || file.metadata().map_err(io)?.len() == 0 {
             file.write_all_at(&vec![0; 2 * SLOT_BYTES], 0).map_err(io)?;
-            let mut made = StateFile { file, seq: 0, vows: Vows::default() };
-            made.write(path, Vows::default())?;
+            let mut made = StateFile { file, seq: 0, vows: ElectionState::default() };
+            made.write(path, ElectionState::default())?;
             sync_folder(path).map_err(io)?;
             return Ok(made);
         }
@@ -128,7 +128,7 @@ impl StateFile {
 
     /// What is promised.
     #[must_use]
-    pub fn vows(&self) -> &Vows {
+    pub fn vows(&self) -> &ElectionState {
         &self.vows
     }
 
@@ -136,7 +136,7 @@ impl StateFile {
     ///
     /// # Errors
     /// `Io`; the older promises then stand, here and on disk.
-    pub fn write(&mut self, path: &Path, vows: Vows) -> Result<(), DurableStateError> {
+    pub fn write(&mut self, path: &Path, vows: ElectionState) -> Result<(), DurableStateError> {
         let io = |source| DurableStateError::Io { path: path.to_owned(), source };
         let body = serde_json::to_vec(&vows).map_err(|e| io(e.into()))?;
         if body.len() > SLOT_BYTES - HEADER_BYTES {
@@ -182,8 +182,8 @@ mod tests {
     use super::*;
     use cluster::Term;
 
-    fn promised(term: u64) -> Vows {
-        Vows { promise: Term(term), ..Vows::default() }
+    fn promised(term: u64) -> ElectionState {
+        ElectionState { promise: Term(term), ..ElectionState::default() }
     }
 
     #[test]

@@ -3,9 +3,9 @@
 
 use std::path::PathBuf;
 
-use api::HostConfig;
 use cluster::command::{Change, Command};
 use cluster::state::FIRST_LEVEL;
+use host_config::HostConfig;
 use os::durable;
 use postgres::RunAs;
 use store::Store;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use api::HostConfig;
 use cluster::command::Kind;
+use host_config::HostConfig;
 use postgres::{NodeDir, RunAs};
 
 /// Where the guard of this host listens.

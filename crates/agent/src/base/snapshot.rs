@@ -6,14 +6,15 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::assess::status_with;
 use api::proxies::ProxyStatus;
-use api::status::{EtcdStatus, status_with};
+use api::status::EtcdStatus;
 use cluster::health::Stalls;
-use cluster::rds::seen::Observation;
+use cluster::rds::observation::Observation;
 use cluster::report::Report;
 use cluster::{ClusterState, NodeId};
 use failover::Controller;
-use failover::forecast::Scene;
+use failover::forecast::ClusterSnapshot;
 use failover::rds::Ages;
 use peers::subscribers::Subscriber;
 use peers::{Bearer, Subscribers};
@@ -63,8 +64,8 @@ impl Snapshot {
 
     /// The input of the forecasts.
     #[must_use]
-    pub fn scene(&self) -> Scene<'_> {
-        Scene { state: &self.state, reports: &self.reports }
+    pub fn scene(&self) -> ClusterSnapshot<'_> {
+        ClusterSnapshot { state: &self.state, reports: &self.reports }
     }
 
     /// `/v1/status` without the list of proxies.

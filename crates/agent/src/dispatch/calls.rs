@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use api::certificates::HostCertificate;
 use bytes::Bytes;
 use cluster::{ClusterState, NodeId, Settings};
-use postgres::perform::{Hands, Judgement};
+use postgres::{LocalServer, Validation};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ use crate::standby_cluster::StandbyCluster;
 /// Routes each call to the part of the agent that answers it.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
-    pub local: Arc<Hands>,
+    pub local: Arc<LocalServer>,
     pub certificates: Arc<Certificates>,
     pub secrets: Arc<SecretManager>,
     pub standby: StandbyCluster,
@@ -127,7 +127,7 @@ impl Dispatcher {
     async fn judge(&self, settings: &Settings) -> Answer {
         if let Some(why) = self.proxy_objection(settings).await? {
             let refused = vec![format!("TAN0630: invalid proxy settings: {why}")];
-            return serde_json::to_value(Judgement { refused, restart: Vec::new() })
+            return serde_json::to_value(Validation { refused, restart: Vec::new() })
                 .map_err(|e| e.to_string());
         }
         let (local, mut asked) = (self.local.clone(), self.local.config());

@@ -8,7 +8,7 @@ use cluster::command::Kind;
 use cluster::policy::is_logical;
 use cluster::{ClusterState, NodeId, Settings};
 use failover::forecast::ALIVE_MS;
-use postgres::perform::Judgement;
+use postgres::Validation;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -61,7 +61,7 @@ pub(crate) async fn judge(
 }
 
 impl SettingsVerdict {
-    fn add(&mut self, node: &NodeId, said: Judgement) {
+    fn add(&mut self, node: &NodeId, said: Validation) {
         self.answered += 1;
         for why in said.refused {
             self.refused.entry(why).or_default().push(node.clone());

@@ -1,9 +1,9 @@
 //! Answers a proxy's requests about the cluster's `pg_hba.conf` rules.
 
-use api::HostConfig;
 use api::hba::{Condition, Request, Rules};
 use bytes::Bytes;
 use cluster::ClusterState;
+use host_config::HostConfig;
 use postgres::quote::literal;
 use postgres::sql::Sql;
 

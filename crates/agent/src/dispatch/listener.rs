@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::HostConfig;
 use bytes::Bytes;
 use cluster::NodeId;
 use cluster::report::Report;
 use failover::Event;
+use host_config::HostConfig;
 use peers::Kind as MessageKind;
 use store::Store;
 use store::embedded::Wire;

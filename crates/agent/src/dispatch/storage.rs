@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
-use postgres::perform::Hands;
+use host_config::HostConfig;
+use postgres::LocalServer;
 use postgres::unlogged;
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ const UNLOGGED_LIMIT: Duration = Duration::from_secs(2);
 /// Answers on the runtime of the actions, where waiting for a disk delays no heartbeat.
 pub(super) async fn answer(
     call: StorageCall,
-    local: Arc<Hands>,
+    local: Arc<LocalServer>,
     config: &HostConfig,
     runtime: &Handle,
 ) -> Answer {

@@ -4,9 +4,9 @@
 //! while nobody leads. Our own roles are nobody's to be through a proxy, but for those of
 //! links: a standby cluster comes that way.
 
-use api::HostConfig;
 use api::verifier::Known;
 use bytes::Bytes;
+use host_config::HostConfig;
 use postgres::quote::literal;
 use postgres::sql::{Sql, text};
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use api::host_config::ApiAccess;
+use host_config::ApiAccess;
 use peers::Identity;
 use peers::certs::COMMON_NAME;
 use rustls::ServerConfig;

@@ -2,14 +2,14 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::verbs::{Done, Problem};
+use api::requests::{Done, Problem};
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::{Change, Command, MemberState};
 use cluster::{ClusterState, NodeId};
-use failover::forecast::Unwise;
+use failover::forecast::ForecastError;
 use serde::de::DeserializeOwned;
 use store::SubmitError;
 
@@ -93,6 +93,6 @@ pub(super) fn parse_node(name: &str) -> Result<NodeId, Response> {
     NodeId::new(name).map_err(bad)
 }
 
-pub(super) fn unwise(e: Unwise) -> Response {
+pub(super) fn unwise(e: ForecastError) -> Response {
     problem(StatusCode::CONFLICT, e.code(), &e.to_string(), &e.advice())
 }

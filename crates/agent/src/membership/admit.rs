@@ -13,12 +13,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
-use api::host_config::check_address;
 use bytes::Bytes;
 use cluster::address::host_of;
 use cluster::command::{Addresses, Change, Command, Kind, Tags};
 use cluster::{ClusterState, NodeId};
+use host_config::HostConfig;
+use host_config::check_address;
 use os::is_loopback;
 use peers::{Authorities, Guest, identity};
 use postgres::Secrets;

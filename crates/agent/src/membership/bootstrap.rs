@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use api::HostConfig;
 use api::standby::Link;
+use cluster::command::StandbyChange;
 use cluster::command::{Change, Command, Kind};
-use cluster::standby::Step;
+use host_config::HostConfig;
 use store::embedded::Start;
 use store::{Store, SubmitError};
 use wal::control_file::ControlFile;
@@ -79,7 +79,9 @@ pub async fn claim(config: &HostConfig, store: &Store) {
         rds,
     };
     let change = match link {
-        Some(Link { source, .. }) => Change::Standby(Step::Begin { claim: Box::new(change), source }),
+        Some(Link { source, .. }) => {
+            Change::Standby(StandbyChange::Begin { claim: Box::new(change), source })
+        }
         None => change,
     };
     let command = Command { at_ms: clock::unix_ms(), by: config.name.clone(), change };

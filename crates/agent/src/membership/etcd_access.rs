@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use api::store_config::{Kind, Store};
+use host_config::store::{Kind, Store};
 use os::durable;
 use postgres::RunAs;
 use serde::{Deserialize, Serialize};

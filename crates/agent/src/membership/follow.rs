@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::HostConfig;
-use api::address_book::{self, AddressBook};
 use cluster::command::{Member, MemberState};
 use cluster::{ClusterState, NodeId};
+use host_config::HostConfig;
+use host_config::address_book::{self, AddressBook};
 use os::durable;
 use peers::Peers;
+use postgres::LocalServer;
 use postgres::RunAs;
-use postgres::perform::Hands;
 use store::Store;
 
 use crate::base::level;
 use crate::standby_cluster;
 
 /// Connections and configuration follow what is agreed.
-pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<Hands>, config: HostConfig) {
+pub(crate) async fn follow_members(store: Store, peers: Peers, local: Arc<LocalServer>, config: HostConfig) {
     let (mut state, mut health) = (store.watch(), store.watch_health());
     let (mut book, mut level) = (config.address_book(), level::noted(&config));
     loop {

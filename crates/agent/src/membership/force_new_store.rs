@@ -9,9 +9,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use api::HostConfig;
 use cluster::{ClusterState, NodeId};
-use failover::forecast::Founding;
+use failover::forecast::NewStoreForecast;
+use host_config::HostConfig;
 use os::durable;
 use peers::Peers;
 use store::{Store, embedded};
@@ -72,7 +72,7 @@ pub async fn found(
     config: &HostConfig,
     peers: &Peers,
     store: &Store,
-    founding: &Founding,
+    founding: &NewStoreForecast,
 ) -> Result<(), ForceNewStoreError> {
     let me = &config.name;
     let disagrees = |node: &NodeId| {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use api::HostConfig;
 use bytes::Bytes;
+use cluster::StoreRelation;
 use cluster::command::{Addresses, Change, Command, Member, MemberState};
-use cluster::refounded::Store as StoreRelation;
 use cluster::{ClusterState, NodeId, StoreId};
+use host_config::HostConfig;
 use peers::Peers;
 use serde::{Deserialize, Serialize};
 use store::record::Unfit;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use api::{HostConfig, store_config};
 use cluster::ClusterState;
+use host_config::HostConfig;
 use peers::{Kind as MessageKind, Peers};
 use store::embedded::{self, DiskError, Outgoing, Start, Wire};
 use store::{Store, etcd};
@@ -18,7 +18,7 @@ pub(crate) type Opened = (Store, Option<Wire>);
 
 /// How `store` reaches the etcd that is configured.
 #[must_use]
-pub(crate) fn access(configured: &store_config::Store) -> etcd::Config {
+pub(crate) fn access(configured: &host_config::store::Store) -> etcd::Config {
     let of = configured.clone();
     etcd::Config {
         endpoints: of.endpoints,

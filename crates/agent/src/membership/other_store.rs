@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api::HostConfig;
 use cluster::ClusterState;
+use cluster::StoreRelation;
 use cluster::command::{Change, Command};
-use cluster::refounded::Store as StoreRelation;
 use cluster::report::Report;
 use guard::client::Client as Guard;
+use host_config::HostConfig;
 use store::Store;
 
 use super::retired_store::{RetiredStore, retire};

@@ -12,9 +12,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
 use cluster::{ClusterState, StoreId};
 use failover::forecast::HEARD_MS;
+use host_config::HostConfig;
 use peers::Peers;
 use store::Store;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use api::HostConfig;
 use cluster::{ClusterState, StoreId};
+use host_config::HostConfig;
 use os::durable;
 use serde::{Deserialize, Serialize};
 

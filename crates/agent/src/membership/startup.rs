@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api::HostConfig;
 use guard::client::Client as Guard;
+use host_config::HostConfig;
 use peers::Peers;
 use store::Store;
 use store::embedded::{DiskError, Start, Wire};

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster::Time;
-use failover::speech::STALL_LIMIT;
+use failover::STALL_LIMIT;
 
 use crate::base::clock;
 use crate::base::cluster_view::ClusterView;

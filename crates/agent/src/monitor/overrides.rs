@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use postgres::Error;
-use postgres::perform::Hands;
+use postgres::LocalServer;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::runtime::Handle;
@@ -21,7 +21,7 @@ const LOOK: Timespec = Timespec { tv_sec: 10, tv_nsec: 0 };
 const LOOK_BLIND: Duration = Duration::from_millis(200);
 
 /// Starts the thread; it ends with the agent.
-pub fn watch(local: Arc<Hands>, runtime: Handle) {
+pub fn watch(local: Arc<LocalServer>, runtime: Handle) {
     let watching = move || {
         let files = ["postgresql.auto.conf", "postgresql.conf"].map(|name| local.site().dir.conf(name));
         let look = || files.each_ref().map(|file| written_at(file));

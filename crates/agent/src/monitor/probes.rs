@@ -11,7 +11,7 @@ use failover::replay::is_urgent;
 use guard::log::wait_until_written;
 use guard::protocol::Event as GuardEvent;
 use guard::tree;
-use postgres::perform::{Hands, Probe};
+use postgres::{LocalServer, Probe};
 use store::Store;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -47,7 +47,7 @@ type Events = mpsc::UnboundedSender<Event>;
 
 /// Probes the own server, now and then or when asked.
 pub async fn probe(
-    local: Arc<Hands>,
+    local: Arc<LocalServer>,
     (view, shared): (ClusterView, Arc<Shared>),
     events: Events,
     again: Arc<Notify>,
@@ -123,10 +123,10 @@ async fn answers(address: &str) -> bool {
     timeout(LOOK_LIMIT, asking).await.ok().flatten().is_some()
 }
 
-/// Hands the deadline to the guard each time the loop turned, which is also the
+/// LocalServer the deadline to the guard each time the loop turned, which is also the
 /// sign of life by which the guard knows the agent. Before the loop turns for
 /// the first time, which may take days while there is no seat, being here is one.
-pub async fn arm(local: Arc<Hands>, mut deadline: watch::Receiver<Option<Time>>) {
+pub async fn arm(local: Arc<LocalServer>, mut deadline: watch::Receiver<Option<Time>>) {
     let (mut turns, mut armed) = (false, None::<Instant>);
     loop {
         tokio::select! {
@@ -193,7 +193,7 @@ pub async fn read_store(store: Store, asked: Arc<Notify>, events: Events) {
 }
 
 /// Slots on every member, and our roles on the primary.
-pub async fn maintain_slots_and_roles(local: Arc<Hands>, view: ClusterView, shared: Arc<Shared>) {
+pub async fn maintain_slots_and_roles(local: Arc<LocalServer>, view: ClusterView, shared: Arc<Shared>) {
     let mut last_failure = None;
     loop {
         // Whoever is being cloned waits for its slot.

@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use api::HostConfig;
 use cluster::command::Kind;
 use cluster::report::{ServerState, WalTrust};
 use failover::Event;
+use host_config::HostConfig;
+use postgres::LocalServer;
 use postgres::RunAs;
-use postgres::perform::Hands;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use store::Store;
@@ -58,7 +58,7 @@ pub(crate) fn check_store(config: &HostConfig, start: &Start) -> Start {
 /// Keeps the stamps of the WAL and of the embedded store up to date until the agent ends.
 pub(crate) fn watch(
     config: &HostConfig,
-    local: &Arc<Hands>,
+    local: &Arc<LocalServer>,
     (store, shared): (&Store, &Arc<Shared>),
     events: &Events,
     runtime: &Handle,
@@ -87,7 +87,7 @@ async fn watch_store(files: Files, store: Store) {
 /// Checks the WAL's stamp once a round and whenever the cluster state changes.
 async fn watch_wal(
     config: HostConfig,
-    local: Arc<Hands>,
+    local: Arc<LocalServer>,
     (store, shared): (Store, Arc<Shared>),
     events: Events,
 ) {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cluster::NodeId;
 use cluster::rds::InstanceId;
-use cluster::rds::seen::Description;
+use cluster::rds::observation::Description;
 use tokio::time::sleep;
 
 use super::Observer;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster::rds::seen::Panel;
-use cluster::rds::step::{Deed, Order, Step};
+use cluster::rds::Observers;
+use cluster::rds::step::{RdsAction, RdsRequest, Step};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
+use failover::rds::reconcile;
 use failover::rds::replica::with_default_storage;
-use failover::rds::upkeep;
 use rds::Error;
 use tokio::time::sleep;
 
@@ -22,7 +22,7 @@ const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_sec
 const RECORDS_MAX: u32 = 5;
 
 /// An order that was given recently, RDS's answer, and when that came.
-type RecentOrder = (Order, Result<(), Error>, Instant);
+type RecentOrder = (RdsRequest, Result<(), Error>, Instant);
 
 impl Observer {
     /// For the observer whose `Try` made `state`.
@@ -39,11 +39,11 @@ impl Observer {
         };
         let is_wanted = || {
             let snapshot = self.shared.aged();
-            let is_back = Panel::of(&snapshot.state, &snapshot.reports)
+            let is_back = Observers::of(&snapshot.state, &snapshot.reports)
                 .is_some_and(|panel| panel.writes(&fleet.primary));
             is_ours(&self.store.state()) && (state.ctl.asked || !is_back)
         };
-        let order = Order { id: candidate.id.clone(), deed: Deed::Promote(days) };
+        let order = RdsRequest { id: candidate.id.clone(), deed: RdsAction::Promote(days) };
         let step = match self.aws.order(&order, is_wanted).await {
             Ok(()) => Step::Ordered(order),
             // A later try may be refused just because an earlier one is being carried out.
@@ -64,9 +64,10 @@ impl Observer {
             if snapshot.state.ctl.phase != Phase::Elected {
                 self.trouble(&name, "promotion", None);
             }
-            let panel =
-                Panel::of(&snapshot.state, &snapshot.reports).filter(|p| upkeep::is_ours(p, &self.me, &name));
-            let due = panel.map(|panel| upkeep::orders(&panel, &self.described(), &name)).unwrap_or_default();
+            let panel = Observers::of(&snapshot.state, &snapshot.reports)
+                .filter(|p| reconcile::is_ours(p, &self.me, &name));
+            let due =
+                panel.map(|panel| reconcile::orders(&panel, &self.described(), &name)).unwrap_or_default();
             given.retain(|(_, answer, at)| at.elapsed() < if answer.is_ok() { AGAIN.0 } else { AGAIN.1 });
             let refusal = due.iter().find_map(|order| answer_to(order, &given)?.clone().err());
             let Some(order) = next_order(&due, &given) else {
@@ -98,13 +99,13 @@ impl Observer {
     }
 }
 
-fn answer_to<'a>(order: &Order, given: &'a [RecentOrder]) -> Option<&'a Result<(), Error>> {
+fn answer_to<'a>(order: &RdsRequest, given: &'a [RecentOrder]) -> Option<&'a Result<(), Error>> {
     given.iter().find(|(other, ..)| other == order).map(|(_, answer, _)| answer)
 }
 
 /// RDS does one thing at a time: an accepted order is waited for, and one that is refused for good is skipped.
-fn next_order(due: &[Order], given: &[RecentOrder]) -> Option<Order> {
-    let refusal = |order: &Order| answer_to(order, given)?.as_ref().err();
+fn next_order(due: &[RdsRequest], given: &[RecentOrder]) -> Option<RdsRequest> {
+    let refusal = |order: &RdsRequest| answer_to(order, given)?.as_ref().err();
     // A replica with default storage is better than none.
     let fallbacks = due
         .iter()
@@ -121,13 +122,13 @@ mod tests {
 
     use super::*;
 
-    fn creation(kind: Option<&str>) -> Order {
+    fn creation(kind: Option<&str>) -> RdsRequest {
         let storage = Storage { kind: kind.map(Into::into), ..Storage::default() };
         let shape = Shape { storage, deletion_protection: true, ..Shape::default() };
-        Order { id: InstanceId::parse("shop-t2", "east"), deed: Deed::Create("near".into(), shape) }
+        RdsRequest { id: InstanceId::parse("shop-t2", "east"), deed: RdsAction::Create("near".into(), shape) }
     }
 
-    fn refused(order: Order, code: &str) -> RecentOrder {
+    fn refused(order: RdsRequest, code: &str) -> RecentOrder {
         let why =
             Error::Refused { call: "", region: String::new(), code: code.into(), message: String::new() };
         (order, Err(why), Instant::now())

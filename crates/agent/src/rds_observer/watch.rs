@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::NodeId;
-use cluster::rds::seen::{Answer, Description, NOT_FOUND, REACH_MS, Said, Sighting};
+use cluster::rds::observation::{
+    AwsStatus, Description, InstanceObservation, NOT_FOUND, REACH_MS, SqlStatus,
+};
 use cluster::rds::status::BACKING_UP;
-use cluster::rds::{Instance, InstanceId, Policy, Standing};
+use cluster::rds::{Instance, InstanceId, InstanceMembership, Policy};
 use cluster::state::Phase;
 use failover::rds::events::{Backups, Stage, is_backing_up};
 use failover::rds::replica::{exclusion, undescribed};
@@ -52,10 +54,10 @@ enum Events {
 #[derive(Default)]
 pub(super) struct Watch {
     silent: Duration,
-    answer: Option<(Answer, Instant)>,
+    answer: Option<(SqlStatus, Instant)>,
     moved: Option<Instant>,
     recovering: Option<Instant>,
-    described: Option<(Description, Said, Instant)>,
+    described: Option<(Description, AwsStatus, Instant)>,
     backups: Backups,
     /// If this is the primary, the read replicas that RDS lists for it and that are outside the cluster.
     pub listed: Vec<Description>,
@@ -68,11 +70,11 @@ pub(super) struct Watch {
 
 impl Watch {
     /// As of now, `passed` after the last.
-    pub fn sighting(&mut self, passed: Duration) -> Sighting {
+    pub fn sighting(&mut self, passed: Duration) -> InstanceObservation {
         if !self.is_preparing {
             self.silent += passed.min(TURN_MAX);
         }
-        Sighting {
+        InstanceObservation {
             silent_ms: ms(self.silent),
             answer: self.answer.map(|(answer, at)| (answer, ms(at.elapsed()))),
             moved_ms: self.moved.map(|at| ms(at.elapsed())),
@@ -122,7 +124,9 @@ impl Observer {
     /// By SQL, for ever.
     pub(super) async fn probe(self: Arc<Self>, name: NodeId) {
         loop {
-            match self.agreed(&name).filter(|(i, _)| i.standing == Standing::Serving && !i.address.is_empty())
+            match self
+                .agreed(&name)
+                .filter(|(i, _)| i.standing == InstanceMembership::Serving && !i.address.is_empty())
             {
                 Some(agreed) => {
                     if let Err(failure) = self.keep_asking(&name, agreed).await {
@@ -182,7 +186,7 @@ impl Observer {
                 )
             {
                 let is_missed = found.status == NOT_FOUND
-                    && (instance.was_tried || matches!(instance.standing, Standing::Deposed(_)));
+                    && (instance.was_tried || matches!(instance.standing, InstanceMembership::Deposed(_)));
                 misses = if is_missed { misses + 1 } else { 0 };
                 if !(1..MISSES_MAX).contains(&misses) {
                     let said = self.said(&name, &found, &events, ms(began.elapsed())).await;
@@ -195,8 +199,10 @@ impl Observer {
 
     async fn find(&self, instance: &Instance) -> Result<Description, Error> {
         let renamed = match instance.standing {
-            Standing::Deposed(term) => Some(instance.id.deposed(term)).filter(|id| *id != instance.id),
-            Standing::Serving | Standing::Wanted | Standing::Orphan => None,
+            InstanceMembership::Deposed(term) => {
+                Some(instance.id.deposed(term)).filter(|id| *id != instance.id)
+            }
+            InstanceMembership::Serving | InstanceMembership::Wanted | InstanceMembership::Orphan => None,
         };
         for id in renamed.iter().chain([&instance.id]) {
             match self.aws.instance(id).await {
@@ -239,9 +245,9 @@ impl Observer {
     }
 
     /// CloudWatch is asked only where SQL leaves a question open. `steady_ms` is a monotonic time.
-    async fn said(&self, name: &NodeId, found: &Description, events: &Events, steady_ms: u64) -> Said {
+    async fn said(&self, name: &NodeId, found: &Description, events: &Events, steady_ms: u64) -> AwsStatus {
         let (id, multi_az, now_ms) = (&found.instance.id, found.instance.shape.multi_az, clock::unix_ms());
-        let mut said = Said { status: found.status.clone(), multi_az, ..Said::default() };
+        let mut said = AwsStatus { status: found.status.clone(), multi_az, ..AwsStatus::default() };
         said.excluded = self.excluded(name, found);
         said.events_unknown = !matches!(events, Events::Read(_));
         let (silent, answer) = self.watch(name, |w| (w.silent, w.answer));

@@ -12,12 +12,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::HostConfig;
-use api::certificates::{Believed, HostCertificate};
+use api::certificates::{HostCertificate, TrustedCa};
 use cluster::NodeId;
 use cluster::address::host_of;
+use host_config::HostConfig;
 use peers::{Authorities, Identity, Peers, certs, identity};
-use postgres::perform::Hands;
+use postgres::LocalServer;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -41,7 +41,7 @@ pub(crate) struct Certificates {
     pub config: HostConfig,
     pub identity: Identity,
     pub peers: Peers,
-    pub local: Arc<Hands>,
+    pub local: Arc<LocalServer>,
     pub shared: Arc<Shared>,
     /// One change of the files at a time.
     pub turn: Mutex<()>,
@@ -201,7 +201,7 @@ impl Certificates {
     pub fn tell(&self) -> Result<HostCertificate, String> {
         let (_, until_ms) = identity::validity_ms(&self.config.tls.cert).map_err(|e| e.to_string())?;
         let all = Authorities::load(&self.config.tls.ca).map_err(|e| e.to_string())?;
-        let believed = all.all().map(|(print, known)| Believed {
+        let believed = all.all().map(|(print, known)| TrustedCa {
             print: print.clone(),
             name: known.name().to_string(),
             until_ms: known.until_ms,

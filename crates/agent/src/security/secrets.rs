@@ -13,13 +13,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use api::HostConfig;
 use cluster::NodeId;
 use cluster::command::Kind;
+use host_config::HostConfig;
 use os::durable;
 use peers::Peers;
-use postgres::perform::{Hands, Superuser};
 use postgres::{Keyring, RunAs, Secrets};
+use postgres::{LocalServer, Superuser};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::Mutex;
@@ -127,7 +127,7 @@ pub(crate) fn strong_token(file: &std::path::Path) -> Result<String, String> {
 /// Answers what is asked about them.
 pub(crate) struct SecretManager {
     pub secret_store: Arc<SecretStore>,
-    pub local: Arc<Hands>,
+    pub local: Arc<LocalServer>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
     /// One change at a time; and who may give us all of them, where we have none that is good.

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use api::HostConfig;
+use host_config::HostConfig;
 use os::durable;
 use peers::{Bearer, Identity, PeersError, identity};
 use postgres::config::Tls;

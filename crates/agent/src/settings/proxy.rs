@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use api::HostConfig;
 use api::settings::proxy::{self, Lines};
+use host_config::HostConfig;
 use os::durable;
 use postgres::RunAs;
 use store::Store;

@@ -19,10 +19,10 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use api::standby::Link;
-use api::{HostConfig, host_file};
 use cluster::NodeId;
 use cluster::command::Kind;
 use cluster::rds::Fleet;
+use host_config::{HostConfig, file};
 use os::durable;
 use peers::Authorities;
 use peers::certs::{self, Authority};
@@ -34,7 +34,7 @@ use crate::membership::etcd_access::EtcdAccess;
 use crate::security::{secrets, token};
 
 pub use join::{join, renew};
-pub use layout::{Place, Ports};
+pub use layout::{HostLayout, Ports};
 
 /// Name of the configuration in its folder.
 pub const CONFIG: &str = "tanist.toml";
@@ -131,7 +131,7 @@ pub enum HostError {
     Postgres(#[from] postgres::Error),
     /// The configuration.
     #[error(transparent)]
-    Config(#[from] api::host_config::ConfigError),
+    Config(#[from] host_config::ConfigError),
 }
 
 impl From<os::Error> for HostError {
@@ -152,7 +152,7 @@ pub(crate) struct SharedFiles {
 ///
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
-pub fn init(place: &Place, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
+pub fn init(place: &HostLayout, cluster: &str, name: &NodeId) -> Result<PathBuf, HostError> {
     found(place, cluster, (name, Kind::Data), b"", None)
 }
 
@@ -160,7 +160,12 @@ pub fn init(place: &Place, cluster: &str, name: &NodeId) -> Result<PathBuf, Host
 ///
 /// # Errors
 /// As `init`.
-pub fn init_standby(place: &Place, cluster: &str, name: &NodeId, link: &Link) -> Result<PathBuf, HostError> {
+pub fn init_standby(
+    place: &HostLayout,
+    cluster: &str,
+    name: &NodeId,
+    link: &Link,
+) -> Result<PathBuf, HostError> {
     if cluster == link.source.cluster {
         return Err(HostError::Link(format!(
             "it leads to '{cluster}'; give this one another name, with --cluster"
@@ -183,7 +188,7 @@ pub fn init_standby(place: &Place, cluster: &str, name: &NodeId, link: &Link) ->
 /// # Errors
 /// As `init`.
 pub fn init_over_rds(
-    place: &Place,
+    place: &HostLayout,
     cluster: &str,
     name: &NodeId,
     fleet: &Fleet,
@@ -193,7 +198,7 @@ pub fn init_over_rds(
 
 /// With `first` as the cluster's first settings or its fleet, while somebody else still listens on the port `taken`.
 fn found(
-    place: &Place,
+    place: &HostLayout,
     cluster: &str,
     (name, kind): (&NodeId, Kind),
     first: &[u8],
@@ -243,7 +248,7 @@ fn settle(
         durable::replace(bootstrap, first, own)?;
     }
     let path = dir.join(CONFIG);
-    durable::replace(&path, host_file::text(config).as_bytes(), own)?;
+    durable::replace(&path, file::text(config).as_bytes(), own)?;
     Ok(path)
 }
 
@@ -271,10 +276,10 @@ mod tests {
     use crate::secret_rotation::state::{KnownSecrets, SecretSet};
     use std::os::unix::fs::PermissionsExt;
 
-    pub(crate) fn place(at: &Path) -> Place {
+    pub(crate) fn place(at: &Path) -> HostLayout {
         let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let ports = Ports { api: free(), peers: free(), postgres: free(), write: free(), read: free() };
-        Place {
+        HostLayout {
             address: "127.0.0.1".into(),
             dir: at.join("etc"),
             data_dir: at.join("var"),
@@ -323,7 +328,7 @@ mod tests {
         for address in
             ["192.0.2.1", "2001:db8::1", "no.such.host.invalid", "a b", "0.0.0.0", "localhost:5432"]
         {
-            let place = Place { address: address.into(), ..place(at.path()) };
+            let place = HostLayout { address: address.into(), ..place(at.path()) };
             let why = init(&place, "shop", &name).unwrap_err().to_string();
             assert!(why.starts_with("TAN0037"), "{why}");
         }

@@ -4,10 +4,10 @@
 
 use std::net::TcpListener;
 
-use api::HostConfig;
-use api::host_config::{each, host_port};
 use cluster::address::host_of;
 use cluster::command::Kind;
+use host_config::HostConfig;
+use host_config::{each, host_port};
 use postgres::{Programs, Secrets};
 
 use super::host::HostError;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use api::HostConfig;
 use api::vitals::{Disk, Process, Server, Store as StoreVitals, Vitals};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
-use postgres::perform::Hands;
-use postgres::perform::vitals::Gauge;
+use host_config::HostConfig;
+use postgres::LocalServer;
+use postgres::stats::StatsReader;
 use rustix::time::{ClockId, clock_gettime};
 use store::{Health, Store};
 use tokio::sync::Mutex;
@@ -45,12 +45,12 @@ pub const SIZE_EVERY: (Duration, u32) = (Duration::from_secs(60), 50);
 /// Measures.
 pub struct StatsCollector {
     config: HostConfig,
-    local: Arc<Hands>,
+    local: Arc<LocalServer>,
     shared: Arc<Shared>,
     store: Store,
     started_ms: u64,
     last: Mutex<Option<Measured>>,
-    gauge: Mutex<Option<Gauge>>,
+    gauge: Mutex<Option<StatsReader>>,
     /// A look at the disk is under way, which may take for ever.
     looking: Arc<AtomicBool>,
     size: Arc<Size>,
@@ -73,7 +73,12 @@ struct Size {
 impl StatsCollector {
     /// One that has measured nothing yet.
     #[must_use]
-    pub fn new(config: &HostConfig, local: Arc<Hands>, shared: Arc<Shared>, store: Store) -> StatsCollector {
+    pub fn new(
+        config: &HostConfig,
+        local: Arc<LocalServer>,
+        shared: Arc<Shared>,
+        store: Store,
+    ) -> StatsCollector {
         StatsCollector {
             config: config.clone(),
             local,
@@ -94,7 +99,7 @@ impl StatsCollector {
         }
         loop {
             sleep(READY_EVERY).await;
-            if self.gauge.lock().await.as_ref().is_none_or(Gauge::is_closed) {
+            if self.gauge.lock().await.as_ref().is_none_or(StatsReader::is_closed) {
                 let _ = timeout(SERVER_LIMIT, self.ask()).await;
             }
         }
@@ -285,7 +290,7 @@ mod tests {
         let names: Vec<&String> = parts.iter().flat_map(|p| p.as_object().unwrap().keys()).collect();
         assert!(names.len() > 30, "{names:?}");
         for version in &TABLE {
-            let question = postgres::perform::vitals::question(version);
+            let question = postgres::stats::question(version);
             for name in names.iter().filter(|n| !OURS.contains(&n.as_str())) {
                 assert!(question.contains(&format!("'{name}', ")), "{name} in {question}");
             }

@@ -135,7 +135,7 @@ fn described(span: &Span, id: &[u8], number: usize, state: &ClusterState, term: 
 mod tests {
     use std::collections::BTreeSet;
 
-    use cluster::{Lsn, MemberId, Position, Rule, Timeline};
+    use cluster::{Lsn, MemberId, Position, SyncRule, Timeline};
 
     use super::*;
 
@@ -155,7 +155,7 @@ mod tests {
                     leader: n2.node.clone(),
                     position: Position { term: Term(1), lsn: Lsn(7) },
                     evidence: vec![],
-                    rule: Rule::leader_only(),
+                    rule: SyncRule::leader_only(),
                     planned: false,
                 },
             ),

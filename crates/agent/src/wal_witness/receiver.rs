@@ -11,12 +11,14 @@ use cluster::report::{ServerReport, ServerState};
 use cluster::{Lsn, MemberId};
 use os::is_loopback;
 use peers::Identity;
-use postgres::perform::split_address;
-use postgres::witness::{Receiver, Store, Upstream, begin_anew};
-use postgres::{Error as PostgresError, Keyring, RunAs, WalEnd};
+use postgres::split_address;
+use postgres::witness::{Receiver, Upstream, init_store};
+use postgres::{Error as PostgresError, Keyring, RunAs};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use wal::WalPosition;
+use wal::witness::Store;
 
 /// PostgreSQL's request for TLS, and its yes.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -38,7 +40,7 @@ enum WalState {
     /// Nothing, or nothing that was finished.
     Nothing,
     /// The receiver is off.
-    Stopped(Box<Store>, Option<WalEnd>),
+    Stopped(Box<Store>, Option<WalPosition>),
     /// And on.
     Receiving(Receiver),
 }
@@ -160,7 +162,7 @@ impl WalWitness {
     }
 
     /// Where the log ends, by the look after the cut; on disk.
-    pub async fn wal_end(&self) -> Option<WalEnd> {
+    pub async fn wal_end(&self) -> Option<WalPosition> {
         match &*self.wal.lock().await {
             WalState::Stopped(_, end) => end.clone(),
             WalState::Unread | WalState::Nothing | WalState::Receiving(_) => None,
@@ -199,7 +201,7 @@ impl WalWitness {
         let mut wal = self.wal.lock().await;
         *wal = WalState::Unread;
         let connect = self.connector(leader, address);
-        let store = begin_anew(&self.dir, RunAs::current(), up, oldest, connect).await?;
+        let store = init_store(&self.dir, RunAs::current(), up, oldest, connect).await?;
         let sysid = store.origin().sysid;
         *wal = WalState::Stopped(Box::new(store), None);
         Ok(sysid)

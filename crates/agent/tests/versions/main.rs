@@ -16,7 +16,7 @@ use api::routes::{Drained, Routes};
 use api::verifier::Known;
 use cluster::report::Report;
 use cluster::state::LEVEL;
-use cluster::{ClusterState, Command, Vows};
+use cluster::{ClusterState, Command, ElectionState};
 use guard::protocol::{Ask, Event, Request};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,7 +37,7 @@ fn read(kind: &str, said: &Value) -> Result<Value, serde_json::Error> {
         "state" => again::<ClusterState>(said),
         "command" => again::<Command>(said),
         "report" => again::<Report>(said),
-        "vows" => again::<Vows>(said),
+        "vows" => again::<ElectionState>(said),
         "seat asked for" => again::<JoinRequest>(said),
         "seat given" => again::<JoinAnswer>(said),
         "routes" => again::<Routes>(said),

@@ -1,9 +1,9 @@
 //! One of everything that observers say to each other.
 
 use cluster::command::Change;
-use cluster::rds::seen::{Answer, Observation, Said, Sighting};
-use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Policy, Shape, Standing, Storage};
+use cluster::rds::observation::{AwsStatus, InstanceObservation, Observation, SqlStatus};
+use cluster::rds::step::{RdsAction, RdsRequest, Step};
+use cluster::rds::{Fleet, Instance, InstanceId, InstanceMembership, Policy, Shape, Storage};
 use cluster::{ClusterState, Command, MemberId, NodeId, Report, Term};
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
         parameter_group: Some("tuned".into()),
         ..Shape::default()
     };
-    let standing = Standing::Deposed(Term(2));
+    let standing = InstanceMembership::Deposed(Term(2));
     let instance = Instance { id: id.clone(), standing, shape: shape.clone(), ..Instance::default() };
     let fleet = Fleet::of(Policy::default(), instance, &me).unwrap();
     let shop = || fleet.primary.clone();
@@ -37,18 +37,29 @@ pub fn all() -> Vec<(&'static str, Value)> {
         Step::Survey(fleet.instances.clone()),
         Step::Set(Policy::default()),
     ];
-    let deeds =
-        [Deed::Create("a".into(), shape), Deed::Isolate("sg-1".into()), Deed::Rename("b".into()), Deed::Stop];
-    let steps = steps.into_iter().chain(deeds.map(|deed| Step::Ordered(Order { id: id.clone(), deed })));
+    let deeds = [
+        RdsAction::Create("a".into(), shape),
+        RdsAction::Isolate("sg-1".into()),
+        RdsAction::Rename("b".into()),
+        RdsAction::Stop,
+    ];
+    let steps = steps.into_iter().chain(deeds.map(|deed| Step::Ordered(RdsRequest { id: id.clone(), deed })));
     let command = |step| Command {
         at_ms: 9,
         by: me.clone(),
         change: Change::Rds { revision: 4, step: Box::new(step) },
     };
-    let said =
-        Said { backing_up: true, events_unknown: true, excluded: Some("why".into()), ..Said::default() };
-    let sighting =
-        Sighting { answer: Some((Answer::default(), 1)), said: Some((said, 1)), ..Sighting::default() };
+    let said = AwsStatus {
+        backing_up: true,
+        events_unknown: true,
+        excluded: Some("why".into()),
+        ..AwsStatus::default()
+    };
+    let sighting = InstanceObservation {
+        answer: Some((SqlStatus::default(), 1)),
+        said: Some((said, 1)),
+        ..InstanceObservation::default()
+    };
     let seen = Observation { term: Term(2), sightings: [(shop(), sighting)].into(), waiting: None };
     let report = Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(me.clone(), 1)) };
     let state = ClusterState { rds: Some(Box::new(fleet)), ..ClusterState::default() };

@@ -5,21 +5,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use agent::{JoinAnswer, JoinRequest};
 use api::routes::{Drained, Own, routes};
 use api::verifier::Known;
+use cluster::command::StandbyChange;
 use cluster::command::{
-    Addresses, Ballot, Change, Evidence, Kind, Member, MemberState, Registration, Tags, Ticket, Trigger,
+    Addresses, Ballot, Change, Evidence, Invitation, Kind, Member, MemberState, Registration, Tags, Trigger,
 };
+use cluster::election_state::{Promoting, Rebuild};
 use cluster::incident::{Incident, Subject};
-use cluster::local::{Promoting, Rebuild};
 use cluster::plan::{Plan, Task};
 use cluster::report::{
-    Grant, GrantRound, Leading, Missing, Progress, Recruited, Report, ServerReport, ServerState,
-    StandbyProgress,
+    Grant, GrantRound, Leading, Progress, Recruited, Report, ServerReport, ServerState, StandbyProgress,
+    Suspicion,
 };
-use cluster::standby::{self, Point, Source, SourceEnd, Step};
+use cluster::standby_cluster::{self, Point, Source, SourceEnd};
 use cluster::state::{Control, Election, Event, OldSettings, Opening, Phase, StoreId, Switchover};
 use cluster::{
-    ActiveRule, ClusterState, Command, Durability, Lineage, Lsn, MemberId, NodeId, Position, Reason, Rule,
-    Settings, Term, Timeline, Vows,
+    ActiveRule, ClusterState, Command, Durability, ElectionState, Lineage, Lsn, MemberId, NodeId, Position,
+    Reason, Settings, SyncRule, Term, Timeline,
 };
 use guard::protocol::{Answer, Ask, Event as Told, Fault, Order, Request, Start, Status, WaitFor};
 use postgres::RunAs;
@@ -33,7 +34,7 @@ pub fn all() -> Vec<(&'static str, Value)> {
         said("report", &report()),
         said("report", &Report::first(id("n1"))),
         said("vows", &vows()),
-        said("vows", &Vows::default()),
+        said("vows", &ElectionState::default()),
         said("seat asked for", &seat()),
         said("seat given", &JoinAnswer::Welcome(Box::new(state()))),
         said("seat given", &JoinAnswer::No("why".into())),
@@ -73,8 +74,8 @@ fn id(name: &str) -> MemberId {
     MemberId::new(node(name), 1)
 }
 
-fn rule() -> Rule {
-    Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap()
+fn rule() -> SyncRule {
+    SyncRule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap()
 }
 
 fn position() -> Position {
@@ -160,8 +161,8 @@ fn registration() -> Registration {
     Registration { kind: Kind::WalWitness, addresses: addresses(), tags: tags() }
 }
 
-fn ticket() -> Ticket {
-    Ticket { sha256: "ab".repeat(32), until_ms: 1_800_000_000_000 }
+fn ticket() -> Invitation {
+    Invitation { sha256: "ab".repeat(32), until_ms: 1_800_000_000_000 }
 }
 
 fn changes() -> Vec<Change> {
@@ -233,7 +234,11 @@ fn reasons() -> Vec<Reason> {
             planned: true,
         },
         Reason::Opened { leader: node("n2"), timeline: Timeline(6), switch_lsn: lsn },
-        Reason::RuleBegan { from: rule(), to: Rule::leader_only(), agreed_by: BTreeSet::from([node("n2")]) },
+        Reason::RuleBegan {
+            from: rule(),
+            to: SyncRule::leader_only(),
+            agreed_by: BTreeSet::from([node("n2")]),
+        },
         Reason::RuleInForce { rule: rule(), lsn },
         Reason::MemberAdded(node("n4")),
         Reason::MemberLeaving(node("n4")),
@@ -273,16 +278,17 @@ fn incidents() -> Vec<Incident> {
     vec![of(Subject::Writes, None), of(Subject::Standby(node("n2")), Some(9)), of(Subject::Proxies, None)]
 }
 
-fn steps() -> Vec<Step> {
+fn steps() -> Vec<StandbyChange> {
     let (term, source, leader) = (Term(7), Source::default(), ballot().evidence.remove(0));
     let least = Point { timeline: Timeline(4), lsn: Lsn(0x500) };
-    let order = standby::Order { least, end: SourceEnd::Final(least.lsn), fork: Some(Lsn(0x400)) };
+    let order =
+        standby_cluster::PromotionOrder { least, end: SourceEnd::Final(least.lsn), fork: Some(Lsn(0x400)) };
     vec![
-        Step::Begin { claim: Box::new(Change::Pause), source: source.clone() },
-        Step::Follow { term, source, rewinds_below: Timeline(35) },
-        Step::Demoted(leader.clone()),
-        Step::Promote { term, order },
-        Step::TakeOver { leader, rule: rule() },
+        StandbyChange::Begin { claim: Box::new(Change::Pause), source: source.clone() },
+        StandbyChange::Follow { term, source, rewinds_below: Timeline(35) },
+        StandbyChange::Demoted(leader.clone()),
+        StandbyChange::Promote { term, order },
+        StandbyChange::TakeOver { leader, rule: rule() },
     ]
 }
 
@@ -349,8 +355,8 @@ fn state() -> ClusterState {
     }
 }
 
-fn vows() -> Vows {
-    Vows {
+fn vows() -> ElectionState {
+    ElectionState {
         member: Some(id("n1")),
         sysid: 7_400_000_000_000_000_001,
         promise: Term(7),
@@ -393,7 +399,7 @@ fn report() -> Report {
     };
     Report {
         hears: BTreeMap::from([(node("n2"), 20)]),
-        misses: Some(Missing { term, silent_ms: 600 }),
+        misses: Some(Suspicion { term, silent_ms: 600 }),
         leader_server_silent_ms: Some(5),
         vows: vows(),
         recruited: Some(Recruited { term, position: Some(position()), lineage: lineage(), replay }),

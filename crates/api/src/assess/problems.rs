@@ -4,7 +4,7 @@ use cluster::health::{Stalls, missing_acknowledgements};
 use cluster::policy::is_on;
 use cluster::report::{Leading, Report};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, MemberId, Rule};
+use cluster::{ClusterState, Durability, MemberId, SyncRule};
 
 use crate::requests::Problem;
 use crate::status::{MemberStatus, minority};
@@ -82,7 +82,7 @@ pub(crate) fn no_majority((heard, all): (usize, usize)) -> Problem {
 }
 
 /// Whether commits are to reach another zone, and may be acknowledged without.
-pub(crate) fn is_one_zone(state: &ClusterState, rule: &Rule, leader: &MemberId) -> bool {
+pub(crate) fn is_one_zone(state: &ClusterState, rule: &SyncRule, leader: &MemberId) -> bool {
     let zone = |m: &MemberId| state.members.get(&m.node).map_or("", |m| m.tags.zone.as_str());
     let near = |m: &&MemberId| zone(m).is_empty() || zone(m) == zone(leader);
     let asked = state.settings.across_zones && state.settings.durability != Durability::Async;

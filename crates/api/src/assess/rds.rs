@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use cluster::NodeId;
-use cluster::rds::seen::{Panel, REACH_MS};
-use cluster::rds::{Instance, OBSERVERS_MIN, Standing};
+use cluster::rds::Observers;
+use cluster::rds::observation::REACH_MS;
+use cluster::rds::{Instance, InstanceMembership, OBSERVERS_MIN};
 use cluster::state::Phase;
 
 use crate::outlook::Outlook;
@@ -12,7 +13,7 @@ use crate::requests::Problem;
 use crate::status::{MemberStatus, Status};
 
 /// Adds the instances to `status`, which has the observers.
-pub(crate) fn complete(status: &mut Status, panel: &Panel<'_>) {
+pub(crate) fn complete(status: &mut Status, panel: &Observers<'_>) {
     let (fleet, phase) = (panel.fleet, panel.state.ctl.phase);
     let leader = match phase {
         Phase::Open => Some(&fleet.primary),
@@ -51,7 +52,7 @@ fn problem(code: &str, what: String, advice: &str) -> Problem {
     Problem { code: code.into(), what, advice: advice.into() }
 }
 
-fn outlook(panel: &Panel<'_>) -> Outlook {
+fn outlook(panel: &Observers<'_>) -> Outlook {
     let (fleet, policy) = (panel.fleet, &panel.fleet.policy);
     let loss = |(name, _)| Some((panel.complete_ms(name)?.saturating_add(policy.least_loss_ms()), name));
     let fit = fleet
@@ -84,11 +85,11 @@ fn outlook(panel: &Panel<'_>) -> Outlook {
     }
 }
 
-fn lag_bytes(panel: &Panel<'_>, name: &NodeId) -> Option<u64> {
+fn lag_bytes(panel: &Observers<'_>, name: &NodeId) -> Option<u64> {
     Some(panel.answer(&panel.fleet.primary)?.0.lsn.bytes_past(panel.answer(name)?.0.lsn))
 }
 
-fn of_observers(panel: &Panel<'_>) -> Vec<Problem> {
+fn of_observers(panel: &Observers<'_>) -> Vec<Problem> {
     let voters = || panel.state.members.iter().filter(|(_, m)| m.votes());
     let away = voters().filter(|(name, _)| !panel.heard.contains_key(name));
     let advice = "look at its host and its agent's log";
@@ -116,7 +117,7 @@ fn of_observers(panel: &Panel<'_>) -> Vec<Problem> {
 }
 
 /// Replicas that would run without the primary's parameters after a promotion.
-fn default_parameters(panel: &Panel<'_>) -> Vec<Problem> {
+fn default_parameters(panel: &Observers<'_>) -> Vec<Problem> {
     let Some(primary) = panel.fleet.instances.get(&panel.fleet.primary) else { return Vec::new() };
     let group = primary.shape.parameter_group.as_deref().unwrap_or_default();
     let lacking =
@@ -136,7 +137,7 @@ fn default_parameters(panel: &Panel<'_>) -> Vec<Problem> {
     lacking.map(told).collect()
 }
 
-fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Problem> {
+fn of_instance(panel: &Observers<'_>, name: &NodeId, instance: &Instance) -> Vec<Problem> {
     let troubles: BTreeSet<&String> = panel.sightings(name).flat_map(|(_, s, _)| &s.troubles).collect();
     let told = |trouble: &String| {
         let who = panel.sightings(name).filter(|(_, s, _)| s.troubles.contains(trouble));
@@ -149,8 +150,8 @@ fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Pro
     };
     let id = &instance.id;
     let left = match instance.standing {
-        Standing::Serving | Standing::Wanted => None,
-        Standing::Orphan => Some((
+        InstanceMembership::Serving | InstanceMembership::Wanted => None,
+        InstanceMembership::Orphan => Some((
             format!("{name} follows a deposed primary, and keeps RDS from stopping that"),
             format!(
                 "{}'tanist rds replica delete {} --region {}'",
@@ -163,7 +164,7 @@ fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Pro
                 id.region
             ),
         )),
-        Standing::Deposed(term) => Some((
+        InstanceMembership::Deposed(term) => Some((
             match *id == id.deposed(term) {
                 true => format!("{name} was deposed, and is {id} now"),
                 false => format!(
@@ -180,20 +181,20 @@ fn of_instance(panel: &Panel<'_>, name: &NodeId, instance: &Instance) -> Vec<Pro
         .collect()
 }
 
-fn member(panel: &Panel<'_>, name: &NodeId, instance: &Instance, leads: bool) -> MemberStatus {
+fn member(panel: &Observers<'_>, name: &NodeId, instance: &Instance, leads: bool) -> MemberStatus {
     let answer = panel.answer(name).map(|(answer, _)| answer);
     let status = panel.said(name).map_or("not described", |(said, _)| &said.status);
     let (standing, state) = match (instance.standing, answer) {
-        (Standing::Deposed(_), _) => ("deposed", "quarantined"),
-        (Standing::Orphan, _) => ("orphan", "quarantined"),
-        (Standing::Wanted, _) => ("wanted", "cloning"),
-        (Standing::Serving, None) if status == "creating" => ("voter", "cloning"),
-        (Standing::Serving, None) => ("voter", "unreachable"),
-        (Standing::Serving, Some(answer)) if answer.wrote => ("voter", "running"),
-        (Standing::Serving, Some(_)) if panel.has_moved(name, panel.fleet.policy.gone_after_ms) => {
+        (InstanceMembership::Deposed(_), _) => ("deposed", "quarantined"),
+        (InstanceMembership::Orphan, _) => ("orphan", "quarantined"),
+        (InstanceMembership::Wanted, _) => ("wanted", "cloning"),
+        (InstanceMembership::Serving, None) if status == "creating" => ("voter", "cloning"),
+        (InstanceMembership::Serving, None) => ("voter", "unreachable"),
+        (InstanceMembership::Serving, Some(answer)) if answer.wrote => ("voter", "running"),
+        (InstanceMembership::Serving, Some(_)) if panel.has_moved(name, panel.fleet.policy.gone_after_ms) => {
             ("voter", "streaming")
         }
-        (Standing::Serving, Some(_)) => ("voter", "catching-up"),
+        (InstanceMembership::Serving, Some(_)) => ("voter", "catching-up"),
     };
     let zone = instance.shape.zone.as_ref().unwrap_or(&instance.id.region);
     MemberStatus {
@@ -208,7 +209,11 @@ fn member(panel: &Panel<'_>, name: &NodeId, instance: &Instance, leads: bool) ->
         tags: [("zone".to_string(), zone.clone())].into(),
         note: format!(
             "{}RDS: {status}, {zone}{}",
-            if instance.standing == Standing::Serving { String::new() } else { format!("{standing}; ") },
+            if instance.standing == InstanceMembership::Serving {
+                String::new()
+            } else {
+                format!("{standing}; ")
+            },
             if instance.shape.multi_az { ", Multi-AZ" } else { "" }
         ),
         ..MemberStatus::default()

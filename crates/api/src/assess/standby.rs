@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster::report::{FROM_ARCHIVE, Report, ServerState};
-use cluster::standby::{Sight, Stage};
+use cluster::standby_cluster::{SourceServer, Stage};
 use cluster::{ClusterState, NodeId};
 
 use crate::requests::Problem;
@@ -54,7 +54,7 @@ pub(crate) fn amend(
     Status { phase: "following".to_string(), degraded: false, source: Some(source), ..status }
 }
 
-fn state_of(sight: Option<&Sight>, asked: bool) -> &'static str {
+fn state_of(sight: Option<&SourceServer>, asked: bool) -> &'static str {
     match sight {
         None if asked => "unreachable",
         None => "not asked yet",

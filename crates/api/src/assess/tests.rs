@@ -2,7 +2,7 @@
 
 use super::*;
 use cluster::report::{Leading, ServerReport, StandbyProgress};
-use cluster::{ActiveRule, Rule, Term};
+use cluster::{ActiveRule, SyncRule, Term};
 use std::collections::BTreeSet;
 
 fn id(name: &str) -> MemberId {
@@ -21,7 +21,7 @@ fn said_with(replies: &[(&str, u64)], etcd: Option<&EtcdStatus>) -> Status {
 }
 
 fn led(replies: &[(&str, u64)]) -> (ClusterState, BTreeMap<NodeId, (Report, u64)>) {
-    let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
+    let rule = SyncRule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
     let mut state = ClusterState::default();
     (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(1), Phase::Open, Some(id("n1")));
     let mode = state.settings.durability;
@@ -76,7 +76,7 @@ fn a_leader_that_writes_without_a_majority_is_told_of_and_a_second_site_makes_no
 
 #[test]
 fn while_a_leader_is_chosen_the_rule_is_that_of_the_term_before() {
-    let rule = Rule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
+    let rule = SyncRule::new(BTreeSet::from([id("n2"), id("n3")]), 1).unwrap();
     let mut state = ClusterState::default();
     (state.ctl.term, state.ctl.phase) = (Term(2), Phase::Revoking);
     let mode = state.settings.durability;

@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::append::Append;
-use crate::history::Fate;
+use crate::history::CommitOutcome;
 
 /// The lists at the end, by key.
 pub type Lists = BTreeMap<u32, Vec<u64>>;
@@ -19,7 +19,7 @@ pub type Lists = BTreeMap<u32, Vec<u64>>;
 #[must_use]
 pub fn lost(appends: &[Append], lists: &Lists) -> Vec<Append> {
     let there = |a: &&Append| lists.get(&a.key).is_some_and(|l| l.contains(&a.value));
-    appends.iter().filter(|a| a.fate == Fate::Acknowledged).filter(|a| !there(a)).cloned().collect()
+    appends.iter().filter(|a| a.fate == CommitOutcome::Acknowledged).filter(|a| !there(a)).cloned().collect()
 }
 
 /// What no single list could have shown, in words.
@@ -28,7 +28,8 @@ pub fn impossible(appends: &[Append], lists: &Lists) -> Vec<String> {
     let mut found = Vec::new();
     for (key, list) in lists {
         let mine: Vec<&Append> = appends.iter().filter(|a| a.key == *key).collect();
-        let tried: BTreeSet<u64> = mine.iter().filter(|a| a.fate != Fate::Failed).map(|a| a.value).collect();
+        let tried: BTreeSet<u64> =
+            mine.iter().filter(|a| a.fate != CommitOutcome::Failed).map(|a| a.value).collect();
         let mut once = BTreeSet::new();
         for value in list {
             if !tried.contains(value) {
@@ -38,7 +39,9 @@ pub fn impossible(appends: &[Append], lists: &Lists) -> Vec<String> {
                 found.push(format!("list {key} holds {value} twice"));
             }
         }
-        found.extend(mine.iter().filter(|a| a.fate == Fate::Acknowledged).filter_map(|a| unlike(a, list)));
+        found.extend(
+            mine.iter().filter(|a| a.fate == CommitOutcome::Acknowledged).filter_map(|a| unlike(a, list)),
+        );
         found.extend(out_of_order(&mine));
     }
     found
@@ -56,7 +59,8 @@ fn unlike(append: &Append, list: &[u64]) -> Option<String> {
 
 /// Who was answered before another asked stands before the other.
 fn out_of_order(mine: &[&Append]) -> Vec<String> {
-    let mut answered: Vec<&Append> = mine.iter().copied().filter(|a| a.fate == Fate::Acknowledged).collect();
+    let mut answered: Vec<&Append> =
+        mine.iter().copied().filter(|a| a.fate == CommitOutcome::Acknowledged).collect();
     answered.sort_by_key(|a| a.ended);
     let mut longest = Vec::new();
     let mut most = 0;
@@ -77,14 +81,14 @@ mod tests {
     use super::*;
     use core::time::Duration;
 
-    fn append(value: u64, seen: &[u64], at: u64, fate: Fate) -> Append {
+    fn append(value: u64, seen: &[u64], at: u64, fate: CommitOutcome) -> Append {
         let ms = Duration::from_millis;
         Append { key: 1, value, seen: seen.into(), sent: ms(at), ended: ms(at + 5), fate, timeline: 1 }
     }
 
     #[test]
     fn a_list_that_no_single_server_could_have_kept_is_found() {
-        use Fate::{Acknowledged, Failed, Unknown};
+        use CommitOutcome::{Acknowledged, Failed, Unknown};
         let all = [
             append(1, &[1], 0, Acknowledged),
             append(2, &[], 10, Unknown),
@@ -104,7 +108,10 @@ mod tests {
 
     #[test]
     fn two_that_saw_another_order_than_time_had_are_found() {
-        let all = [append(1, &[2, 1], 0, Fate::Acknowledged), append(2, &[2], 10, Fate::Acknowledged)];
+        let all = [
+            append(1, &[2, 1], 0, CommitOutcome::Acknowledged),
+            append(2, &[2], 10, CommitOutcome::Acknowledged),
+        ];
         assert_eq!(impossible(&all, &Lists::from([(1, [2, 1].to_vec())])).len(), 1);
     }
 }

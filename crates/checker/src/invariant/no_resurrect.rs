@@ -5,12 +5,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::history::{Fate, History, Operation};
+use crate::history::{CommitOutcome, History, Operation};
 
 /// Failed writes that a member holds.
 #[must_use]
 pub fn resurrected(history: &History, held: &BTreeSet<(u32, u64)>) -> Vec<Operation> {
-    history.with(Fate::Failed).filter(|o| held.contains(&o.key())).copied().collect()
+    history.with(CommitOutcome::Failed).filter(|o| held.contains(&o.key())).copied().collect()
 }
 
 #[cfg(test)]
@@ -21,7 +21,8 @@ mod tests {
     #[test]
     fn i12_a_failed_write_that_is_there_is_found() {
         let op = |seq, fate| Operation { client: 1, seq, sent: Duration::ZERO, ended: Duration::ZERO, fate };
-        let history = History { operations: [op(1, Fate::Failed), op(2, Fate::Failed)].into() };
-        assert_eq!(resurrected(&history, &BTreeSet::from([(1, 2)])), [op(2, Fate::Failed)]);
+        let history =
+            History { operations: [op(1, CommitOutcome::Failed), op(2, CommitOutcome::Failed)].into() };
+        assert_eq!(resurrected(&history, &BTreeSet::from([(1, 2)])), [op(2, CommitOutcome::Failed)]);
     }
 }

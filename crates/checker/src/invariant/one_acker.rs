@@ -10,7 +10,7 @@ use core::time::Duration;
 
 /// An acknowledgement: when it was asked for, when it came, on which timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Acknowledgement {
     /// When it was sent.
     pub sent: Duration,
     /// When the answer came.
@@ -21,7 +21,7 @@ pub struct Answer {
 
 /// Answers of servers whose time was over.
 #[must_use]
-pub fn outlived(answers: &[Answer]) -> Vec<Answer> {
+pub fn outlived(answers: &[Acknowledgement]) -> Vec<Acknowledgement> {
     let mut by_end = answers.to_vec();
     by_end.sort_by_key(|a| a.ended);
     let mut newest = 0;
@@ -32,7 +32,7 @@ pub fn outlived(answers: &[Answer]) -> Vec<Answer> {
             (a.ended, newest)
         })
         .collect();
-    let old = |a: &&Answer| {
+    let old = |a: &&Acknowledgement| {
         let before = so_far.partition_point(|(ended, _)| *ended < a.sent);
         before > 0 && so_far[before - 1].1 > a.timeline
     };
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn i2_an_old_server_that_answers_beside_a_new_one_is_found() {
         let ms = Duration::from_millis;
-        let answer = |sent, ended, timeline| Answer { sent: ms(sent), ended: ms(ended), timeline };
+        let answer = |sent, ended, timeline| Acknowledgement { sent: ms(sent), ended: ms(ended), timeline };
         let fair = [answer(0, 5, 2), answer(4, 9, 3), answer(5, 12, 2), answer(20, 21, 3)];
         assert!(outlived(&fair).is_empty(), "two that overlap may come in either order");
         let late = answer(10, 12, 2);

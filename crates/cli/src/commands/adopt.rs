@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use agent::host::Place;
+use agent::host::HostLayout;
 use agent::host::adopt::{self, Running};
 use anyhow::Result;
 use cluster::NodeId;
@@ -45,7 +45,7 @@ pub struct Args {
 /// Clients are away from when the server stops until somebody has started Tanist, so with systemd we do.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let pgdata = args.pgdata.clone().map_or_else(adopt::find, Ok)?;
-    let place = Place { store: args.store.store()?, ..args.host.place(Some(&pgdata))? };
+    let place = HostLayout { store: args.store.store()?, ..args.host.place(Some(&pgdata))? };
     let running = Running::look(&pgdata)?;
     running.check(&place)?;
     let (first, left) = running.first_settings()?;
@@ -100,7 +100,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 async fn takes_writes() -> bool {
     let began = Instant::now();
     while began.elapsed() < WRITES_LIMIT {
-        let client = api::HostConfig::load(Path::new(CONFIG)).map(|host| client::of_host(&host));
+        let client = host_config::HostConfig::load(Path::new(CONFIG)).map(|host| client::of_host(&host));
         if let Ok(client) = client
             && current_status(&client).await.is_ok_and(|status| status.writable)
         {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::HostConfig;
+use host_config::HostConfig;
 use tokio::runtime::{Builder, Runtime};
 
 pub use super::run::Args;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use drill::app::{App, AppError};
-use playground::Stage;
+use playground::LocalCluster;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::globals::Globals;
@@ -28,7 +28,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let url = match &args.url {
         Some(url) => with_password(url, std::env::var("PGPASSWORD").ok().as_deref()),
         None => {
-            Stage::open(Path::new("./playground"))
+            LocalCluster::open(Path::new("./playground"))
                 .map_err(|_| AppError::Url("none was given, and there is no playground here".to_string()))?
                 .document()
                 .write_url

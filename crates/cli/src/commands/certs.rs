@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use api::Client;
 use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody};
 use api::client::ClientError;
-use api::verbs::Done;
+use api::requests::Done;
 use cluster::NodeId;
 use peers::certs::Issued;
 

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use api::history::{self, Entry};
-use api::verbs::{Done, SwitchoverBody};
+use api::requests::{Done, SwitchoverBody};
 use checker::{History, gap};
 use drill::load::{CLIENTS, Load, prepare};
 use drill::verdict::{Findings, examine};
-use playground::Stage;
+use playground::LocalCluster;
 use playground::fault;
 use playground::layout::{DEMO_MARK, Options, PlannedNode};
 
@@ -47,7 +47,7 @@ pub struct Args {
 }
 
 struct Demo {
-    stage: Stage,
+    stage: LocalCluster,
     load: Load,
     json: bool,
     events: Vec<(&'static str, Duration, Duration)>,
@@ -73,10 +73,10 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     };
     log(&format!("Making a cluster of {} nodes...", args.nodes));
     clear_away_former(&args.dir)?;
-    let up = Stage::up(&options).await;
+    let up = LocalCluster::up(&options).await;
     // Also where it did not come up: what is left of it is ours.
     if !args.keep
-        && let Ok(made) = Stage::open(&args.dir)
+        && let Ok(made) = LocalCluster::open(&args.dir)
     {
         std::fs::write(made.plan.dir.join(DEMO_MARK), "")?;
     }
@@ -107,7 +107,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 /// Removes what a demo that was broken off left; anybody else's cluster is
 /// refused, for a demo hurts it and removes it at its end.
 fn clear_away_former(dir: &Path) -> Result<()> {
-    let Ok(former) = Stage::open(dir) else { return Ok(()) };
+    let Ok(former) = LocalCluster::open(dir) else { return Ok(()) };
     if !former.plan.dir.join(DEMO_MARK).exists() {
         bail!(
             "TAN0716: there is a local cluster in '{}', and a demo makes its own, hurts it and removes it. Nothing was touched; name another folder with --dir DIR",

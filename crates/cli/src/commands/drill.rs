@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::Result;
 use api::Client;
 use api::checkup::shell_word;
-use drill::rehearsal::cluster::Survey;
-use drill::rehearsal::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
-use drill::rehearsal::run::{Stand, leave};
-use drill::rehearsal::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
+use drill::cluster::Survey;
+use drill::plan::{CLIENTS_MAX, Fault, Plan, TIME_S_MAX};
+use drill::run::{PreparedDrill, leave};
 use drill::server::without_password;
-use playground::Stage;
+use drill::{Cluster, DrillError, Outcome, Progress, play, ready, report, suite};
+use playground::LocalCluster;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::current_status;
@@ -211,11 +211,11 @@ fn wanted(args: &Args) -> Result<Plan, DrillError> {
 /// The playground in its folder, unless another cluster was named.
 async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Cluster> {
     // Whoever names agents of the playground means it too.
-    let meant = |s: &Stage| named.urls.iter().all(|u| s.client().urls.contains(u));
+    let meant = |s: &LocalCluster| named.urls.iter().all(|u| s.client().urls.contains(u));
     let stage = match &args.dir {
         // A folder that is none must not lead to another cluster.
-        Some(dir) => Some(Stage::open(dir)?),
-        None => Stage::open(Path::new("./playground")).ok().filter(meant),
+        Some(dir) => Some(LocalCluster::open(dir)?),
+        None => LocalCluster::open(Path::new("./playground")).ok().filter(meant),
     };
     let Some(stage) = stage else {
         // That nobody answers is the more useful answer.
@@ -243,8 +243,8 @@ async fn find_cluster(args: &Args, named: Client, own_token: bool) -> Result<Clu
 }
 
 /// What will be hit, by whom it is now.
-fn hits(stand: &Stand) -> Vec<String> {
-    let words = |step: &drill::rehearsal::plan::Step| {
+fn hits(stand: &PreparedDrill) -> Vec<String> {
+    let words = |step: &drill::plan::Step| {
         let who = Survey::aim(&stand.survey.status, step).map_or(step.on.clone(), |m| m.name);
         let role = if step.on == "leader" { ", or whoever leads then" } else { "" };
         format!("{}: {}{role}", step.title(), step.fault.words(&who))
@@ -252,7 +252,7 @@ fn hits(stand: &Stand) -> Vec<String> {
     stand.plan.steps.iter().map(words).collect()
 }
 
-fn print_dry_run(stand: &Stand, json: bool) -> Result<()> {
+fn print_dry_run(stand: &PreparedDrill, json: bool) -> Result<()> {
     if json {
         let document = serde_json::json!({ "dry_run": true, "plan": stand.plan, "left_out": stand.left_out });
         output::print(&serde_json::to_string(&document)?);
@@ -269,7 +269,7 @@ fn print_dry_run(stand: &Stand, json: bool) -> Result<()> {
 }
 
 /// Somebody's own cluster is only hurt when a person, or --yes, says so.
-fn confirm(stand: &Stand, yes: bool) -> Result<(), DrillError> {
+fn confirm(stand: &PreparedDrill, yes: bool) -> Result<(), DrillError> {
     let hurts = stand.plan.steps.iter().any(|s| s.fault != Fault::Switchover);
     if yes || stand.cluster.stage.is_some() || !hurts {
         return Ok(());

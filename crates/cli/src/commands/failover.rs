@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::verbs::{Done, FailoverBody};
+use api::requests::{Done, FailoverBody};
 use cluster::NodeId;
 
 use crate::client::current_status;

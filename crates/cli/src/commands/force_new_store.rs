@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::verbs::{Done, FoundingBody};
+use api::requests::{Done, NewStoreBody};
 use cluster::NodeId;
 
 use crate::globals::Globals;
@@ -23,7 +23,7 @@ pub struct Args {
 /// Always starts with a dry run, whose result the user confirms.
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let mut body = FoundingBody { dead: args.dead.clone(), dry_run: true };
+    let mut body = NewStoreBody { dead: args.dead.clone(), dry_run: true };
     let foreseen: Done = client.send("POST", "/v1/store/new", &body).await?;
     if args.dry_run {
         return print_done(&foreseen, globals.json);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use agent::host::{self, Place};
+use agent::host::{self, HostLayout};
 use anyhow::Result;
 use cluster::NodeId;
 use cluster::rds::Fleet;
@@ -37,7 +37,7 @@ pub fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 
 /// With a `fleet`, this host is its first observer.
 pub fn init(args: &Args, fleet: Option<&Fleet>, json: bool) -> Result<ExitCode> {
-    let place = Place { store: args.store.store()?, ..args.host.place(None)? };
+    let place = HostLayout { store: args.store.store()?, ..args.host.place(None)? };
     let path = match (fleet, &args.follow) {
         (Some(_), Some(_)) => {
             anyhow::bail!("TAN0905: --follow is for servers of our own. Nothing was changed")

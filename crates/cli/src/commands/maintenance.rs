@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::upkeep::MaintenanceBody;
-use api::verbs::Done;
+use api::operations::MaintenanceBody;
+use api::requests::Done;
 use api::{Client, Status, history};
 use cluster::NodeId;
 

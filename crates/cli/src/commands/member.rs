@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::Result;
 use api::Client;
 use api::hosts::{InviteBody, Invited};
-use api::verbs::{Done, MemberBody};
+use api::requests::{Done, MemberBody};
 use cluster::NodeId;
 use cluster::command::{Addresses, Kind, Registration, Tags};
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::upkeep::WhenBody;
+use api::operations::WhenBody;
 
 use crate::args::{WhenArgs, duration_ms};
 use crate::globals::Globals;

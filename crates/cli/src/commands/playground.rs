@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::store_config::Store;
 use cluster::Durability;
-use playground::Stage;
-use playground::StageError;
+use host_config::store::Store;
+use playground::LocalCluster;
+use playground::PlaygroundError;
 use playground::layout::{DEMO_MARK, Options};
 
 use crate::globals::Globals;
@@ -111,13 +111,13 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
                 isolate: *isolate,
                 store: store.clone(),
             };
-            let stage = Stage::up(&options).await?;
+            let stage = LocalCluster::up(&options).await?;
             adopt(&stage);
             show(&stage, globals.json)?;
         }
-        Command::Status(at) => show(&Stage::open(&at.dir)?, globals.json)?,
+        Command::Status(at) => show(&LocalCluster::open(&at.dir)?, globals.json)?,
         Command::Start { node, at } => {
-            let stage = Stage::open(&at.dir)?;
+            let stage = LocalCluster::open(&at.dir)?;
             adopt(&stage);
             for node in chosen(&stage, node.as_deref())? {
                 stage.start(&node)?;
@@ -126,7 +126,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             show(&stage, globals.json)?;
         }
         Command::Stop { node, at } => {
-            let stage = Stage::open(&at.dir)?;
+            let stage = LocalCluster::open(&at.dir)?;
             if node.is_none() {
                 stage.stop_all();
             } else {
@@ -135,11 +135,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             show(&stage, globals.json)?;
         }
         Command::Down { at, wipe } => {
-            match Stage::open(&at.dir) {
+            match LocalCluster::open(&at.dir) {
                 Ok(stage) => stage.down(*wipe)?,
                 // `up` was broken off before there was a cluster.
                 Err(why) => {
-                    if !Stage::clear_away(&at.dir, *wipe)? {
+                    if !LocalCluster::clear_away(&at.dir, *wipe)? {
                         return Err(why.into());
                     }
                 }
@@ -153,19 +153,19 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 }
 
 /// Whoever uses what a demo left has it for good: the next demo leaves it alone.
-fn adopt(stage: &Stage) {
+fn adopt(stage: &LocalCluster) {
     let _ = std::fs::remove_file(stage.plan.dir.join(DEMO_MARK));
 }
 
-fn chosen(stage: &Stage, name: Option<&str>) -> Result<Vec<playground::layout::PlannedNode>> {
+fn chosen(stage: &LocalCluster, name: Option<&str>) -> Result<Vec<playground::layout::PlannedNode>> {
     let Some(name) = name else { return Ok(stage.plan.nodes.clone()) };
     match stage.plan.node(name) {
         Some(node) => Ok(vec![node.clone()]),
-        None => bail!(StageError::NoNode(name.to_string())),
+        None => bail!(PlaygroundError::NoNode(name.to_string())),
     }
 }
 
-fn show(stage: &Stage, json: bool) -> Result<()> {
+fn show(stage: &LocalCluster, json: bool) -> Result<()> {
     let document = stage.document();
     if json {
         output::print(&serde_json::to_string(&document)?);

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use api::HostConfig;
+use host_config::HostConfig;
 
 pub use super::run::Args;
 use super::run::unit;
@@ -12,6 +12,6 @@ use crate::globals::Globals;
 pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let config = HostConfig::load(&args.config)?;
     let refused = "TAN0841: this unit runs PostgreSQL only when Tanist asks for it ('systemctl start tanist', 'tanist restart')";
-    let in_order = unit(&config).context(refused)?.serve(&agent::start::pgdata(&config)).context(refused)?;
+    let in_order = unit(&config).context(refused)?.serve(&agent::pgdata(&config)).context(refused)?;
     Ok(if in_order { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -27,7 +27,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     log_to_stderr();
     let config = match args.host {
         true => {
-            let host = api::HostConfig::load(&args.config)?;
+            let host = host_config::HostConfig::load(&args.config)?;
             wait_until_settings_are_known(&host);
             proxy::live::member::load(host, &args.config)?
         }
@@ -37,7 +37,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn wait_until_settings_are_known(host: &api::HostConfig) {
+fn wait_until_settings_are_known(host: &host_config::HostConfig) {
     if agent::settings::proxy::are_known(host) {
         return;
     }

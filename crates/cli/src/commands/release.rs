@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use agent::host::HostError::NotToRelease;
 use agent::host::release::{Plain, Release};
 use anyhow::Result;
+use api::Client;
+use api::operations::WhenBody;
+use api::requests::{Done, TagsBody};
 use api::status::{MemberStatus, Status};
-use api::upkeep::WhenBody;
-use api::verbs::{Done, TagsBody};
-use api::{Client, HostConfig};
+use host_config::HostConfig;
 use serde_json::json;
 
 use crate::client::{self, CONFIG, current_status};

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::Client;
 use api::history::{self, Entry};
-use api::upkeep::RestartBody;
-use api::verbs::Done;
+use api::operations::RestartBody;
+use api::requests::Done;
 use cluster::{NodeId, Reason};
 
 use crate::args::future_time;

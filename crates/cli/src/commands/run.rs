@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::HostConfig;
 use guard::GuardConfig;
-use guard::address::{Floating, Net};
 use guard::unit::Unit;
+use guard::vip::{Floating, Net};
+use host_config::HostConfig;
 
 use crate::client::CONFIG;
 use crate::globals::Globals;
@@ -31,7 +31,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     }
     let program = own_program()?.display().to_string();
     let file = args.config.canonicalize()?.display().to_string();
-    let socket = agent::start::guard_socket(&config);
+    let socket = agent::guard_socket(&config);
     std::fs::create_dir_all(&config.data_dir)?;
     if let Some(dir) = socket.parent() {
         std::fs::create_dir_all(dir)?;
@@ -49,8 +49,8 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     let proxy = if beside { command(&["proxy", "--host", "--config"]) } else { Vec::new() };
     let agent = command(&["agent", "--config"]);
     let trial = command(&["run", "--check", "--config"]);
-    let pgdata = agent::start::pgdata(&config);
-    let net = |n: &api::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
+    let pgdata = agent::pgdata(&config);
+    let net = |n: &host_config::virtual_ip::Net| Net { ip: n.ip, prefix: n.prefix };
     let floating = config.virtual_ip.as_ref().map(|v| Floating {
         interface: v.interface.clone(),
         addresses: v.addresses.iter().map(net).collect(),
@@ -63,7 +63,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
 
 pub fn unit(config: &HostConfig) -> Option<Unit> {
     let name = config.postgres.as_ref()?.unit.clone()?;
-    Some(Unit { name, socket: agent::start::guard_socket(config).with_file_name("unit.sock") })
+    Some(Unit { name, socket: agent::guard_socket(config).with_file_name("unit.sock") })
 }
 
 /// What the agent is started from: the name that we were started by, so that

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::upkeep::PlanStatus;
+use api::operations::PlanStatus;
 
 use crate::client::current_status;
 use crate::globals::Globals;

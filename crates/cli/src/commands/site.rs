@@ -14,9 +14,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use api::requests::{Done, SwitchoverBody, TagsBody};
 use api::settings::Document;
 use api::status::MemberStatus;
-use api::verbs::{Done, SwitchoverBody, TagsBody};
 use api::{Client, ClientError, Status};
 use cluster::NodeId;
 

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::host_config::ConfigError;
-use neighbours::{Address, Scene, Standing, Steered, dns, haproxy, pgbouncer};
+use host_config::ConfigError;
+use neighbours::{Address, Standing, Steered, Topology, dns, haproxy, pgbouncer};
 use proxy::config::Cluster;
 use proxy::file_mode::{NOT_OWNER, OTHERS, open_to};
 use proxy::follow::Follower;
@@ -122,7 +122,7 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     };
     let identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key)?;
     let follower = Follower::start(identity.clone(), &cluster.agents);
-    let (tell, scene) = watch::channel(Scene::default());
+    let (tell, scene) = watch::channel(Topology::default());
     let drained = Steered::board();
     let mut told = drained.subscribe();
     let mut tasks = JoinSet::new();
@@ -162,14 +162,14 @@ pub async fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn as_scene(merged: &Merged) -> Scene {
+fn as_scene(merged: &Merged) -> Topology {
     let leader = merged.leader.as_ref();
     let data = merged.members.iter().filter(|m| matches!(m.role, Role::Leader | Role::Standby));
     let standing = |m: &RouteMember| {
         let readable = m.role == Role::Standby && m.streaming && !m.maintenance && !m.unreachable;
         Some(Standing { name: m.name.to_string(), postgres: Address::parse(&m.postgres)?, readable })
     };
-    Scene {
+    Topology {
         cluster: merged.cluster.clone(),
         term: merged.term,
         leader: leader.and_then(|l| Some((l.name.to_string(), Address::parse(&l.postgres)?))),

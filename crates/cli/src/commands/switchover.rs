@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::verbs::{Done, SwitchoverBody};
+use api::requests::{Done, SwitchoverBody};
 use cluster::NodeId;
 
 use crate::args::future_time;

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use api::verbs::Done;
+use api::requests::Done;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 

@@ -1,11 +1,11 @@
 //! Sentences that summarise a status, shared by `status` and `top`.
 
 use api::Status;
+use api::operations::PlanStatus;
 use api::proxies::ProxyStatus;
+use api::requests::Problem;
 use api::standby::SourceStatus;
 use api::status::MemberStatus;
-use api::upkeep::PlanStatus;
-use api::verbs::Problem;
 
 use crate::output::{Clock, sentence};
 

@@ -2,11 +2,11 @@
 //!
 //! What it lacks is said in comments at its top. Never has a password.
 
-use api::HostConfig;
 use api::settings::HIDDEN;
 use api::status::MemberStatus;
 use cluster::policy::has_catch_all;
 use cluster::{Durability, Settings};
+use host_config::HostConfig;
 use neighbours::text::{self, one_line};
 use os::is_loopback;
 use postgres::config::hba::rejections;
@@ -20,7 +20,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     let mut left = Vec::new();
     let (addresses, server) = (config.addresses(), config.postgres.as_ref());
     // Patroni takes no name for every address but this one.
-    let api = api::host_config::each(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
+    let api = host_config::each(&config.listen.api).next().map(|at| at.replace("[::]", "0.0.0.0"));
     let encrypted = server.is_some_and(|p| p.listen.iter().any(|host| !is_loopback(host)));
     let mut all = json!({
         "scope": config.cluster,
@@ -38,10 +38,7 @@ pub fn render(config: &HostConfig, member: &MemberStatus, settings: &Settings, e
     });
     tags(member, &mut all, &mut left);
     let lacking = [
-        (
-            config.hooks != api::host_config::Hooks::default(),
-            "[hooks]: write them as callbacks and pre_promote",
-        ),
+        (config.hooks != host_config::Hooks::default(), "[hooks]: write them as callbacks and pre_promote"),
         (!config.replica.is_default(), "[replica]: write it as create_replica_methods and recovery_conf"),
         (config.proxy.is_some(), "[proxy]: Patroni has none"),
         (config.virtual_ip.is_some(), "[virtual_ip]: Patroni has none"),

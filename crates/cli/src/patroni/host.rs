@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use agent::host::{Place, Ports};
-use api::HostConfig;
+use agent::host::{HostLayout, Ports};
 use api::checkup::shell_word;
-use api::host_config::{check_address, host_port};
 use cluster::NodeId;
 use cluster::command::Kind;
+use host_config::HostConfig;
+use host_config::{check_address, host_port};
 use serde_json::Value;
 
 use super::document::{Document, Refusal, scalar, truth};
@@ -29,7 +29,7 @@ pub fn config(document: &mut Document) -> Result<HostConfig, Refusal> {
         required(document, "postgresql.listen", NO_ADDRESS, |v| hosts_and_port(v, usual.postgres))?;
     let api = document.take("restapi.listen", |v| hosts_and_port(v, usual.api));
     let ports = Ports { postgres, api: api.as_ref().map_or(usual.api, |(_, port)| *port), ..usual };
-    let place = Place {
+    let place = HostLayout {
         address: address(document, &listen, ports)?,
         dir: "/etc/tanist".into(),
         data_dir: "/var/lib/tanist".into(),

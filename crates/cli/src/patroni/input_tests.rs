@@ -82,7 +82,10 @@ fn every_name_becomes_a_distinct_member_name() {
     let names =
         ["10.0.0.1", "_Db_", "узел", "сервер", &format!("{long}.org"), &format!("{long}.net")].map(|name| {
             let text = format!("{}  name: {name}\n", HEAD.replace("name: db1\n", ""));
-            toml::from_str::<api::HostConfig>(&imported(&text, None).unwrap().host).unwrap().name.to_string()
+            toml::from_str::<host_config::HostConfig>(&imported(&text, None).unwrap().host)
+                .unwrap()
+                .name
+                .to_string()
         });
     assert_eq!(names[..2], ["node-10-0-0-1", "db"]);
     assert!(names[2] != names[3] && names[4] != names[5], "{names:?}");
@@ -204,7 +207,7 @@ fn a_refusal_says_which_file_has_the_cause() {
 fn the_api_keeps_its_tls() {
     let api = |keys: &str| {
         let found = imported(&format!("{HEAD}restapi: {{{keys}}}"), None).unwrap();
-        let api = toml::from_str::<api::HostConfig>(&found.host).unwrap().api;
+        let api = toml::from_str::<host_config::HostConfig>(&found.host).unwrap().api;
         (api.require_tls, api.key, found.notes.iter().any(|note| note.contains("read_token_file")))
     };
     assert_eq!(api("certfile: /a, keyfile: /b, verify_client: required"), (true, Some("/b".into()), true));

@@ -47,5 +47,5 @@ pub fn import(file: Configuration, dynamic: Option<Configuration>) -> Result<Imp
     let text = api::settings::to_text(&settings, 0);
     let settings = format!("# Settings of the cluster.\n{}", text.split_once('\n').unwrap_or_default().1);
     let (left_out, notes) = document.finish();
-    Ok(Import { host: api::host_file::text(&config), settings, left_out, notes })
+    Ok(Import { host: host_config::file::text(&config), settings, left_out, notes })
 }

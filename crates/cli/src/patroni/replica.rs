@@ -1,6 +1,6 @@
 //! Patroni's `create_replica_methods` and `restore_command`, as `[replica]`.
 
-use api::replica::{Method, Replica};
+use host_config::replica::{Method, Replica};
 use serde_json::Value;
 
 use super::document::{Document, SECRET, scalar, truth};

@@ -1,11 +1,11 @@
 //! One file with a bit of everything, there and back.
 
-use api::HostConfig;
-use api::replica::Method;
 use api::settings::{from_text, revision_of};
 use api::status::MemberStatus;
 use cluster::Durability;
 use cluster::policy::CATCH_ALL_OFF;
+use host_config::HostConfig;
+use host_config::replica::Method;
 
 use super::{Configuration, Import, export, import};
 

@@ -8,7 +8,7 @@
 
 use api::Status;
 use api::history::Entry;
-use api::verbs::{Notice, Problem};
+use api::requests::{Notice, Problem};
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::Rect;
 use ratatui::style::Style;

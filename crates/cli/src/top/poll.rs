@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use api::history::{self, Entry};
-use api::verbs::Notice;
+use api::requests::Notice;
 use api::{Client, ClientError, Status, Vitals};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

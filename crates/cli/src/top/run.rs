@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::verbs::{Done, SwitchoverBody};
+use api::requests::{Done, SwitchoverBody};
 use api::{Client, ClientError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;

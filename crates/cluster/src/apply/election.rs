@@ -2,14 +2,14 @@
 
 use super::trigger;
 use crate::command::{Change, Command};
-use crate::history::reason::{Missing, NotShown, Reason};
+use crate::history::reason::{MissingEvidence, NotShown, Reason};
 use crate::member::{Kind, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::ballot::{Ballot, Evidence};
 use crate::protocol::election::{Election, Opening, Phase, Trigger};
 use crate::protocol::lineage::TIMELINE_STRIDE;
-use crate::protocol::sync_rule::{ActiveRule, Rule};
+use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::query::recruited::{is_valid, of_unknown_end, recruited, relied_upon};
 use crate::refused::Refused;
 use crate::state::ClusterState;
@@ -149,15 +149,24 @@ fn check_candidate(s: &ClusterState, b: &Ballot) -> Result<crate::types::Positio
         return Err(Refused::CandidateUnfit { node: node.clone(), why: "it is on another timeline".into() });
     }
     if *base < needed && !on(Mutant::CandidateBehind) {
-        let rule = s.rules.last().map_or_else(Rule::leader_only, |r| r.rule.clone());
+        let rule = s.rules.last().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
         let what = NotShown::Reached;
-        return Err(Refused::NotRecruited(Missing { term: needed.term, rule, leader: node.clone(), what }));
+        return Err(Refused::NotRecruited(MissingEvidence {
+            term: needed.term,
+            rule,
+            leader: node.clone(),
+            what,
+        }));
     }
     Ok(*base)
 }
 
 /// O-4: the new rule names voters, and is the leader alone only where the mode allows it.
-pub(super) fn check_opening_rule(s: &ClusterState, leader: &MemberId, rule: &Rule) -> Result<(), Refused> {
+pub(super) fn check_opening_rule(
+    s: &ClusterState,
+    leader: &MemberId,
+    rule: &SyncRule,
+) -> Result<(), Refused> {
     let bad = |why: &'static str| Err(Refused::BadRule { rule: rule.clone(), why: why.into() });
     if rule.names(leader) {
         return bad("a leader does not acknowledge its own commits");
@@ -197,7 +206,7 @@ pub(super) fn may_be_leader_only(s: &ClusterState, leader: &MemberId) -> bool {
 }
 
 /// Adds a rule of the current term with a number that never repeats.
-pub(super) fn push_rule(s: &mut ClusterState, leader: &MemberId, rule: Rule) {
+pub(super) fn push_rule(s: &mut ClusterState, leader: &MemberId, rule: SyncRule) {
     s.sub_next = s.sub_next.saturating_add(1);
     let (term, sub, mode) = (s.ctl.term, s.sub_next, s.settings.durability);
     s.rules.push(ActiveRule { term, leader: leader.clone(), sub, rule, mode });

@@ -2,7 +2,7 @@
 
 use crate::command::Command;
 use crate::history::reason::Reason;
-use crate::member::{Addresses, MemberState, Ticket};
+use crate::member::{Addresses, Invitation, MemberState};
 use crate::refused::Refused;
 use crate::state::ClusterState;
 use crate::types::NodeId;
@@ -11,7 +11,7 @@ pub(super) fn invite(
     s: &mut ClusterState,
     c: &Command,
     node: &NodeId,
-    ticket: &Ticket,
+    ticket: &Invitation,
 ) -> Result<(), Refused> {
     let found = s.members.get_mut(node).filter(|m| m.state != MemberState::Removed);
     let Some(m) = found else { return Err(Refused::NoSuchNode(node.clone())) };

@@ -12,7 +12,7 @@ use crate::mutant::{Mutant, on};
 use crate::policy::Settings;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::{INITDB_TIMELINE, TIMELINE_STRIDE};
-use crate::protocol::sync_rule::{ActiveRule, Rule};
+use crate::protocol::sync_rule::{ActiveRule, SyncRule};
 use crate::refused::Refused;
 use crate::state::{ClusterState, FIRST_LEVEL};
 use crate::types::{MemberId, NodeId, Position, StoreId, Term, Timeline};
@@ -74,10 +74,10 @@ pub(super) fn elect_claimer(s: &mut ClusterState, c: &Command) -> Result<(), Ref
         tli: Timeline(INITDB_TIMELINE.0 + 1),
         parent_tli: INITDB_TIMELINE,
         base: Position::default(),
-        rule: Rule::leader_only(),
+        rule: SyncRule::leader_only(),
         opened: None,
     }];
-    push_rule(s, &leader, Rule::leader_only());
+    push_rule(s, &leader, SyncRule::leader_only());
     s.note(c, Reason::Claimed { leader: c.by.clone(), durability: s.settings.durability });
     Ok(())
 }

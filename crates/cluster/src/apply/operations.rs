@@ -15,7 +15,7 @@ use crate::plan::{Plan, Task};
 use crate::policy::Durability;
 use crate::refused::Refused;
 use crate::state::ClusterState;
-use crate::types::{MemberId, NodeId, Store, StoreId};
+use crate::types::{MemberId, NodeId, StoreId, StoreRelation};
 
 /// Longest delay of a delayed replica, in seconds: `recovery_min_apply_delay` is an `int` of milliseconds.
 pub const DELAY_MAX_S: u32 = 24 * 86_400;
@@ -183,7 +183,7 @@ pub(super) fn reload(s: &mut ClusterState, c: &Command) -> Result<(), Refused> {
 
 /// Nothing is agreed on any more from here on, but for a new founding by an operator.
 pub(super) fn contest(s: &mut ClusterState, c: &Command, rival: StoreId) -> Result<(), Refused> {
-    if s.store.judge(rival) != Store::Rival {
+    if s.store.judge(rival) != StoreRelation::Rival {
         return Err(Refused::NothingToDo("that store is no rival of this one".into()));
     }
     s.contested = Some(rival);

@@ -4,8 +4,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::command::{Change, Command};
-use crate::fleet::step::{Deed, Order, Step};
-use crate::fleet::{Fleet, INSTANCES_MAX, Instance, OBSERVERS_MIN, Shape, Standing};
+use crate::fleet::step::{RdsAction, RdsRequest, Step};
+use crate::fleet::{Fleet, INSTANCES_MAX, Instance, InstanceMembership, OBSERVERS_MIN, Shape};
 use crate::history::reason::Reason;
 use crate::protocol::election::Phase;
 use crate::refused::Refused;
@@ -112,9 +112,9 @@ fn must_be_fit(s: &ClusterState, fleet: &Fleet, name: &NodeId, loss_ms: Option<u
     Err(Refused::CandidateUnfit { node: name.clone(), why: why.into() })
 }
 
-fn note_accepted(fleet: &mut Fleet, order: &Order) {
+fn note_accepted(fleet: &mut Fleet, order: &RdsRequest) {
     for instance in fleet.instances.values_mut().filter(|instance| instance.id == order.id) {
-        instance.was_accepted |= matches!(order.deed, Deed::Promote(_));
+        instance.was_accepted |= matches!(order.deed, RdsAction::Promote(_));
     }
 }
 
@@ -128,15 +128,17 @@ fn count_try(fleet: &mut Fleet) {
 /// Nothing is lost by it: no other has been routed to since.
 fn reinstate(s: &mut ClusterState, c: &Command, fleet: &mut Fleet) {
     if let Some(primary) = fleet.instances.get_mut(&fleet.primary) {
-        primary.standing = Standing::Serving;
+        primary.standing = InstanceMembership::Serving;
     }
     fleet.any_loss = false;
     enter(s, c, Phase::Revoking);
 }
 
 fn depose(s: &ClusterState, fleet: &mut Fleet) {
-    if let Some(old) = fleet.instances.get_mut(&fleet.primary).filter(|i| i.standing == Standing::Serving) {
-        old.standing = Standing::Deposed(s.ctl.term);
+    if let Some(old) =
+        fleet.instances.get_mut(&fleet.primary).filter(|i| i.standing == InstanceMembership::Serving)
+    {
+        old.standing = InstanceMembership::Deposed(s.ctl.term);
     }
 }
 
@@ -149,12 +151,14 @@ fn succeed(s: &ClusterState, fleet: &mut Fleet, name: &NodeId) {
         let zone = old.shape.zone.clone().filter(|_| *other != fleet.primary);
         match old.standing {
             // One that was wanted may be in the making, from the old primary.
-            Standing::Serving | Standing::Wanted => old.standing = Standing::Orphan,
-            Standing::Deposed(_) if *other == fleet.primary => {}
-            Standing::Deposed(_) | Standing::Orphan => continue,
+            InstanceMembership::Serving | InstanceMembership::Wanted => {
+                old.standing = InstanceMembership::Orphan
+            }
+            InstanceMembership::Deposed(_) if *other == fleet.primary => {}
+            InstanceMembership::Deposed(_) | InstanceMembership::Orphan => continue,
         }
         let (id, shape) = (old.id.successor(s.ctl.term), Shape { zone, ..old.shape.clone() });
-        wanted.push(Instance { id, shape, standing: Standing::Wanted, ..Instance::default() });
+        wanted.push(Instance { id, shape, standing: InstanceMembership::Wanted, ..Instance::default() });
     }
     wanted.into_iter().for_each(|instance| fleet.add(instance, &s.members));
     fleet.primary = name.clone();

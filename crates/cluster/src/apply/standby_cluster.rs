@@ -8,15 +8,15 @@ use alloc::vec;
 
 use super::election::{check_fit, check_opening_rule, push_rule};
 use crate::apply::new_store::TIMELINES_APART;
-use crate::command::{Change, Command, Step};
+use crate::command::{Change, Command, StandbyChange};
 use crate::history::reason::Reason;
 use crate::member::MemberState;
 use crate::protocol::ballot::Evidence;
 use crate::protocol::election::{Election, Phase};
 use crate::protocol::lineage::TIMELINE_STRIDE;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::refused::Refused;
-use crate::standby_cluster::{Follows, News, Order, Point, Promoted, Source, Stage};
+use crate::standby_cluster::{Follows, Point, Promoted, PromotionOrder, Source, Stage, StandbyEvent};
 use crate::state::{ClusterState, Control};
 use crate::types::{Position, Term, Timeline};
 
@@ -31,19 +31,19 @@ pub(super) fn admit(s: &ClusterState, change: &Change) -> Result<(), Refused> {
     Ok(())
 }
 
-pub(super) fn step(s: &mut ClusterState, c: &Command, step: &Step) -> Result<(), Refused> {
+pub(super) fn step(s: &mut ClusterState, c: &Command, step: &StandbyChange) -> Result<(), Refused> {
     match step {
-        Step::Begin { claim, source } => begin(s, c, claim, source),
-        Step::Follow { term, source, rewinds_below } => {
+        StandbyChange::Begin { claim, source } => begin(s, c, claim, source),
+        StandbyChange::Follow { term, source, rewinds_below } => {
             check_term(s, *term)?;
             follow(s, c, source, *rewinds_below)
         }
-        Step::Demoted(leader) => demoted(s, c, leader),
-        Step::Promote { term, order } => {
+        StandbyChange::Demoted(leader) => demoted(s, c, leader),
+        StandbyChange::Promote { term, order } => {
             check_term(s, *term)?;
             promote(s, c, *order)
         }
-        Step::TakeOver { leader, rule } => take_over(s, c, leader, rule),
+        StandbyChange::TakeOver { leader, rule } => take_over(s, c, leader, rule),
     }
 }
 
@@ -94,7 +94,7 @@ fn follow(
         next_term(s, c);
     }
     s.follows = Some(Box::new(Follows { source: source.clone(), stage, last_write, rewinds_below }));
-    s.note(c, Reason::Standby(News::Follows(source.cluster.clone())));
+    s.note(c, Reason::Standby(StandbyEvent::Follows(source.cluster.clone())));
     Ok(())
 }
 
@@ -113,19 +113,19 @@ fn demoted(s: &mut ClusterState, c: &Command, leader: &Evidence) -> Result<(), R
     }
     s.members.values_mut().for_each(|m| m.restart = None);
     next_term(s, c);
-    s.note(c, Reason::Standby(News::Demoted(end.lsn)));
+    s.note(c, Reason::Standby(StandbyEvent::Demoted(end.lsn)));
     Ok(())
 }
 
-fn promote(s: &mut ClusterState, c: &Command, order: Order) -> Result<(), Refused> {
+fn promote(s: &mut ClusterState, c: &Command, order: PromotionOrder) -> Result<(), Refused> {
     let follows = s.follows.as_mut().filter(|f| f.stage != Stage::Demoting);
     follows.ok_or(Refused::NothingToDo("this is no standby cluster".into()))?.stage = Stage::Promoting(order);
     next_term(s, c);
-    s.note(c, Reason::Standby(News::Asked));
+    s.note(c, Reason::Standby(StandbyEvent::Asked));
     Ok(())
 }
 
-fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &Rule) -> Result<(), Refused> {
+fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &SyncRule) -> Result<(), Refused> {
     let (term, leader, parent_tli) = (s.ctl.term, &said.member, said.lineage.timeline);
     let reopens = s.standby().is_some_and(|f| f.reopens(parent_tli));
     let Some(Follows { source, stage: Stage::Promoting(order), .. }) = s.follows.take().map(|f| *f) else {
@@ -158,7 +158,7 @@ fn take_over(s: &mut ClusterState, c: &Command, said: &Evidence, rule: &Rule) ->
     (s.ctl.phase, s.ctl.leader, s.ctl.since_ms) = (Phase::Elected, Some(leader.clone()), c.at_ms);
     let how = Promoted { term, source: source.cluster, shared: order.fork.unwrap_or(lsn), end: order.end };
     s.promoted = Some(Box::new(how.clone()));
-    s.note(c, Reason::Standby(News::Promoted(how)));
+    s.note(c, Reason::Standby(StandbyEvent::Promoted(how)));
     s.note(
         c,
         Reason::Elected { evidence: vec![node.clone()], leader: node, position: base, rule, planned: false },

@@ -9,7 +9,7 @@ use crate::member::Member;
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
 use crate::protocol::election::Phase;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::refused::Refused;
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Term};
@@ -19,7 +19,7 @@ pub(super) fn begin(
     c: &Command,
     term: Term,
     from_sub: u64,
-    rule: &Rule,
+    rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
 ) -> Result<(), Refused> {
     let leader = check_leads(s, c, term)?;
@@ -47,7 +47,7 @@ pub(super) fn begin(
     Ok(())
 }
 
-fn bad(rule: &Rule, why: &'static str) -> Refused {
+fn bad(rule: &SyncRule, why: &'static str) -> Refused {
     Refused::BadRule { rule: rule.clone(), why: why.into() }
 }
 
@@ -65,7 +65,12 @@ fn check_leads(s: &ClusterState, c: &Command, term: Term) -> Result<MemberId, Re
 }
 
 /// Those added are voters; nobody is left alone where the mode forbids it.
-fn check_members(s: &ClusterState, leader: &MemberId, from: &Rule, rule: &Rule) -> Result<(), Refused> {
+fn check_members(
+    s: &ClusterState,
+    leader: &MemberId,
+    from: &SyncRule,
+    rule: &SyncRule,
+) -> Result<(), Refused> {
     if rule.names(leader) {
         return Err(bad(rule, "a leader does not acknowledge its own commits"));
     }
@@ -86,8 +91,8 @@ fn check_members(s: &ClusterState, leader: &MemberId, from: &Rule, rule: &Rule) 
 fn check_agreed(
     s: &ClusterState,
     leader: &MemberId,
-    from: &Rule,
-    rule: &Rule,
+    from: &SyncRule,
+    rule: &SyncRule,
     agreed_by: &BTreeSet<NodeId>,
 ) -> Result<(), Refused> {
     let over = |id: &MemberId| {

@@ -55,7 +55,7 @@ pub struct Observation {
     /// The term in which it was made.
     pub term: Term,
     /// Of each instance.
-    pub sightings: BTreeMap<NodeId, Sighting>,
+    pub sightings: BTreeMap<NodeId, InstanceObservation>,
     /// Why it does not go on with a failover, in words that follow "waits".
     pub waiting: Option<String>,
 }
@@ -63,24 +63,24 @@ pub struct Observation {
 /// One instance, as one observer sees it. Times are ages, by that observer's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Sighting {
+pub struct InstanceObservation {
     /// For how long it was asked and gave no sign of life. An error of its own, such as "wrong password", is one.
     pub silent_ms: u64,
     /// Its last good answer, and how long ago that was asked for.
-    pub answer: Option<(Answer, u64)>,
+    pub answer: Option<(SqlStatus, u64)>,
     /// When it was last seen to have received more WAL.
     pub moved_ms: Option<u64>,
     /// When it last said that it is starting, or recovering from a crash.
     pub recovering_ms: Option<u64>,
     /// What Amazon last said, and how long ago that was asked for.
-    pub said: Option<(Said, u64)>,
+    pub said: Option<(AwsStatus, u64)>,
     /// What fails: the login, Amazon's API, or an order.
     pub troubles: Vec<String>,
 }
 
 /// What a server tells by SQL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct SqlStatus {
     /// It has committed a write of ours; else it is in recovery.
     pub wrote: bool,
     /// End of the WAL on its disk.
@@ -92,7 +92,7 @@ pub struct Answer {
 /// What RDS and CloudWatch say.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Said {
+pub struct AwsStatus {
     /// `DBInstanceStatus`, or `NOT_FOUND`.
     pub status: String,
     /// It has a standby of RDS's.

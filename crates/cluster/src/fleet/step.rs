@@ -49,21 +49,21 @@ pub enum Step {
     /// Another policy.
     Set(Policy),
     /// RDS has accepted this; only for the history.
-    Ordered(Order),
+    Ordered(RdsRequest),
 }
 
 /// A call that changes something at RDS.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct RdsRequest {
     /// Whom it concerns.
     pub id: InstanceId,
     /// What is to be done.
-    pub deed: Deed,
+    pub deed: RdsAction,
 }
 
 /// What RDS can be asked to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deed {
+pub enum RdsAction {
     /// Make it a read replica of this source: an identifier, or in another region an ARN.
     Create(String, Shape),
     /// Make it a primary, with backups of so many days: without any it can have no replicas.
@@ -84,22 +84,22 @@ pub enum Deed {
     Stop,
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for RdsRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = &self.id;
         match &self.deed {
-            Deed::Create(source, _) => write!(f, "create {id} as a read replica of {source}"),
-            Deed::Promote(_) => write!(f, "promote {id}"),
-            Deed::Delete => write!(f, "delete {id}"),
-            Deed::MultiAz(true) => write!(f, "turn Multi-AZ on for {id}"),
-            Deed::MultiAz(false) => write!(f, "turn Multi-AZ off for {id}"),
-            Deed::FailOver => write!(f, "reboot {id} with failover"),
-            Deed::FailOverCluster(to) => {
+            RdsAction::Create(source, _) => write!(f, "create {id} as a read replica of {source}"),
+            RdsAction::Promote(_) => write!(f, "promote {id}"),
+            RdsAction::Delete => write!(f, "delete {id}"),
+            RdsAction::MultiAz(true) => write!(f, "turn Multi-AZ on for {id}"),
+            RdsAction::MultiAz(false) => write!(f, "turn Multi-AZ off for {id}"),
+            RdsAction::FailOver => write!(f, "reboot {id} with failover"),
+            RdsAction::FailOverCluster(to) => {
                 write!(f, "fail {id} over to {}", to.as_deref().unwrap_or("a reader"))
             }
-            Deed::Isolate(group) => write!(f, "put {id} behind security group {group}"),
-            Deed::Rename(name) => write!(f, "rename {id} to {name}"),
-            Deed::Stop => write!(f, "stop {id}"),
+            RdsAction::Isolate(group) => write!(f, "put {id} behind security group {group}"),
+            RdsAction::Rename(name) => write!(f, "rename {id} to {name}"),
+            RdsAction::Stop => write!(f, "stop {id}"),
         }
     }
 }

@@ -15,8 +15,8 @@ use crate::member::Tags;
 use crate::plan::Plan;
 use crate::policy::{Durability, redact};
 use crate::protocol::election::Trigger;
-use crate::protocol::sync_rule::Rule;
-use crate::standby_cluster::News;
+use crate::protocol::sync_rule::SyncRule;
+use crate::standby_cluster::StandbyEvent;
 use crate::types::{Lsn, MemberId, NodeId, Position, StoreId, Term, Timeline};
 
 /// What happened to the cluster, and why.
@@ -47,7 +47,7 @@ pub enum Reason {
         /// that resigned where it took that.
         evidence: Vec<NodeId>,
         /// The rule it opens under.
-        rule: Rule,
+        rule: SyncRule,
         /// In a planned switchover.
         planned: bool,
     },
@@ -63,16 +63,16 @@ pub enum Reason {
     /// A rule change began.
     RuleBegan {
         /// The rule before.
-        from: Rule,
+        from: SyncRule,
         /// The rule to come.
-        to: Rule,
+        to: SyncRule,
         /// Who agreed that those dropped are gone.
         agreed_by: BTreeSet<NodeId>,
     },
     /// A rule is in force alone.
     RuleInForce {
         /// Which.
-        rule: Rule,
+        rule: SyncRule,
         /// Proven here.
         lsn: Lsn,
     },
@@ -155,7 +155,7 @@ pub enum Reason {
         outcome: Option<String>,
     },
     /// It began or ceased to follow another cluster.
-    Standby(News),
+    Standby(StandbyEvent),
     /// A one-time token was given.
     Invited(NodeId),
     /// It was shown.
@@ -317,11 +317,11 @@ fn may_be_lost(f: &mut fmt::Formatter<'_>, leader: &NodeId, beyond: Lsn, time_ms
 
 /// What is still missing before an election is safe (C-3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Missing {
+pub struct MissingEvidence {
     /// The term whose rule is not covered.
     pub term: Term,
     /// That rule.
-    pub rule: Rule,
+    pub rule: SyncRule,
     /// Its leader, whose own resignation would cover it too.
     pub leader: NodeId,
     /// What is not shown yet.
@@ -339,7 +339,7 @@ pub enum NotShown {
     Reached,
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for MissingEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.what {
             NotShown::Blocked => "could still acknowledge",

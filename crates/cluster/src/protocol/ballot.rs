@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::lineage::Lineage;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::types::{MemberId, Position, Term, Timeline};
 
 /// An election, as asked for.
@@ -18,7 +18,7 @@ pub struct Ballot {
     /// What it rests on.
     pub evidence: Vec<Evidence>,
     /// The rule to open under.
-    pub rule: Rule,
+    pub rule: SyncRule,
     /// The timeline that the leader's WAL is on.
     pub parent_tli: Timeline,
     /// The timeline to open; must be the next one.

@@ -5,7 +5,7 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::types::{Lsn, MemberId, NodeId, Position, Term, Timeline};
 
 /// How far a term is.
@@ -78,7 +78,7 @@ pub struct Election {
     /// The leader's position when it was elected.
     pub base: Position,
     /// The rule it opens under.
-    pub rule: Rule,
+    pub rule: SyncRule,
     /// Filled by `Opened`.
     pub opened: Option<Opening>,
 }

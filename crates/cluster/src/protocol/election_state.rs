@@ -9,13 +9,13 @@ use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::lineage::Lineage;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::types::{MemberId, Position, Term};
 
 /// The durable promises of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Vows {
+pub struct ElectionState {
     /// Who we are; `None` before we joined.
     pub member: Option<MemberId>,
     /// System identifier of the data directory; 0 before there is one.
@@ -36,7 +36,7 @@ pub struct Vows {
     pub attached: Term,
     /// The newest commit rule that we put in force, vowed before we did: an older one
     /// must not be put in force again; also betrays a restored store (C-18).
-    pub last_rule_seen: Option<(Term, u64, Rule)>,
+    pub last_rule_seen: Option<(Term, u64, SyncRule)>,
     /// The newest term we saw opened.
     pub opened: Term,
     /// Why our position may not be believed, until an operator says otherwise.
@@ -64,7 +64,7 @@ pub enum Rebuild {
     Clone,
 }
 
-impl Vows {
+impl ElectionState {
     /// The newest term that this member may have acted in.
     #[must_use]
     pub fn promising_up_to(&self) -> Term {

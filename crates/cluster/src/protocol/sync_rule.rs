@@ -22,7 +22,7 @@ use crate::types::{MemberId, Term};
 /// when `standbys` is empty (O-9: every rule with k = 0 is the leader-only rule).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "RawRule", into = "RawRule")]
-pub struct Rule {
+pub struct SyncRule {
     standbys: BTreeSet<MemberId>,
     acks: u32,
 }
@@ -33,15 +33,15 @@ struct RawRule {
     acks: u32,
 }
 
-impl TryFrom<RawRule> for Rule {
+impl TryFrom<RawRule> for SyncRule {
     type Error = Unsatisfiable;
-    fn try_from(raw: RawRule) -> Result<Rule, Unsatisfiable> {
-        Rule::new(raw.standbys, raw.acks)
+    fn try_from(raw: RawRule) -> Result<SyncRule, Unsatisfiable> {
+        SyncRule::new(raw.standbys, raw.acks)
     }
 }
 
-impl From<Rule> for RawRule {
-    fn from(rule: Rule) -> RawRule {
+impl From<SyncRule> for RawRule {
+    fn from(rule: SyncRule) -> RawRule {
         RawRule { standbys: rule.standbys, acks: rule.acks }
     }
 }
@@ -54,25 +54,25 @@ pub struct Unsatisfiable {
     standbys: usize,
 }
 
-impl Rule {
+impl SyncRule {
     /// `ANY acks (standbys)`; any set with `acks == 0` becomes the leader-only rule.
     ///
     /// # Errors
     /// `Unsatisfiable` when `acks` exceeds the number of standbys.
-    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<Rule, Unsatisfiable> {
+    pub fn new(standbys: BTreeSet<MemberId>, acks: u32) -> Result<SyncRule, Unsatisfiable> {
         if acks == 0 {
-            return Ok(Rule::leader_only());
+            return Ok(SyncRule::leader_only());
         }
         if acks as usize > standbys.len() {
             return Err(Unsatisfiable { acks, standbys: standbys.len() });
         }
-        Ok(Rule { standbys, acks })
+        Ok(SyncRule { standbys, acks })
     }
 
     /// `(∅, 0)`.
     #[must_use]
-    pub fn leader_only() -> Rule {
-        Rule { standbys: BTreeSet::new(), acks: 0 }
+    pub fn leader_only() -> SyncRule {
+        SyncRule { standbys: BTreeSet::new(), acks: 0 }
     }
 
     /// Whether nobody but the leader need have a commit.
@@ -125,9 +125,9 @@ impl Rule {
     /// membership from each one's own list, so what it acks under is the hull
     /// `(S1 ∪ S2, min(k1, k2))`. That hull must be one of the two agreed rules.
     #[must_use]
-    pub fn is_elementary_to(&self, to: &Rule) -> bool {
+    pub fn is_elementary_to(&self, to: &SyncRule) -> bool {
         let union = self.standbys.union(&to.standbys).cloned().collect();
-        let hull = Rule::new(union, self.acks.min(to.acks)).unwrap_or_else(|_| Rule::leader_only());
+        let hull = SyncRule::new(union, self.acks.min(to.acks)).unwrap_or_else(|_| SyncRule::leader_only());
         hull == *self || hull == *to || on(Mutant::AnyStep)
     }
 
@@ -145,7 +145,7 @@ impl Rule {
     }
 }
 
-impl fmt::Display for Rule {
+impl fmt::Display for SyncRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_leader_only() {
             return f.write_str("leader only");
@@ -155,7 +155,7 @@ impl fmt::Display for Rule {
     }
 }
 
-impl fmt::Debug for Rule {
+impl fmt::Debug for SyncRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -172,7 +172,7 @@ pub struct ActiveRule {
     /// Number of this rule; never repeats in a cluster's life.
     pub sub: u64,
     /// The rule.
-    pub rule: Rule,
+    pub rule: SyncRule,
     /// What an acknowledgement promised while it was in force.
     pub mode: Durability,
 }
@@ -181,9 +181,9 @@ pub struct ActiveRule {
 mod tests {
     use super::*;
 
-    fn rule(names: &[&str], acks: u32) -> Rule {
+    fn rule(names: &[&str], acks: u32) -> SyncRule {
         let members = names.iter().map(|n| alloc::format!("{n}_1").parse().unwrap()).collect();
-        Rule::new(members, acks).unwrap()
+        SyncRule::new(members, acks).unwrap()
     }
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
                 }
             }
         }
-        assert!(!Rule::leader_only().is_blocked_by([]), "only the leader can block its own rule");
+        assert!(!SyncRule::leader_only().is_blocked_by([]), "only the leader can block its own rule");
     }
 
     #[test]
@@ -213,8 +213,8 @@ mod tests {
             (rule(&["b", "c"], 1), rule(&["c"], 1)),
             (rule(&["b", "c"], 1), rule(&["b", "c"], 2)),
             (rule(&["b", "c"], 2), rule(&["b", "c"], 1)),
-            (rule(&["b"], 1), Rule::leader_only()),
-            (Rule::leader_only(), rule(&["b", "c"], 1)),
+            (rule(&["b"], 1), SyncRule::leader_only()),
+            (SyncRule::leader_only(), rule(&["b", "c"], 1)),
         ];
         for (from, to) in ok {
             assert!(from.is_elementary_to(&to), "{from} to {to}");
@@ -232,6 +232,6 @@ mod tests {
     #[test]
     fn setting_quotes_names() {
         assert_eq!(rule(&["any", "n-2"], 1).to_setting(), r#"ANY 1 ("any_1","n-2_1")"#);
-        assert_eq!(Rule::leader_only().to_setting(), "");
+        assert_eq!(SyncRule::leader_only().to_setting(), "");
     }
 }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::protocol::election::Phase;
-use crate::protocol::sync_rule::Rule;
+use crate::protocol::sync_rule::SyncRule;
 use crate::report::{Leading, Report, ServerState, StandbyProgress};
 use crate::state::ClusterState;
 use crate::types::{Lsn, MemberId, NodeId, Time};
@@ -81,7 +81,7 @@ fn acknowledged(state: &ClusterState, leading: &Leading) -> Option<Lsn> {
 #[must_use]
 pub fn missing_acknowledgements(state: &ClusterState, leading: &Leading) -> Option<String> {
     let replies = |m: &&MemberId| leading.hears(m, state.settings.timing.shrink_ms);
-    let acked = |r: &Rule| r.is_acked_by(r.standbys().iter().filter(replies));
+    let acked = |r: &SyncRule| r.is_acked_by(r.standbys().iter().filter(replies));
     let rule = &state.newest_rule().filter(|_| !state.own_rules().any(|r| acked(&r.rule)))?.rule;
     let missing: Vec<String> =
         rule.standbys().iter().filter(|m| !replies(m)).map(|m| m.node.to_string()).collect();

@@ -8,7 +8,7 @@ use crate::state::ClusterState;
 
 /// The next change of voters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum VoterChange {
     /// Lets a number listen, and no more.
     Learner(u64),
     /// Lets a listener vote.
@@ -30,7 +30,7 @@ pub fn next_change(
     voters: &[u64],
     learners: &[u64],
     caught_up: impl Fn(u64) -> bool,
-) -> Option<Change> {
+) -> Option<VoterChange> {
     if !state.exists() {
         return None;
     }
@@ -39,19 +39,23 @@ pub fn next_change(
     let present = || voters.iter().chain(learners).copied();
     if let Some(gone) = present().find(|id| !wanted.contains(id)) {
         let other = || voters.iter().copied().find(|id| *id != own && wanted.contains(id) && caught_up(*id));
-        return if gone == own { other().map(Change::HandOver) } else { Some(Change::Remove(gone)) };
+        return if gone == own {
+            other().map(VoterChange::HandOver)
+        } else {
+            Some(VoterChange::Remove(gone))
+        };
     }
     // A second site listens: were its votes needed, what cuts it off would stop the first.
     let votes = |id: &u64| state.members.values().any(|m| m.raft_id == *id && m.votes());
     let stays = voters.iter().copied().find(|id| votes(id) && caught_up(*id));
     if let Some((quiet, stays)) = voters.iter().copied().find(|id| !votes(id)).zip(stays) {
-        return Some(if quiet == own { Change::HandOver(stays) } else { Change::Learner(quiet) });
+        return Some(if quiet == own { VoterChange::HandOver(stays) } else { VoterChange::Learner(quiet) });
     }
     if let Some(id) = learners.iter().copied().find(|id| votes(id) && caught_up(*id)) {
-        return Some(Change::Voter(id));
+        return Some(VoterChange::Voter(id));
     }
-    let next = wanted.into_iter().find(|id| !present().any(|p| p == *id)).map(Change::Learner);
-    next.or_else(|| away_from_the_leader(state, own, voters, caught_up).map(Change::HandOver))
+    let next = wanted.into_iter().find(|id| !present().any(|p| p == *id)).map(VoterChange::Learner);
+    next.or_else(|| away_from_the_leader(state, own, voters, caught_up).map(VoterChange::HandOver))
 }
 
 /// Whoever leads the group where that is not to be the cluster's leader: a host that is lost
@@ -98,9 +102,13 @@ mod tests {
             member.tags.no_vote = true;
         }
         assert_eq!(next_change(&state, 1, &[1, 2], &[3], |_| true), None);
-        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |_| true), Some(Change::Learner(3)));
-        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| true), Some(Change::HandOver(1)));
-        assert_eq!(next_change(&state, 3, &[3], &[1], |_| true), Some(Change::Voter(1)), "one has to vote");
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |_| true), Some(VoterChange::Learner(3)));
+        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| true), Some(VoterChange::HandOver(1)));
+        assert_eq!(
+            next_change(&state, 3, &[3], &[1], |_| true),
+            Some(VoterChange::Voter(1)),
+            "one has to vote"
+        );
     }
 
     #[test]
@@ -109,7 +117,7 @@ mod tests {
         state.ctl.leader = Some(MemberId::new(NodeId::new("n1").unwrap(), 1));
         assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |id| id != 2), None, "not while it is elected");
         state.ctl.phase = Phase::Open;
-        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |id| id != 2), Some(Change::HandOver(3)));
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |id| id != 2), Some(VoterChange::HandOver(3)));
         assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| true), None, "it stays there");
         assert_eq!(next_change(&state, 1, &[1, 2], &[3], |id| id != 3), None, "first the third has to vote");
     }
@@ -118,8 +126,8 @@ mod tests {
     #[test]
     fn a_leader_that_is_taken_out_hands_the_group_over_first() {
         let state = state(&[1, 2]);
-        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |_| true), Some(Change::Remove(3)));
-        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |id| id == 2), Some(Change::HandOver(2)));
+        assert_eq!(next_change(&state, 1, &[1, 2, 3], &[], |_| true), Some(VoterChange::Remove(3)));
+        assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |id| id == 2), Some(VoterChange::HandOver(2)));
         assert_eq!(next_change(&state, 3, &[1, 2, 3], &[], |_| false), None, "to nobody who lacks something");
         assert_eq!(next_change(&state, 1, &[1, 2], &[], |_| true), None);
     }

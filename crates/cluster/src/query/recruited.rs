@@ -19,7 +19,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::history::reason::{Missing, NotShown};
+use crate::history::reason::{MissingEvidence, NotShown};
 use crate::member::{Member, MemberState};
 use crate::mutant::{Mutant, on};
 use crate::policy::Durability;
@@ -33,7 +33,11 @@ use crate::types::{MemberId, NodeId, Position, Term};
 ///
 /// # Errors
 /// The first rule that is not covered, and which half of it.
-pub fn recruited(state: &ClusterState, term: Term, evidence: &[Evidence]) -> Result<Position, Missing> {
+pub fn recruited(
+    state: &ClusterState,
+    term: Term,
+    evidence: &[Evidence],
+) -> Result<Position, MissingEvidence> {
     // What a promotion took over from another cluster was acknowledged there, under no rule of ours.
     let inherits = state.promoted.is_some() && state.ctl.written_off.is_empty();
     let mut needed = state.own_elections().first().filter(|_| inherits).map(|e| e.base).unwrap_or_default();
@@ -194,8 +198,8 @@ impl Case<'_> {
         self.evidence.iter().filter(|e| is_valid(self.state, self.term, e))
     }
 
-    fn missing(&self, what: NotShown) -> Missing {
-        Missing {
+    fn missing(&self, what: NotShown) -> MissingEvidence {
+        MissingEvidence {
             term: self.rule.term,
             rule: self.rule.rule.clone(),
             leader: self.rule.leader.node.clone(),

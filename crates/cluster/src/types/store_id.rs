@@ -14,7 +14,7 @@ pub struct StoreId {
 
 /// What a state, or a report, of another store means to whoever is in `ours`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Store {
+pub enum StoreRelation {
     /// The same one, or one side knows none yet.
     Same,
     /// It was given up: what is said there is of no meaning here.
@@ -28,14 +28,14 @@ pub enum Store {
 impl StoreId {
     /// How `theirs` stands to this one.
     #[must_use]
-    pub fn judge(self, theirs: StoreId) -> Store {
+    pub fn judge(self, theirs: StoreId) -> StoreRelation {
         if self == theirs || self.generation == 0 || theirs.generation == 0 {
-            return Store::Same;
+            return StoreRelation::Same;
         }
         match theirs.generation.cmp(&self.generation) {
-            core::cmp::Ordering::Less => Store::Older,
-            core::cmp::Ordering::Greater => Store::Newer,
-            core::cmp::Ordering::Equal => Store::Rival,
+            core::cmp::Ordering::Less => StoreRelation::Older,
+            core::cmp::Ordering::Greater => StoreRelation::Newer,
+            core::cmp::Ordering::Equal => StoreRelation::Rival,
         }
     }
 }

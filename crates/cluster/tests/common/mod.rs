@@ -6,7 +6,7 @@ use cluster::command::{
 };
 use cluster::lineage::Branch;
 use cluster::{
-    ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Refused, Rule, Settings, Term,
+    ClusterState, Durability, Lineage, Lsn, MemberId, NodeId, Position, Refused, Settings, SyncRule, Term,
     Timeline,
 };
 
@@ -18,8 +18,9 @@ pub fn member(name: &str) -> MemberId {
     MemberId::new(node(name), 1)
 }
 
-pub fn rule(names: &[&str], acks: u32) -> Rule {
-    Rule::new(names.iter().map(|n| member(n)).collect(), acks).expect("tests ask for rules that can be kept")
+pub fn rule(names: &[&str], acks: u32) -> SyncRule {
+    SyncRule::new(names.iter().map(|n| member(n)).collect(), acks)
+        .expect("tests ask for rules that can be kept")
 }
 
 pub fn ask(s: &ClusterState, by: &str, change: Change) -> Result<ClusterState, Refused> {
@@ -90,7 +91,7 @@ pub fn three() -> ClusterState {
     cluster(&["n1", "n2", "n3"], Durability::Quorum)
 }
 
-pub fn change_rule(term: u64, from_sub: u64, rule: Rule, agreed_by: &[&str]) -> Change {
+pub fn change_rule(term: u64, from_sub: u64, rule: SyncRule, agreed_by: &[&str]) -> Change {
     let agreed_by = agreed_by.iter().map(|n| node(n)).collect();
     Change::RuleBegin { term: Term(term), from_sub, rule, agreed_by }
 }
@@ -128,7 +129,7 @@ pub fn says(name: &str, promise: u64, lsn: u64) -> Evidence {
     }
 }
 
-pub fn elect(s: &ClusterState, leader: &str, evidence: Vec<Evidence>, rule: Rule) -> Change {
+pub fn elect(s: &ClusterState, leader: &str, evidence: Vec<Evidence>, rule: SyncRule) -> Change {
     let own = evidence.iter().find(|e| e.member == member(leader));
     Change::Elect(Ballot {
         term: s.ctl.term,

@@ -28,12 +28,15 @@ fn added(m: &Member<'_>) -> Finding {
 mod tests {
     use super::*;
     use crate::sample::fires;
-    use api::checkup::HbaLine;
+    use api::checkup::HbaFileRule;
 
     #[test]
     fn a_rule_of_one_member_alone_is_taken_out() {
-        let line =
-            |line| HbaLine { file: "/pgdata/pg_hba.conf".into(), line, rule: "host all bob all md5".into() };
+        let line = |line| HbaFileRule {
+            file: "/pgdata/pg_hba.conf".into(),
+            line,
+            rule: "host all bob all md5".into(),
+        };
         let found = fires(
             foreign,
             "TAN0770",

@@ -5,7 +5,7 @@ use crate::{Facts, Finding, Level};
 
 /// What is wrong now. The code is the one of `status`.
 pub fn known(facts: &Facts) -> Vec<Finding> {
-    let finding = |p: &api::verbs::Problem| {
+    let finding = |p: &api::requests::Problem| {
         let (level, then) = match p.code.as_str() {
             "TAN0612" => (Level::Harm, "It can neither take over nor acknowledge a commit."),
             "TAN0613" => (Level::Danger, "When the leader fails, nobody takes over."),
@@ -89,7 +89,7 @@ pub fn acknowledgements(facts: &Facts) -> Vec<Finding> {
 mod tests {
     use super::*;
     use crate::sample::fires;
-    use api::verbs::Problem;
+    use api::requests::Problem;
 
     #[test]
     fn what_status_shows_is_told_with_its_own_code() {

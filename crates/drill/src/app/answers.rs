@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::verbs::Problem;
+use api::requests::Problem;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::Status;
 use api::history::Entry;
-use checker::{Fate, History, gap};
+use checker::{CommitOutcome, History, gap};
 use nix::sys::resource::{UsageWho, getrusage};
 
 use super::statistics::{errors, latency_of, slices};
@@ -92,12 +92,12 @@ pub fn assemble(
         Event { at_ms, term: e.term, by: e.by.clone(), what: e.what.clone() }
     };
     let mut outcome = Outcome {
-        acknowledged: history.with(Fate::Acknowledged).count() as u64,
+        acknowledged: history.with(CommitOutcome::Acknowledged).count() as u64,
         lost: recording.members.iter().map(|m| m.lost as u64).max().unwrap_or(0),
         gaps_ms,
         errors: Errors {
-            unknown: count(Fate::Unknown),
-            failed: count(Fate::Failed),
+            unknown: count(CommitOutcome::Unknown),
+            failed: count(CommitOutcome::Failed),
             by_code: errors(&recording.requests),
         },
         healed: recording.healed,
@@ -105,7 +105,7 @@ pub fn assemble(
         took_ms: millis(recording.took),
         steps,
         left_out,
-        answered: count(Fate::Acknowledged),
+        answered: count(CommitOutcome::Acknowledged),
         write_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Write(_))),
         read_latency: latency_of(&recording.requests, |k| matches!(k, Kind::Read { .. })),
         stale: stale(&recording.requests),
@@ -128,7 +128,7 @@ pub fn assemble(
 
 /// Of a plan that breaks nothing: since the first client was served.
 fn gap_of_load(history: &History, took: Duration) -> u64 {
-    let first = history.with(Fate::Acknowledged).map(|o| o.ended).min().unwrap_or_default();
+    let first = history.with(CommitOutcome::Acknowledged).map(|o| o.ended).min().unwrap_or_default();
     millis(gap::longest(history, first, took))
 }
 
@@ -143,7 +143,7 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
         step.gap_at_ms = millis(begin);
         step.gap_ms = millis(until.saturating_sub(begin));
         let within = |r: &&Request| r.ended >= from && r.ended < to;
-        let bad = recording.requests.iter().filter(within).filter(|r| r.fate != Fate::Acknowledged);
+        let bad = recording.requests.iter().filter(within).filter(|r| r.fate != CommitOutcome::Acknowledged);
         step.errors = bad.count() as u64;
         close_ups.push(close_up(&recording.requests, from, (begin, until)));
     }
@@ -152,7 +152,8 @@ fn measure(steps: &mut [Played], recording: &Recording) -> Vec<CloseUp> {
 
 /// Every such time, not only the longest of a step.
 fn away(requests: &[Request], took: Duration) -> Vec<(u64, u64)> {
-    let good = requests.iter().filter(|r| r.fate == Fate::Acknowledged && matches!(r.kind, Kind::Write(_)));
+    let good =
+        requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && matches!(r.kind, Kind::Write(_)));
     let mut moments: Vec<Duration> = good.map(|r| r.ended).filter(|at| *at < took).collect();
     if moments.is_empty() {
         return vec![(0, millis(took))];
@@ -175,7 +176,7 @@ fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -
     let window_ms = ((first - around).max(0.0), end + around);
     let inside = |r: &&Request| (window_ms.0..=window_ms.1).contains(&ms(r.ended));
     let shown: Vec<&Request> = requests.iter().filter(inside).collect();
-    let good = |r: &&&Request| r.fate == Fate::Acknowledged && matches!(r.kind, Kind::Write(_));
+    let good = |r: &&&Request| r.fate == CommitOutcome::Acknowledged && matches!(r.kind, Kind::Write(_));
     CloseUp {
         window_ms,
         gap_ms: (begin, end),
@@ -184,7 +185,7 @@ fn close_up(requests: &[Request], struck: Duration, gap: (Duration, Duration)) -
             .filter(good)
             .map(|r| (ms(r.ended), ms(r.ended.saturating_sub(r.sent))))
             .collect(),
-        errors: shown.iter().filter(|r| r.fate != Fate::Acknowledged).map(|r| ms(r.ended)).collect(),
+        errors: shown.iter().filter(|r| r.fate != CommitOutcome::Acknowledged).map(|r| ms(r.ended)).collect(),
     }
 }
 
@@ -265,7 +266,7 @@ mod tests {
             kind: Kind::Write(at),
             sent: ms(at),
             ended: ms(at),
-            fate: Fate::Acknowledged,
+            fate: CommitOutcome::Acknowledged,
             code: *b"00000",
         };
         let busy: Vec<Request> = (0..200).map(|i| write(i * 5 + if i > 99 { 600 } else { 0 })).collect();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use checker::Fate;
+use checker::CommitOutcome;
 use serde::Serialize;
 
 use crate::time::millis;
@@ -44,7 +44,7 @@ fn latency(mut all: Vec<Duration>) -> Latency {
 /// Of all requests that were answered and that `counts` chooses.
 #[must_use]
 pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Latency {
-    let good = requests.iter().filter(|r| r.fate == Fate::Acknowledged && counts(&r.kind));
+    let good = requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && counts(&r.kind));
     latency(good.map(|r| r.ended.saturating_sub(r.sent)).collect())
 }
 
@@ -52,7 +52,7 @@ pub fn latency_of(requests: &[Request], counts: impl Fn(&Kind) -> bool) -> Laten
 #[must_use]
 pub fn errors(requests: &[Request]) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
-    for r in requests.iter().filter(|r| r.fate != Fate::Acknowledged) {
+    for r in requests.iter().filter(|r| r.fate != CommitOutcome::Acknowledged) {
         *all.entry(String::from_utf8_lossy(&r.code).into_owned()).or_default() += 1;
     }
     all
@@ -86,17 +86,18 @@ pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
         let mine = &requests[first..requests.partition_point(|r| r.ended < to)];
         let seconds = to.saturating_sub(from).as_secs_f64().max(0.001);
         let good = |wanted: fn(&Kind) -> bool| {
-            let count = mine.iter().filter(|r| r.fate == Fate::Acknowledged && wanted(&r.kind)).count();
+            let count =
+                mine.iter().filter(|r| r.fate == CommitOutcome::Acknowledged && wanted(&r.kind)).count();
             f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds
         };
         let (writes, reads) =
             (good(|k| matches!(k, Kind::Write(_))), good(|k| matches!(k, Kind::Read { .. })));
-        let answered = mine.iter().any(|r| r.fate == Fate::Acknowledged);
+        let answered = mine.iter().any(|r| r.fate == CommitOutcome::Acknowledged);
         all.push(Slice {
             at_ms: millis(from),
             writes,
             reads,
-            errors: mine.iter().filter(|r| r.fate != Fate::Acknowledged).count() as u64,
+            errors: mine.iter().filter(|r| r.fate != CommitOutcome::Acknowledged).count() as u64,
             latency: answered.then(|| latency_of(mine, |_| true)),
         });
     }
@@ -107,9 +108,9 @@ pub fn slices(requests: &[Request], total: Duration) -> Vec<Slice> {
 mod tests {
     use super::*;
 
-    fn write(at: u64, took: u64, fate: Fate) -> Request {
+    fn write(at: u64, took: u64, fate: CommitOutcome) -> Request {
         let ms = Duration::from_millis;
-        let code = if fate == Fate::Acknowledged { *b"00000" } else { *b"57P01" };
+        let code = if fate == CommitOutcome::Acknowledged { *b"00000" } else { *b"57P01" };
         Request { client: 0, kind: Kind::Write(at), sent: ms(at - took), ended: ms(at), fate, code }
     }
 
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn each_request_is_in_one_slice() {
-        use Fate::{Acknowledged, Unknown};
+        use CommitOutcome::{Acknowledged, Unknown};
         let all = [
             write(50, 2, Acknowledged),
             write(99, 4, Acknowledged),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use api::Status;
-use checker::law::{ack_durable, no_resurrect};
-use checker::{Fate, History};
+use checker::invariant::{ack_durable, no_resurrect};
+use checker::{CommitOutcome, History};
 use serde::Serialize;
 
 use crate::cluster::{Cluster, LOOK};
@@ -114,12 +114,12 @@ fn compare(history: &History, rows: &[Key]) -> MemberFindings {
 #[must_use]
 pub fn stale(requests: &[Request]) -> Stale {
     let written = |r: &Request| match r.kind {
-        Kind::Write(seq) if r.fate == Fate::Acknowledged => Some(((r.client, seq), r.ended)),
+        Kind::Write(seq) if r.fate == CommitOutcome::Acknowledged => Some(((r.client, seq), r.ended)),
         Kind::Write(_) | Kind::Read { .. } | Kind::Connect => None,
     };
     let acknowledged: BTreeMap<Key, Duration> = requests.iter().filter_map(written).collect();
     let mut found = Stale::default();
-    for r in requests.iter().filter(|r| r.fate == Fate::Acknowledged) {
+    for r in requests.iter().filter(|r| r.fate == CommitOutcome::Acknowledged) {
         let Kind::Read { known, seen } = r.kind else { continue };
         found.reads += 1;
         if seen >= known {
@@ -137,7 +137,7 @@ pub fn stale(requests: &[Request]) -> Stale {
 mod tests {
     use super::*;
 
-    fn request(kind: Kind, at: u64, fate: Fate) -> Request {
+    fn request(kind: Kind, at: u64, fate: CommitOutcome) -> Request {
         let ms = Duration::from_millis;
         Request { client: 1, kind, sent: ms(at), ended: ms(at + 1), fate, code: *b"00000" }
     }
@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn what_a_member_lacks_or_has_too_much_of_is_counted() {
         let all = [
-            request(Kind::Write(1), 0, Fate::Acknowledged),
-            request(Kind::Write(2), 10, Fate::Acknowledged),
-            request(Kind::Write(3), 20, Fate::Failed),
-            request(Kind::Write(4), 30, Fate::Unknown),
+            request(Kind::Write(1), 0, CommitOutcome::Acknowledged),
+            request(Kind::Write(2), 10, CommitOutcome::Acknowledged),
+            request(Kind::Write(3), 20, CommitOutcome::Failed),
+            request(Kind::Write(4), 30, CommitOutcome::Unknown),
         ];
         let history = writes(&all);
         let clean = compare(&history, &[(1, 1), (1, 2)]);
@@ -162,10 +162,10 @@ mod tests {
 
     #[test]
     fn an_old_read_is_as_old_as_the_first_write_that_it_lacks() {
-        let read = |known, seen, at| request(Kind::Read { known, seen }, at, Fate::Acknowledged);
+        let read = |known, seen, at| request(Kind::Read { known, seen }, at, CommitOutcome::Acknowledged);
         let all = [
-            request(Kind::Write(1), 0, Fate::Acknowledged),
-            request(Kind::Write(2), 10, Fate::Acknowledged),
+            request(Kind::Write(1), 0, CommitOutcome::Acknowledged),
+            request(Kind::Write(2), 10, CommitOutcome::Acknowledged),
             read(2, 2, 20),
             read(2, 1, 31),
             read(2, 0, 41),

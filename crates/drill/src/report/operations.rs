@@ -1,6 +1,6 @@
 //! Every request of a drill with its fate, a line of JSON each, for whoever checks the verdict.
 
-use checker::Fate;
+use checker::CommitOutcome;
 use serde_json::json;
 
 use crate::outcome::Outcome;
@@ -16,18 +16,18 @@ fn line(r: &Request) -> String {
     let mut line = match r.kind {
         Kind::Write(row) => json!({ "kind": "write", "row": row }),
         Kind::Read { known, seen } => {
-            json!({ "kind": "read", "known": known, "seen": (r.fate == Fate::Acknowledged).then_some(seen) })
+            json!({ "kind": "read", "known": known, "seen": (r.fate == CommitOutcome::Acknowledged).then_some(seen) })
         }
         Kind::Connect => json!({ "kind": "connect" }),
     };
     line["client"] = json!(r.client);
     (line["sent_us"], line["ended_us"]) = (json!(r.sent.as_micros()), json!(r.ended.as_micros()));
     line["fate"] = json!(match r.fate {
-        Fate::Acknowledged => "acknowledged",
-        Fate::Failed => "failed",
-        Fate::Unknown => "unknown",
+        CommitOutcome::Acknowledged => "acknowledged",
+        CommitOutcome::Failed => "failed",
+        CommitOutcome::Unknown => "unknown",
     });
-    if r.fate != Fate::Acknowledged {
+    if r.fate != CommitOutcome::Acknowledged {
         line["error"] = json!(String::from_utf8_lossy(&r.code));
     }
     line.to_string()

@@ -4,7 +4,7 @@
 //! Never asks twice: the application does, and its answer is what a user would get.
 
 use bytes::Bytes;
-use checker::Fate;
+use checker::CommitOutcome;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Method, Request, StatusCode};
@@ -38,8 +38,7 @@ impl Endpoint {
     pub fn new(url: &str) -> Result<Endpoint, String> {
         let host = url.strip_prefix("http://").map(|h| h.trim_end_matches('/')).unwrap_or_default();
         let host = host.strip_suffix("/api").unwrap_or(host);
-        api::host_config::check_address(host)
-            .map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
+        host_config::check_address(host).map_err(|why| format!("'{url}' is no http://host:port: {why}"))?;
         Ok(Endpoint { host: host.to_string() })
     }
 
@@ -56,32 +55,35 @@ impl Endpoint {
 
 impl Connection {
     /// Writes under `key`.
-    pub async fn write(&mut self, key: &str) -> (Fate, [u8; 5]) {
+    pub async fn write(&mut self, key: &str) -> (CommitOutcome, [u8; 5]) {
         self.ask(Method::POST, "/api", key).await
     }
 
     /// Whether something is there under `key`.
-    pub async fn find(&mut self, key: &str) -> (bool, Fate, [u8; 5]) {
+    pub async fn find(&mut self, key: &str) -> (bool, CommitOutcome, [u8; 5]) {
         match self.ask(Method::GET, &format!("/api/{key}"), key).await {
             // That nothing is there is an answer.
-            (_, code) if code == code_of(StatusCode::NOT_FOUND) => (false, Fate::Acknowledged, code),
-            (fate, code) => (fate == Fate::Acknowledged, fate, code),
+            (_, code) if code == code_of(StatusCode::NOT_FOUND) => (false, CommitOutcome::Acknowledged, code),
+            (fate, code) => (fate == CommitOutcome::Acknowledged, fate, code),
         }
     }
 
-    async fn ask(&mut self, method: Method, path: &str, key: &str) -> (Fate, [u8; 5]) {
+    async fn ask(&mut self, method: Method, path: &str, key: &str) -> (CommitOutcome, [u8; 5]) {
         let request =
             Request::builder().method(method).uri(path).header("host", &self.host).header(KEY_HEADER, key);
         let request = request.body(Full::default()).expect("its parts are plain");
         if self.sender.ready().await.is_err() {
             // The connection ended before anything was sent.
-            return (Fate::Failed, SILENT);
+            return (CommitOutcome::Failed, SILENT);
         }
-        let Ok(answer) = self.sender.send_request(request).await else { return (Fate::Unknown, SILENT) };
+        let Ok(answer) = self.sender.send_request(request).await else {
+            return (CommitOutcome::Unknown, SILENT);
+        };
         let status = answer.status();
         let whole = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await.is_ok();
         // Whatever an application calls an error may have been done all the same.
-        let fate = if whole && status.is_success() { Fate::Acknowledged } else { Fate::Unknown };
+        let fate =
+            if whole && status.is_success() { CommitOutcome::Acknowledged } else { CommitOutcome::Unknown };
         (fate, code_of(status))
     }
 }

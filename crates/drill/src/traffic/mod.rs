@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use checker::{Fate, History, Operation, gap};
+use checker::{CommitOutcome, History, Operation, gap};
 use tokio::task::JoinHandle;
 
 use crate::plan::Traffic;
@@ -142,7 +142,7 @@ impl Requester {
                 *connection = self.transport.enter(reads).await;
             }
             let Some(open) = connection else {
-                self.note(Kind::Connect, sent, Fate::Failed, SILENT);
+                self.note(Kind::Connect, sent, CommitOutcome::Failed, SILENT);
                 tokio::time::sleep(AGAIN).await;
                 continue;
             };
@@ -155,18 +155,18 @@ impl Requester {
             };
             self.note(kind, sent, fate, code);
             match (fate, kind) {
-                (Fate::Acknowledged, Kind::Write(seq)) => known = seq,
-                (Fate::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
-                (Fate::Failed | Fate::Unknown, _) => *connection = None,
+                (CommitOutcome::Acknowledged, Kind::Write(seq)) => known = seq,
+                (CommitOutcome::Acknowledged, Kind::Read { .. } | Kind::Connect) => {}
+                (CommitOutcome::Failed | CommitOutcome::Unknown, _) => *connection = None,
             }
         }
     }
 
-    fn note(&self, kind: Kind, sent: Duration, fate: Fate, code: [u8; 5]) {
+    fn note(&self, kind: Kind, sent: Duration, fate: CommitOutcome, code: [u8; 5]) {
         let ended = self.began.elapsed();
         let request = Request { client: self.number, kind, sent, ended, fate, code };
         self.book.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        if fate == Fate::Acknowledged {
+        if fate == CommitOutcome::Acknowledged {
             self.answered.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use checker::Fate;
+use checker::CommitOutcome;
 
 /// Longest that one request may hang before its fate is unknown.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -19,7 +19,7 @@ pub struct Request {
     /// When its fate was known.
     pub ended: Duration,
     /// Its fate.
-    pub fate: Fate,
+    pub fate: CommitOutcome,
     /// What the error was: an SQLSTATE, or `H-` and an HTTP status.
     pub code: [u8; 5],
 }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use checker::Fate;
+use checker::CommitOutcome;
 use tokio::time::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -100,7 +100,7 @@ impl Transport {
         let key = self.key(0, 0);
         let mut connection = endpoint.connect().await.ok_or("no application listens there")?;
         let answered = timeout(REQUEST_LIMIT, connection.write(&key)).await;
-        if !matches!(answered, Ok((Fate::Acknowledged, _))) {
+        if !matches!(answered, Ok((CommitOutcome::Acknowledged, _))) {
             return Err("the application did not take a write: POST /api with an Idempotency-Key".to_string());
         }
         let find = format!("SELECT 1 FROM {TABLE} WHERE key = $1");
@@ -155,11 +155,16 @@ impl Transport {
     }
 
     /// Writes row `seq` of a client.
-    pub async fn write(&self, connection: &mut Connection, client: u32, seq: u64) -> (Kind, Fate, [u8; 5]) {
+    pub async fn write(
+        &self,
+        connection: &mut Connection,
+        client: u32,
+        seq: u64,
+    ) -> (Kind, CommitOutcome, [u8; 5]) {
         let (fate, code) = match connection {
             Connection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.write(&self.key(client, seq))).await;
-                asked.unwrap_or((Fate::Unknown, SILENT))
+                asked.unwrap_or((CommitOutcome::Unknown, SILENT))
             }
             Connection::Sql(connection) => {
                 let insert = format!("INSERT INTO {} (client, seq) VALUES ({client}, {seq})", self.name);
@@ -170,11 +175,16 @@ impl Transport {
     }
 
     /// Asks how far a client's rows are, of which `known` was acknowledged.
-    pub async fn read(&self, connection: &mut Connection, client: u32, known: u64) -> (Kind, Fate, [u8; 5]) {
+    pub async fn read(
+        &self,
+        connection: &mut Connection,
+        client: u32,
+        known: u64,
+    ) -> (Kind, CommitOutcome, [u8; 5]) {
         let (seen, fate, code) = match connection {
             Connection::Http(connection) => {
                 let asked = timeout(REQUEST_LIMIT, connection.find(&self.key(client, known))).await;
-                let (found, fate, code) = asked.unwrap_or((false, Fate::Unknown, SILENT));
+                let (found, fate, code) = asked.unwrap_or((false, CommitOutcome::Unknown, SILENT));
                 (if found { known } else { known.saturating_sub(1) }, fate, code)
             }
             Connection::Sql(connection) => self.newest(connection, client).await,
@@ -182,7 +192,7 @@ impl Transport {
         (Kind::Read { known, seen }, fate, code)
     }
 
-    async fn newest(&self, connection: &Client, client: u32) -> (u64, Fate, [u8; 5]) {
+    async fn newest(&self, connection: &Client, client: u32) -> (u64, CommitOutcome, [u8; 5]) {
         let ask = format!("SELECT coalesce(max(seq), 0) FROM {} WHERE client = {client}", self.name);
         let done = timeout(REQUEST_LIMIT, connection.simple_query(&ask)).await;
         let (fate, code) = judged(&done);
@@ -202,13 +212,13 @@ pub(crate) fn words(e: &tokio_postgres::Error) -> String {
 
 fn judged<T>(
     done: &Result<Result<T, tokio_postgres::Error>, tokio::time::error::Elapsed>,
-) -> (Fate, [u8; 5]) {
+) -> (CommitOutcome, [u8; 5]) {
     match done {
-        Ok(Ok(_)) => (Fate::Acknowledged, *b"00000"),
+        Ok(Ok(_)) => (CommitOutcome::Acknowledged, *b"00000"),
         Ok(Err(e)) => {
             let code = e.as_db_error().and_then(|d| d.code().code().as_bytes().try_into().ok());
             (fate_of(e), code.unwrap_or(SILENT))
         }
-        Err(_) => (Fate::Unknown, SILENT),
+        Err(_) => (CommitOutcome::Unknown, SILENT),
     }
 }

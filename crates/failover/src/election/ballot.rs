@@ -14,7 +14,9 @@ use cluster::mutant::{Mutant, on};
 use cluster::recruited::is_valid;
 use cluster::report::{Recruited, ServerState};
 use cluster::state::Phase;
-use cluster::{ClusterState, Durability, Lsn, MemberId, NodeId, Position, Rule, Term, Timeline, Vows};
+use cluster::{
+    ClusterState, Durability, ElectionState, Lsn, MemberId, NodeId, Position, SyncRule, Term, Timeline,
+};
 
 use crate::election::wal_trust;
 use crate::lease;
@@ -61,7 +63,12 @@ pub fn evidence(view: &View<'_>, term: Term) -> Vec<Evidence> {
 }
 
 /// One report as evidence for `term`.
-pub(crate) fn evidence_of(member: &MemberId, vows: &Vows, said: Option<&Recruited>, term: Term) -> Evidence {
+pub(crate) fn evidence_of(
+    member: &MemberId,
+    vows: &ElectionState,
+    said: Option<&Recruited>,
+    term: Term,
+) -> Evidence {
     let said = said.filter(|r| r.term == term);
     let rebuilding = vows.rebuilding.is_some() || vows.quarantine.is_some();
     let position = said.map_or(vows.resigned_at, |r| r.position).filter(|_| !rebuilding);
@@ -227,9 +234,9 @@ pub(crate) fn opening_rule(
     leader: &MemberId,
     base: Position,
     all: &[Evidence],
-) -> Rule {
+) -> SyncRule {
     if state.settings.durability == Durability::Async {
-        return Rule::leader_only();
+        return SyncRule::leader_only();
     }
     let reported = |usable: fn(&Member) -> bool| -> BTreeSet<MemberId> {
         let follows =
@@ -257,7 +264,7 @@ pub(crate) fn opening_rule(
             .filter(|m| state.member(m).is_some_and(sync_standbys::is_rebuilt_spare));
         standbys.extend(spares.filter(|m| across(m)).cloned());
     }
-    Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
+    SyncRule::new(standbys, acks).unwrap_or_else(|_| SyncRule::leader_only())
 }
 
 fn fill_up(state: &ClusterState, leader: &MemberId, standbys: &mut BTreeSet<MemberId>) {

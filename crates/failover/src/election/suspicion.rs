@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use cluster::command::{Change, Member, Trigger};
 use cluster::mutant::{Mutant, on};
-use cluster::report::{Missing, Report};
+use cluster::report::{Report, Suspicion};
 use cluster::{MemberId, NodeId, Reason, Time};
 
 use crate::state::View;
@@ -26,7 +26,7 @@ pub(crate) const TURN_MS: u64 = 60;
 
 /// C-23: whether we miss the leader of the current term, and for how long.
 #[must_use]
-pub fn missing(view: &View<'_>) -> Option<Missing> {
+pub fn missing(view: &View<'_>) -> Option<Suspicion> {
     let leader = view.other_leader()?;
     if view.now < view.timers.late_until {
         return None;
@@ -44,7 +44,7 @@ pub fn missing(view: &View<'_>) -> Option<Missing> {
     let missed = either || heartbeat_gone && (wal_gone || impatient);
     let deaf_and_gone = deaf && wal_gone;
     let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
-    (missed || deaf_and_gone).then_some(Missing { term: view.term(), silent_ms })
+    (missed || deaf_and_gone).then_some(Suspicion { term: view.term(), silent_ms })
 }
 
 /// How long the PostgreSQL of the leader whom we follow has been silent, in this term.
@@ -95,7 +95,7 @@ fn missed_by(
     view: &View<'_>,
     leader: &MemberId,
     since: Time,
-    mine: Missing,
+    mine: Suspicion,
 ) -> Option<(BTreeSet<NodeId>, u64, bool)> {
     let mut by = BTreeSet::from([view.me.node.clone()]);
     let mut silent_ms = mine.silent_ms;

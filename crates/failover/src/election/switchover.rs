@@ -16,7 +16,7 @@ use core::time::Duration;
 use cluster::command::{Ballot, Change, Evidence};
 use cluster::report::{Leading, Report, StandbyProgress};
 use cluster::state::{Phase, Switchover};
-use cluster::{Action, ClusterState, Durability, MemberId, NodeId, Rule, Timeline};
+use cluster::{Action, ClusterState, Durability, MemberId, NodeId, SyncRule, Timeline};
 
 use crate::election::ballot::evidence;
 use crate::state::{Preparation, View};
@@ -200,7 +200,7 @@ pub fn take_back(view: &View<'_>) -> Option<Verdict> {
         return Some(Verdict::act(view, Action::Recruit { term }));
     };
     let evidence: Vec<Evidence> = evidence(view, term).into_iter().filter(|e| e.member == me).collect();
-    let rule = view.state.newest_rule().map_or_else(Rule::leader_only, |r| r.rule.clone());
+    let rule = view.state.newest_rule().map_or_else(SyncRule::leader_only, |r| r.rule.clone());
     let (parent_tli, tli) = (mine.lineage.timeline, Timeline(view.state.tli_next));
     Some(Verdict::ask(Change::BeginAndElect(Ballot { term, leader: me, evidence, rule, parent_tli, tli })))
 }
@@ -239,13 +239,13 @@ fn ballot(view: &View<'_>, old: &Report) -> Option<Ballot> {
 
 /// The rule without the successor; where that leaves nobody, the old leader,
 /// who comes back as a clean standby, or nobody where the mode allows it.
-fn rule_after(view: &View<'_>, leader: &MemberId, old: &MemberId) -> Rule {
+fn rule_after(view: &View<'_>, leader: &MemberId, old: &MemberId) -> SyncRule {
     let settings = &view.state.settings;
     let current = view.state.newest_rule().map(|r| r.rule.standbys().clone()).unwrap_or_default();
     let alive = |m: &MemberId| view.fresh(m, view.timing().suspicion_ms).is_some();
     let mut standbys: BTreeSet<MemberId> = current.into_iter().filter(|m| m != leader && alive(m)).collect();
     if settings.durability == Durability::Async {
-        return Rule::leader_only();
+        return SyncRule::leader_only();
     }
     let across = |m: &MemberId| view.state.counts_for(&leader.node, &m.node);
     if standbys.iter().any(across) {
@@ -255,5 +255,5 @@ fn rule_after(view: &View<'_>, leader: &MemberId, old: &MemberId) -> Rule {
         standbys.insert(old.clone());
     }
     let acks = settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
-    Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
+    SyncRule::new(standbys, acks).unwrap_or_else(|_| SyncRule::leader_only())
 }

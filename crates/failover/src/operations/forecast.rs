@@ -17,11 +17,11 @@ mod reinit;
 mod restart;
 mod switchover;
 
-pub use crate::state::{ALIVE_MS, HEARD_MS, Scene};
-pub use failover::{Asked, Forecast, failover};
+pub use crate::state::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
+pub use failover::{FailoverRequest, Forecast, failover};
 pub use loss::{Loss, WalAtRisk};
-pub use new_store::{DeadMember, Founding, NewStore, Unfounded, founding};
-pub use refusal::{Absent, RequiredStandby, Unwise};
+pub use new_store::{DeadMember, NewStore, NewStoreError, NewStoreForecast, founding};
+pub use refusal::{Absent, ForecastError, RequiredStandby};
 pub use reinit::{ReinitImpact, may_discard, reinit};
-pub use restart::{Order, Turns, maintenance, restart};
+pub use restart::{RestartPlan, RestartRequest, maintenance, restart};
 pub use switchover::switchover;

@@ -20,7 +20,7 @@ use cluster::report::{Report, ServerState};
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId, Term, Time};
 
-use crate::state::Scene;
+use crate::state::ClusterSnapshot;
 
 /// How long an outage must last to be recorded. A failover ends the term sooner.
 const OUTAGE_ONSET: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const WHY_CHARS_MAX: usize = 300;
 #[derive(Clone, Copy, Debug)]
 pub struct Observation<'a> {
     /// The cluster state and all reports.
-    pub scene: Scene<'a>,
+    pub scene: ClusterSnapshot<'a>,
     /// Positions that do not move.
     pub stalls: &'a Stalls,
     /// Why a proxy does not serve its clients, if one does not.
@@ -175,7 +175,7 @@ fn findings(me: &NodeId, seen: Observation<'_>) -> BTreeMap<Subject, Finding> {
 }
 
 /// A majority misses the primary, and failover is paused.
-fn lost_primary(scene: Scene<'_>) -> Option<Finding> {
+fn lost_primary(scene: ClusterSnapshot<'_>) -> Option<Finding> {
     let ctl = &scene.state.ctl;
     let leader = &ctl.leader.as_ref().filter(|_| ctl.paused)?.node;
     let voters = || scene.state.members.iter().filter(|(_, m)| m.votes());

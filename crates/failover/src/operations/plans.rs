@@ -10,8 +10,8 @@ use cluster::report::Report;
 use cluster::{NodeId, Refused};
 
 use crate::election::switchover;
-use crate::operations::forecast::{self, Order, Unwise};
-use crate::state::{Scene, View};
+use crate::operations::forecast::{self, ForecastError, RestartRequest};
+use crate::state::{ClusterSnapshot, View};
 
 /// Longest that maintenance of a leader waits for another to take over, in milliseconds.
 const TAKE_OVER_MS_MAX: u64 = 60_000;
@@ -29,7 +29,7 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
         Task::Restart { .. } if !view.state.restarts().is_empty() => return None,
         Task::Restart { nodes, leader_first, anyway } => {
             let leader_first = *leader_first || view.server().is_some_and(|s| s.limit_falls);
-            let order = Order { nodes: nodes.clone(), leader_first, anyway: *anyway };
+            let order = RestartRequest { nodes: nodes.clone(), leader_first, anyway: *anyway };
             restart(view, &order)
         }
         Task::Reload => Ok(Change::Reload),
@@ -39,13 +39,15 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
         Task::Maintain { node, on } => {
             let begins = Change::Maintain { node: node.clone(), on: *on };
             let reports = heard(view);
-            let scene = Scene { state: view.state, reports: &reports };
+            let scene = ClusterSnapshot { state: view.state, reports: &reports };
             match forecast::maintenance(scene, node) {
                 // One that was begun by hand before is begun: its end stays.
-                Ok(_) | Err(Unwise::Refused(Refused::NothingToDo(_))) => Ok(begins),
+                Ok(_) | Err(ForecastError::Refused(Refused::NothingToDo(_))) => Ok(begins),
                 Err(_) if !on => Ok(begins),
                 // Those who are to acknowledge meanwhile may just be coming back.
-                Err(Unwise::Awaited { .. }) if view.wall_ms.saturating_sub(plan.at_ms) < TAKE_OVER_MS_MAX => {
+                Err(ForecastError::Awaited { .. })
+                    if view.wall_ms.saturating_sub(plan.at_ms) < TAKE_OVER_MS_MAX =>
+                {
                     return None;
                 }
                 Err(why) => Err(why),
@@ -60,9 +62,11 @@ fn step(view: &View<'_>, plan: &Plan) -> Option<Change> {
 }
 
 /// Another takes over first, and then begins the maintenance: the plan stays until then.
-fn move_away(view: &View<'_>, plan: &Plan) -> Option<Result<Change, Unwise>> {
+fn move_away(view: &View<'_>, plan: &Plan) -> Option<Result<Change, ForecastError>> {
     let reports = heard(view);
-    if let Err(why) = forecast::maintenance(Scene { state: view.state, reports: &reports }, &view.me.node) {
+    if let Err(why) =
+        forecast::maintenance(ClusterSnapshot { state: view.state, reports: &reports }, &view.me.node)
+    {
         return Some(Err(why));
     }
     if view.wall_ms.saturating_sub(plan.at_ms) > TAKE_OVER_MS_MAX {
@@ -84,8 +88,8 @@ fn heard(view: &View<'_>) -> BTreeMap<NodeId, (Report, u64)> {
     peers.chain(own.map(|r| (view.me.node.clone(), (r, 0)))).collect()
 }
 
-fn restart(view: &View<'_>, order: &Order) -> Result<Change, Unwise> {
+fn restart(view: &View<'_>, order: &RestartRequest) -> Result<Change, ForecastError> {
     let reports = heard(view);
-    let scene = Scene { state: view.state, reports: &reports };
+    let scene = ClusterSnapshot { state: view.state, reports: &reports };
     forecast::restart(scene, &view.me.node, order).map(|turns| turns.change)
 }

@@ -16,7 +16,7 @@ use cluster::state::{Phase, Switchover};
 use cluster::{Lsn, MemberId, NodeId, Term, Time};
 
 use crate::election::switchover::Successors;
-use crate::state::{HEARD_MS, Scene};
+use crate::state::{ClusterSnapshot, HEARD_MS};
 
 /// How long a standby whose agent is reachable may take to appear as streaming.
 const CANDIDATE_WAIT: Duration = Duration::from_secs(1);
@@ -67,7 +67,7 @@ struct Milestone {
 
 impl Shutdown {
     /// The next step of `me`. `wall_ms` is Unix milliseconds, for scheduled switchovers.
-    pub fn step(&mut self, scene: Scene<'_>, me: &NodeId, now: Time, wall_ms: u64) -> Step {
+    pub fn step(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, now: Time, wall_ms: u64) -> Step {
         let ctl = &scene.state.ctl;
         let open = ctl.phase == Phase::Open;
         let due = ctl.target.as_ref().filter(|t| open && t.at_ms.is_none_or(|at| at <= wall_ms));
@@ -93,7 +93,7 @@ impl Shutdown {
         }
     }
 
-    fn await_successor(&self, scene: Scene<'_>, me: &NodeId, idle: Duration) -> Step {
+    fn await_successor(&self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> Step {
         let ctl = &scene.state.ctl;
         match self.led {
             None => Step::Stop("this member is not the primary"),
@@ -102,7 +102,7 @@ impl Shutdown {
         }
     }
 
-    fn begin(&mut self, scene: Scene<'_>, me: &NodeId, idle: Duration) -> Step {
+    fn begin(&mut self, scene: ClusterSnapshot<'_>, me: &NodeId, idle: Duration) -> Step {
         if scene.state.ctl.paused {
             return Step::Stop("failover is paused");
         }
@@ -121,7 +121,7 @@ impl Shutdown {
     }
 
     /// Reachable members that may become the primary and have not been tried.
-    fn candidates(&self, scene: Scene<'_>, me: &NodeId) -> Vec<MemberId> {
+    fn candidates(&self, scene: ClusterSnapshot<'_>, me: &NodeId) -> Vec<MemberId> {
         let fit = scene.state.members.iter().filter(|(_, m)| m.is_data_voter() && m.leads());
         let new = fit.filter(|(n, _)| *n != me && !self.tried.contains(*n) && report(scene, n).is_some());
         new.filter_map(|(n, _)| scene.state.member_id(n)).collect()
@@ -132,7 +132,7 @@ impl Shutdown {
     }
 
     /// How long nothing has advanced.
-    fn idle_for(&mut self, scene: Scene<'_>, resigned: bool, now: Time) -> Duration {
+    fn idle_for(&mut self, scene: ClusterSnapshot<'_>, resigned: bool, now: Time) -> Duration {
         let ctl = &scene.state.ctl;
         let leader = ctl.leader.as_ref().and_then(|l| report(scene, &l.node));
         let elected = leader.filter(|_| ctl.phase == Phase::Elected);
@@ -149,11 +149,11 @@ impl Shutdown {
     }
 }
 
-fn report<'a>(scene: Scene<'a>, node: &NodeId) -> Option<&'a Report> {
+fn report<'a>(scene: ClusterSnapshot<'a>, node: &NodeId) -> Option<&'a Report> {
     scene.reports.get(node).filter(|(_, age)| *age < HEARD_MS).map(|(report, _)| report)
 }
 
-fn wait(scene: Scene<'_>, me: &NodeId, advances: bool) -> Step {
+fn wait(scene: ClusterSnapshot<'_>, me: &NodeId, advances: bool) -> Step {
     if !scene.reports.keys().any(|node| node != me && report(scene, node).is_some()) {
         return Step::Stop("no other member is reachable");
     }
@@ -162,7 +162,7 @@ fn wait(scene: Scene<'_>, me: &NodeId, advances: bool) -> Step {
 
 /// The candidate to switch over to. Replay lag or a missing logical slot does not rule one out, as it
 /// does for an operator's switchover: the alternative is a failover, which costs the same and more.
-fn best(scene: Scene<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
+fn best(scene: ClusterSnapshot<'_>, me: &NodeId, candidates: &[MemberId]) -> Option<NodeId> {
     let field = Successors { state: scene.state, leading: report(scene, me)?.leading.as_ref() };
     let mut state = scene.state.clone();
     state.ctl.target = None;

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use cluster::NodeId;
 use cluster::rds::observation::{Description, NOT_FOUND, REACH_MS};
 use cluster::rds::status::{is_operational, is_ready};
-use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Instance, Panel, Standing};
+use cluster::rds::step::{RdsAction, RdsRequest, Step};
+use cluster::rds::{Instance, InstanceMembership, Observers};
 use cluster::state::Phase;
 
 use super::replica::{creation, exclusion};
@@ -20,7 +20,7 @@ pub type Described = BTreeMap<NodeId, Description>;
 
 /// Whether `observer` gets answers from the region of instance `name`.
 #[must_use]
-pub fn reaches(panel: &Panel<'_>, observer: &NodeId, name: &NodeId) -> bool {
+pub fn reaches(panel: &Observers<'_>, observer: &NodeId, name: &NodeId) -> bool {
     panel
         .sightings(name)
         .any(|(who, s, _)| who == observer && s.said.as_ref().is_some_and(|(_, ms)| *ms < REACH_MS))
@@ -28,13 +28,13 @@ pub fn reaches(panel: &Panel<'_>, observer: &NodeId, name: &NodeId) -> bool {
 
 /// Whether `me` looks after instance `name`: the first observer that can.
 #[must_use]
-pub fn is_ours(panel: &Panel<'_>, me: &NodeId, name: &NodeId) -> bool {
+pub fn is_ours(panel: &Observers<'_>, me: &NodeId, name: &NodeId) -> bool {
     panel.heard.keys().find(|who| reaches(panel, who, name)).is_some_and(|who| *who == me)
 }
 
 /// The instances as they are, if that is not as agreed. `listed` describes the primary's other replicas.
 #[must_use]
-pub fn survey(panel: &Panel<'_>, described: &Described, listed: &[Description]) -> Option<Step> {
+pub fn survey(panel: &Observers<'_>, described: &Described, listed: &[Description]) -> Option<Step> {
     let primary =
         described.get(&panel.fleet.primary).filter(|p| p.status != NOT_FOUND && !panel.fleet.is_deposed())?;
     // One that was just reinstated is still described by the name that the fence gave it.
@@ -52,32 +52,40 @@ pub fn survey(panel: &Panel<'_>, described: &Described, listed: &[Description]) 
         let belongs =
             is_there && (*name == panel.fleet.primary || now.source.as_ref() == Some(&primary.instance.id));
         match agreed.standing {
-            Standing::Serving if *name != panel.fleet.primary && exclusion(now, primary).is_some() => {
+            InstanceMembership::Serving
+                if *name != panel.fleet.primary && exclusion(now, primary).is_some() =>
+            {
                 return false;
             }
-            Standing::Serving | Standing::Wanted if belongs => *agreed = now.instance.clone(),
+            InstanceMembership::Serving | InstanceMembership::Wanted if belongs => {
+                *agreed = now.instance.clone()
+            }
             // While the primary's description still lists it, it would be taken in again.
-            Standing::Serving => {
+            InstanceMembership::Serving => {
                 return *name == panel.fleet.primary || primary.replicas.contains(&agreed.id);
             }
             // A stranger has that name.
-            Standing::Wanted if is_ready(&now.status) && now.instance.id == agreed.id => {
+            InstanceMembership::Wanted if is_ready(&now.status) && now.instance.id == agreed.id => {
                 agreed.id = agreed.id.other()
             }
-            Standing::Wanted => {}
+            InstanceMembership::Wanted => {}
             // A promotion that was abandoned has come about after all; or it is somebody else's.
-            Standing::Orphan if is_there && now.source.is_none() => {
-                agreed.standing = Standing::Deposed(panel.state.ctl.term);
+            InstanceMembership::Orphan if is_there && now.source.is_none() => {
+                agreed.standing = InstanceMembership::Deposed(panel.state.ctl.term);
                 return agreed.was_accepted;
             }
             // Fenced for good. Whoever starts it again wants something of it, and is left alone.
-            Standing::Deposed(term) if now.status == "stopped" && agreed.id == agreed.id.deposed(term) => {
+            InstanceMembership::Deposed(term)
+                if now.status == "stopped" && agreed.id == agreed.id.deposed(term) =>
+            {
                 return false;
             }
-            Standing::Deposed(_) | Standing::Orphan if is_there && is_same(agreed, now) => {
+            InstanceMembership::Deposed(_) | InstanceMembership::Orphan
+                if is_there && is_same(agreed, now) =>
+            {
                 agreed.id = now.instance.id.clone();
             }
-            Standing::Deposed(_) | Standing::Orphan => return false,
+            InstanceMembership::Deposed(_) | InstanceMembership::Orphan => return false,
         }
         true
     });
@@ -95,30 +103,33 @@ fn is_same(agreed: &Instance, now: &Description) -> bool {
 
 /// What RDS is still to do about instance `name`, the most urgent first: if it refuses one, the next may do.
 #[must_use]
-pub fn orders(panel: &Panel<'_>, described: &Described, name: &NodeId) -> Vec<Order> {
+pub fn orders(panel: &Observers<'_>, described: &Described, name: &NodeId) -> Vec<RdsRequest> {
     let Some((agreed, now)) = panel.fleet.instances.get(name).zip(described.get(name)) else {
         return Vec::new();
     };
     let id = &now.instance.id;
     let deeds = match agreed.standing {
         // Without a candidate, an operator may want it back.
-        Standing::Deposed(_) if panel.state.ctl.phase == Phase::Revoking => [None, None, None],
-        Standing::Deposed(term) if is_operational(&now.status) && is_same(agreed, now) => {
+        InstanceMembership::Deposed(_) if panel.state.ctl.phase == Phase::Revoking => [None, None, None],
+        InstanceMembership::Deposed(term) if is_operational(&now.status) && is_same(agreed, now) => {
             let group = panel.fleet.policy.fence_groups.get(&id.region);
             let is_open = |group: &&_| !now.instance.shape.security_groups.iter().eq([*group]);
             [
-                group.filter(is_open).cloned().map(Deed::Isolate),
-                Some(id.deposed(term).name).filter(|name| *name != id.name).map(Deed::Rename),
+                group.filter(is_open).cloned().map(RdsAction::Isolate),
+                Some(id.deposed(term).name).filter(|name| *name != id.name).map(RdsAction::Rename),
                 // RDS stops no instance that has read replicas.
-                now.replicas.is_empty().then_some(Deed::Stop),
+                now.replicas.is_empty().then_some(RdsAction::Stop),
             ]
         }
-        Standing::Wanted if now.status == NOT_FOUND && panel.state.ctl.phase == Phase::Open => {
+        InstanceMembership::Wanted if now.status == NOT_FOUND && panel.state.ctl.phase == Phase::Open => {
             let source =
                 described.get(&panel.fleet.primary).filter(|p| is_ready(&p.status) && p.source.is_none());
             [source.map(|source| creation(source, id, agreed.shape.clone())), None, None]
         }
-        Standing::Deposed(_) | Standing::Wanted | Standing::Serving | Standing::Orphan => [None, None, None],
+        InstanceMembership::Deposed(_)
+        | InstanceMembership::Wanted
+        | InstanceMembership::Serving
+        | InstanceMembership::Orphan => [None, None, None],
     };
-    deeds.into_iter().flatten().map(|deed| Order { id: id.clone(), deed }).collect()
+    deeds.into_iter().flatten().map(|deed| RdsRequest { id: id.clone(), deed }).collect()
 }

@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::String;
 
 use cluster::rds::observation::{Description, EXCLUDE_TAG};
-use cluster::rds::step::{Deed, Order};
+use cluster::rds::step::{RdsAction, RdsRequest};
 use cluster::rds::{Instance, InstanceId, Shape, Storage};
 
 /// An identifier has at most 63 characters, of which `-green-` and the random suffix take 13.
@@ -37,7 +37,7 @@ pub fn undescribed(id: &InstanceId) -> Description {
 
 /// The call that creates `id` as a read replica of `source`, as close to `shape` as RDS accepts.
 #[must_use]
-pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> Deed {
+pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> RdsAction {
     let own = &source.instance;
     if id.region == own.id.region {
         // Within a region it has its source's key and subnets, and RDS refuses to be told so.
@@ -49,15 +49,16 @@ pub fn creation(source: &Description, id: &InstanceId, mut shape: Shape) -> Deed
     shape.zone = shape.zone.filter(|_| !shape.multi_az);
     shape.storage = acceptable_storage(shape.storage, own.shape.storage.size_gib);
     let is_near = id.region == own.id.region && shape.subnet_group.is_none();
-    Deed::Create(if is_near { own.id.name.clone() } else { source.arn.clone() }, shape)
+    RdsAction::Create(if is_near { own.id.name.clone() } else { source.arn.clone() }, shape)
 }
 
 /// The same creation with RDS's default storage; `None` if `order` requests no storage settings.
 #[must_use]
-pub fn with_default_storage(order: &Order) -> Option<Order> {
-    let Deed::Create(source, shape) = &order.deed else { return None };
+pub fn with_default_storage(order: &RdsRequest) -> Option<RdsRequest> {
+    let RdsAction::Create(source, shape) = &order.deed else { return None };
     let plain = Shape { storage: Storage::default(), ..shape.clone() };
-    (plain != *shape).then(|| Order { id: order.id.clone(), deed: Deed::Create(source.clone(), plain) })
+    (plain != *shape)
+        .then(|| RdsRequest { id: order.id.clone(), deed: RdsAction::Create(source.clone(), plain) })
 }
 
 /// The settings to request for a replica with the `wanted` storage, from a source of `source_gib`.

@@ -11,7 +11,7 @@ use cluster::command::{Change, Member, MemberState};
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Report, ServerState, StandbyProgress};
 use cluster::state::Phase;
-use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, Rule};
+use cluster::{Action, ActiveRule, Durability, Lsn, MemberId, NodeId, SyncRule};
 
 use crate::lease;
 use crate::replication::isolation;
@@ -133,15 +133,15 @@ fn begin(view: &View<'_>, current: &ActiveRule) -> Option<Step> {
 /// A leader alone that stays so, but under another promise: until that is agreed,
 /// the rule is blocked as the old one says (C-3). Kept as quorum after the settings
 /// say async, a dead leader is waited for; kept as async, it is not, and loses.
-fn with_new_durability(view: &View<'_>, current: &ActiveRule) -> Option<Rule> {
+fn with_new_durability(view: &View<'_>, current: &ActiveRule) -> Option<SyncRule> {
     let differs = current.mode != view.state.settings.durability;
-    (differs && current.rule.is_leader_only()).then(Rule::leader_only)
+    (differs && current.rule.is_leader_only()).then(SyncRule::leader_only)
 }
 
 /// The rule we would like, and who agrees that those it drops are gone.
-fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
+fn wanted(view: &View<'_>, current: &SyncRule) -> (SyncRule, BTreeSet<NodeId>) {
     if view.state.settings.durability == Durability::Async {
-        return (Rule::leader_only(), BTreeSet::new());
+        return (SyncRule::leader_only(), BTreeSet::new());
     }
     let mut agreed_by = BTreeSet::new();
     let mut standbys: BTreeSet<MemberId> = BTreeSet::new();
@@ -183,12 +183,12 @@ fn wanted(view: &View<'_>, current: &Rule) -> (Rule, BTreeSet<NodeId>) {
         return (current.clone(), BTreeSet::new());
     }
     let acks = view.state.settings.acks.min(u32::try_from(standbys.len()).unwrap_or(u32::MAX));
-    let wanted = Rule::new(standbys, acks).unwrap_or_else(|_| current.clone());
+    let wanted = SyncRule::new(standbys, acks).unwrap_or_else(|_| current.clone());
     if view.can_be_satisfied(&wanted) { (wanted, agreed_by) } else { (current.clone(), BTreeSet::new()) }
 }
 
 /// Those who acknowledge because nobody else can: in the rule and replying, or fit to come into it.
-fn stand_ins<'a>(view: &'a View<'_>, current: &'a Rule) -> impl Iterator<Item = MemberId> + 'a {
+fn stand_ins<'a>(view: &'a View<'_>, current: &'a SyncRule) -> impl Iterator<Item = MemberId> + 'a {
     let all = view.state.members.iter().filter(|(_, m)| m.may_stand_in());
     let all = all.map(|(node, m)| MemberId::new(node.clone(), m.incarnation));
     all.filter(|id| if current.names(id) { view.replies(id) } else { may_grow(view, id) })
@@ -269,7 +269,7 @@ fn may_grow(view: &View<'_>, member: &MemberId) -> bool {
 /// The next elementary rule between two (C-6): grow by adding first and then
 /// raising k, shrink by lowering k first and then dropping.
 #[must_use]
-pub fn next_towards(current: &Rule, wanted: &Rule) -> Option<Rule> {
+pub fn next_towards(current: &SyncRule, wanted: &SyncRule) -> Option<SyncRule> {
     if current == wanted {
         return None;
     }
@@ -281,7 +281,7 @@ pub fn next_towards(current: &Rule, wanted: &Rule) -> Option<Rule> {
     let tries = [(current.standbys().clone(), lower), (union.clone(), current.acks()), (union, lower)];
     tries
         .into_iter()
-        .filter_map(|(s, k)| Rule::new(s, k).ok())
+        .filter_map(|(s, k)| SyncRule::new(s, k).ok())
         .find(|r| r != current && !r.is_leader_only() && current.is_elementary_to(r))
 }
 
@@ -302,8 +302,8 @@ mod tests {
     use super::*;
     use alloc::format;
 
-    fn rule(names: &[&str], acks: u32) -> Rule {
-        Rule::new(names.iter().map(|n| format!("{n}_1").parse().unwrap()).collect(), acks).unwrap()
+    fn rule(names: &[&str], acks: u32) -> SyncRule {
+        SyncRule::new(names.iter().map(|n| format!("{n}_1").parse().unwrap()).collect(), acks).unwrap()
     }
 
     #[test]

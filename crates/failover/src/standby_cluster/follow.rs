@@ -13,7 +13,7 @@ use core::time::Duration;
 use cluster::Action;
 use cluster::command::{Change, Member, MemberState};
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby_cluster::{Deed, Follows, Sight};
+use cluster::standby_cluster::{FollowAction, Follows, SourceServer};
 
 use crate::replication::rejoin::{self, FOLLOW_AGAIN, FOLLOW_LIMIT};
 use crate::state::View;
@@ -33,7 +33,11 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
     if let Some(verdict) = rejoin::barred(view, &me, record, server) {
         return verdict;
     }
-    if let Some(Action::Track { deed: Deed::Restart | Deed::Rewind | Deed::Clone, .. }) = view.running {
+    if let Some(Action::Track {
+        deed: FollowAction::Restart | FollowAction::Rewind | FollowAction::Clone,
+        ..
+    }) = view.running
+    {
         return Verdict::default();
     }
     let stand = |state| Change::SetMemberState { member: me.clone(), state, attached: view.me.vows.attached };
@@ -52,7 +56,7 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
         return if done {
             Verdict::ask(Change::Restarted { member: me.clone() })
         } else {
-            act(Deed::Restart)
+            act(FollowAction::Restart)
         };
     }
     let mut verdict = stream(view, follows, record, server).map(act).unwrap_or_default();
@@ -70,8 +74,9 @@ pub(super) fn track(view: &View<'_>, follows: &Follows) -> Verdict {
 /// Where the source's leader answered; without one, a server that has more of our history; else as before.
 fn address(view: &View<'_>, follows: &Follows, server: &ServerReport) -> String {
     let tracking = &view.me.tracking;
-    let gives =
-        |s: &&Sight| s.primary || (server.end < s.end && server.lineage.can_follow(server.end, &s.lineage));
+    let gives = |s: &&SourceServer| {
+        s.primary || (server.end < s.end && server.lineage.can_follow(server.end, &s.lineage))
+    };
     let before = tracking.told.as_ref().filter(|told| told.0 == view.term()).map(|told| &told.1);
     let mut known = follows.source.proxies.iter().chain(&follows.source.servers);
     tracking
@@ -84,21 +89,27 @@ fn address(view: &View<'_>, follows: &Follows, server: &ServerReport) -> String 
         .unwrap_or_default()
 }
 
-fn stream(view: &View<'_>, follows: &Follows, record: &Member, server: &ServerReport) -> Option<Deed> {
+fn stream(
+    view: &View<'_>,
+    follows: &Follows,
+    record: &Member,
+    server: &ServerReport,
+) -> Option<FollowAction> {
     let tracking = &view.me.tracking;
     let runs = server.state == ServerState::Standby;
-    let short = |s: &Sight| s.primary && s.lineage.ancestors.last().is_some_and(|b| server.replay <= b.end);
+    let short =
+        |s: &SourceServer| s.primary && s.lineage.ancestors.last().is_some_and(|b| server.replay <= b.end);
     let still = runs && record.tags.delay_s == 0 && view.now.since(tracking.moved) >= STUCK_LIMIT;
     if still && tracking.sight().is_some_and(short) && tracking.restarted != tracking.leading() {
-        return Some(Deed::Restart);
+        return Some(FollowAction::Restart);
     }
     // PostgreSQL pauses where the source has raised a limit; resumed, it ends, and starts with that limit.
     let well = server.streaming == Some(view.term()) && !server.replay_paused;
     let Some((term, to, at)) = &tracking.told else {
-        return (!well || tracking.look.is_some()).then_some(Deed::Stream);
+        return (!well || tracking.look.is_some()).then_some(FollowAction::Stream);
     };
     let same = *term == view.term() && *to == address(view, follows, server);
-    (!same || !runs || (!well && view.now.since(*at) >= FOLLOW_AGAIN)).then_some(Deed::Stream)
+    (!same || !runs || (!well && view.now.since(*at) >= FOLLOW_AGAIN)).then_some(FollowAction::Stream)
 }
 
 /// How the directory has to be rebuilt now, if at all; or why it is not, although it would have to be.
@@ -107,23 +118,23 @@ fn rebuild(
     follows: &Follows,
     record: &Member,
     server: &ServerReport,
-) -> Result<Option<Deed>, Waiting> {
+) -> Result<Option<FollowAction>, Waiting> {
     let fresh = view.me.rebuilt == view.term();
     let asked = record.reinit && !fresh;
     let unable = view.me.failures.get("follow-source").is_some_and(|f| f.of_the_data >= FOLLOW_TRIES_MAX);
     let foreign = ![0, view.state.sysid].contains(&server.sysid);
     let useless = !view.me.sound || unable || server.unfit || foreign;
     if server.state == ServerState::Empty || view.me.vows.rebuilding.is_some() || (asked && useless) {
-        return Ok(Some(Deed::Clone));
+        return Ok(Some(FollowAction::Clone));
     }
     let tracking = &view.me.tracking;
     let Some(sight) = tracking.sight().filter(|s| s.primary && s.checkpointed) else {
         return if asked { Err(Waiting::Source) } else { Ok(None) };
     };
     let must = unable || asked;
-    let Some(deed) = must.then_some(Deed::Clone).or(cure(sight, server)) else { return Ok(None) };
+    let Some(deed) = must.then_some(FollowAction::Clone).or(cure(sight, server)) else { return Ok(None) };
     // The archive may still help; and what was just rebuilt tells its past only once it has replayed.
-    if (deed == Deed::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
+    if (deed == FollowAction::Clone || fresh) && !must && view.now.since(tracking.moved) < FOLLOW_LIMIT {
         return Ok(None);
     }
     if is_precious(follows, sight, server) {
@@ -146,7 +157,7 @@ fn rebuild(
 }
 
 /// Whether a rebuild would cost more than the tail of a failover, and no operator has said that it may.
-pub(super) fn is_precious(follows: &Follows, sight: &Sight, server: &ServerReport) -> bool {
+pub(super) fn is_precious(follows: &Follows, sight: &SourceServer, server: &ServerReport) -> bool {
     let own =
         follows.last_write.is_some_and(|last| follows.rewinds_below <= last.timeline && !sight.has(last));
     let tail = server.end.bytes_past(sight.shared(&server.lineage, server.end));
@@ -154,14 +165,14 @@ pub(super) fn is_precious(follows: &Follows, sight: &Sight, server: &ServerRepor
 }
 
 /// What it takes for a server to get WAL of this source again.
-fn cure(sight: &Sight, server: &ServerReport) -> Option<Deed> {
+fn cure(sight: &SourceServer, server: &ServerReport) -> Option<FollowAction> {
     if server.streaming.is_some() {
         return None;
     }
     if sight.has_left(&server.lineage, server.end) {
-        return Some(Deed::Rewind);
+        return Some(FollowAction::Rewind);
     }
     let replayed = server.state == ServerState::Standby && server.end <= server.replay;
     let gone = server.end < sight.oldest && server.lineage.can_follow(server.end, &sight.lineage);
-    (replayed && gone).then_some(Deed::Clone)
+    (replayed && gone).then_some(FollowAction::Clone)
 }

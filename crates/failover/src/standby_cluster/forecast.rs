@@ -8,11 +8,13 @@ use alloc::string::String;
 
 use cluster::command::Member;
 use cluster::report::{ServerReport, ServerState};
-use cluster::standby_cluster::{Follows, Look, Order, Point, Promoted, Sight, Source, SourceEnd, Stage};
+use cluster::standby_cluster::{
+    Follows, Point, Promoted, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer, Stage,
+};
 use cluster::{ClusterState, Lsn, NodeId};
 
 use super::follow::is_precious;
-use crate::state::{ALIVE_MS, Scene};
+use crate::state::{ALIVE_MS, ClusterSnapshot};
 
 /// Most WAL that a cluster may lack when its source is demoted for it: half of what is kept by default.
 const LAG_BYTES_MAX: u64 = 64 << 20;
@@ -21,7 +23,7 @@ pub const UNCONFIRMED: &str = "not all of its servers say that it is demoted for
 
 /// Why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Objection {
+pub struct StandbyError {
     /// Its page in `errors/`.
     pub code: &'static str,
     /// What speaks against it.
@@ -30,13 +32,13 @@ pub struct Objection {
     pub advice: &'static str,
 }
 
-fn object<T>(code: &'static str, what: String, advice: &'static str) -> Result<T, Objection> {
-    Err(Objection { code, what, advice })
+fn object<T>(code: &'static str, what: String, advice: &'static str) -> Result<T, StandbyError> {
+    Err(StandbyError { code, what, advice })
 }
 
 /// Of several looks the one that knows most: a leader's, else that with the most WAL.
-pub fn best(looks: impl IntoIterator<Item = Look>) -> Look {
-    let rank = |look: &Look| {
+pub fn best(looks: impl IntoIterator<Item = SourceProbe>) -> SourceProbe {
+    let rank = |look: &SourceProbe| {
         let sight = look.as_ref().ok();
         let known =
             sight.map(|s| (s.primary, s.lineage.timeline, s.end, s.unanimous, s.notice.is_none(), s.streams));
@@ -46,7 +48,7 @@ pub fn best(looks: impl IntoIterator<Item = Look>) -> Look {
 }
 
 /// Somebody is there, and there was no login.
-fn is_refusal(look: &Look) -> bool {
+fn is_refusal(look: &SourceProbe) -> bool {
     look.as_ref().is_err_and(|why| why.contains("FATAL") || why.contains("certificate"))
 }
 
@@ -54,7 +56,7 @@ fn is_refusal(look: &Look) -> bool {
 ///
 /// A notice may be stale: any one server can be promoted alone, and the others need not have heard of it.
 /// So it takes all of them to confirm it, and one that answers without it voids it.
-pub fn gather(source: &Source, looks: &BTreeMap<String, Look>) -> Look {
+pub fn gather(source: &Source, looks: &BTreeMap<String, SourceProbe>) -> SourceProbe {
     let mut sight = best(looks.values().cloned())?;
     let direct =
         || looks.iter().filter(|(address, _)| source.servers.contains(address)).map(|(_, look)| look);
@@ -67,13 +69,13 @@ pub fn gather(source: &Source, looks: &BTreeMap<String, Look>) -> Look {
 }
 
 /// Where the writes of both clusters ended, if this server says that the source follows us.
-fn claimed_end(state: &ClusterState, follows: &Follows, sight: &Sight) -> Option<Point> {
+fn claimed_end(state: &ClusterState, follows: &Follows, sight: &SourceServer) -> Option<Point> {
     let notice = sight.notice.as_ref().filter(|n| !sight.primary && n.source == state.cluster)?;
     notice.last_write.max(follows.last_write).filter(|last| sight.lineage.timeline <= last.timeline)
 }
 
 /// What a look proves of the end of the source's WAL.
-pub(super) fn source_end(state: &ClusterState, follows: &Follows, look: &Look) -> SourceEnd {
+pub(super) fn source_end(state: &ClusterState, follows: &Follows, look: &SourceProbe) -> SourceEnd {
     let Ok(sight) = look else { return SourceEnd::Unknown };
     match claimed_end(state, follows, sight) {
         Some(last) if sight.unanimous => SourceEnd::Final(last.lsn),
@@ -83,7 +85,11 @@ pub(super) fn source_end(state: &ClusterState, follows: &Follows, look: &Look) -
 }
 
 /// Whether `node` may give up its copy for a new one.
-pub(crate) fn reinit(scene: Scene<'_>, follows: &Follows, node: &NodeId) -> Result<(), Objection> {
+pub(crate) fn reinit(
+    scene: ClusterSnapshot<'_>,
+    follows: &Follows,
+    node: &NodeId,
+) -> Result<(), StandbyError> {
     let sound = scene.state.members.get(node).is_some_and(Member::is_data_voter);
     // Of any other the member itself judges, when it can.
     let Some((report, _)) = scene.reports.get(node).filter(|(_, age)| sound && *age < ALIVE_MS) else {
@@ -110,7 +116,7 @@ pub(crate) fn reinit(scene: Scene<'_>, follows: &Follows, node: &NodeId) -> Resu
 ///
 /// # Errors
 /// It would, and is not forced.
-pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, Objection> {
+pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, StandbyError> {
     let promoting = state.standby().is_some_and(|f| f.stage != Stage::Following);
     if promoting && !force {
         return object("TAN0698", "this cluster is being promoted".into(), "--force calls that off");
@@ -119,7 +125,7 @@ pub fn calls_off(state: &ClusterState, force: bool) -> Result<bool, Objection> {
 }
 
 /// The servers that run, of those members that are heard and `count`.
-fn servers(scene: Scene<'_>, count: fn(&Member) -> bool) -> impl Iterator<Item = &ServerReport> {
+fn servers(scene: ClusterSnapshot<'_>, count: fn(&Member) -> bool) -> impl Iterator<Item = &ServerReport> {
     let heard = scene.reports.values().filter(|(_, age)| *age < ALIVE_MS).map(|(r, _)| r);
     let whole = heard
         .filter(move |r| r.vows.rebuilding.is_none() && scene.state.member(&r.member).is_some_and(count));
@@ -139,12 +145,12 @@ fn replayed(server: &ServerReport) -> Point {
 /// # Errors
 /// This cluster has WAL that it would lose, or nobody would take writes.
 pub fn follow(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     source: &Source,
-    sight: &Sight,
+    sight: &SourceServer,
     rewinds: bool,
     force: bool,
-) -> Result<String, Objection> {
+) -> Result<String, StandbyError> {
     let (name, writes) = (&source.cluster, scene.state.standby().is_none());
     let Some(own) = servers(scene, Member::is_data_voter).max_by_key(|s| replayed(s)) else {
         if writes {
@@ -184,7 +190,11 @@ pub fn follow(
 ///
 /// # Errors
 /// Nobody could lead; or, unless `force`, more would be lost than has to be.
-pub fn promote(scene: Scene<'_>, look: &Look, force: bool) -> Result<(Order, String), Objection> {
+pub fn promote(
+    scene: ClusterSnapshot<'_>,
+    look: &SourceProbe,
+    force: bool,
+) -> Result<(PromotionOrder, String), StandbyError> {
     let state = scene.state;
     let Some(follows) = state.standby() else {
         return object("TAN0122", "this is no standby cluster".into(), "'tanist status' shows who leads");
@@ -228,18 +238,18 @@ pub fn promote(scene: Scene<'_>, look: &Look, force: bool) -> Result<(Order, Str
     if follows.reopens(least.timeline) {
         words += &format!("; this takes its demotion back, so '{name}' must not be promoted");
     }
-    Ok((Order { least, end, fork }, words))
+    Ok((PromotionOrder { least, end, fork }, words))
 }
 
 /// Whether an operator has to confirm that order: all but the second half of a planned move.
 #[must_use]
-pub fn needs_consent(state: &ClusterState, order: Order) -> bool {
+pub fn needs_consent(state: &ClusterState, order: PromotionOrder) -> bool {
     let whole = matches!(order.end, SourceEnd::Final(end) if end <= order.fork.unwrap_or(order.least.lsn));
     !whole || state.standby().is_some_and(|f| f.reopens(order.least.timeline))
 }
 
 /// Why the source may take writes, in words.
-fn sign_of_life(scene: Scene<'_>, look: &Look, end: SourceEnd) -> Option<String> {
+fn sign_of_life(scene: ClusterSnapshot<'_>, look: &SourceProbe, end: SourceEnd) -> Option<String> {
     match look {
         Ok(sight) if sight.primary => Some("still takes writes".into()),
         Ok(_) => matches!(end, SourceEnd::Moving(_))

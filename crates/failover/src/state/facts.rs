@@ -6,13 +6,13 @@ use core::time::Duration;
 
 use cluster::command::{Kind, MemberState};
 use cluster::report::{Grant, Leading, Progress, Recruited, ServerReport, ServerState};
-use cluster::standby_cluster::Deed;
+use cluster::standby_cluster::FollowAction;
 use cluster::state::FIRST_LEVEL;
-use cluster::{Action, ClusterState, Lsn, MemberId, NodeId, Term, Time, Vows};
+use cluster::{Action, ClusterState, ElectionState, Lsn, MemberId, NodeId, Term, Time};
 
 use crate::state::own_wal::OwnWal;
 use crate::state::progress::Estimate;
-use crate::state::retry::{Failure, Setback, kind_of};
+use crate::state::retry::{ActionError, Failure, kind_of};
 use crate::state::source::SourceTracking;
 
 /// One agent's knowledge of itself. Filled by the controller from events.
@@ -29,7 +29,7 @@ pub struct Facts {
     /// What we are.
     pub kind: Kind,
     /// What we promised, as it is on disk.
-    pub vows: Vows,
+    pub vows: ElectionState,
     /// Our server; `None` before the first probe, when nothing may be concluded.
     pub server: Option<ServerReport>,
     /// Answer to the term that recruits.
@@ -109,7 +109,7 @@ pub enum Outcome {
 impl Facts {
     /// An agent that knows nothing yet but its name and its promises.
     #[must_use]
-    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: Vows) -> Facts {
+    pub fn new(node: NodeId, boot: u64, kind: Kind, vows: ElectionState) -> Facts {
         Facts {
             node,
             boot,
@@ -221,7 +221,7 @@ impl Facts {
     }
 
     /// Takes note of how a deed ended.
-    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, Setback>) {
+    pub(crate) fn ended(&mut self, now: Time, action: Action, outcome: Result<Outcome, ActionError>) {
         let kind = kind_of(&action);
         if matches!(action, Action::HandOver { .. }) && outcome.is_err() {
             self.killed = None;
@@ -237,7 +237,7 @@ impl Facts {
     }
 
     /// Takes note of a deed that could not be done.
-    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, setback: Setback) {
+    pub(crate) fn fail(&mut self, at: Time, kind: &'static str, setback: ActionError) {
         let (count, of_the_data) = self.failures.get(kind).map_or((0, 0), |f| (f.count, f.of_the_data));
         let (count, blamed) = (count.saturating_add(1), u32::from(setback.of_the_data));
         let of_the_data = of_the_data.saturating_add(blamed);
@@ -274,8 +274,8 @@ impl Facts {
                 self.failures.remove("follow");
             }
             (Action::Track { term, address, deed }, _) => match deed {
-                Deed::Stream | Deed::Restart => self.tracking.sent(now, term, address, deed),
-                Deed::Rewind | Deed::Clone => {
+                FollowAction::Stream | FollowAction::Restart => self.tracking.sent(now, term, address, deed),
+                FollowAction::Rewind | FollowAction::Clone => {
                     self.rebuilt = term;
                     self.failures.remove("follow-source");
                 }

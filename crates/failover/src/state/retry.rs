@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 
-use cluster::standby_cluster::Deed;
+use cluster::standby_cluster::FollowAction;
 use cluster::{Action, Time};
 
 /// First wait after a failure; doubles with each further one.
@@ -22,7 +22,7 @@ pub(crate) const CLONE_TRIES_MAX: u32 = 30;
 
 /// Why a deed could not be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setback {
+pub struct ActionError {
     /// In one sentence.
     pub why: String,
     /// The data directory itself may be to blame, so that a new copy may be the
@@ -71,8 +71,8 @@ pub fn kind_of(action: &Action) -> &'static str {
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",
         Action::Checkpoint { .. } => "checkpoint",
-        Action::Track { deed: Deed::Stream | Deed::Restart, .. } => "follow-source",
-        Action::Track { deed: Deed::Rewind | Deed::Clone, .. } => "rebuild-from-source",
+        Action::Track { deed: FollowAction::Stream | FollowAction::Restart, .. } => "follow-source",
+        Action::Track { deed: FollowAction::Rewind | FollowAction::Clone, .. } => "rebuild-from-source",
         Action::Stop => "stop",
     }
 }
@@ -82,7 +82,9 @@ pub fn kind_of(action: &Action) -> &'static str {
 pub fn is_rebuild(action: &Action) -> bool {
     matches!(
         action,
-        Action::Rewind { .. } | Action::Clone { .. } | Action::Track { deed: Deed::Rewind | Deed::Clone, .. }
+        Action::Rewind { .. }
+            | Action::Clone { .. }
+            | Action::Track { deed: FollowAction::Rewind | FollowAction::Clone, .. }
     )
 }
 
@@ -101,8 +103,11 @@ pub(crate) fn preempts(action: &Action, running: &Action) -> bool {
                 Action::ChangeRule { .. } | Action::Barrier { .. },
                 Action::Barrier { .. } | Action::ChangeRule { .. }
             )
-            | (Action::Track { .. }, Action::Track { deed: Deed::Stream, .. } | Action::Follow { .. })
-            | (Action::Follow { .. }, Action::Track { deed: Deed::Stream, .. })
+            | (
+                Action::Track { .. },
+                Action::Track { deed: FollowAction::Stream, .. } | Action::Follow { .. }
+            )
+            | (Action::Follow { .. }, Action::Track { deed: FollowAction::Stream, .. })
             | (Action::Promote { .. }, Action::Follow { .. } | Action::Restart { .. } | Action::StartCut)
     );
     (urgent && !protected) || moved

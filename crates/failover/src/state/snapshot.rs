@@ -12,14 +12,14 @@ pub const HEARD_MS: u64 = 1_000;
 
 /// What one agent knows.
 #[derive(Clone, Copy, Debug)]
-pub struct Scene<'a> {
+pub struct ClusterSnapshot<'a> {
     /// What is agreed.
     pub state: &'a ClusterState,
     /// What everybody last said, and how many milliseconds ago.
     pub reports: &'a BTreeMap<NodeId, (Report, u64)>,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> ClusterSnapshot<'a> {
     /// The last report of `node`, if it is younger than [`ALIVE_MS`].
     #[must_use]
     pub fn alive(&self, node: &NodeId) -> Option<&'a Report> {

@@ -2,14 +2,14 @@
 
 use alloc::string::String;
 
-use cluster::standby_cluster::{Deed, Look, Sight};
+use cluster::standby_cluster::{FollowAction, SourceProbe, SourceServer};
 use cluster::{Lsn, Term, Time, Timeline};
 
 /// What a member knows of the source, and of its server's way there.
 #[derive(Clone, Debug, Default)]
 pub struct SourceTracking {
     /// The last look; `None` before the first.
-    pub look: Option<Look>,
+    pub look: Option<SourceProbe>,
     /// When replay last moved, or the source's leader changed.
     pub(crate) moved: Time,
     replay: Lsn,
@@ -20,7 +20,7 @@ pub struct SourceTracking {
 }
 
 impl SourceTracking {
-    pub(crate) fn looked(&mut self, now: Time, look: Look) {
+    pub(crate) fn looked(&mut self, now: Time, look: SourceProbe) {
         let before = self.leading();
         self.look = Some(look);
         if self.leading() != before {
@@ -34,14 +34,14 @@ impl SourceTracking {
         }
     }
 
-    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: Deed) {
+    pub(crate) fn sent(&mut self, now: Time, term: Term, address: String, deed: FollowAction) {
         self.told = Some((term, address, now));
-        if deed == Deed::Restart {
+        if deed == FollowAction::Restart {
             self.restarted = self.leading();
         }
     }
 
-    pub(crate) fn sight(&self) -> Option<&Sight> {
+    pub(crate) fn sight(&self) -> Option<&SourceServer> {
         self.look.as_ref()?.as_ref().ok()
     }
 

@@ -7,14 +7,14 @@ use cluster::command::Member;
 use cluster::mutant::{Mutant, on};
 use cluster::report::{Leading, Report, ServerReport, ServerState};
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lineage, MemberId, NodeId, Rule, Term, Time, Timing};
+use cluster::{Action, ClusterState, Lineage, MemberId, NodeId, SyncRule, Term, Time, Timing};
 
 use crate::state::facts::Facts;
 use crate::state::timers::Timers;
 
 /// The newest report of a peer, and when it came in.
 #[derive(Clone, Debug)]
-pub struct Heard {
+pub struct PeerReport {
     /// When it came in, by our clock.
     pub at: Time,
     /// What it said.
@@ -33,7 +33,7 @@ pub struct View<'a> {
     /// What we know of ourselves.
     pub me: &'a Facts,
     /// What the others last said.
-    pub peers: &'a BTreeMap<NodeId, Heard>,
+    pub peers: &'a BTreeMap<NodeId, PeerReport>,
     /// How long things have lasted.
     pub timers: &'a Timers,
     /// The deed under way.
@@ -245,7 +245,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether standbys enough for this rule reply to our server.
-    pub(crate) fn can_be_satisfied(&self, rule: &Rule) -> bool {
+    pub(crate) fn can_be_satisfied(&self, rule: &SyncRule) -> bool {
         rule.is_acked_by(rule.standbys().iter().filter(|m| self.replies(m)))
     }
 

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Change, Kind, Member, MemberState, Trigger};
-use cluster::report::{Leading, Missing, Report, ServerReport, ServerState};
+use cluster::report::{Leading, Report, ServerReport, ServerState, Suspicion};
 use cluster::state::{Control, Election, Event, Phase};
 use cluster::{
-    Action, ActiveRule, ClusterState, Durability, Lineage, MemberId, NodeId, Position, Reason, Rule, Term,
-    Time, Timeline, Vows,
+    Action, ActiveRule, ClusterState, Durability, ElectionState, Lineage, MemberId, NodeId, Position, Reason,
+    SyncRule, Term, Time, Timeline,
 };
-use failover::forecast::{Asked, Unwise};
+use failover::forecast::{FailoverRequest, ForecastError};
 use failover::rejoin::rejoin;
 use failover::{
-    Controller, Event as Happened, Facts, Heard, Outcome, Setback, Timers, View, decide, fencing, forecast,
-    suspicion,
+    ActionError, Controller, Event as Happened, Facts, Outcome, PeerReport, Timers, View, decide, fencing,
+    forecast, suspicion,
 };
 
 pub fn node(name: &str) -> NodeId {
@@ -46,7 +46,7 @@ pub fn voter() -> Member {
 
 /// n1 leads term 1 under 'any 1 of n2, n3'.
 pub fn state() -> ClusterState {
-    let rule = Rule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
+    let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
     let ctl = Control { term: Term(1), phase: Phase::Open, leader: Some(id("n1")), ..Control::default() };
     ClusterState {
         members: ["n1", "n2", "n3"].iter().map(|n| (node(n), voter())).collect(),
@@ -57,7 +57,7 @@ pub fn state() -> ClusterState {
     }
 }
 
-fn election(term: u64, leader: &str, rule: &Rule) -> Election {
+fn election(term: u64, leader: &str, rule: &SyncRule) -> Election {
     Election {
         term: Term(term),
         leader: id(leader),
@@ -70,25 +70,25 @@ fn election(term: u64, leader: &str, rule: &Rule) -> Election {
 }
 
 /// What n2 or n1 knows, with everything in its place.
-pub struct Scene {
+pub struct Fixture {
     pub now: Time,
     pub state: ClusterState,
     pub me: Facts,
-    pub peers: BTreeMap<NodeId, Heard>,
+    pub peers: BTreeMap<NodeId, PeerReport>,
     pub timers: Timers,
 }
 
-impl Scene {
-    pub fn of(name: &str, now_ms: u64) -> Scene {
-        let vows = Vows { member: Some(id(name)), promise: Term(1), ..Vows::default() };
+impl Fixture {
+    pub fn of(name: &str, now_ms: u64) -> Fixture {
+        let vows = ElectionState { member: Some(id(name)), promise: Term(1), ..ElectionState::default() };
         let mut me = Facts::new(node(name), 1, Kind::Data, vows);
         me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
         let timers = Timers::default();
-        Scene { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), timers }
+        Fixture { now: at(now_ms), state: state(), me, peers: BTreeMap::new(), timers }
     }
 
     pub fn view(&self) -> View<'_> {
-        let Scene { now, state, me, peers, timers } = self;
+        let Fixture { now, state, me, peers, timers } = self;
         View { now: *now, wall_ms: 0, state, me, peers, timers, running: None }
     }
 
@@ -96,17 +96,17 @@ impl Scene {
         let report = Report {
             up_ms: 60_000,
             hears: hears.iter().map(|(n, ms)| (node(n), *ms)).collect(),
-            misses: misses.map(|silent_ms| Missing { term: Term(1), silent_ms }),
-            vows: Vows { promise: Term(1), ..Vows::default() },
+            misses: misses.map(|silent_ms| Suspicion { term: Term(1), silent_ms }),
+            vows: ElectionState { promise: Term(1), ..ElectionState::default() },
             ..Report::first(id(name))
         };
-        self.peers.insert(node(name), Heard { at: at(at_ms), report });
+        self.peers.insert(node(name), PeerReport { at: at(at_ms), report });
     }
 }
 
 #[test]
 fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
-    let mut scene = Scene::of("n3", 600_000);
+    let mut scene = Fixture::of("n3", 600_000);
     scene.hear("n1", 600_000, &[("n3", 0)], None);
     let leader = &mut scene.peers.get_mut(&node("n1")).expect("it was heard").report;
     let lineage = Lineage { timeline: Timeline(2), ..Lineage::default() };
@@ -127,13 +127,13 @@ fn a_standby_is_not_copied_anew_for_the_time_in_which_it_had_no_leader() {
 
 #[test]
 fn c14_a_term_whose_leader_does_not_get_its_server_up_is_ended() {
-    let mut scene = Scene::of("n3", 6_000);
+    let mut scene = Fixture::of("n3", 6_000);
     scene.state.ctl.term = Term(2);
     scene.state.ctl.phase = Phase::Elected;
     scene.state.ctl.leader = Some(id("n2"));
     scene.timers.leader_heard_us = at(5_900);
     scene.hear("n2", 5_900, &[("n3", 50)], None);
-    let ends = |s: &Scene| match failover::decide(&s.view()).command {
+    let ends = |s: &Fixture| match failover::decide(&s.view()).command {
         Some(Change::BeginTerm { trigger: Trigger::Stuck { .. }, term }) => Some(term),
         _ => None,
     };
@@ -144,7 +144,7 @@ fn c14_a_term_whose_leader_does_not_get_its_server_up_is_ended() {
 
 #[test]
 fn c22_a_member_elected_before_and_never_opened_resigns_when_it_is_recruited() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     let rule = scene.state.rules[0].rule.clone();
     scene.state.elections.push(election(2, "n2", &rule));
     scene.state.ctl.term = Term(3);
@@ -156,8 +156,8 @@ fn c22_a_member_elected_before_and_never_opened_resigns_when_it_is_recruited() {
 
 #[test]
 fn c23_a_leader_is_missed_when_heartbeat_and_server_are_silent_or_patience_is_over() {
-    let mut scene = Scene::of("n2", 10_000);
-    let missed = |s: &Scene| suspicion::missing(&s.view()).is_some();
+    let mut scene = Fixture::of("n2", 10_000);
+    let missed = |s: &Fixture| suspicion::missing(&s.view()).is_some();
     scene.timers.leader_heard_us = at(9_600);
     scene.me.leader_alive = Some(at(9_400));
     assert!(!missed(&scene), "it was heard within S");
@@ -171,7 +171,7 @@ fn c23_a_leader_is_missed_when_heartbeat_and_server_are_silent_or_patience_is_ov
 
 #[test]
 fn c23_an_agent_whose_own_loop_ran_late_suspects_nobody_for_that_long() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     scene.timers.leader_heard_us = at(2_000);
     assert!(suspicion::missing(&scene.view()).is_some());
     scene.timers.on_late(Duration::from_millis(800), scene.now);
@@ -183,7 +183,7 @@ fn c23_an_agent_whose_own_loop_ran_late_suspects_nobody_for_that_long() {
 
 #[test]
 fn c24_a_pre_vote_passes_only_if_nobody_hears_the_leader() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     scene.timers.leader_heard_us = at(9_000);
     scene.timers.missing_since = Some(at(9_500));
     scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
@@ -203,7 +203,7 @@ fn c24_a_pre_vote_passes_only_if_nobody_hears_the_leader() {
 
 #[test]
 fn a_failover_is_not_followed_by_another_before_the_pause_is_over() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     scene.timers.leader_heard_us = at(9_000);
     scene.timers.missing_since = Some(at(9_500));
     scene.hear("n3", 9_900, &[("n1", 700)], Some(700));
@@ -218,8 +218,8 @@ fn a_failover_is_not_followed_by_another_before_the_pause_is_over() {
 
 #[test]
 fn c25_a_leader_without_grants_and_store_reads_is_left_to_its_guard() {
-    let mut scene = Scene::of("n1", 10_000);
-    let until = |s: &Scene| fencing::guard_deadline(&s.view());
+    let mut scene = Fixture::of("n1", 10_000);
+    let until = |s: &Fixture| fencing::guard_deadline(&s.view());
     assert_eq!(until(&scene), Some(at(3_000)), "D after the phase began: it is over");
     scene.hear("n2", 9_800, &[("n1", 100)], None);
     assert_eq!(until(&scene), Some(at(13_000)), "one acknowledging member hears it");
@@ -236,14 +236,14 @@ fn c25_a_leader_without_grants_and_store_reads_is_left_to_its_guard() {
 /// outlived its lease (seed 2159 of the storm).
 #[test]
 fn c25_an_agent_that_was_just_started_moves_no_deadline_before_it_has_looked_at_its_server() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     let seen = scene.me.server.take();
     assert_eq!(fencing::guard_deadline(&scene.view()), None);
     scene.me.server = seen;
     assert_eq!(fencing::guard_deadline(&scene.view()), Some(at(13_000)));
-    let mut scene = Scene::of("n1", 10_000);
+    let mut scene = Fixture::of("n1", 10_000);
     scene.hear("n2", 9_800, &[("n1", 100)], None);
-    scene.me.vows.last_rule_seen = Some((Term(1), 99, Rule::leader_only()));
+    scene.me.vows.last_rule_seen = Some((Term(1), 99, SyncRule::leader_only()));
     assert_eq!(
         fencing::guard_deadline(&scene.view()),
         None,
@@ -254,8 +254,8 @@ fn c25_an_agent_that_was_just_started_moves_no_deadline_before_it_has_looked_at_
 /// Whoever is to fence it may be held up: the guard stands still, the disk hangs.
 #[test]
 fn c25_a_server_that_writes_and_does_not_lead_keeps_the_deadline_that_it_had() {
-    let mut scene = Scene::of("n2", 10_000);
-    let until = |s: &Scene| fencing::guard_deadline(&s.view());
+    let mut scene = Fixture::of("n2", 10_000);
+    let until = |s: &Fixture| fencing::guard_deadline(&s.view());
     let runs = |state| Some(ServerReport { state, ..ServerReport::default() });
     scene.me.server = runs(ServerState::Standby);
     assert_eq!(until(&scene), Some(at(13_000)));
@@ -269,7 +269,7 @@ fn c25_a_server_that_writes_and_does_not_lead_keeps_the_deadline_that_it_had() {
 /// was fenced for it.
 #[test]
 fn a_restarted_agent_fences_no_server_that_leads_in_a_term_it_has_not_heard_of_yet() {
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     scene.me.vows.promoting = Some(cluster::election_state::Promoting { term: Term(2), next_xid: 0 });
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..ServerReport::default() });
     let said = decide(&scene.view());
@@ -282,8 +282,8 @@ fn a_restarted_agent_fences_no_server_that_leads_in_a_term_it_has_not_heard_of_y
 
 #[test]
 fn c26_an_async_leader_leads_as_long_as_its_last_read_of_the_store() {
-    let mut scene = Scene::of("n1", 10_000);
-    scene.state.rules[0].rule = Rule::leader_only();
+    let mut scene = Fixture::of("n1", 10_000);
+    scene.state.rules[0].rule = SyncRule::leader_only();
     scene.state.rules[0].mode = Durability::Async;
     scene.timers.store_read_at = at(9_000);
     scene.hear("n2", 9_900, &[("n1", 10)], None);
@@ -292,8 +292,8 @@ fn c26_an_async_leader_leads_as_long_as_its_last_read_of_the_store() {
 
 #[test]
 fn c26_what_was_read_before_the_lease_began_does_not_kill_the_server() {
-    let mut scene = Scene::of("n1", 10_000);
-    let until = |s: &Scene| fencing::guard_deadline(&s.view());
+    let mut scene = Fixture::of("n1", 10_000);
+    let until = |s: &Fixture| fencing::guard_deadline(&s.view());
     scene.timers.store_read_at = at(1_000);
     scene.timers.on_state(&scene.state, at(2_000));
     scene.state.settings.durability = Durability::Async;
@@ -314,12 +314,12 @@ fn c26_what_was_read_before_the_lease_began_does_not_kill_the_server() {
 
 #[test]
 fn c26_an_async_leader_reads_the_store_before_it_is_promoted() {
-    let mut scene = Scene::of("n1", 10_000);
+    let mut scene = Fixture::of("n1", 10_000);
     scene.state.rules[0].mode = Durability::Async;
     scene.state.ctl.phase = Phase::Elected;
     scene.me.server = Some(ServerReport { state: ServerState::Standby, ..ServerReport::default() });
     scene.timers.phase_since = at(9_900);
-    let promotes = |s: &Scene| matches!(decide(&s.view()).action, Some(Action::Promote { .. }));
+    let promotes = |s: &Fixture| matches!(decide(&s.view()).action, Some(Action::Promote { .. }));
     assert!(!promotes(&scene));
     scene.timers.store_read_at = at(9_900);
     assert!(promotes(&scene));
@@ -328,21 +328,22 @@ fn c26_an_async_leader_reads_the_store_before_it_is_promoted() {
 #[test]
 fn c18_a_minority_is_not_asked_to_give_anybody_up() {
     let state = state();
-    let mut scene = Scene::of("n2", 10_000);
+    let mut scene = Fixture::of("n2", 10_000);
     scene.hear("n1", 9_900, &[], None);
     scene.hear("n2", 9_900, &[], None);
     let said = |age| scene.peers.iter().map(|(n, h)| (n.clone(), (h.report.clone(), age))).collect();
-    let asked = Asked { by: node("n2"), term: Term(2), to: None, accept_loss: [node("n3")].into() };
-    let judged = |reports| forecast::failover(forecast::Scene { state: &state, reports: &reports }, &asked);
-    assert_eq!(judged(said(5_000)), Err(Unwise::NoMajority { heard: 0, seats: 3 }));
-    assert!(!matches!(judged(said(0)), Err(Unwise::NoMajority { .. })));
+    let asked = FailoverRequest { by: node("n2"), term: Term(2), to: None, accept_loss: [node("n3")].into() };
+    let judged =
+        |reports| forecast::failover(forecast::ClusterSnapshot { state: &state, reports: &reports }, &asked);
+    assert_eq!(judged(said(5_000)), Err(ForecastError::NoMajority { heard: 0, seats: 3 }));
+    assert!(!matches!(judged(said(0)), Err(ForecastError::NoMajority { .. })));
 }
 
 /// A standby that n1's server refuses: what its agent begins in `ms`, told after each deed how it went.
 fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) -> Vec<Action> {
     let mut begun = Vec::new();
     for now in ms.step_by(100) {
-        let mut leader = Scene::of("n2", now);
+        let mut leader = Fixture::of("n2", now);
         leader.hear("n1", now, &[("n2", 50)], None);
         let mut report = leader.peers.remove(&node("n1")).expect("just heard").report;
         let lineage = Lineage { timeline: Timeline(2), ..Lineage::default() };
@@ -353,7 +354,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
         let heard = controller.step(at(now), 0, Happened::Heard(Box::new(report)));
         let probed = controller.step(at(now), 0, Happened::Probed(Box::new(standby), None));
         for action in heard.perform.into_iter().chain(probed.perform) {
-            let setback = Setback { why: "its guard did not answer".into(), of_the_data: false };
+            let setback = ActionError { why: "its guard did not answer".into(), of_the_data: false };
             let outcome = if fails { Err(setback) } else { Ok(Outcome::Done) };
             controller.step(at(now), 0, Happened::Done(Box::new(action.clone()), outcome));
             begun.push(action);
@@ -364,7 +365,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
 
 #[test]
 fn a_restart_for_the_leader_is_done_once_a_term_and_tried_until_it_is() {
-    let vows = Vows { member: Some(id("n2")), promise: Term(1), ..Vows::default() };
+    let vows = ElectionState { member: Some(id("n2")), promise: Term(1), ..ElectionState::default() };
     let mut controller = Controller::new(Facts::new(node("n2"), 1, Kind::Data, vows));
     controller.step(at(0), 0, Happened::State(Arc::new(state())));
     let follow = |afresh| Action::Follow { term: Term(1), leader: id("n1"), afresh };
@@ -378,11 +379,11 @@ fn a_restart_for_the_leader_is_done_once_a_term_and_tried_until_it_is() {
 
 #[test]
 fn c3_the_promise_of_a_witness_that_keeps_wal_counts_once_its_ack_path_is_cut() {
-    let mut scene = Scene::of("n2", 1_000);
+    let mut scene = Fixture::of("n2", 1_000);
     scene.state.ctl.term = Term(2);
     scene.state.ctl.phase = Phase::Revoking;
     scene.hear("n3", 1_000, &[], None);
-    let counts = |scene: &mut Scene, kind: Kind| {
+    let counts = |scene: &mut Fixture, kind: Kind| {
         scene.state.members.get_mut(&node("n3")).expect("it is a member").kind = kind;
         scene.peers.get_mut(&node("n3")).expect("it spoke").report.vows.promise = Term(2);
         let all = failover::election::evidence(&scene.view(), Term(2));
@@ -396,7 +397,7 @@ fn c3_the_promise_of_a_witness_that_keeps_wal_counts_once_its_ack_path_is_cut() 
 #[test]
 fn a_wal_witness_whose_disk_fills_wants_out_and_a_standby_in_trouble_does_not() {
     for (kind, wants_out) in [(Kind::WalWitness, true), (Kind::Data, false)] {
-        let mut scene = Scene::of("n2", 1_000);
+        let mut scene = Fixture::of("n2", 1_000);
         scene.state.members.get_mut(&node("n2")).expect("it is a member").kind = kind;
         scene.me.kind = kind;
         scene.hear("n1", 1_000, &[("n2", 0)], None);

@@ -9,9 +9,10 @@ use cluster::lineage::Branch;
 use cluster::report::{Leading, Recruited, Report, ServerReport, ServerState};
 use cluster::state::{Election, Phase};
 use cluster::{
-    Action, ActiveRule, ClusterState, Durability, Lineage, Lsn, NodeId, Position, Rule, Term, Timeline, Vows,
+    Action, ActiveRule, ClusterState, Durability, ElectionState, Lineage, Lsn, NodeId, Position, SyncRule,
+    Term, Timeline,
 };
-use failover::lease::{Lease, Ticket};
+use failover::lease::{Lease, RequestId};
 use failover::{Controller, Effects, Event, Facts, Outcome};
 
 use crate::clarifications::{at, id, node, state};
@@ -35,13 +36,13 @@ impl Cluster {
 
     /// An agent begins, its server as it was.
     fn start(&mut self, name: &str, now_ms: u64) {
-        let vows = Vows {
+        let vows = ElectionState {
             member: Some(id(name)),
             promise: Term(1),
             last_rule_seen: None,
             promoting: (name == "n1")
                 .then_some(cluster::election_state::Promoting { term: Term(1), next_xid: 0 }),
-            ..Vows::default()
+            ..ElectionState::default()
         };
         let facts = Facts::new(node(name), 100 + now_ms, Kind::Data, vows);
         self.agents.insert(node(name), Controller::new(facts));
@@ -77,7 +78,7 @@ impl Cluster {
     }
 
     fn ask(&mut self, seq: u64, now_ms: u64) -> Vec<Lease> {
-        self.step("n1", now_ms, Event::LeaseAsked(Ticket { from: 7, seq })).leases
+        self.step("n1", now_ms, Event::LeaseAsked(RequestId { from: 7, seq })).leases
     }
 
     fn revoke(&mut self) {
@@ -89,7 +90,7 @@ impl Cluster {
     /// `name` has learnt of term 2, promised it, and its ack path is cut: what it says of that.
     fn recruit(&mut self, name: &str, now_ms: u64) -> Option<Recruited> {
         self.learn(name, now_ms);
-        let promised = Vows { member: Some(id(name)), promise: Term(2), ..Vows::default() };
+        let promised = ElectionState { member: Some(id(name)), promise: Term(2), ..ElectionState::default() };
         self.step(name, now_ms, Event::Vows(Box::new(promised)));
         let answer = Recruited {
             term: Term(2),
@@ -137,7 +138,7 @@ fn c19_a_lease_rests_on_grants_that_were_asked_for_after_it_was() {
 #[test]
 fn c19_two_of_two_are_asked_where_two_acknowledge() {
     let mut c = Cluster::new();
-    c.state.rules[0].rule = Rule::new([id("n2"), id("n3")].into(), 2).expect("both");
+    c.state.rules[0].rule = SyncRule::new([id("n2"), id("n3")].into(), 2).expect("both");
     c.state.revision += 1;
     c.learn("n1", 10);
     c.ask(1, 1_000);
@@ -161,7 +162,7 @@ fn c12_a_recruited_member_answers_when_what_it_granted_has_ended() {
     assert!(c.recruit("n3", 1_020).is_some(), "it has granted nothing");
     // And for the old term it grants nothing more.
     let before = c.says("n2", 1_340).grant;
-    c.step("n1", 1_350, Event::LeaseAsked(Ticket { from: 7, seq: 2 }));
+    c.step("n1", 1_350, Event::LeaseAsked(RequestId { from: 7, seq: 2 }));
     c.word("n1", "n2", 1_351);
     assert_eq!(c.says("n2", 1_352).grant, before);
 }
@@ -171,7 +172,12 @@ fn c12_a_leader_that_is_dead_is_not_outwaited() {
     let mut c = Cluster::new();
     c.ask(1, 1_000);
     c.word("n1", "n2", 1_010);
-    let resigned = Vows { member: Some(id("n1")), promise: Term(1), resigned: Term(1), ..Vows::default() };
+    let resigned = ElectionState {
+        member: Some(id("n1")),
+        promise: Term(1),
+        resigned: Term(1),
+        ..ElectionState::default()
+    };
     c.step("n1", 1_015, Event::Vows(Box::new(resigned)));
     c.word("n1", "n2", 1_016);
     c.revoke();
@@ -203,7 +209,7 @@ fn c21_grants_to_an_agent_that_is_gone_are_not_the_next_ones() {
 /// n1 takes n3 out of its rule.
 fn narrowed(c: &mut Cluster) {
     let old = c.state.rules[0].clone();
-    let rule = Rule::new([id("n2")].into(), 1).expect("one");
+    let rule = SyncRule::new([id("n2")].into(), 1).expect("one");
     c.state.rules.push(ActiveRule { sub: old.sub + 1, rule, ..old });
     c.state.revision += 1;
 }
@@ -257,7 +263,7 @@ fn c21_a_leader_that_was_restarted_counts_as_having_given_a_lease_by_the_older_r
 #[test]
 fn c19_old_grants_do_not_fill_up_an_ack_set() {
     let mut c = Cluster::new();
-    c.state.rules[0].rule = Rule::new([id("n2"), id("n3")].into(), 2).expect("both");
+    c.state.rules[0].rule = SyncRule::new([id("n2"), id("n3")].into(), 2).expect("both");
     c.state.revision += 1;
     c.learn("n1", 10);
     c.ask(1, 1_000);
@@ -276,7 +282,7 @@ fn c19_old_grants_do_not_fill_up_an_ack_set() {
 #[test]
 fn c19_who_has_promised_a_later_term_and_whom_the_leader_does_not_hear_grants_nothing() {
     let mut c = Cluster::new();
-    let promised = Vows { member: Some(id("n2")), promise: Term(2), ..Vows::default() };
+    let promised = ElectionState { member: Some(id("n2")), promise: Term(2), ..ElectionState::default() };
     c.step("n2", 900, Event::Vows(Box::new(promised)));
     c.ask(1, 1_000);
     c.word("n1", "n2", 1_001);
@@ -304,7 +310,7 @@ fn one_who_asks_a_lot_pushes_nobody_else_out() {
     let mut c = Cluster::new();
     c.ask(1, 1_000);
     for seq in 0..300 {
-        c.step("n1", 1_001, Event::LeaseAsked(Ticket { from: 8, seq }));
+        c.step("n1", 1_001, Event::LeaseAsked(RequestId { from: 8, seq }));
     }
     // Those that came in after the round had begun wait for the next.
     c.word("n1", "n2", 1_002);
@@ -329,7 +335,7 @@ fn o15_what_those_written_off_may_have_granted_is_outwaited() {
 #[test]
 fn c26_in_async_a_read_of_the_store_that_began_later_counts() {
     let mut c = Cluster::new();
-    c.state.rules[0].rule = Rule::leader_only();
+    c.state.rules[0].rule = SyncRule::leader_only();
     c.state.rules[0].mode = Durability::Async;
     c.state.revision += 1;
     c.learn("n1", 10);
@@ -343,11 +349,11 @@ fn c26_in_async_a_read_of_the_store_that_began_later_counts() {
 #[test]
 fn who_leads_alone_needs_nobody_and_who_does_not_lead_gives_nothing() {
     let mut c = Cluster::new();
-    c.state.rules[0].rule = Rule::leader_only();
+    c.state.rules[0].rule = SyncRule::leader_only();
     c.state.revision += 1;
     c.learn("n1", 10);
     assert_eq!(seqs(&c.ask(1, 1_000)), [1]);
-    assert!(c.step("n2", 1_000, Event::LeaseAsked(Ticket { from: 1, seq: 1 })).leases.is_empty());
+    assert!(c.step("n2", 1_000, Event::LeaseAsked(RequestId { from: 1, seq: 1 })).leases.is_empty());
     let e = Election { term: Term(2), leader: id("n2"), ..c.state.elections[0].clone() };
     c.state.elections.push(e);
     c.revoke();

@@ -6,10 +6,10 @@ use std::time::Duration;
 use cluster::command::{Change, Command};
 use cluster::health::Stalls;
 use cluster::incident::INCIDENT_LEVEL;
-use cluster::report::{Leading, Missing, Progress, Report, ServerReport, ServerState, StandbyProgress};
+use cluster::report::{Leading, Progress, Report, ServerReport, ServerState, StandbyProgress, Suspicion};
 use cluster::state::Phase;
 use cluster::{ClusterState, Lsn, NodeId, Term, Time};
-use failover::forecast::Scene;
+use failover::forecast::ClusterSnapshot;
 use failover::incidents::{Incidents, Observation};
 use failover::shutdown::{Shutdown, Step};
 
@@ -26,7 +26,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let mut state = clarifications::Scene::of("n1", 0).state;
+        let mut state = clarifications::Fixture::of("n1", 0).state;
         state.level = INCIDENT_LEVEL;
         state.history.clear();
         let row = |name| StandbyProgress {
@@ -72,7 +72,7 @@ impl Cluster {
     /// The step that `me` takes after `seconds`; its request is applied.
     fn stop(&mut self, me: &str, seconds: u64) -> Step {
         self.seconds += seconds;
-        let scene = Scene { state: &self.state, reports: &self.reports };
+        let scene = ClusterSnapshot { state: &self.state, reports: &self.reports };
         let now = Time(Duration::from_secs(self.seconds));
         let step = self.shutdown.step(scene, &node(me), now, self.seconds * 1000);
         match step.clone() {
@@ -88,7 +88,7 @@ impl Cluster {
         for _ in 0..seconds {
             self.seconds += 1;
             let seen = Observation {
-                scene: Scene { state: &self.state, reports: &self.reports },
+                scene: ClusterSnapshot { state: &self.state, reports: &self.reports },
                 stalls: &Stalls::default(),
                 proxy_trouble: None,
                 now: Time(Duration::from_secs(self.seconds)),
@@ -194,7 +194,7 @@ fn an_outage_without_a_majority_is_recorded_afterwards_unless_a_new_term_began()
 fn standbys_record_a_primary_that_is_lost_while_failover_is_paused() {
     let mut cluster = Cluster::new();
     cluster.state.ctl.paused = true;
-    let misses = Some(Missing { term: cluster.state.ctl.term, silent_ms: 600 });
+    let misses = Some(Suspicion { term: cluster.state.ctl.term, silent_ms: 600 });
     cluster.report("n2").misses = misses;
     cluster.timers("n2", 10, true);
     assert!(cluster.history().is_empty(), "n2 alone may be the one that is cut off");

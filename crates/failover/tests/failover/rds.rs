@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use cluster::command::{Change, Kind, Member, MemberState};
-use cluster::rds::observation::{Answer, Description, Observation, Said, Sighting};
-use cluster::rds::step::{Deed, Order, Step};
-use cluster::rds::{Fleet, Instance, InstanceId, Panel, Policy, Storage};
+use cluster::rds::observation::{AwsStatus, Description, InstanceObservation, Observation, SqlStatus};
+use cluster::rds::step::{RdsAction, RdsRequest, Step};
+use cluster::rds::{Fleet, Instance, InstanceId, Observers, Policy, Storage};
 use cluster::state::Phase;
 use cluster::{ClusterState, Command, Lsn, MemberId, NodeId, Refused, Report, Term};
 use failover::rds::events::{Backups, Stage, is_backing_up};
@@ -22,13 +22,13 @@ fn node(name: &str) -> NodeId {
 struct World {
     state: ClusterState,
     /// By observer and instance.
-    seen: BTreeMap<NodeId, BTreeMap<NodeId, Sighting>>,
+    seen: BTreeMap<NodeId, BTreeMap<NodeId, InstanceObservation>>,
 }
 
-fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> Sighting {
-    let said = Said { status: "available".into(), ..Said::default() };
-    let answer = Answer { wrote, lsn: Lsn(lsn), lag_ms: (!wrote).then_some(lag_ms) };
-    Sighting { answer: Some((answer, 0)), said: Some((said, 0)), ..Sighting::default() }
+fn answering(wrote: bool, lsn: u64, lag_ms: u64) -> InstanceObservation {
+    let said = AwsStatus { status: "available".into(), ..AwsStatus::default() };
+    let answer = SqlStatus { wrote, lsn: Lsn(lsn), lag_ms: (!wrote).then_some(lag_ms) };
+    InstanceObservation { answer: Some((answer, 0)), said: Some((said, 0)), ..InstanceObservation::default() }
 }
 
 impl World {
@@ -55,23 +55,23 @@ impl World {
         fleet.add(instance("near", "east"), &state.members);
         fleet.add(instance("far", "west"), &state.members);
         (state.rds, state.ctl.term, state.ctl.phase) = (Some(Box::new(fleet)), Term(1), Phase::Open);
-        let silent = Sighting { silent_ms: 3000, answer: None, ..answering(true, 9, 0) };
+        let silent = InstanceObservation { silent_ms: 3000, answer: None, ..answering(true, 9, 0) };
         let each =
             [("shop", silent), ("near", answering(false, 9, 3000)), ("far", answering(false, 9, 3000))];
         let each = BTreeMap::from(each.map(|(name, sighting)| (node(name), sighting)));
         World { state, seen: OBSERVERS.map(|o| (node(o), each.clone())).into() }
     }
 
-    fn see(&mut self, by: &[&str], name: &str, change: impl Fn(&mut Sighting)) {
+    fn see(&mut self, by: &[&str], name: &str, change: impl Fn(&mut InstanceObservation)) {
         by.iter().for_each(|o| change(self.seen.entry(node(o)).or_default().entry(node(name)).or_default()));
     }
 
-    fn say(&mut self, name: &str, change: impl Fn(&mut Said)) {
+    fn say(&mut self, name: &str, change: impl Fn(&mut AwsStatus)) {
         self.see(&OBSERVERS, name, |s| change(&mut s.said.get_or_insert_default().0));
     }
 
     /// Only o2 reports it, and the others have newer descriptions.
-    fn say_once(&mut self, name: &str, age_ms: u64, change: impl Fn(&mut Said)) {
+    fn say_once(&mut self, name: &str, age_ms: u64, change: impl Fn(&mut AwsStatus)) {
         self.see(&["o2"], name, |s| {
             let (said, age) = s.said.get_or_insert_default();
             change(said);
@@ -79,7 +79,7 @@ impl World {
         });
     }
 
-    fn ask<T>(&self, question: impl FnOnce(&Panel<'_>) -> T) -> T {
+    fn ask<T>(&self, question: impl FnOnce(&Observers<'_>) -> T) -> T {
         let report = |(who, sightings): (&NodeId, &BTreeMap<_, _>)| {
             let seen = Observation { term: self.state.ctl.term, sightings: sightings.clone(), waiting: None };
             (
@@ -87,7 +87,9 @@ impl World {
                 (Report { rds: Some(Box::new(seen)), ..Report::first(MemberId::new(who.clone(), 1)) }, 0),
             )
         };
-        question(&Panel::of(&self.state, &self.seen.iter().map(report).collect()).expect("it is over RDS"))
+        question(
+            &Observers::of(&self.state, &self.seen.iter().map(report).collect()).expect("it is over RDS"),
+        )
     }
 
     fn take(&mut self, revision: u64, step: Step) -> Result<(), Refused> {
@@ -116,7 +118,7 @@ impl World {
     fn begin_promotion(&mut self) {
         self.say("near", |s| s.status = "modifying".into());
         assert!(!self.story(0).contains("given up"), "it may be busy with something else");
-        let order = Order { id: InstanceId::parse("near", "east"), deed: Deed::Promote(1) };
+        let order = RdsRequest { id: InstanceId::parse("near", "east"), deed: RdsAction::Promote(1) };
         assert_eq!(self.take(self.state.revision, Step::Ordered(order)), Ok(()));
         self.check(0, "the old primary is given up");
     }
@@ -203,7 +205,8 @@ fn only_a_write_of_the_new_term_opens_it_again() {
     let mut world = World::bereft();
     world.say("shop", |s| s.multi_az = true);
     world.check(0, "did not answer");
-    world.see(&["o2"], "shop", |s| s.answer = Some((Answer { wrote: true, ..Answer::default() }, 2900)));
+    world
+        .see(&["o2"], "shop", |s| s.answer = Some((SqlStatus { wrote: true, ..SqlStatus::default() }, 2900)));
     assert!(!world.story(50).contains("shop takes writes"));
     world.check(3000, "shop takes writes");
 }
@@ -234,9 +237,9 @@ fn one_observer_asks_rds_and_a_deposed_primary_never_leads_again() {
             .map(|order| order.deed)
     };
     assert!(fence("shop").eq([
-        Deed::Isolate("sg-1".into()),
-        Deed::Rename("shop-deposed-2".into()),
-        Deed::Stop
+        RdsAction::Isolate("sg-1".into()),
+        RdsAction::Rename("shop-deposed-2".into()),
+        RdsAction::Stop
     ]));
     assert_eq!(fence("another by its name").count(), 0);
 }
@@ -300,8 +303,8 @@ fn storage_optimization_delays_neither_promotion_nor_fence_nor_replacement() {
         .map(|(name, status)| (node(name), description(name, status)))
         .into();
     let first = |name| world.ask(|panel| reconcile::orders(panel, &described, &node(name))).remove(0).deed;
-    assert_eq!(first("shop"), Deed::Isolate("sg-1".into()));
-    assert!(matches!(first("shop-t2"), Deed::Create(..)));
+    assert_eq!(first("shop"), RdsAction::Isolate("sg-1".into()));
+    assert!(matches!(first("shop-t2"), RdsAction::Create(..)));
 }
 
 #[test]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use cluster::report::{Leading, Report, ServerReport, StandbyProgress};
 use cluster::state::{Control, Phase};
-use cluster::{ActiveRule, ClusterState, Durability, Lsn, Rule, Settings, Term, Vows};
-use failover::forecast::{self, ReinitImpact, Scene, Unwise};
+use cluster::{ActiveRule, ClusterState, Durability, ElectionState, Lsn, Settings, SyncRule, Term};
+use failover::forecast::{self, ClusterSnapshot, ForecastError, ReinitImpact};
 
 use crate::clarifications::{id, node, voter};
 
 /// n1 leads term 1; commits wait for one of `rule`.
 fn state(nodes: &[&str], rule: &[&str], durability: Durability) -> ClusterState {
-    let rule = Rule::new(rule.iter().map(|n| id(n)).collect(), 1).expect("one may acknowledge");
+    let rule = SyncRule::new(rule.iter().map(|n| id(n)).collect(), 1).expect("one may acknowledge");
     ClusterState {
         members: nodes.iter().map(|n| (node(n), voter())).collect(),
         ctl: Control { term: Term(1), phase: Phase::Open, leader: Some(id("n1")), ..Control::default() },
@@ -22,7 +22,7 @@ fn state(nodes: &[&str], rule: &[&str], durability: Durability) -> ClusterState 
 }
 
 /// What `reinit n2` comes to while `streaming` stream from n1.
-fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, Unwise> {
+fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, ForecastError> {
     let row = |n: &&str| StandbyProgress {
         member: id(n),
         streaming: true,
@@ -35,11 +35,11 @@ fn foreseen(state: &ClusterState, streaming: &[&str]) -> Result<ReinitImpact, Un
     };
     let standbys = streaming.iter().map(row).collect();
     let leading = Leading { term: Term(1), writable: true, standbys, ..Leading::default() };
-    let vows = Vows { attached: Term(1), ..Vows::default() };
+    let vows = ElectionState { attached: Term(1), ..ElectionState::default() };
     let n1 = Report { leading: Some(leading), ..Report::first(id("n1")) };
     let n2 = Report { vows, ..Report::first(id("n2")) };
     let reports = BTreeMap::from([(node("n1"), (n1, 0)), (node("n2"), (n2, 100))]);
-    forecast::reinit(Scene { state, reports: &reports }, &node("n1"), &node("n2"))
+    forecast::reinit(ClusterSnapshot { state, reports: &reports }, &node("n1"), &node("n2"))
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn what_is_possible_is_said_as_it_is() {
     );
     let mut leader = two;
     leader.ctl.leader = Some(id("n2"));
-    assert!(matches!(foreseen(&leader, &[]), Err(Unwise::Refused(_))), "a leader stays");
+    assert!(matches!(foreseen(&leader, &[]), Err(ForecastError::Refused(_))), "a leader stays");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn an_old_copy_is_discarded_only_while_another_standby_is_known_to_stream() {
     let may_discard = |name: &str, age_ms: u64| {
         let server = Some(ServerReport { streaming: Some(Term(1)), ..ServerReport::default() });
         let reports = BTreeMap::from([(node("n3"), (Report { server, ..Report::first(id("n3")) }, age_ms))]);
-        forecast::may_discard(Scene { state: &state, reports: &reports }, &node(name))
+        forecast::may_discard(ClusterSnapshot { state: &state, reports: &reports }, &node(name))
     };
     assert!(may_discard("n2", 100));
     assert!(!may_discard("n2", forecast::ALIVE_MS), "the report of n3 is outdated");

@@ -6,13 +6,13 @@ use cluster::report::{Leading, ServerReport, ServerState, StandbyProgress};
 use cluster::{Lsn, Term};
 use failover::restart::{follow_suit, lead};
 
-use crate::clarifications::{Scene, at, id, node};
+use crate::clarifications::{Fixture, at, id, node};
 
 const OLD_PID: u32 = 7;
 
 /// n1 leads, n2 and n3 stream closely; the servers of `asked` are to be restarted.
-fn scene(asked: &[&str]) -> Scene {
-    let mut scene = Scene::of("n1", 60_000);
+fn scene(asked: &[&str]) -> Fixture {
+    let mut scene = Fixture::of("n1", 60_000);
     let runs = ServerReport { postmaster_pid: OLD_PID, ..ServerReport::default() };
     scene.me.server = Some(ServerReport { state: ServerState::Primary, ..runs.clone() });
     let streams = |name| StandbyProgress {
@@ -37,7 +37,7 @@ fn scene(asked: &[&str]) -> Scene {
     scene
 }
 
-fn server<'a>(scene: &'a mut Scene, name: &str) -> &'a mut ServerReport {
+fn server<'a>(scene: &'a mut Fixture, name: &str) -> &'a mut ServerReport {
     scene.peers.get_mut(&node(name)).expect("it was heard").report.server.get_or_insert_default()
 }
 
@@ -85,7 +85,7 @@ fn a_planned_restart_takes_its_order_from_what_waits_when_it_is_due() {
 
 #[test]
 fn a_delayed_replica_is_back_before_it_streams() {
-    let mut scene = Scene::of("n3", 60_000);
+    let mut scene = Fixture::of("n3", 60_000);
     scene.hear("n1", 60_000, &[], None);
     let leads = Leading { term: Term(1), end: Lsn(1 << 30), ..Leading::default() };
     scene.peers.get_mut(&node("n1")).expect("it was heard").report.leading = Some(leads);

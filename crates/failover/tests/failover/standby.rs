@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cluster::command::{Change, Command, Evidence, Kind, MemberState, Step, Trigger};
+use cluster::command::{Change, Command, Evidence, Kind, MemberState, StandbyChange, Trigger};
 use cluster::lineage::Branch;
 use cluster::recruited::recruited;
 use cluster::report::{Report, ServerReport, ServerState};
-use cluster::standby_cluster::{Deed, Look, Notice, Order, Point, Sight, Source, SourceEnd};
+use cluster::standby_cluster::{
+    FollowAction, Notice, Point, PromotionOrder, Source, SourceEnd, SourceProbe, SourceServer,
+};
 use cluster::state::Phase;
-use cluster::{Action, ClusterState, Lineage, Lsn, Position, Rule, Term, Timeline, Vows};
-use failover::forecast::Scene;
+use cluster::{Action, ClusterState, ElectionState, Lineage, Lsn, Position, SyncRule, Term, Timeline};
+use failover::forecast::ClusterSnapshot;
 use failover::standby_cluster::forecast;
 use failover::{Controller, Event, Facts, Verdict, Waiting, decide};
 
@@ -20,7 +22,7 @@ fn ask(s: &ClusterState, change: Change) -> Result<ClusterState, &'static str> {
     s.apply(&Command { at_ms: 0, by: node("n1"), change }).map_err(|e| e.code())
 }
 
-fn step(s: &ClusterState, step: Step) -> Result<ClusterState, &'static str> {
+fn step(s: &ClusterState, step: StandbyChange) -> Result<ClusterState, &'static str> {
     ask(s, Change::Standby(step))
 }
 
@@ -46,9 +48,9 @@ fn says(name: &str, promise: u64, lsn: u64) -> Evidence {
     }
 }
 
-fn follow(term: u64, sysid: u64, rewinds_below: u32) -> Step {
+fn follow(term: u64, sysid: u64, rewinds_below: u32) -> StandbyChange {
     let source = Source { cluster: "west".into(), sysid, ..Source::default() };
-    Step::Follow { term: Term(term), source, rewinds_below: Timeline(rewinds_below) }
+    StandbyChange::Follow { term: Term(term), source, rewinds_below: Timeline(rewinds_below) }
 }
 
 fn demoting() -> ClusterState {
@@ -56,9 +58,14 @@ fn demoting() -> ClusterState {
         .expect("it may follow")
 }
 
-fn stopped(name: &str, resigned: u64) -> Step {
+fn stopped(name: &str, resigned: u64) -> StandbyChange {
     let position = Some(Position::new(Term(1), Lsn(500)));
-    Step::Demoted(Evidence { resigned: Term(resigned), position, lineage: past(&[], 2), ..says(name, 0, 0) })
+    StandbyChange::Demoted(Evidence {
+        resigned: Term(resigned),
+        position,
+        lineage: past(&[], 2),
+        ..says(name, 0, 0)
+    })
 }
 
 /// In term 2; its own writes ended at 500 on timeline 2.
@@ -68,14 +75,17 @@ fn following() -> ClusterState {
 
 /// In term 3; all up to 900 is to be kept.
 fn promoting() -> ClusterState {
-    let order =
-        Order { least: Point { timeline: Timeline(35), lsn: Lsn(900) }, end: SourceEnd::Unknown, fork: None };
-    step(&following(), Step::Promote { term: Term(2), order }).expect("it may be promoted")
+    let order = PromotionOrder {
+        least: Point { timeline: Timeline(35), lsn: Lsn(900) },
+        end: SourceEnd::Unknown,
+        fork: None,
+    };
+    step(&following(), StandbyChange::Promote { term: Term(2), order }).expect("it may be promoted")
 }
 
-fn take_over(promise: u64, lsn: u64) -> Step {
-    let rule = Rule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
-    Step::TakeOver { leader: says("n1", promise, lsn), rule }
+fn take_over(promise: u64, lsn: u64) -> StandbyChange {
+    let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
+    StandbyChange::TakeOver { leader: says("n1", promise, lsn), rule }
 }
 
 fn stuck(term: u64) -> Change {
@@ -92,8 +102,8 @@ fn server(lineage: Lineage, end: u64) -> ServerReport {
     }
 }
 
-fn leader(lineage: Lineage, end: u64) -> Sight {
-    Sight { primary: true, checkpointed: true, lineage, end: Lsn(end), ..Sight::default() }
+fn leader(lineage: Lineage, end: u64) -> SourceServer {
+    SourceServer { primary: true, checkpointed: true, lineage, end: Lsn(end), ..SourceServer::default() }
 }
 
 #[test]
@@ -132,14 +142,14 @@ fn a_promotion_says_what_it_loses() {
     let state = following();
     let report = Report { server: Some(server(of_west(), 900)), ..Report::first(id("n1")) };
     let reports = BTreeMap::from([(node("n1"), (report, 0))]);
-    let check = |look: Look, force, words: &str| {
-        let said = forecast::promote(Scene { state: &state, reports: &reports }, &look, force);
+    let check = |look: SourceProbe, force, words: &str| {
+        let said = forecast::promote(ClusterSnapshot { state: &state, reports: &reports }, &look, force);
         let said = said.map_or_else(|why| why.code.to_string(), |(_, loss)| loss);
         assert!(said.contains(words), "{said}");
     };
     let demoted = |source: &str, end| {
         let last_write = Some(Point { timeline: Timeline(35), lsn: Lsn(end) });
-        Ok(Sight {
+        Ok(SourceServer {
             primary: false,
             notice: Some(Notice { source: source.into(), last_write, servers: 3 }),
             unanimous: true,
@@ -150,7 +160,7 @@ fn a_promotion_says_what_it_loses() {
     check(demoted("shop", 950), false, "TAN0696");
     check(demoted("shop", 950), true, "50 bytes of WAL are lost, from 0/384 to 0/3B6");
     check(demoted("a third", 900), false, "TAN0694");
-    check(Ok(Sight { primary: false, ..leader(of_west(), 900) }), false, "TAN0694");
+    check(Ok(SourceServer { primary: false, ..leader(of_west(), 900) }), false, "TAN0694");
     check(Ok(leader(past(&[(2, 500), (35, 800)], 37), 1000)), true, "beyond 0/320 is lost: 200 bytes");
     let refused = Err("FATAL:  password authentication failed".into());
     check(forecast::best([refused, Err("no route".into())]), false, "TAN0694");
@@ -158,10 +168,10 @@ fn a_promotion_says_what_it_loses() {
 }
 
 /// What n2, which may be rebuilt, does a minute after it saw this; `busy`: n1 is being rebuilt.
-fn verdict(mut state: ClusterState, own: ServerReport, sight: Sight, busy: bool) -> Verdict {
+fn verdict(mut state: ClusterState, own: ServerReport, sight: SourceServer, busy: bool) -> Verdict {
     let rebuilt = state.members.iter_mut().filter(|(n, _)| busy || **n == node("n2"));
     rebuilt.for_each(|(_, m)| m.state = MemberState::Clone);
-    let vows = Vows { member: Some(id("n2")), ..Vows::default() };
+    let vows = ElectionState { member: Some(id("n2")), ..ElectionState::default() };
     let mut n2 = Controller::new(Facts::new(node("n2"), 1, Kind::Data, vows));
     let looked = Event::Looked(state.ctl.term, Box::new(Ok(sight.clone())));
     for event in [Event::State(Arc::new(state)), Event::Probed(Box::new(own), None), looked] {
@@ -175,7 +185,7 @@ fn verdict(mut state: ClusterState, own: ServerReport, sight: Sight, busy: bool)
     decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
 }
 
-fn deed(verdict: Verdict) -> Option<Deed> {
+fn deed(verdict: Verdict) -> Option<FollowAction> {
     if let Some(Action::Track { deed, .. }) = verdict.action { Some(deed) } else { None }
 }
 
@@ -183,11 +193,18 @@ fn deed(verdict: Verdict) -> Option<Deed> {
 fn a_member_is_rebuilt_only_where_it_has_to_be_and_in_its_turn() {
     let does = |end, sight, busy| deed(verdict(following(), server(of_west(), end), sight, busy));
     let failed_over = || leader(past(&[(2, 500), (35, 800)], 37), 1000);
-    assert_eq!(does(900, failed_over(), false), Some(Deed::Rewind));
-    assert_eq!(does(900, failed_over(), true), Some(Deed::Stream));
-    assert_eq!(does(800, failed_over(), false), Some(Deed::Restart), "it waits for an unfinished record");
-    assert_eq!(does(900, leader(past(&[], 2), 2000), false), Some(Deed::Stream), "a deposed leader");
-    assert_eq!(does(900, Sight { oldest: Lsn(950), ..leader(of_west(), 1000) }, false), Some(Deed::Clone));
+    assert_eq!(does(900, failed_over(), false), Some(FollowAction::Rewind));
+    assert_eq!(does(900, failed_over(), true), Some(FollowAction::Stream));
+    assert_eq!(
+        does(800, failed_over(), false),
+        Some(FollowAction::Restart),
+        "it waits for an unfinished record"
+    );
+    assert_eq!(does(900, leader(past(&[], 2), 2000), false), Some(FollowAction::Stream), "a deposed leader");
+    assert_eq!(
+        does(900, SourceServer { oldest: Lsn(950), ..leader(of_west(), 1000) }, false),
+        Some(FollowAction::Clone)
+    );
 }
 
 #[test]
@@ -199,25 +216,25 @@ fn own_writes_and_long_stretches_are_given_up_only_by_an_operator() {
         assert!(matches!(waits, Some(Waiting::Operator(_))), "{waits:?}");
         let agreed =
             step(&following(), follow(2, 7, sight.lineage.timeline.0)).expect("it may go on following");
-        assert_eq!(deed(verdict(agreed, own, sight, false)), Some(Deed::Rewind));
+        assert_eq!(deed(verdict(agreed, own, sight, false)), Some(FollowAction::Rewind));
     }
 }
 
 /// What `judge` makes of a cluster of which n1 is heard, with this server and no look.
-fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(Scene<'_>) -> T) -> T {
+fn foreseen<T>(state: &ClusterState, own: ServerReport, judge: impl Fn(ClusterSnapshot<'_>) -> T) -> T {
     let report = Report { server: Some(own), ..Report::first(id("n1")) };
-    judge(Scene { state, reports: &BTreeMap::from([(node("n1"), (report, 0))]) })
+    judge(ClusterSnapshot { state, reports: &BTreeMap::from([(node("n1"), (report, 0))]) })
 }
 
 /// One of three servers of 'west', which follows us.
-fn follower() -> Sight {
+fn follower() -> SourceServer {
     let notice = Some(Notice { source: "shop".into(), last_write: None, servers: 3 });
-    Sight { primary: false, streams: true, notice, ..leader(past(&[], 2), 500) }
+    SourceServer { primary: false, streams: true, notice, ..leader(past(&[], 2), 500) }
 }
 
 #[test]
 fn a_demotion_is_believed_only_of_all_servers() {
-    let end = |third: Option<Look>| {
+    let end = |third: Option<SourceProbe>| {
         let answers = [Ok(follower()), Ok(follower())].into_iter().chain(third);
         let looks: BTreeMap<_, _> = ["a", "b", "c"].map(String::from).into_iter().zip(answers).collect();
         let look = forecast::gather(
@@ -230,34 +247,40 @@ fn a_demotion_is_believed_only_of_all_servers() {
     assert_eq!(end(Some(Ok(follower()))), Ok(SourceEnd::Final(Lsn(500))));
     assert_eq!(end(Some(Err("no route".into()))), Ok(SourceEnd::Unknown), "that one may have been promoted");
     assert_eq!(end(None), Ok(SourceEnd::Unknown), "the link is older than the third");
-    assert_eq!(end(Some(Ok(Sight { notice: None, end: Lsn(400), ..follower() }))), Err("TAN0694"));
+    assert_eq!(end(Some(Ok(SourceServer { notice: None, end: Lsn(400), ..follower() }))), Err("TAN0694"));
     assert_eq!(end(Some(Err("FATAL:  password authentication failed".into()))), Err("TAN0694"));
 }
 
 /// Takes our own demotion back.
-const REOPEN: Order = Order {
+const REOPEN: PromotionOrder = PromotionOrder {
     least: Point { timeline: Timeline(2), lsn: Lsn(500) },
     end: SourceEnd::Final(Lsn(500)),
     fork: None,
 };
 
 fn reopening() -> ClusterState {
-    step(&following(), Step::Promote { term: Term(2), order: REOPEN }).expect("it may be promoted")
+    step(&following(), StandbyChange::Promote { term: Term(2), order: REOPEN }).expect("it may be promoted")
 }
 
 #[test]
 fn a_cluster_that_reopens_is_asked_and_keeps_to_its_own_timelines() {
     assert!(forecast::needs_consent(&following(), REOPEN));
     let leader = Evidence { lineage: past(&[], 2), ..says("n1", 3, 500) };
-    let rule = Rule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
-    let tli = step(&reopening(), Step::TakeOver { leader, rule }).map(|s| s.election().map(|e| e.tli));
+    let rule = SyncRule::new([id("n2"), id("n3")].into(), 1).expect("two can give one acknowledgement");
+    let tli =
+        step(&reopening(), StandbyChange::TakeOver { leader, rule }).map(|s| s.election().map(|e| e.tli));
     assert_eq!(tli, Ok(Some(Timeline(4))), "the other one would open 35");
 }
 
 /// What n2, a voter, does in this state once it has this look.
-fn of_a_voter(state: ClusterState, look: Option<Look>) -> Verdict {
+fn of_a_voter(state: ClusterState, look: Option<SourceProbe>) -> Verdict {
     let term = state.ctl.term;
-    let mut facts = Facts::new(node("n2"), 1, Kind::Data, Vows { member: Some(id("n2")), ..Vows::default() });
+    let mut facts = Facts::new(
+        node("n2"),
+        1,
+        Kind::Data,
+        ElectionState { member: Some(id("n2")), ..ElectionState::default() },
+    );
     facts.recruited =
         Some(cluster::report::Recruited { term, position: None, lineage: past(&[], 2), replay: Lsn(500) });
     let mut n2 = Controller::new(facts);
@@ -273,8 +296,8 @@ fn a_promotion_is_called_off_where_the_source_has_withdrawn_its_notice() {
     assert_eq!(of_a_voter(reopening(), None).waiting, Some(Waiting::Source));
     let asks = |sight| of_a_voter(reopening(), Some(Ok(sight))).command;
     let call_off = Some(Change::Standby(follow(3, 7, 0)));
-    assert_eq!(asks(Sight { notice: None, ..follower() }), call_off);
-    assert_ne!(asks(Sight { unanimous: true, ..follower() }), call_off);
+    assert_eq!(asks(SourceServer { notice: None, ..follower() }), call_off);
+    assert_ne!(asks(SourceServer { unanimous: true, ..follower() }), call_off);
 }
 
 #[test]
@@ -286,8 +309,9 @@ fn an_operator_calls_a_promotion_off_only_by_force() {
 
 #[test]
 fn a_copy_is_given_up_only_where_another_can_be_had() {
-    let reinit =
-        |s: Scene<'_>| failover::forecast::reinit(s, &node("n1"), &node("n1")).map_err(|why| why.code());
+    let reinit = |s: ClusterSnapshot<'_>| {
+        failover::forecast::reinit(s, &node("n1"), &node("n1")).map_err(|why| why.code())
+    };
     assert_eq!(foreseen(&following(), server(of_west(), 900), reinit), Err("TAN0699"));
     let asked = ask(&following(), Change::Reinit { node: node("n2") }).expect("it was asked in time");
     let leaves =
@@ -301,7 +325,7 @@ fn a_copy_is_given_up_only_where_another_can_be_had() {
 fn nobody_is_demoted_for_a_cluster_that_may_never_catch_up() {
     let state = ClusterState { cluster: "shop".into(), ..state() };
     let said = |end, streams, force| {
-        let sight = Sight { streams, ..follower() };
+        let sight = SourceServer { streams, ..follower() };
         foreseen(&state, server(past(&[], 2), end), |s| {
             forecast::follow(s, &Source::default(), &sight, false, force)
         })

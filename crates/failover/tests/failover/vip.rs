@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cluster::command::Kind;
 use cluster::report::{Report, ServerReport, ServerState};
 use cluster::state::{Election, Phase};
-use cluster::{ClusterState, Term, Time, Vows};
+use cluster::{ClusterState, ElectionState, Term, Time};
 use failover::vip::{LATE, LEASE};
 use failover::{Controller, Event, Facts};
 
@@ -22,7 +22,7 @@ fn next() -> ClusterState {
 }
 
 fn agent(name: &str, state: ClusterState, now_ms: u64) -> Controller {
-    let vows = Vows { member: Some(id(name)), promise: Term(1), ..Vows::default() };
+    let vows = ElectionState { member: Some(id(name)), promise: Term(1), ..ElectionState::default() };
     let mut agent = Controller::new(Facts::new(node(name), 1, Kind::Data, vows));
     agent.step(at(now_ms), 0, Event::State(Arc::new(state)));
     let server = ServerReport { state: ServerState::Primary, ..ServerReport::default() };
@@ -65,7 +65,10 @@ fn a_leader_that_was_cut_off_has_lost_it_before_the_next_one_may_have_it() {
 fn it_moves_at_once_when_the_old_leader_has_resigned() {
     let mut new = agent("n2", state(), 0);
     new.step(at(10_000), 0, Event::State(Arc::new(next())));
-    let mut said = Report { vows: Vows { resigned: Term(0), ..Vows::default() }, ..Report::first(id("n1")) };
+    let mut said = Report {
+        vows: ElectionState { resigned: Term(0), ..ElectionState::default() },
+        ..Report::first(id("n1"))
+    };
     for (resigned, held) in [(0, false), (1, true)] {
         said.vows.resigned = Term(resigned);
         said.seq += 1;

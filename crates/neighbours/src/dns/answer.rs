@@ -139,9 +139,9 @@ mod tests {
 
     use super::*;
     use crate::dns::Dns;
-    use crate::{Address, Scene, Standing};
+    use crate::{Address, Standing, Topology};
 
-    fn scene(leader: Option<&str>, heard: bool) -> Scene {
+    fn scene(leader: Option<&str>, heard: bool) -> Topology {
         let standing = |n: usize| Standing {
             name: format!("n{n}"),
             postgres: Address::parse(&format!("10.0.0.{n}:5432")).unwrap(),
@@ -150,7 +150,7 @@ mod tests {
         let servers: Vec<Standing> = (1..=3).map(standing).collect();
         let leads = servers.iter().find(|s| leader == Some(&s.name));
         let leader = leads.map(|s| (s.name.clone(), s.postgres.clone()));
-        Scene { leader, is_heard: heard, servers, ..Scene::default() }
+        Topology { leader, is_heard: heard, servers, ..Topology::default() }
     }
 
     fn dns() -> Dns {
@@ -162,7 +162,7 @@ mod tests {
         }
     }
 
-    fn asked(scene: &Scene, name: &str, kind: &str, turn: usize) -> Message {
+    fn asked(scene: &Topology, name: &str, kind: &str, turn: usize) -> Message {
         let zone = Zone::of(&dns(), scene, &BTreeMap::new(), 1);
         let mut question = Message::query();
         question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind.parse().unwrap()));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     /// Code, answers, and whether the SOA record came with a denial.
-    fn check(scene: &Scene, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
+    fn check(scene: &Topology, name: &str, kind: &str, code: ResponseCode, answers: &[&str]) {
         let response = asked(scene, name, kind, 0);
         let found: Vec<String> = response.answers.iter().map(|r| r.data.to_string()).collect();
         assert_eq!(
@@ -213,7 +213,7 @@ mod tests {
         let blind = scene(None, false);
         check(&blind, "primary.db.test.", "A", ServFail, &[]);
         check(&blind, "n2.db.test.", "A", NoError, &["10.0.0.2"]);
-        let unread = Scene::default();
+        let unread = Topology::default();
         check(&unread, "n2.db.test.", "A", ServFail, &[]);
         check(&unread, "db.test.", "NS", NoError, &["ns.db.test."]);
     }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::Hosts;
-use crate::Scene;
+use crate::Topology;
 
 /// A host that got another address is found there after so long.
 const AGAIN: Duration = Duration::from_secs(30);
@@ -22,13 +22,13 @@ const SOON: Duration = Duration::from_secs(2);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 /// A book that is kept up to date until the scene ends.
-pub(super) fn keep(scene: watch::Receiver<Scene>) -> watch::Sender<Hosts> {
+pub(super) fn keep(scene: watch::Receiver<Topology>) -> watch::Sender<Hosts> {
     let book = watch::Sender::new(Hosts::new());
     tokio::spawn(write(book.clone(), scene));
     book
 }
 
-async fn write(book: watch::Sender<Hosts>, mut scene: watch::Receiver<Scene>) {
+async fn write(book: watch::Sender<Hosts>, mut scene: watch::Receiver<Topology>) {
     loop {
         let wanted = names(&scene.borrow_and_update());
         for name in &wanted {
@@ -48,7 +48,7 @@ async fn write(book: watch::Sender<Hosts>, mut scene: watch::Receiver<Scene>) {
     }
 }
 
-fn names(scene: &Scene) -> BTreeSet<String> {
+fn names(scene: &Topology) -> BTreeSet<String> {
     let hosts = scene.servers.iter().map(|s| &s.postgres.host);
     hosts.filter(|host| host.parse::<IpAddr>().is_err()).cloned().collect()
 }

@@ -15,7 +15,7 @@ use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record};
 
 use super::Dns;
-use crate::{Scene, Standing};
+use crate::{Standing, Topology};
 
 /// Addresses of hosts that members name by a name.
 pub type Hosts = BTreeMap<String, Vec<IpAddr>>;
@@ -51,7 +51,7 @@ pub struct Zone {
 impl Zone {
     /// The zone as it follows from the scene; `serial` must grow whenever it changes.
     #[must_use]
-    pub fn of(dns: &Dns, scene: &Scene, hosts: &Hosts, serial: u32) -> Zone {
+    pub fn of(dns: &Dns, scene: &Topology, hosts: &Hosts, serial: u32) -> Zone {
         let mut zone = Zone {
             apex: dns.zone.0.clone(),
             ttl: dns.ttl_s,

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{sleep, timeout};
 
-use crate::steer::{Scene, Steered};
+use crate::steer::{Steered, Topology};
 
 /// Longest that HAProxy may take over an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ pub async fn steer(haproxy: Backend, mut steered: Steered) {
 
 /// Tries until it is done, there is something newer to tell, or HAProxy had better find out itself.
 /// Whether it was done, or is to be left at that.
-async fn tell(haproxy: &Backend, scene: &Scene, leader: &str, steered: &Steered) -> bool {
+async fn tell(haproxy: &Backend, scene: &Topology, leader: &str, steered: &Steered) -> bool {
     let servers: Vec<&str> = scene.servers.iter().map(|s| s.name.as_str()).collect();
     let commands = commands(&haproxy.section, &servers, leader);
     for _ in 0..TRIES {

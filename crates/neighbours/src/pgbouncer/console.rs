@@ -21,7 +21,7 @@ use tokio_postgres::NoTls;
 
 use super::{PgBouncer, ini};
 use crate::Address;
-use crate::steer::{Scene, Steered};
+use crate::steer::{Steered, Topology};
 
 /// Longest that commands may take that wait for nobody's transactions.
 const COMMAND_LIMIT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ struct Hold {
 }
 
 impl Bouncer {
-    async fn follow(&mut self, scene: &Scene, steered: &Steered) {
+    async fn follow(&mut self, scene: &Topology, steered: &Steered) {
         self.again = None;
         let leader = scene.leader.as_ref().map(|(_, address)| address).filter(|_| !scene.leaving);
         let over = self.hold.as_ref().is_some_and(|h| Instant::now() >= h.until);

@@ -7,7 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::error::{StageError, dir_error};
+use crate::error::{PlaygroundError, dir_error};
 
 /// The wall clock of one node.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ impl Clock {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn new(file: &Path) -> Result<Clock, StageError> {
+    pub fn new(file: &Path) -> Result<Clock, PlaygroundError> {
         let clock = Clock { file: file.to_path_buf() };
         clock.set(0)?;
         Ok(clock)
@@ -37,7 +37,7 @@ impl Clock {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn set(&self, seconds: i64) -> Result<(), StageError> {
+    pub fn set(&self, seconds: i64) -> Result<(), PlaygroundError> {
         fs::write(&self.file, format!("{seconds:+}s\n")).map_err(dir_error(&self.file))
     }
 

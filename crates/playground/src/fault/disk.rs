@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use crate::error::{StageError, dir_error};
+use crate::error::{PlaygroundError, dir_error};
 
 /// Room on one, in bytes; the file takes only what is used.
 const ROOM_BYTES: u64 = 2 << 30;
@@ -34,8 +34,8 @@ pub struct Disk {
     at: PathBuf,
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<(), StageError> {
-    let disk = |why: String| StageError::Disk(format!("'{program} {}': {why}", arguments.join(" ")));
+fn run(program: &str, arguments: &[&str]) -> Result<(), PlaygroundError> {
+    let disk = |why: String| PlaygroundError::Disk(format!("'{program} {}': {why}", arguments.join(" ")));
     let out = Command::new(program).args(arguments).output().map_err(|e| disk(e.to_string()))?;
     let why = String::from_utf8_lossy(&out.stderr).trim().to_string();
     if out.status.success() { Ok(()) } else { Err(disk(why)) }
@@ -50,7 +50,7 @@ impl Disk {
     ///
     /// # Errors
     /// `Disk`, `Folder`.
-    pub fn make(image: &Path, at: &Path) -> Result<Disk, StageError> {
+    pub fn make(image: &Path, at: &Path) -> Result<Disk, PlaygroundError> {
         fs::create_dir_all(at).map_err(dir_error(at))?;
         let file = File::create(image).map_err(dir_error(image))?;
         file.set_len(ROOM_BYTES).map_err(dir_error(image))?;
@@ -62,7 +62,7 @@ impl Disk {
         Ok(disk)
     }
 
-    fn mount(&self) -> Result<(), StageError> {
+    fn mount(&self) -> Result<(), PlaygroundError> {
         run("mount", &["-o", "loop,noatime", &text(&self.image), &text(&self.at)])
     }
 
@@ -76,7 +76,7 @@ impl Disk {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn fill(&self) -> Result<Full, StageError> {
+    pub fn fill(&self) -> Result<Full, PlaygroundError> {
         let path = self.at.join(FILLER);
         let file = OpenOptions::new().create(true).append(true).open(&path).map_err(dir_error(&path))?;
         let full = Full(path);
@@ -93,7 +93,7 @@ impl Disk {
     ///
     /// # Errors
     /// `Disk`.
-    pub fn hang(&self) -> Result<Hung, StageError> {
+    pub fn hang(&self) -> Result<Hung, PlaygroundError> {
         run("fsfreeze", &["--freeze", &text(&self.at)])?;
         Ok(Hung(self.at.clone()))
     }
@@ -102,13 +102,13 @@ impl Disk {
     ///
     /// # Errors
     /// `Disk`.
-    pub fn lose_unsynced(&self) -> Result<(), StageError> {
+    pub fn lose_unsynced(&self) -> Result<(), PlaygroundError> {
         run("perl", &["-e", SHUT_DOWN, &text(&self.at)])?;
         self.unmount()?;
         self.mount()
     }
 
-    fn unmount(&self) -> Result<(), StageError> {
+    fn unmount(&self) -> Result<(), PlaygroundError> {
         let began = Instant::now();
         loop {
             match run("umount", &[&text(&self.at)]) {
@@ -159,7 +159,7 @@ pub fn thaw(dir: &Path) {
 ///
 /// # Errors
 /// `Disk`.
-pub fn share(dir: &Path) -> Result<(), StageError> {
+pub fn share(dir: &Path) -> Result<(), PlaygroundError> {
     run("mount", &["--bind", &text(dir), &text(dir)])?;
     run("mount", &["--make-shared", &text(dir)])
 }

@@ -7,9 +7,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::error::StageError;
+use crate::error::PlaygroundError;
 use crate::layout::PlannedNode;
-use crate::local_cluster::Stage;
+use crate::local_cluster::LocalCluster;
 
 /// The table that holds our rules and nothing else.
 const TABLE: &str = "tanist_faults";
@@ -34,11 +34,11 @@ pub struct Cut(String);
 /// # Errors
 /// `Network`.
 pub fn cut(
-    stage: &Stage,
+    stage: &LocalCluster,
     node: &PlannedNode,
     others: &[PlannedNode],
     direction: Direction,
-) -> Result<Cut, StageError> {
+) -> Result<Cut, PlaygroundError> {
     let addresses = addresses(others);
     let mut rules = String::new();
     if direction != Direction::Out {
@@ -58,7 +58,11 @@ pub fn cut(
 ///
 /// # Errors
 /// `Network`.
-pub fn close_port(stage: &Stage, node: &PlannedNode, others: &[PlannedNode]) -> Result<Cut, StageError> {
+pub fn close_port(
+    stage: &LocalCluster,
+    node: &PlannedNode,
+    others: &[PlannedNode],
+) -> Result<Cut, PlaygroundError> {
     let (addresses, port) = (addresses(others), node.postgres);
     let rule = format!("ip saddr {{ {addresses} }} tcp dport {port} drop;");
     apply(stage, node, &format!("chain come {{ type filter hook input priority 0; {rule} }}\n"))
@@ -69,8 +73,8 @@ fn addresses(others: &[PlannedNode]) -> String {
 }
 
 /// Has these chains, and no others of ours, in the node's namespace.
-fn apply(stage: &Stage, node: &PlannedNode, chains: &str) -> Result<Cut, StageError> {
-    let none = || StageError::Network("this cluster was made without --isolate".to_string());
+fn apply(stage: &LocalCluster, node: &PlannedNode, chains: &str) -> Result<Cut, PlaygroundError> {
+    let none = || PlaygroundError::Network("this cluster was made without --isolate".to_string());
     let netns = stage.plan.network.ok_or_else(none)?.netns(&node.name);
     let reset = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
     nft(&netns, &format!("{reset}table ip {TABLE} {{\n{chains}}}\n"))?;
@@ -84,8 +88,8 @@ impl Drop for Cut {
 }
 
 /// Has nftables do what `script` says in a namespace.
-fn nft(netns: &str, script: &str) -> Result<(), StageError> {
-    let wrong = |why: String| StageError::Network(format!("'nft' in {netns}: {why}"));
+fn nft(netns: &str, script: &str) -> Result<(), PlaygroundError> {
+    let wrong = |why: String| PlaygroundError::Network(format!("'nft' in {netns}: {why}"));
     let mut command = Command::new("ip");
     command.args(["netns", "exec", netns, "nft", "-f", "-"]);
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());

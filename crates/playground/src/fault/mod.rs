@@ -11,36 +11,36 @@ pub mod process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::error::StageError;
+use crate::error::PlaygroundError;
 use crate::layout::PlannedNode;
-use crate::local_cluster::Stage;
+use crate::local_cluster::LocalCluster;
 
 fn send(pid: Option<i32>, signal: Signal) -> bool {
     pid.is_some_and(|pid| kill(Pid::from_raw(pid), signal).is_ok())
 }
 
 /// `kill -9` of the postmaster alone.
-pub fn kill_postmaster(stage: &Stage, node: &PlannedNode) -> bool {
+pub fn kill_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
     send(stage.pids(node).postmaster, Signal::SIGKILL)
 }
 
 /// Every process of a node at once, as when its host is lost.
-pub fn kill_node(stage: &Stage, node: &PlannedNode) {
+pub fn kill_node(stage: &LocalCluster, node: &PlannedNode) {
     stage.kill(node);
 }
 
 /// Stops the agent where it stands (SIGSTOP).
-pub fn freeze_agent(stage: &Stage, node: &PlannedNode) -> bool {
+pub fn freeze_agent(stage: &LocalCluster, node: &PlannedNode) -> bool {
     send(stage.pids(node).agent, Signal::SIGSTOP)
 }
 
 /// `kill -9` of the agent alone.
-pub fn kill_agent(stage: &Stage, node: &PlannedNode) -> bool {
+pub fn kill_agent(stage: &LocalCluster, node: &PlannedNode) -> bool {
     send(stage.pids(node).agent, Signal::SIGKILL)
 }
 
 /// Stops the postmaster where it stands (SIGSTOP).
-pub fn freeze_postmaster(stage: &Stage, node: &PlannedNode) -> bool {
+pub fn freeze_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
     send(stage.pids(node).postmaster, Signal::SIGSTOP)
 }
 
@@ -48,7 +48,7 @@ pub fn freeze_postmaster(stage: &Stage, node: &PlannedNode) -> bool {
 ///
 /// # Errors
 /// `Network`.
-pub fn cut(stage: &Stage, node: &PlannedNode) -> Result<(), StageError> {
+pub fn cut(stage: &LocalCluster, node: &PlannedNode) -> Result<(), PlaygroundError> {
     stage.plan.network.map_or_else(no_network, |n| n.cut(&node.name))
 }
 
@@ -56,10 +56,10 @@ pub fn cut(stage: &Stage, node: &PlannedNode) -> Result<(), StageError> {
 ///
 /// # Errors
 /// `Network`.
-pub fn heal(stage: &Stage, node: &PlannedNode) -> Result<(), StageError> {
+pub fn heal(stage: &LocalCluster, node: &PlannedNode) -> Result<(), PlaygroundError> {
     stage.plan.network.map_or_else(no_network, |n| n.heal(&node.name))
 }
 
-fn no_network() -> Result<(), StageError> {
-    Err(StageError::Network("this cluster was made without --isolate".to_string()))
+fn no_network() -> Result<(), PlaygroundError> {
+    Err(PlaygroundError::Network("this cluster was made without --isolate".to_string()))
 }

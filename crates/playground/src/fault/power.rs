@@ -4,14 +4,14 @@
 use super::disk::Disk;
 use super::process;
 use super::process::Target;
-use crate::error::StageError;
-use crate::local_cluster::Stage;
+use crate::error::PlaygroundError;
+use crate::local_cluster::LocalCluster;
 
 /// Kills everything, and has the disks forget what was not synced.
 ///
 /// # Errors
 /// `Disk`.
-pub fn lose(stage: &Stage, disks: &[Disk]) -> Result<(), StageError> {
+pub fn lose(stage: &LocalCluster, disks: &[Disk]) -> Result<(), PlaygroundError> {
     let all: Vec<i32> = stage.plan.nodes.iter().flat_map(|n| process::find(stage, n, Target::Node)).collect();
     process::end(&all);
     disks.iter().try_for_each(Disk::lose_unsynced)

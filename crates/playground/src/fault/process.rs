@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::layout::PlannedNode;
-use crate::local_cluster::Stage;
+use crate::local_cluster::LocalCluster;
 
 /// Which.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl Target {
 
 /// The pids of `target` on `node`; one only, but for a whole node.
 #[must_use]
-pub fn find(stage: &Stage, node: &PlannedNode, target: Target) -> Vec<i32> {
+pub fn find(stage: &LocalCluster, node: &PlannedNode, target: Target) -> Vec<i32> {
     let pids = stage.pids(node);
     let titled = |word: &str| by_title(stage, node, word).into_iter().take(1).collect();
     match target {
@@ -72,7 +72,7 @@ pub fn find(stage: &Stage, node: &PlannedNode, target: Target) -> Vec<i32> {
 }
 
 /// The server's processes with `word` in their titles, `postgres: n1: walsender …`.
-fn by_title(stage: &Stage, node: &PlannedNode, word: &str) -> Vec<i32> {
+fn by_title(stage: &LocalCluster, node: &PlannedNode, word: &str) -> Vec<i32> {
     let all = guard::tree::pids(&stage.plan.node_dir(node).join("pgdata"));
     let has = |pid: &i32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();

@@ -16,7 +16,7 @@ use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
 use postgres::RunAs;
 
-use crate::error::{StageError, dir_error};
+use crate::error::{PlaygroundError, dir_error};
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running};
@@ -36,17 +36,17 @@ const UNFINISHED: &str = "unfinished";
 
 /// A local cluster.
 #[derive(Clone, Debug)]
-pub struct Stage {
+pub struct LocalCluster {
     /// What it is made of.
     pub plan: Plan,
 }
 
 /// A folder that holds something else is left alone: `down --wipe` removes all of it.
-fn refuse_others(dir: &Path) -> Result<(), StageError> {
+fn refuse_others(dir: &Path) -> Result<(), PlaygroundError> {
     let foreign = |e: &fs::DirEntry| !matches!(e.file_name().to_str(), Some("moved-to" | "lost+found"));
     let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let taken = entries.any(|e| foreign(&e) && !is_empty_dir(&e.path()));
-    if taken { Err(StageError::NotEmpty(dir.display().to_string())) } else { Ok(()) }
+    if taken { Err(PlaygroundError::NotEmpty(dir.display().to_string())) } else { Ok(()) }
 }
 
 /// Where a node's folder was made beforehand, as a mount of its own say.
@@ -55,29 +55,29 @@ fn is_empty_dir(path: &Path) -> bool {
 }
 
 /// The ports of node `i`; those that were asked for by number must be free.
-fn ports_of(options: &Options, i: u16) -> Result<(u16, u16, u16), StageError> {
-    let all = ports(options.base_port, i).map_err(|e| StageError::Port(e.to_string()))?;
+fn ports_of(options: &Options, i: u16) -> Result<(u16, u16, u16), PlaygroundError> {
+    let all = ports(options.base_port, i).map_err(|e| PlaygroundError::Port(e.to_string()))?;
     let on_loopback = !options.isolate && options.base_port != Some(0);
     [all.0, all.1, all.2].into_iter().filter(|_| on_loopback).try_for_each(must_be_free)?;
     Ok(all)
 }
 
 /// The ports of the proxy, which is on loopback in any case.
-fn proxy_ports(options: &Options) -> Result<PlannedProxy, StageError> {
-    let proxy = PlannedProxy::of(options.base_port).map_err(|e| StageError::Port(e.to_string()))?;
+fn proxy_ports(options: &Options) -> Result<PlannedProxy, PlaygroundError> {
+    let proxy = PlannedProxy::of(options.base_port).map_err(|e| PlaygroundError::Port(e.to_string()))?;
     if options.base_port != Some(0) {
         [proxy.write, proxy.read].into_iter().try_for_each(must_be_free)?;
     }
     Ok(proxy)
 }
 
-fn must_be_free(port: u16) -> Result<(), StageError> {
-    let taken = |e: std::io::Error| StageError::Port(format!("127.0.0.1:{port}: {e}"));
+fn must_be_free(port: u16) -> Result<(), PlaygroundError> {
+    let taken = |e: std::io::Error| PlaygroundError::Port(format!("127.0.0.1:{port}: {e}"));
     std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).map_err(taken)
 }
 
 /// Refuses an etcd where nobody listens, or that the nodes could not reach.
-fn must_listen(options: &Options) -> Result<(), StageError> {
+fn must_listen(options: &Options) -> Result<(), PlaygroundError> {
     let Some(store) = &options.store else { return Ok(()) };
     let hosts: Vec<&str> =
         store.endpoints.iter().filter_map(|url| url.split_once("://")).map(|(_, h)| h).collect();
@@ -85,16 +85,16 @@ fn must_listen(options: &Options) -> Result<(), StageError> {
         |host: &&str| host.starts_with("127.") || host.starts_with("localhost:") || host.starts_with("[::1]");
     if options.isolate && hosts.iter().any(here) {
         let why = "with --isolate the nodes have networks of their own, and can't reach an etcd on loopback";
-        return Err(StageError::Etcd(why.to_string()));
+        return Err(PlaygroundError::Etcd(why.to_string()));
     }
     let listens = |host: &&str| std::net::TcpStream::connect(host).is_ok();
     if hosts.is_empty() || hosts.iter().any(listens) {
         return Ok(());
     }
-    Err(StageError::Etcd(format!("no etcd listens at {}", store.endpoints.join(", "))))
+    Err(PlaygroundError::Etcd(format!("no etcd listens at {}", store.endpoints.join(", "))))
 }
 
-impl Stage {
+impl LocalCluster {
     /// The superuser's connection URL for one node's server.
     #[must_use]
     pub fn url_of(&self, node: &PlannedNode) -> String {
@@ -107,13 +107,13 @@ impl Stage {
     ///
     /// # Errors
     /// `None`.
-    pub fn open(dir: &Path) -> Result<Stage, StageError> {
-        let none = || StageError::None(dir.display().to_string());
+    pub fn open(dir: &Path) -> Result<LocalCluster, PlaygroundError> {
+        let none = || PlaygroundError::None(dir.display().to_string());
         let pointer = fs::read_to_string(dir.join("moved-to")).ok();
         let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
         let text = fs::read_to_string(dir.join("stage.json")).map_err(|_| none())?;
         let plan = serde_json::from_str(&text).map_err(|_| none())?;
-        Ok(Stage { plan })
+        Ok(LocalCluster { plan })
     }
 
     /// Takes away what was made for a cluster in `dir` before there was one: its
@@ -121,7 +121,7 @@ impl Stage {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn clear_away(dir: &Path, wipe: bool) -> Result<bool, StageError> {
+    pub fn clear_away(dir: &Path, wipe: bool) -> Result<bool, PlaygroundError> {
         let pointer = fs::read_to_string(dir.join("moved-to")).ok();
         let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
         let unfinished = dir.join(UNFINISHED).exists();
@@ -139,17 +139,17 @@ impl Stage {
     /// returns when it is whole.
     ///
     /// # Errors
-    /// Any `StageError`.
-    pub async fn up(options: &Options) -> Result<Stage, StageError> {
-        let stage = match Stage::open(&options.dir) {
+    /// Any `PlaygroundError`.
+    pub async fn up(options: &Options) -> Result<LocalCluster, PlaygroundError> {
+        let stage = match LocalCluster::open(&options.dir) {
             Ok(stage) => stage,
-            Err(_) => Stage::make(options).inspect_err(|_| {
+            Err(_) => LocalCluster::make(options).inspect_err(|_| {
                 // What was begun is of no use to anybody; the error is what counts.
-                let _ = Stage::clear_away(&options.dir, true);
+                let _ = LocalCluster::clear_away(&options.dir, true);
             })?,
         };
         if let Some(how) = stage.plan.differs(options) {
-            return Err(StageError::Differs { dir: options.dir.display().to_string(), how });
+            return Err(PlaygroundError::Differs { dir: options.dir.display().to_string(), how });
         }
         for node in &stage.plan.nodes {
             stage.start(node)?;
@@ -159,31 +159,31 @@ impl Stage {
         Ok(stage)
     }
 
-    fn make(options: &Options) -> Result<Stage, StageError> {
+    fn make(options: &Options) -> Result<LocalCluster, PlaygroundError> {
         let data = options.nodes.unwrap_or(NODES);
         if data == 0 || data > NODES_MAX {
-            return Err(StageError::Nodes(data));
+            return Err(PlaygroundError::Nodes(data));
         }
-        let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(StageError::NoPostgres)?;
-        postgres::Programs::find(&pg_bin).map_err(|e| StageError::Material(e.to_string()))?;
+        let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(PlaygroundError::NoPostgres)?;
+        postgres::Programs::find(&pg_bin).map_err(|e| PlaygroundError::Material(e.to_string()))?;
         must_listen(options)?;
-        Stage::clear_away(&options.dir, true)?;
+        LocalCluster::clear_away(&options.dir, true)?;
         refuse_others(&options.dir)?;
         let witness = if options.wal_witness { Kind::WalWitness } else { Kind::Witness };
         let all = data + u16::from(data == 2 || options.wal_witness);
         let ports: Vec<(u16, u16, u16)> =
-            (0..all).map(|i| ports_of(options, i)).collect::<Result<_, StageError>>()?;
+            (0..all).map(|i| ports_of(options, i)).collect::<Result<_, PlaygroundError>>()?;
         let proxy = proxy_ports(options)?;
         let dir = reachable(&options.dir)?;
         write(&dir.join(UNFINISHED), "", 0o644)?;
-        let owner = RunAs::for_server().map_err(|e| StageError::Material(e.to_string()))?;
+        let owner = RunAs::for_server().map_err(|e| PlaygroundError::Material(e.to_string()))?;
         let binary = program(options, &dir, owner)?;
         let network = if options.isolate { Some(Network::make(&dir)?) } else { None };
         let mut nodes = Vec::new();
         for (i, (api, peers, postgres)) in (0..all).zip(ports) {
             let kind = if i < data { Kind::Data } else { witness };
             let name = if kind == Kind::Data { format!("n{}", i + 1) } else { "w1".to_string() };
-            let name = NodeId::new(&name).map_err(|e| StageError::Material(e.to_string()))?;
+            let name = NodeId::new(&name).map_err(|e| PlaygroundError::Material(e.to_string()))?;
             let postgres = if kind == Kind::Data { postgres } else { 0 };
             let address = network.map_or_else(|| "127.0.0.1".to_string(), |n: Network| n.address(i));
             nodes.push(PlannedNode { name, kind, address, api, peers, postgres });
@@ -193,7 +193,7 @@ impl Stage {
         let durability = options.durability.unwrap_or(relaxed);
         let store = options.store.as_ref().and_then(|s| own_prefix(s, &dir));
         let plan = Plan { dir, binary, pg_bin, durability, nodes, proxy: Some(proxy), network, store };
-        let stage = Stage { plan };
+        let stage = LocalCluster { plan };
         stage.plan.provision(owner)?;
         stage.sync()?;
         let text = serde_json::to_string_pretty(&stage.plan).unwrap_or_default();
@@ -205,7 +205,7 @@ impl Stage {
 
     /// A cluster whose power is lost a moment after it was made is there: without
     /// this a node's configuration came back empty.
-    fn sync(&self) -> Result<(), StageError> {
+    fn sync(&self) -> Result<(), PlaygroundError> {
         for node in &self.plan.nodes {
             let dir = self.plan.node_dir(node);
             let open = fs::File::open(&dir).map_err(dir_error(&dir))?;
@@ -218,7 +218,7 @@ impl Stage {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn start(&self, node: &PlannedNode) -> Result<(), StageError> {
+    pub fn start(&self, node: &PlannedNode) -> Result<(), PlaygroundError> {
         self.start_with(node, &[])
     }
 
@@ -226,7 +226,11 @@ impl Stage {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn start_with(&self, node: &PlannedNode, environment: &[(String, String)]) -> Result<(), StageError> {
+    pub fn start_with(
+        &self,
+        node: &PlannedNode,
+        environment: &[(String, String)],
+    ) -> Result<(), PlaygroundError> {
         if self.pids(node).guard.is_some() {
             return Ok(());
         }
@@ -288,7 +292,7 @@ impl Stage {
     ///
     /// # Errors
     /// `Folder`.
-    pub fn down(&self, wipe: bool) -> Result<(), StageError> {
+    pub fn down(&self, wipe: bool) -> Result<(), PlaygroundError> {
         self.stop_all();
         if let Some(network) = self.plan.network {
             network.remove(self.plan.nodes.iter().map(|node| &node.name));
@@ -320,7 +324,7 @@ impl Stage {
     ///
     /// # Errors
     /// `Unhealthy`.
-    pub async fn wait_whole(&self, limit: Duration) -> Result<Status, StageError> {
+    pub async fn wait_whole(&self, limit: Duration) -> Result<Status, PlaygroundError> {
         let began = Instant::now();
         loop {
             let status = self.status().await;
@@ -330,7 +334,7 @@ impl Stage {
             }
             if began.elapsed() > limit {
                 let dir = self.plan.dir.display().to_string();
-                return Err(StageError::Unhealthy { waited: limit, why: missing, dir });
+                return Err(PlaygroundError::Unhealthy { waited: limit, why: missing, dir });
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::Stage;
-use crate::error::{StageError, dir_error};
+use super::LocalCluster;
+use crate::error::{PlaygroundError, dir_error};
 use crate::layout::PlannedProxy;
 use crate::processes::running;
 
@@ -22,12 +22,12 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(20);
 
-impl Stage {
+impl LocalCluster {
     /// Starts the proxy, unless it runs or there is none, and waits until it listens.
     ///
     /// # Errors
     /// `Folder`, `Unhealthy`.
-    pub fn start_proxy(&self) -> Result<(), StageError> {
+    pub fn start_proxy(&self) -> Result<(), PlaygroundError> {
         let Some(proxy) = self.plan.proxy.filter(|_| self.proxy_pid().is_none()) else { return Ok(()) };
         let path = self.plan.dir.join("proxy.log");
         let log =
@@ -40,7 +40,7 @@ impl Stage {
         while !listens(proxy) {
             if began.elapsed() > LISTEN_LIMIT {
                 let why = "the proxy does not listen; its log is proxy.log".to_string();
-                return Err(StageError::Unhealthy {
+                return Err(PlaygroundError::Unhealthy {
                     waited: LISTEN_LIMIT,
                     why,
                     dir: self.plan.dir.display().to_string(),

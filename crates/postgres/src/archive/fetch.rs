@@ -9,7 +9,7 @@ use wal::page::Form;
 use wal::segment;
 
 use crate::command::{command, watched};
-use crate::config::replica::Means;
+use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::instance::Instance;
 
@@ -17,7 +17,13 @@ use crate::instance::Instance;
 const FETCH_STALL_LIMIT: Duration = Duration::from_secs(120);
 
 /// Has the archive's file `name` written to `to`, which is relative to `pgdata`.
-pub async fn fetch(pg: &Instance, replica: &Means, pgdata: &Path, name: &str, to: &str) -> Result<PathBuf> {
+pub async fn fetch(
+    pg: &Instance,
+    replica: &ReplicaMethods,
+    pgdata: &Path,
+    name: &str,
+    to: &str,
+) -> Result<PathBuf> {
     let path = pgdata.join(to);
     durable::remove(&path)?;
     let (program, args) = match replica.pgbackrest.split_first() {

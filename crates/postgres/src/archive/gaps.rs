@@ -14,7 +14,7 @@ use wal::history;
 
 use crate::archive::Archiver;
 use crate::archive::fetch::{fetch, file_name};
-use crate::config::replica::Means;
+use crate::config::replica::ReplicaMethods;
 use crate::error::Result;
 
 /// With so many files in a row in the archive, older ones are too. One would not do: some tools
@@ -33,7 +33,7 @@ impl Archiver {
         &self,
         timeline: Timeline,
         unarchived: Option<Lsn>,
-        replica: &Means,
+        replica: &ReplicaMethods,
     ) -> Result<()> {
         if self.pg.sql().await?.value("show its archive_mode", "SHOW archive_mode").await? == "off" {
             return Ok(());
@@ -68,7 +68,7 @@ impl Archiver {
     }
 
     /// Marks those of `names`, newest first, that the archive does not give.
-    async fn offer(&self, names: Vec<String>, replica: &Means) -> Result<()> {
+    async fn offer(&self, names: Vec<String>, replica: &ReplicaMethods) -> Result<()> {
         let (pgdata, mut found) = (self.pg.site.dir.pgdata(), 0);
         for name in names {
             if let Ok(path) = fetch(&self.pg, replica, &pgdata, &name, PROBED).await {

@@ -29,7 +29,7 @@ impl Method {
 
 /// All of it.
 #[derive(Clone, Debug)]
-pub struct Means {
+pub struct ReplicaMethods {
     /// Tried in this order.
     pub methods: Vec<Method>,
     /// The operator's deadline for pgBackRest's restore or the custom command, if there is one.
@@ -42,7 +42,7 @@ pub struct Means {
     pub restore_command: String,
 }
 
-impl Means {
+impl ReplicaMethods {
     /// Whether this host can read a WAL archive.
     #[must_use]
     pub fn has_archive(&self) -> bool {

@@ -59,7 +59,7 @@ impl Failures {
 
     /// Takes note of how an action ended. A full disk fails it before the server is started, whose log has no room
     /// for a word either: probes tell of that until the next action has ended.
-    pub fn note_deed(&self, failed: Option<&Error>) {
+    pub fn note_action(&self, failed: Option<&Error>) {
         let of_a_file = failed.filter(|why| matches!(why, Error::Os(os::Error::File { .. })));
         self.failure().of_a_file = of_a_file.map(Error::to_string);
     }

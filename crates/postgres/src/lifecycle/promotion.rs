@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::{Lsn, Rule, Timeline};
+use cluster::{Lsn, SyncRule, Timeline};
 use guard::activity::{Activity, Worker};
 use nix::sys::signal::Signal;
 use os::durable;
@@ -39,7 +39,7 @@ pub struct PromoteOrder {
     /// The timeline reserved for this term.
     pub timeline: Timeline,
     /// The rule to open under.
-    pub rule: Rule,
+    pub rule: SyncRule,
 }
 
 /// Promotes the standby.
@@ -190,7 +190,7 @@ impl Promoter {
 
     /// Puts the opening rule in force, or only has it loaded where no login can confirm it. That is
     /// safe because the rule before it lets nobody acknowledge; the probe confirms it afterwards.
-    async fn offer_rule(&self, sql: Option<Sql>, rule: &Rule) -> Result<Option<Sql>> {
+    async fn offer_rule(&self, sql: Option<Sql>, rule: &SyncRule) -> Result<Option<Sql>> {
         if sql.is_some() {
             match self.sync.put_in_force(rule).await {
                 Err(Error::Sql { .. } | Error::Hung { .. }) => {}

@@ -67,16 +67,16 @@ const SIZE: &str = "SELECT sum(pg_database_size(oid)) AS bytes FROM pg_database"
 const SIZE_LIMIT: Duration = Duration::from_secs(60);
 
 /// A conversation about figures; closed when dropped.
-pub struct Gauge(Sql);
+pub struct StatsReader(Sql);
 
 /// Opens one.
 ///
 /// # Errors
 /// `Unreachable`, `NotReady`, `Hung`.
-pub async fn gauge(pg: &Instance) -> Result<Gauge> {
+pub async fn gauge(pg: &Instance) -> Result<StatsReader> {
     let sql = pg.sql().await?;
     sql.prepare("tanist_vitals", &question(pg.differences())).await?;
-    Ok(Gauge(sql))
+    Ok(StatsReader(sql))
 }
 
 /// The size of all databases, in a conversation of its own, as it may take long.
@@ -88,7 +88,7 @@ pub async fn database_bytes(pg: &Instance) -> Result<u64> {
     rows.first().and_then(|row| read(row, "bytes")).ok_or_else(|| Error::BadAnswer("no size".to_string()))
 }
 
-impl Gauge {
+impl StatsReader {
     /// Whether the server has ended it.
     #[must_use]
     pub fn is_closed(&self) -> bool {

@@ -22,7 +22,7 @@ use wal::{WalPosition, history, page};
 use crate::archive::fetch::{fetch, file_name};
 use crate::blocking::off_loop;
 use crate::command::watched::progress;
-use crate::config::replica::Means;
+use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::rebuild::{CopyOrder, Rebuilder};
 use crate::replication::remote_wal::{FILES, RemoteWal};
@@ -128,7 +128,7 @@ impl Rebuilder {
     /// Leaves a segment of `lineage` at `FETCHED`, checked and durable; gives its name.
     async fn fetch_segment(
         &self,
-        replica: &Means,
+        replica: &ReplicaMethods,
         pgdata: &Path,
         lineage: &Lineage,
         form: &Form,

@@ -20,7 +20,7 @@ use crate::blocking::off_loop;
 use crate::command::watchdog::{STALL_LIMIT, Watchdog};
 use crate::command::watched::progress;
 use crate::command::{command, watched};
-use crate::config::replica::{Means, Method};
+use crate::config::replica::{Method, ReplicaMethods};
 use crate::error::{Error, Result};
 use crate::rebuild::Rebuilder;
 use crate::rebuild::plan::CopyPlan;
@@ -49,7 +49,7 @@ pub struct CopyOrder<'a> {
     /// The old copy may be deleted first if there is no room for both.
     pub may_discard: bool,
     /// What this host's configuration says.
-    pub replica: &'a Means,
+    pub replica: &'a ReplicaMethods,
 }
 
 impl Rebuilder {

@@ -4,7 +4,7 @@
 use cluster::Timeline;
 
 use crate::blocking::off_loop;
-use crate::config::replica::Means;
+use crate::config::replica::ReplicaMethods;
 use crate::error::{Error, Result};
 use crate::layout::remove_tree;
 use crate::rebuild::space::{Fit, Part, SIZES, Sizes, WAL_BYTES_MIN};
@@ -30,7 +30,7 @@ impl Rebuilder {
     pub async fn copy_obstacle(
         &self,
         address: &str,
-        replica: &Means,
+        replica: &ReplicaMethods,
         may_discard: bool,
     ) -> Result<Option<Error>> {
         let (timeline, sysid, rate_mb, is_needed) = (Timeline(0), 0, 0, false);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster::{Lsn, MemberId, Rule};
+use cluster::{Lsn, MemberId, SyncRule};
 
 use crate::archive::Archiver;
 use crate::error::{Error, Result};
@@ -49,7 +49,7 @@ pub async fn keep_slots(pg: &Instance, archiver: &Archiver, wanted: &SlotNeed) -
 
 /// Makes those that a rule's standbys lack: from PostgreSQL 17 on the rule names slots
 /// too, and a name without a slot would hold up every logical subscriber.
-pub async fn have_slots_of(pg: &Instance, rule: &Rule) -> Result<()> {
+pub async fn have_slots_of(pg: &Instance, rule: &SyncRule) -> Result<()> {
     if !pg.differences().failover_slots || rule.standbys().is_empty() {
         return Ok(());
     }

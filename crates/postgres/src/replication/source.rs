@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster::standby::{Sight, Source};
+use cluster::standby_cluster::{Source, SourceServer};
 use cluster::{Lsn, Timeline};
 use os::durable;
 use serde::de::DeserializeOwned;
@@ -100,7 +100,7 @@ impl Sources {
     ///
     /// # Errors
     /// `ProgramFailed` where it can't be asked, `BadAnswer`.
-    pub async fn sight(&self, access: &Access, address: &str) -> Result<Sight> {
+    pub async fn sight(&self, access: &Access, address: &str) -> Result<SourceServer> {
         let conninfo = self.conninfo_of(access, address)? + " replication=database";
         let query = format!(
             "SELECT json_build_array(NOT pg_is_in_recovery(), (pg_control_checkpoint()).timeline_id, \
@@ -162,7 +162,7 @@ impl Sources {
 }
 
 /// Of `IDENTIFY_SYSTEM`'s row, and the JSON after it.
-fn sight_in(said: &str, address: &str) -> Option<Sight> {
+fn sight_in(said: &str, address: &str) -> Option<SourceServer> {
     let (identity, json) = said.split_once('\n')?;
     let mut columns = identity.split('|');
     let (sysid, timeline) = (columns.next()?.parse().ok()?, Timeline(columns.next()?.parse().ok()?));
@@ -174,7 +174,7 @@ fn sight_in(said: &str, address: &str) -> Option<Sight> {
         segment_bytes.is_power_of_two().then_some(Form { magic: 0, sysid, page_bytes: 0, segment_bytes })?;
     let wal = RemoteWal::of(files, address, timeline, &form).ok()?;
     let (address, oldest) = (address.to_string(), Lsn(form.segment_start(wal.oldest)));
-    Some(Sight {
+    Some(SourceServer {
         address,
         sysid,
         primary,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use cluster::{Lsn, MemberId, Rule};
+use cluster::{Lsn, MemberId, SyncRule};
 
 use crate::config::{write_nobody, write_rule};
 use crate::error::{Error, Result};
@@ -32,7 +32,7 @@ struct Sender {
 /// The rule that `tanist.sync.conf` was last given, once the server was seen to run with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InForce {
-    rule: Rule,
+    rule: SyncRule,
     /// The last probe found another.
     overridden: bool,
 }
@@ -61,7 +61,7 @@ impl SyncStandbys {
     ///
     /// # Errors
     /// `Hung` when the limit passes first.
-    pub async fn barrier(&self, rule: &Rule, limit: Duration) -> Result<Lsn> {
+    pub async fn barrier(&self, rule: &SyncRule, limit: Duration) -> Result<Lsn> {
         let sql = self.pg.sql().await?;
         let lsn = emit(&sql).await?;
         let began = Instant::now();
@@ -87,7 +87,7 @@ impl SyncStandbys {
     ///
     /// # Errors
     /// `BarrierStuck`, `Hung`, `Overridden`.
-    pub async fn change_rule(&self, from: &Rule, to: &Rule) -> Result<Lsn> {
+    pub async fn change_rule(&self, from: &SyncRule, to: &SyncRule) -> Result<Lsn> {
         self.put_in_force(to).await?;
         let sql = self.pg.sql().await?;
         if from.is_leader_only() && !to.is_leader_only() {
@@ -111,7 +111,7 @@ impl SyncStandbys {
 
     /// Writes that file; `None`: nobody acknowledges. What was in force is forgotten first, so that no probe
     /// writes an older rule over this one.
-    pub fn write_names(&self, dir: &NodeDir, rule: Option<&Rule>) -> Result<bool> {
+    pub fn write_names(&self, dir: &NodeDir, rule: Option<&SyncRule>) -> Result<bool> {
         *self.in_force() = None;
         match rule {
             Some(rule) => write_rule(dir, rule, self.pg.differences(), self.pg.site.run_as),
@@ -119,7 +119,7 @@ impl SyncStandbys {
         }
     }
 
-    pub fn note_in_force(&self, rule: &Rule) {
+    pub fn note_in_force(&self, rule: &SyncRule) {
         *self.in_force() = Some(InForce { rule: rule.clone(), overridden: false });
     }
 
@@ -151,7 +151,7 @@ impl SyncStandbys {
     }
 
     /// Writes the rule, reloads, and returns once every later walsender has it (C-7).
-    pub async fn put_in_force(&self, rule: &Rule) -> Result<()> {
+    pub async fn put_in_force(&self, rule: &SyncRule) -> Result<()> {
         let names = rule.to_setting();
         have_slots_of(&self.pg, rule).await?;
         self.write_names(&self.pg.site.dir, Some(rule))?;
@@ -210,7 +210,7 @@ fn in_time(began: Instant) -> Result<()> {
     Ok(())
 }
 
-fn acked(senders: &[Sender], rule: &Rule, lsn: Lsn) -> bool {
+fn acked(senders: &[Sender], rule: &SyncRule, lsn: Lsn) -> bool {
     rule.is_acked_by(senders.iter().filter(|s| s.flush >= lsn).filter_map(|s| s.member.as_ref()))
 }
 

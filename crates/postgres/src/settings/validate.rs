@@ -30,7 +30,7 @@ use crate::sql::{Sql, read, text};
 /// What a server says of settings that it may get.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Judgement {
+pub struct Validation {
     /// What it refuses, a sentence each.
     pub refused: Vec<String>,
     /// What it would only take with its next start.
@@ -65,8 +65,8 @@ impl Settings {
     ///
     /// # Errors
     /// Why it could not be asked.
-    pub async fn validate(&self, asked: ServerConfig) -> Result<Judgement> {
-        let one = |why: Error| Judgement { refused: vec![why.to_string()], ..Judgement::default() };
+    pub async fn validate(&self, asked: ServerConfig) -> Result<Validation> {
+        let one = |why: Error| Validation { refused: vec![why.to_string()], ..Validation::default() };
         if let Err(why) =
             asked.check().and_then(|()| promotion::check(asked.promotion, &self.pg.site.programs))
         {
@@ -75,7 +75,7 @@ impl Settings {
         let asked = ServerConfig { floor: Floor::default(), ..asked };
         let now = self.pg.config();
         let changed = changed(&now.parameters, &asked.parameters);
-        let mut judgement = Judgement::default();
+        let mut judgement = Validation::default();
         let mut plain = BTreeMap::new();
         for name in &changed {
             match self.plain_value(&asked, name).await {

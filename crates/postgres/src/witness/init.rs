@@ -29,7 +29,7 @@ const UNDEFINED_FILE: &str = "58P01";
 ///
 /// # Errors
 /// `Unreachable`, `Sql`, `BadAnswer`, `Os`.
-pub async fn begin_anew<S, C, F>(
+pub async fn init_store<S, C, F>(
     dir: &Path,
     owner: RunAs,
     upstream: &Upstream,

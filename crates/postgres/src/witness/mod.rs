@@ -7,9 +7,6 @@ mod init;
 mod receiver;
 mod replication;
 
-pub use init::begin_anew;
+pub use init::init_store;
 pub use receiver::{Receiver, State, Upstream};
 pub use replication::{Replication, StreamMessage, System};
-
-// Temporary: a former path that other crates still use.
-pub use wal::witness::Store;

@@ -4,10 +4,10 @@
 
 use crate::real::{Server, wait_until};
 use crate::stage::session::Session;
-use crate::stage::{Stage, add_settings, flushed, refusal, wait_until_caught_up, wait_until_sure};
+use crate::stage::{Harness, add_settings, flushed, refusal, wait_until_caught_up, wait_until_sure};
 
 /// Dies while one commit waits for standbys; nobody has seen it.
-fn crashed_while_one_waits(stage: &Stage) -> Server {
+fn crashed_while_one_waits(stage: &Harness) -> Server {
     let mut primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (nobody)'");
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('unacknowledged')", &eye);
@@ -19,7 +19,7 @@ fn crashed_while_one_waits(stage: &Stage) -> Server {
 
 #[test]
 fn c4_a_crashed_primary_with_standby_signal_is_read_only_until_it_is_promoted() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut server = crashed_while_one_waits(&stage);
     server.start_standby(None);
     let session = Session::open(&server);
@@ -37,7 +37,7 @@ fn c4_a_crashed_primary_with_standby_signal_is_read_only_until_it_is_promoted() 
 
 #[test]
 fn c4_a_crashed_primary_without_standby_signal_opens_with_what_nobody_acknowledged() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut server = crashed_while_one_waits(&stage);
     server.start();
     let session = Session::open(&server);
@@ -49,7 +49,7 @@ fn c4_a_crashed_primary_without_standby_signal_opens_with_what_nobody_acknowledg
 /// 1.6 and (k): a promotion skips the delay, and first replays all that is on disk.
 #[test]
 fn a_promotion_skips_the_apply_delay_and_replays_all_that_is_there() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
     wait_until_caught_up(&primary, &standby);
@@ -71,7 +71,7 @@ fn a_promotion_skips_the_apply_delay_and_replays_all_that_is_there() {
 /// later). A promotion then ends the server instead, and a start is refused.
 #[test]
 fn a_setting_below_the_primarys_pauses_recovery_and_a_promotion_ends_it() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let mut standby = stage.standby("n2", &primary, "");
     primary.stop_fast();

@@ -6,11 +6,11 @@ use std::fs;
 
 use crate::real::wait_until;
 use crate::stage::session::Session;
-use crate::stage::{Stage, refusal, set, wait_until_sure};
+use crate::stage::{Harness, refusal, set, wait_until_sure};
 
 #[test]
 fn a_read_only_default_stops_nobody_who_wants_to_write() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let client = Session::open(&primary);
     client.sql("begin; insert into t values ('begun before')");
@@ -26,7 +26,7 @@ fn a_read_only_default_stops_nobody_who_wants_to_write() {
 
 #[test]
 fn a_line_that_rejects_leaves_who_is_connected() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
     let client = Session::open(&primary);
@@ -52,7 +52,7 @@ fn set_names(client: &Session, names: &str) {
 /// §7: from 17 on `ALTER SYSTEM` can be switched off; before, no server starts with that word.
 #[test]
 fn alter_system_can_be_switched_off_from_17_on() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut server = stage.server("n1", "allow_alter_system = off");
     if server.major() < 17 {
         let said = refusal(&server);

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use crate::real::{Server, wait_until};
 use crate::stage::process::{self, send, wait_until_gone};
 use crate::stage::session::{Session, Underway};
-use crate::stage::{Stage, refusal};
+use crate::stage::{Harness, refusal};
 
 /// A backend that runs until the file `go` is there, never looks up, and then commits.
 fn begin_busy(client: &Session, server: &Server) -> Underway {
@@ -35,7 +35,7 @@ fn kill_postmaster(server: &Server) {
 
 #[test]
 fn a_busy_backend_outlives_its_postmaster_and_acknowledges() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let client = Session::open(&primary);
     let busy = begin_busy(&client, &primary);
@@ -56,7 +56,7 @@ fn a_busy_backend_outlives_its_postmaster_and_acknowledges() {
 
 #[test]
 fn an_orphan_that_would_wait_for_standbys_acknowledges_nothing() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (nobody)'");
     let client = Session::open(&primary);
     let busy = begin_busy(&client, &primary);
@@ -72,7 +72,7 @@ fn an_orphan_that_would_wait_for_standbys_acknowledges_nothing() {
 /// (a): who waits for something, or does nothing, goes by itself.
 #[test]
 fn idle_processes_follow_their_postmaster() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (nobody)'");
     let (client, idle) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('waits')", &idle);
@@ -87,7 +87,7 @@ fn idle_processes_follow_their_postmaster() {
 /// (a) 4: a standby need not wait for a time limit to miss its primary.
 #[test]
 fn a_standby_sees_at_once_that_its_primarys_postmaster_was_killed() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "wal_receiver_timeout = '1h'");
     let old = process::find(&standby, "walreceiver").unwrap();
@@ -98,7 +98,7 @@ fn a_standby_sees_at_once_that_its_primarys_postmaster_was_killed() {
 
 #[test]
 fn a_killed_backend_ends_the_postmaster_unless_it_may_restart_by_itself() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     send(Session::open(&primary).pid, Signal::SIGKILL);
     primary.wait_until_ended();

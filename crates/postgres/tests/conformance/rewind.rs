@@ -9,10 +9,10 @@ use wal::control_file::{ControlFile, DbState};
 use crate::real::{Server, run, wait_until};
 use crate::stage::process::{self, Frozen};
 use crate::stage::session::Session;
-use crate::stage::{Stage, conninfo, set, wait_until_caught_up, wait_until_streams};
+use crate::stage::{Harness, conninfo, set, wait_until_caught_up, wait_until_streams};
 
 /// A crashed primary with a row that its promoted standby has not.
-fn diverged(stage: &Stage) -> (Server, Server) {
+fn diverged(stage: &Harness) -> (Server, Server) {
     let mut old = stage.primary("n1", "");
     let leader = stage.standby("n2", &old, "");
     Session::open(&old).sql("insert into t values ('of both')");
@@ -41,7 +41,7 @@ fn recover(old: &mut Server) {
 
 #[test]
 fn c11_pg_rewind_can_not_recover_what_has_standby_signal() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let (old, leader) = diverged(&stage);
     leader.promote();
     Session::open(&leader).sql("checkpoint");
@@ -51,7 +51,7 @@ fn c11_pg_rewind_can_not_recover_what_has_standby_signal() {
 
 #[test]
 fn c11_recovered_by_a_start_without_upstream_it_is_rewound_and_follows() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let (mut old, leader) = diverged(&stage);
     leader.promote();
     let new = Session::open(&leader);
@@ -80,7 +80,7 @@ fn c11_recovered_by_a_start_without_upstream_it_is_rewound_and_follows() {
 /// 15 pg_rewind then finds that there is nothing to do; from 16 on it looks further.
 #[test]
 fn after_a_promotion_without_a_checkpoint_pg_rewind_up_to_15_does_nothing() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let (mut old, leader) = diverged(&stage);
     recover(&mut old);
     let checkpointer = Frozen::new(process::find(&leader, "checkpointer").unwrap());

@@ -11,12 +11,12 @@ use crate::real::wait_until;
 use crate::stage::process::{self, Frozen, send, wait_until_gone};
 use crate::stage::receiver::Receiver;
 use crate::stage::session::Session;
-use crate::stage::{Stage, flushed, wait_until_caught_up, wait_until_sure};
+use crate::stage::{Harness, flushed, wait_until_caught_up, wait_until_sure};
 
 /// (k): a standby is never ahead of what its primary has on disk.
 #[test]
 fn walsenders_send_only_what_is_flushed() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
     let (client, replica) = (Session::open(&primary), Session::open(&standby));
@@ -38,7 +38,7 @@ fn walsenders_send_only_what_is_flushed() {
 
 #[test]
 fn a_fast_shutdown_waits_until_all_that_was_sent_is_flushed_there() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let mut standby = Receiver::attach(&primary, "n2", flushed(&primary));
     send(primary.pid(), Signal::SIGINT);
@@ -59,7 +59,7 @@ fn a_fast_shutdown_waits_until_all_that_was_sent_is_flushed_there() {
 
 #[test]
 fn wal_sender_timeout_bounds_a_shutdown_that_waits_for_a_silent_standby() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "wal_sender_timeout = '1s'");
     let silent = Receiver::attach(&primary, "n2", flushed(&primary));
     primary.stop_fast();
@@ -72,7 +72,7 @@ fn wal_sender_timeout_bounds_a_shutdown_that_waits_for_a_silent_standby() {
 #[test]
 fn a_fast_shutdown_under_load_leaves_the_standby_with_its_checkpoint() {
     for archive in ["", "archive_mode = on\narchive_command = 'true'"] {
-        let stage = Stage::new();
+        let stage = Harness::new();
         let mut primary = stage.primary("n1", archive);
         let mut standby = stage.standby("n2", &primary, "");
         let client = Session::open(&primary);
@@ -96,7 +96,7 @@ fn a_fast_shutdown_under_load_leaves_the_standby_with_its_checkpoint() {
 /// C-8.
 #[test]
 fn c8_a_physical_slot_admits_one_walsender() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let eye = Session::open(&primary);
     eye.sql("select pg_create_physical_replication_slot('tanist_b')");
@@ -115,7 +115,7 @@ fn c8_a_physical_slot_admits_one_walsender() {
 /// two: at the first it says goodbye, and waits until that can be sent.
 #[test]
 fn a_walsender_that_can_not_send_ends_at_the_second_termination() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let stuck = Receiver::attach(&primary, "b", flushed(&primary));
     let client = Session::open(&primary);

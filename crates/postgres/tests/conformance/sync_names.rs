@@ -8,7 +8,7 @@ use crate::real::{Server, wait_until};
 use crate::stage::process::{self, Frozen};
 use crate::stage::receiver::Receiver;
 use crate::stage::session::Session;
-use crate::stage::{Stage, flushed, set, wait_until_sure};
+use crate::stage::{Harness, flushed, set, wait_until_sure};
 
 const NAMES: &str = "synchronous_standby_names";
 
@@ -26,7 +26,7 @@ fn priority(eye: &Session, name: &str) -> String {
 
 #[test]
 fn an_empty_list_releases_all_who_wait_and_the_checkpointer_does_it() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 1 (nobody)'"));
     let eye = Session::open(&primary);
     let clients: Vec<Session> = (0..4).map(|_| Session::open(&primary)).collect();
@@ -45,7 +45,7 @@ fn an_empty_list_releases_all_who_wait_and_the_checkpointer_does_it() {
 /// C-8: PostgreSQL counts connections by their name.
 #[test]
 fn two_receivers_of_one_name_count_twice() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
     let from = flushed(&primary);
     let mut both = [Receiver::attach(&primary, "c", from), Receiver::attach(&primary, "c", from)];
@@ -63,7 +63,7 @@ fn two_receivers_of_one_name_count_twice() {
 /// Finding 6, why changes are elementary (C-6): k of the new rule, members of both.
 #[test]
 fn a_frozen_walsenders_standby_counts_for_the_next_rule() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
     let from = flushed(&primary);
     let (mut b, mut c) = (Receiver::attach(&primary, "b", from), Receiver::attach(&primary, "c", from));
@@ -91,7 +91,7 @@ fn a_frozen_walsenders_standby_counts_for_the_next_rule() {
 /// reads a reply, also one that came first.
 #[test]
 fn a_reply_read_after_the_reload_is_counted_by_the_new_rule() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 1 (b)'"));
     let mut b = Receiver::attach(&primary, "b", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
@@ -116,7 +116,7 @@ fn a_reply_read_after_the_reload_is_counted_by_the_new_rule() {
 /// C-7: when a second fresh connection is open, every child has been signalled.
 #[test]
 fn c7_a_second_fresh_connection_proves_that_all_were_signalled() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "max_connections = 120");
     // The oldest and the newest children, and a crowd between them, as slow to signal as can be.
     let first = Receiver::attach(&primary, "b", flushed(&primary));
@@ -152,7 +152,7 @@ fn c7_a_second_fresh_connection_proves_that_all_were_signalled() {
 /// C-9: whether commits wait at all is the checkpointer's to say.
 #[test]
 fn c9_names_are_in_force_when_the_checkpointer_has_them() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = ''"));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let checkpointer = Frozen::new(process::find(&primary, "checkpointer").unwrap());
@@ -180,7 +180,7 @@ fn c9_names_are_in_force_when_the_checkpointer_has_them() {
 /// C-9: a standby's placeholder makes the very first commit after its promotion wait.
 #[test]
 fn c9_a_promoted_standbys_first_commit_waits_for_its_placeholder() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, &format!("{NAMES} = 'ANY 1 (nobody)'"));
     let client = Session::open(&standby);
@@ -204,7 +204,7 @@ fn c9_a_promoted_standbys_first_commit_waits_for_its_placeholder() {
 /// Finding 5: a rule that becomes satisfiable releases at the next reply, and a nudge brings one.
 #[test]
 fn who_waits_is_released_by_the_next_reply_and_not_by_the_rule() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (b, c)'"));
     let mut b = Receiver::attach(&primary, "b", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
@@ -222,7 +222,7 @@ fn who_waits_is_released_by_the_next_reply_and_not_by_the_rule() {
 
 #[test]
 fn a_nudge_brings_a_reply_long_before_the_status_interval() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NAMES} = 'ANY 2 (n2, nobody)'"));
     let standby = stage.standby("n2", &primary, "wal_receiver_status_interval = '1h'");
     let (client, eye) = (Session::open(&primary), Session::open(&primary));

@@ -8,14 +8,14 @@ use crate::real::wait_until;
 use crate::stage::process::wait_until_gone;
 use crate::stage::receiver::Receiver;
 use crate::stage::session::Session;
-use crate::stage::{Stage, flushed, set, wait_until_sure};
+use crate::stage::{Harness, flushed, set, wait_until_sure};
 
 /// Nobody carries this name.
 const NOBODY: &str = "synchronous_standby_names = 'ANY 1 (nobody)'";
 
 #[test]
 fn a_cancelled_wait_is_a_success_with_a_warning() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", NOBODY);
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('cancelled')", &eye);
@@ -39,7 +39,7 @@ fn a_cancelled_wait_is_a_success_with_a_warning() {
 
 #[test]
 fn a_statement_timeout_does_not_end_the_wait() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", NOBODY);
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     client.sql("set statement_timeout = '100ms'");
@@ -54,7 +54,7 @@ fn a_statement_timeout_does_not_end_the_wait() {
 
 #[test]
 fn a_terminated_wait_is_closed_without_an_answer() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", NOBODY);
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('terminated')", &eye);
@@ -66,7 +66,7 @@ fn a_terminated_wait_is_closed_without_an_answer() {
 
 #[test]
 fn a_fast_shutdown_ends_the_wait_without_an_answer() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", NOBODY);
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     let waiting = client.begin_waiting("insert into t values ('shut down')", &eye);
@@ -78,7 +78,7 @@ fn a_fast_shutdown_ends_the_wait_without_an_answer() {
 
 #[test]
 fn local_waits_for_nobody_and_a_prepared_transaction_for_everybody() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", &format!("{NOBODY}\nmax_prepared_transactions = 5"));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
     client.sql("set synchronous_commit = local; insert into t values ('local')");
@@ -100,7 +100,7 @@ fn local_waits_for_nobody_and_a_prepared_transaction_for_everybody() {
 /// 1.5: a witness has no table to apply anything to.
 #[test]
 fn a_flush_satisfies_on_and_never_remote_apply() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "synchronous_standby_names = 'ANY 1 (w)'");
     let mut witness = Receiver::attach(&primary, "w", flushed(&primary));
     let (client, eye) = (Session::open(&primary), Session::open(&primary));
@@ -124,7 +124,7 @@ fn a_flush_satisfies_on_and_never_remote_apply() {
 /// 2.4 and 6.3: what a replica shows need not be acknowledged yet.
 #[test]
 fn a_replica_shows_what_its_primary_still_hides() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "synchronous_standby_names = 'ANY 2 (n2, nobody)'");
     let standby = stage.standby("n2", &primary, "");
     let (client, eye, replica) = (Session::open(&primary), Session::open(&primary), Session::open(&standby));

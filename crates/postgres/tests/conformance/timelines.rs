@@ -14,7 +14,7 @@ use crate::real::{Server, wait_until};
 use crate::stage::process::{self, Frozen};
 use crate::stage::session::Session;
 use crate::stage::{
-    Stage, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
+    Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
 
 fn has_history(server: &Server, timeline: u32) -> bool {
@@ -34,7 +34,7 @@ fn end_of(server: &Server) -> Lsn {
 /// Finding 8: asked not to wait, it does not; asked to, it says when it was not done in time.
 #[test]
 fn pg_promote_false_returns_before_the_promotion() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut server = stage.server("n1", "");
     server.start_standby(None);
     let session = Session::open(&server);
@@ -51,7 +51,7 @@ fn pg_promote_false_returns_before_the_promotion() {
 /// Finding 9.
 #[test]
 fn two_standbys_promoted_apart_choose_the_same_timeline() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standbys = [stage.standby("n2", &primary, ""), stage.standby("n3", &primary, "")];
     primary.crash();
@@ -66,7 +66,7 @@ fn two_standbys_promoted_apart_choose_the_same_timeline() {
 #[test]
 fn a_promotion_takes_the_number_after_every_history_that_it_sees() {
     for ahead in [0, 4 << 20] {
-        let stage = Stage::new();
+        let stage = Harness::new();
         let mut server = stage.server("n2", "");
         server.start_standby(None);
         let end = server.replayed();
@@ -100,7 +100,7 @@ fn a_promotion_takes_the_number_after_every_history_that_it_sees() {
 /// placeholder never had: one that is behind gets no further until it has.
 #[test]
 fn one_that_is_behind_follows_past_a_placeholder_once_that_has_the_segment() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let behind = stage.standby("n3", &primary, "");
@@ -127,7 +127,7 @@ fn one_that_is_behind_follows_past_a_placeholder_once_that_has_the_segment() {
 /// (k): a history without ancestors uses up its number, and no server ever switches to it.
 #[test]
 fn a_placeholder_without_ancestors_is_skipped_and_never_followed() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let behind = stage.standby("n3", &primary, "");
@@ -151,7 +151,7 @@ fn a_placeholder_without_ancestors_is_skipped_and_never_followed() {
 /// (k): it looks for one number after the other, and a gap ends the search.
 #[test]
 fn a_promotion_does_not_see_a_history_behind_a_gap() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut server = stage.server("n2", "");
     server.start_standby(None);
     let path = server.pgdata.join("pg_wal").join(history::file_name(Timeline(4)));
@@ -164,7 +164,7 @@ fn a_promotion_does_not_see_a_history_behind_a_gap() {
 /// (h) 2, the other way round: who has more of a timeline than its leader took over is refused.
 #[test]
 fn who_has_more_than_the_leader_took_over_can_not_follow() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let standby = stage.standby("n3", &primary, "");
@@ -201,7 +201,7 @@ fn who_has_more_than_the_leader_took_over_can_not_follow() {
 /// two of them; what counts is the end of *its* timeline in the leader's history.
 #[test]
 fn who_ends_before_the_switch_of_its_timeline_follows_without_a_rewind() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut n1 = stage.primary("n1", "");
     let mut n2 = stage.standby("n2", &n1, "");
     let mut n3 = stage.standby("n3", &n1, "");
@@ -232,7 +232,7 @@ fn switch_over(from: &mut Server, name: &str, to: &mut Server) {
 /// C5: followers may attach before the promotion.
 #[test]
 fn a_standby_of_a_standby_goes_on_with_it_to_the_new_timeline() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "synchronous_standby_names = 'ANY 1 (n3)'");
     let mut follower = stage.server("n3", "");
@@ -252,7 +252,7 @@ fn a_standby_of_a_standby_goes_on_with_it_to_the_new_timeline() {
 /// and for each history.
 #[test]
 fn a_promotion_asks_restore_command_for_segments_and_histories() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
     let asked = stage.folder("archive").join("asked");

@@ -22,7 +22,7 @@ use crate::stage::process::{self, Frozen};
 use crate::stage::relay::Relay;
 use crate::stage::session::Session;
 use crate::stage::{
-    Stage, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
+    Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
 
 /// Of the template.
@@ -50,7 +50,7 @@ fn fetch(from: &Server, to: &Server, name: &str) -> PathBuf {
 /// A standby with the beginning of a record that its dead primary did not finish, and with
 /// none of the segments from the second boundary on that it crosses. Gives the next leader,
 /// which has none of it, the standby, where the record begins, and what is asked for next.
-fn half_a_record(stage: &Stage) -> (Server, Server, Lsn, Lsn) {
+fn half_a_record(stage: &Harness) -> (Server, Server, Lsn, Lsn) {
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let mut standby = stage.standby("n3", &primary, "");
@@ -77,7 +77,7 @@ fn half_a_record(stage: &Stage) -> (Server, Server, Lsn, Lsn) {
 /// gets nothing until the leader has come so far.
 #[test]
 fn a_standby_with_half_a_record_asks_for_what_does_not_exist() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let (leader, mut standby, message, asked) = half_a_record(&stage);
     assert!(flushed(&leader) < asked);
     for _ in 0..2 {
@@ -105,7 +105,7 @@ struct Hole {
     startup: Frozen,
 }
 
-fn acknowledged_behind_a_hole(stage: &Stage) -> Hole {
+fn acknowledged_behind_a_hole(stage: &Harness) -> Hole {
     let (leader, mut standby, message, asked) = half_a_record(stage);
     let (client, eye) = (Session::open(&leader), Session::open(&leader));
     while flushed(&leader) < asked {
@@ -136,7 +136,7 @@ fn acknowledged_behind_a_hole(stage: &Stage) -> Hole {
 /// walreceiver. Here the file does not exist yet: PANIC. After a restart the standby is well.
 #[test]
 fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let Hole { leader, mut standby, message, relay, startup } = acknowledged_behind_a_hole(&stage);
     drop(startup);
     standby.wait_until_ended();
@@ -153,7 +153,7 @@ fn a_standby_with_half_a_record_acknowledges_commits_that_it_does_not_have() {
 /// The startup process reads zeros, stops the walreceiver, and repeats that without ever waiting.
 #[test]
 fn a_standby_with_half_a_record_loops_if_the_segment_exists_already() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let Hole { leader: _leader, mut standby, message, relay: _relay, startup } =
         acknowledged_behind_a_hole(&stage);
     let created = segment(&standby, 2, message.0 / SEGMENT);
@@ -170,7 +170,7 @@ fn a_standby_with_half_a_record_loops_if_the_segment_exists_already() {
 /// of the old timeline, and hides what that has below the switch.
 #[test]
 fn a_half_fetched_file_of_a_new_timeline_hides_what_the_old_one_has() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut leader = stage.primary("n1", "");
     let session = Session::open(&leader);
     let small = "select pg_logical_emit_message(true, 'x', repeat('y', 20000))";
@@ -210,7 +210,7 @@ fn a_half_fetched_file_of_a_new_timeline_hides_what_the_old_one_has() {
 /// one of its last restartpoint.
 #[test]
 fn c1_a_followers_control_file_names_an_older_timeline_than_its_log() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let leader = stage.standby("n2", &primary, "");
     let follower = stage.standby("n3", &primary, "");
@@ -228,7 +228,7 @@ fn c1_a_followers_control_file_names_an_older_timeline_than_its_log() {
 /// follows no leader that has not got so far.
 #[test]
 fn who_has_turned_to_a_placeholders_timeline_can_not_follow_a_lower_one() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let mut standby = stage.standby("n2", &primary, "");
     wait_until_caught_up(&primary, &standby);

@@ -19,7 +19,7 @@ use crate::stage::process::{self, send, wait_until_gone};
 use crate::stage::relay::Relay;
 use crate::stage::session::Session;
 use crate::stage::{
-    Stage, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
+    Harness, conninfo, flushed, set, wait_until_caught_up, wait_until_streams, wait_until_sure,
 };
 
 const QUICK: &str = "wal_receiver_status_interval = '1s'";
@@ -37,7 +37,7 @@ fn pause(standby: &Server) {
 /// Finding 1, and why pausing replay revokes nothing.
 #[test]
 fn an_emptied_conninfo_does_not_end_a_walreceiver_while_replay_is_paused() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, QUICK);
     set(&primary, "synchronous_standby_names", "ANY 1 (n2)");
@@ -68,7 +68,7 @@ fn an_emptied_conninfo_does_not_end_a_walreceiver_while_replay_is_paused() {
 
 #[test]
 fn an_emptied_conninfo_ends_a_walreceiver_while_replay_runs() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, QUICK);
     set(&standby, "primary_conninfo", "");
@@ -79,7 +79,7 @@ fn an_emptied_conninfo_ends_a_walreceiver_while_replay_runs() {
 /// C-5: the credential is read when a connection is made, and only then.
 #[test]
 fn c5_a_walreceiver_without_its_credential_does_not_come_back() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let passwords = stage.folder("passwords");
     let eye = Session::open(&primary);
@@ -124,7 +124,7 @@ fn write_password(path: &Path, password: &str) {
 
 #[test]
 fn a_walreceiver_that_was_ended_comes_back_with_the_conninfo_of_then() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, QUICK);
     let old = receiver(&standby).unwrap();
@@ -151,7 +151,7 @@ fn a_walreceiver_that_was_ended_comes_back_with_the_conninfo_of_then() {
 /// C-5: "gone" is a question to the process table. An upstream that never answers.
 #[test]
 fn c5_the_view_is_empty_while_a_walreceiver_connects() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, QUICK);
     let silent = stage.folder("silent");
@@ -174,7 +174,7 @@ fn c5_the_view_is_empty_while_a_walreceiver_connects() {
 /// 2.1: acknowledged ≤ flushed ≤ what is reported, however a walreceiver ends.
 #[test]
 fn what_was_acknowledged_is_on_disk_when_a_walreceiver_has_ended() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let relay = Relay::new(&stage.folder("relay"), &primary);
     let mut standby = stage.server("n2", QUICK);
@@ -211,7 +211,7 @@ fn what_was_acknowledged_is_on_disk_when_a_walreceiver_has_ended() {
 /// Finding 2.
 #[test]
 fn the_receive_position_is_null_after_a_restart_and_goes_back_to_a_segments_start() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let primary = stage.primary("n1", "");
     let mut standby = stage.standby("n2", &primary, QUICK);
     Session::open(&primary).sql("insert into t select repeat('x', 1000) from generate_series(1, 300)");

@@ -5,11 +5,11 @@
 use crate::real::wait_until;
 use crate::stage::process;
 use crate::stage::session::Session;
-use crate::stage::{Stage, set, wait_until_caught_up};
+use crate::stage::{Harness, set, wait_until_caught_up};
 
 #[test]
 fn a_prepared_transaction_survives_a_promotion() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let two_phase = "max_prepared_transactions = 5";
     let mut primary = stage.primary("n1", two_phase);
     let standby = stage.standby("n2", &primary, two_phase);
@@ -30,7 +30,7 @@ fn a_prepared_transaction_survives_a_promotion() {
 /// and the next xid before the promotion tells which were lost.
 #[test]
 fn c17_the_next_xid_before_a_promotion_tells_the_lost_from_the_committed() {
-    let stage = Stage::new();
+    let stage = Harness::new();
     let mut primary = stage.primary("n1", "");
     let standby = stage.standby("n2", &primary, "");
     let client = Session::open(&primary);

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aws_sdk_rds::types::{DbInstance, PendingModifiedValues, SourceType};
-use cluster::rds::seen::{Description, EXCLUDE_TAG};
-use cluster::rds::{Instance, InstanceId, Shape, Standing, Storage};
+use cluster::rds::observation::{Description, EXCLUDE_TAG};
+use cluster::rds::{Instance, InstanceId, InstanceMembership, Shape, Storage};
 
 use super::{Aws, PAGES_MAX, endless, failed, unix_ms};
 use crate::{DbCluster, Error, Event};
@@ -115,7 +115,7 @@ fn description(one: &DbInstance, region: &str) -> Description {
             id: InstanceId::parse(&text(one.db_instance_identifier()), region),
             resource: text(one.dbi_resource_id()),
             address: endpoint.unwrap_or_default(),
-            standing: Standing::Serving,
+            standing: InstanceMembership::Serving,
             was_tried: false,
             was_accepted: false,
             shape: shape(one),

@@ -6,7 +6,7 @@
 
 use aws_config::retry::RetryConfig;
 use aws_sdk_rds::Client;
-use cluster::rds::step::{Deed, Order};
+use cluster::rds::step::{RdsAction, RdsRequest};
 use cluster::rds::{InstanceId, Shape};
 
 use super::{ATTEMPTS_MAX, Aws, FIRST_PAUSE, failed};
@@ -17,7 +17,7 @@ impl Aws {
     ///
     /// # Errors
     /// `Unanswered`: it may have been accepted. Any other: it was not.
-    pub async fn order(&self, order: &Order, is_wanted: impl Fn() -> bool) -> Result<(), Error> {
+    pub async fn order(&self, order: &RdsRequest, is_wanted: impl Fn() -> bool) -> Result<(), Error> {
         let config =
             self.rds(&order.id.region).await?.config().to_builder().retry_config(RetryConfig::disabled());
         let (client, mut attempts) = (Client::from_conf(config.build()), 1);
@@ -35,36 +35,36 @@ impl Aws {
     }
 }
 
-async fn send(rds: &Client, order: &Order) -> Result<(), Error> {
+async fn send(rds: &Client, order: &RdsRequest) -> Result<(), Error> {
     let InstanceId { region, name } = &order.id;
     let modify = rds.modify_db_instance().db_instance_identifier(name);
     let modify = match &order.deed {
-        Deed::MultiAz(on) => modify.multi_az(*on).apply_immediately(true),
+        RdsAction::MultiAz(on) => modify.multi_az(*on).apply_immediately(true),
         // Security groups change at once anyway. ApplyImmediately would start all pending changes, and the
         // rename would have to wait for them.
-        Deed::Isolate(group) => modify.vpc_security_group_ids(group),
-        Deed::Rename(to) => modify.new_db_instance_identifier(to).apply_immediately(true),
-        Deed::Create(source, shape) => return create(rds, &order.id, source, shape.clone()).await,
-        Deed::Promote(days) => {
+        RdsAction::Isolate(group) => modify.vpc_security_group_ids(group),
+        RdsAction::Rename(to) => modify.new_db_instance_identifier(to).apply_immediately(true),
+        RdsAction::Create(source, shape) => return create(rds, &order.id, source, shape.clone()).await,
+        RdsAction::Promote(days) => {
             let call = rds.promote_read_replica().db_instance_identifier(name).backup_retention_period(*days);
             return call.send().await.map(drop).map_err(failed("rds:PromoteReadReplica", region));
         }
-        Deed::Delete => {
+        RdsAction::Delete => {
             let call = rds.delete_db_instance().db_instance_identifier(name).skip_final_snapshot(true);
             return call.send().await.map(drop).map_err(failed("rds:DeleteDBInstance", region));
         }
-        Deed::FailOver => {
+        RdsAction::FailOver => {
             let call = rds.reboot_db_instance().db_instance_identifier(name).force_failover(true);
             return call.send().await.map(drop).map_err(failed("rds:RebootDBInstance", region));
         }
-        Deed::FailOverCluster(to) => {
+        RdsAction::FailOverCluster(to) => {
             let call = rds
                 .failover_db_cluster()
                 .db_cluster_identifier(name)
                 .set_target_db_instance_identifier(to.clone());
             return call.send().await.map(drop).map_err(failed("rds:FailoverDBCluster", region));
         }
-        Deed::Stop => {
+        RdsAction::Stop => {
             let call = rds.stop_db_instance().db_instance_identifier(name);
             return call.send().await.map(drop).map_err(failed("rds:StopDBInstance", region));
         }

@@ -2,13 +2,13 @@
 
 use alloc::string::String;
 
-use cluster::rds::seen::Panel;
+use cluster::rds::Observers;
 use cluster::state::Phase;
 
 use super::{Role, RouteMember, Routes};
 
 /// Adds the instances to `routes`, which has the observers.
-pub(crate) fn complete(routes: &mut Routes, panel: &Panel<'_>) {
+pub(crate) fn complete(routes: &mut Routes, panel: &Observers<'_>) {
     let (fleet, is_open) = (panel.fleet, routes.phase == Phase::Open);
     routes.leader = (is_open && panel.vouches()).then(|| fleet.primary.clone());
     let end = panel.answer(&fleet.primary).map(|(answer, _)| answer.lsn);

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, s
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cluster::seats::{Change, next_change};
+use cluster::raft_voters::{VoterChange, next_change};
 use cluster::{ClusterState, Command, NodeId};
 use consensus::{Committed, Machine, Message, ReadId};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -289,10 +289,10 @@ impl Member {
         let own = self.identity.raft_id;
         let change = next_change(&state, own, &all.voters, &all.learners, |id| self.machine.is_caught_up(id));
         let asked = match change {
-            Some(Change::Learner(id)) => self.machine.change_voter(id, Some(true)),
-            Some(Change::Voter(id)) => self.machine.change_voter(id, Some(false)),
-            Some(Change::Remove(id)) => self.machine.change_voter(id, None),
-            Some(Change::HandOver(id)) => {
+            Some(VoterChange::Learner(id)) => self.machine.change_voter(id, Some(true)),
+            Some(VoterChange::Voter(id)) => self.machine.change_voter(id, Some(false)),
+            Some(VoterChange::Remove(id)) => self.machine.change_voter(id, None),
+            Some(VoterChange::HandOver(id)) => {
                 self.machine.transfer_leader(id);
                 Ok(())
             }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster::command::{Kind, MemberState};
-use cluster::local::Vows;
+use cluster::election_state::ElectionState;
 use cluster::report::{Leading, Report, ServerReport, ServerState, StandbyProgress};
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term, Time};
 use failover::Event;
+use failover::STALL_LIMIT;
 use failover::pace::Pace;
-use failover::speech::STALL_LIMIT;
 use failover::suspicion::LATE_MAX;
 
 use crate::base::clock::{Us, ms, us};
@@ -455,7 +455,7 @@ impl World {
         let mut host = Host::new(name.clone(), kind);
         if let Some(old) = self.hosts.get(at) {
             (host.clock, host.disk) = (old.clock, old.disk);
-            host.agent.begin_life(name, kind, old.agent.life + 1, Vows::default());
+            host.agent.begin_life(name, kind, old.agent.life + 1, ElectionState::default());
             host.server.life = old.server.life + 1;
             host.guard.timer = old.guard.timer;
             (host.agent.turn, host.agent.probe) = (old.agent.turn, old.agent.probe);

@@ -38,7 +38,7 @@ impl World {
         self.guard_in(at, wait);
     }
 
-    /// The guard owes an answer: the agent keeps the deadline itself (`guard::second_hand`),
+    /// The guard owes an answer: the agent keeps the deadline itself (`guard::agent_deadline`),
     /// and ends in the end, the server before it (`watchers::arm`).
     fn keep_deadline_alone(&mut self, at: At, now: Time) {
         let host = &self.hosts[at];

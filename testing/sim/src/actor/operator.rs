@@ -8,7 +8,7 @@ use cluster::plan::Task;
 use cluster::report::Report;
 use cluster::{Durability, NodeId, Settings};
 use failover::forecast;
-use failover::forecast::{Asked, Order, Scene};
+use failover::forecast::{ClusterSnapshot, FailoverRequest, RestartRequest};
 
 use crate::base::network::At;
 use crate::base::syntax::ScenarioLine;
@@ -122,7 +122,7 @@ fn reports(world: &mut World, at: At) -> BTreeMap<NodeId, (Report, u64)> {
 
 fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
-    let scene = Scene { state: &state, reports: &reports };
+    let scene = ClusterSnapshot { state: &state, reports: &reports };
     let by = world.hosts[at].name.clone();
     let found = forecast::switchover(scene, &by, to.as_ref()).map_err(|e| (e.code(), e.to_string()))?;
     world.said = format!("to {found}");
@@ -132,7 +132,7 @@ fn switchover(world: &mut World, at: At, to: Option<NodeId>) -> Foreseen {
 /// Of a leader it is planned for now: another takes over first.
 fn maintenance(world: &mut World, at: At, node: NodeId, on: bool) -> Foreseen {
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
-    let scene = Scene { state: &state, reports: &reports };
+    let scene = ClusterSnapshot { state: &state, reports: &reports };
     let moves = on && forecast::maintenance(scene, &node).map_err(|e| (e.code(), e.to_string()))?;
     let task = Task::Maintain { node: node.clone(), on };
     Ok(if moves { Change::Plan { at_ms: 0, task } } else { Change::Maintain { node, on } })
@@ -143,9 +143,9 @@ fn restart(world: &mut World, at: At, line: &ScenarioLine) -> Foreseen {
     let says = |word: &str| line.words.iter().any(|w| w == word);
     let nodes = line.words.iter().skip(1).filter(|w| !["leader-first", "anyway"].contains(&w.as_str()));
     let nodes = nodes.filter_map(|n| NodeId::new(n).ok()).collect();
-    let order = Order { nodes, leader_first: says("leader-first"), anyway: says("anyway") };
+    let order = RestartRequest { nodes, leader_first: says("leader-first"), anyway: says("anyway") };
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
-    let scene = Scene { state: &state, reports: &reports };
+    let scene = ClusterSnapshot { state: &state, reports: &reports };
     let turns = forecast::restart(scene, &world.hosts[at].name, &order);
     turns.map(|t| t.change).map_err(|e| (e.code(), e.to_string()))
 }
@@ -158,8 +158,8 @@ fn failover(world: &mut World, at: At, line: &ScenarioLine, to: Option<NodeId>) 
     let accept_loss = dead.map_err(|e| e.to_string())?;
     let (state, reports) = (world.seen_by(at).clone(), reports(world, at));
     let by = world.hosts[at].name.clone();
-    let asked = Asked { by, term: state.ctl.term.next(), to, accept_loss };
-    let scene = Scene { state: &state, reports: &reports };
+    let asked = FailoverRequest { by, term: state.ctl.term.next(), to, accept_loss };
+    let scene = ClusterSnapshot { state: &state, reports: &reports };
     let forecast = forecast::failover(scene, &asked);
     Ok(forecast.map_err(|e| (e.code(), e.to_string())).map(|f| {
         world.said = f.to_string();

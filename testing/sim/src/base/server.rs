@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cluster::report::{Progress, ServerState};
-use cluster::{Lineage, MemberId, Rule, Term, Timeline};
+use cluster::{Lineage, MemberId, SyncRule, Term, Timeline};
 
 use super::clock::Us;
 use super::network::At;
@@ -23,7 +23,7 @@ pub enum Names {
     #[default]
     Placeholder,
     /// The agreed rule; that of the leader alone is the empty string.
-    Set(Rule),
+    Set(SyncRule),
 }
 
 impl Names {
@@ -35,7 +35,7 @@ impl Names {
 
     /// The rule, if it is one that names somebody.
     #[must_use]
-    pub fn rule(&self) -> Option<&Rule> {
+    pub fn rule(&self) -> Option<&SyncRule> {
         match self {
             Names::Set(rule) if !rule.is_leader_only() => Some(rule),
             Names::Set(_) | Names::Placeholder => None,

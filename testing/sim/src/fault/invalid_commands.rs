@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Addresses, Ballot, Change, Kind, Member, MemberState, Registration, Trigger};
 use cluster::state::Phase;
-use cluster::{ClusterState, Lsn, MemberId, NodeId, Rule, Settings, Term, Timeline};
+use cluster::{ClusterState, Lsn, MemberId, NodeId, Settings, SyncRule, Term, Timeline};
 
 use crate::actor::operator::CROWD;
 use crate::base::rng::Rng;
@@ -98,7 +98,7 @@ fn elections(s: &ClusterState, all: &mut Vec<Request>) {
     let ballot = |leader: MemberId, tli| Ballot {
         term: s.ctl.term,
         leader,
-        rule: Rule::leader_only(),
+        rule: SyncRule::leader_only(),
         parent_tli: Timeline(1),
         tli: Timeline(tli),
         evidence: vec![],

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use cluster::command::{Addresses, Ballot, Change, Evidence, Kind, MemberState, Registration, Trigger};
 use cluster::state::Phase;
-use cluster::{MemberId, NodeId, Rule, Settings, Timeline};
+use cluster::{MemberId, NodeId, Settings, SyncRule, Timeline};
 
 use super::{Fault, last, span_text};
 use crate::actor::operator::{fresh, join};
@@ -85,8 +85,8 @@ fn ask_some(world: &mut World, number: u64) -> Result<(), String> {
 fn spoil(world: &mut World, rng: &mut Rng) {
     let at = rng.below(world.hosts.len() as u64) as At;
     let Change::Elect(ballot) = elect(world, rng, at) else { return };
-    let own = Rule::new(BTreeSet::from([ballot.leader.clone()]), 1);
-    let own = Ballot { rule: own.unwrap_or_else(|_| Rule::leader_only()), ..ballot.clone() };
+    let own = SyncRule::new(BTreeSet::from([ballot.leader.clone()]), 1);
+    let own = Ballot { rule: own.unwrap_or_else(|_| SyncRule::leader_only()), ..ballot.clone() };
     let elsewhere = Ballot { parent_tli: Timeline(ballot.parent_tli.0 + 1000), ..ballot };
     let by = world.hosts[at].name.clone();
     super::invalid_commands::refused(world, &by, Change::Elect(own));
@@ -167,10 +167,10 @@ fn trigger(world: &World, rng: &mut Rng, member: &MemberId, by: BTreeSet<NodeId>
     }
 }
 
-fn rule(rng: &mut Rng, ids: &[MemberId]) -> Rule {
+fn rule(rng: &mut Rng, ids: &[MemberId]) -> SyncRule {
     let standbys: BTreeSet<MemberId> = ids.iter().filter(|_| rng.chance(500)).cloned().collect();
     let acks = rng.below(standbys.len() as u64 + 1) as u32;
-    Rule::new(standbys, acks).unwrap_or_else(|_| Rule::leader_only())
+    SyncRule::new(standbys, acks).unwrap_or_else(|_| SyncRule::leader_only())
 }
 
 /// An election on some of what one agent has heard.

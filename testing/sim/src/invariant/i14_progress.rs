@@ -80,7 +80,7 @@ fn heard(world: &World, old: &ClusterState, proposer: &NodeId, by: &BTreeSet<Nod
     let now = host.clock.local(world.now);
     let view = host.agent.controller.view(now, 0);
     let suspicion_ms = old.settings.timing.suspicion_ms;
-    let says = |node: &NodeId, heard: &failover::view::Heard| {
+    let says = |node: &NodeId, heard: &failover::PeerReport| {
         let seat = old.members.get(node).is_some_and(Member::has_seat);
         let asked = !host.ghost.asked.is_empty();
         let before = host.ghost.asked.iter().all(|(since, until)| heard.at >= *since && heard.at < *until);

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster::command::{Ballot, Change, Evidence, Kind, MemberState, Registration, Trigger};
-use cluster::local::Promoting;
+use cluster::election_state::Promoting;
 use cluster::report::ServerState;
-use cluster::{Durability, MemberId, NodeId, Position, Rule, Settings, Term, Timeline};
-use failover::rules::next_towards;
+use cluster::{Durability, MemberId, NodeId, Position, Settings, SyncRule, Term, Timeline};
+use failover::sync_standbys::next_towards;
 
 use crate::actor::operator::join;
 use crate::base::network::At;
@@ -103,7 +103,7 @@ impl Late<'_> {
             return Ok(());
         }
         let acks = settings.acks.min(standbys.len() as u32);
-        self.rule(&Rule::new(standbys, acks).map_err(|e| e.to_string())?)
+        self.rule(&SyncRule::new(standbys, acks).map_err(|e| e.to_string())?)
     }
 
     /// Promotes, and opens the term.
@@ -157,7 +157,7 @@ impl Late<'_> {
         (host.vows.promise, host.vows.attached, host.vows.sysid) = (term, term, 7);
     }
 
-    fn rule(&mut self, wanted: &Rule) -> Result<(), String> {
+    fn rule(&mut self, wanted: &SyncRule) -> Result<(), String> {
         for _ in 0..8 {
             let current = self.world.truth.newest_rule().cloned().ok_or("no rule")?;
             let Some(rule) = next_towards(&current.rule, wanted) else { break };
@@ -211,7 +211,7 @@ impl Late<'_> {
                 self.data().into_iter().filter(|at| *at != next).map(|at| self.id(at)).collect();
             let acks = self.world.truth.settings.acks.min(standbys.len() as u32);
             if self.world.truth.settings.durability != Durability::Async {
-                self.rule(&Rule::new(standbys, acks).map_err(|e| e.to_string())?)?;
+                self.rule(&SyncRule::new(standbys, acks).map_err(|e| e.to_string())?)?;
             }
         }
         Ok(())
@@ -257,9 +257,9 @@ impl Late<'_> {
                 && settings.durability == Durability::QuorumRelaxed
                 && followers.contains(&self.id(old)));
         let rule = if alone {
-            Rule::leader_only()
+            SyncRule::leader_only()
         } else {
-            Rule::new(followers, acks).map_err(|e| e.to_string())?
+            SyncRule::new(followers, acks).map_err(|e| e.to_string())?
         };
         let (parent_tli, tli) = (mine.lineage.timeline, Timeline(self.world.truth.tli_next));
         Ok((term, Ballot { term, leader: mine.member, evidence, rule, parent_tli, tli }))
@@ -311,7 +311,7 @@ impl Late<'_> {
         if left.is_empty() || current.rule.acks() as usize > left.len() {
             return Ok(());
         }
-        let rule = Rule::new(left, current.rule.acks()).map_err(|e| e.to_string())?;
+        let rule = SyncRule::new(left, current.rule.acks()).map_err(|e| e.to_string())?;
         let agreed_by = BTreeSet::from([gone.node]);
         self.ask(self.leader, Change::RuleBegin { term: self.term, from_sub: current.sub, rule, agreed_by })
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cluster::command::Kind;
 use cluster::report::{Recruited, ServerState, WalTrust};
-use cluster::{NodeId, Term, Time, Vows};
-use failover::facts::Facts;
+use cluster::{ElectionState, NodeId, Term, Time};
+use failover::Facts;
 use failover::{Controller, Event};
 
 use super::action::RunningAction;
@@ -60,7 +60,7 @@ pub struct Agent {
 impl Agent {
     /// Thinks anew, knowing `vows`. Each life has a number of its own, or others would take
     /// what it says for old news of an earlier one (the real agent's is drawn).
-    pub(crate) fn begin_life(&mut self, name: &NodeId, kind: Kind, life: u32, vows: Vows) {
+    pub(crate) fn begin_life(&mut self, name: &NodeId, kind: Kind, life: u32, vows: ElectionState) {
         self.life = life;
         self.controller = Controller::new(Facts::new(name.clone(), u64::from(life), kind, vows));
     }
@@ -125,7 +125,7 @@ pub struct Host {
     /// Its disk.
     pub disk: Disk,
     /// What its agent has on that disk.
-    pub vows: Vows,
+    pub vows: ElectionState,
     /// Its agent.
     pub agent: Agent,
     /// Its guard.
@@ -144,7 +144,7 @@ impl Host {
     /// A host with nothing on its disk, its agent just started.
     #[must_use]
     pub fn new(name: NodeId, kind: Kind) -> Host {
-        let vows = Vows::default();
+        let vows = ElectionState::default();
         let facts = Facts::new(name.clone(), 1, kind, vows.clone());
         let agent = Agent {
             controller: Controller::new(facts),

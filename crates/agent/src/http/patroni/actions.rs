@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::upkeep::RestartBody;
-use api::verbs::{FailoverBody, Problem, SwitchoverBody};
+use api::operations::RestartBody;
+use api::requests::{FailoverBody, Problem, SwitchoverBody};
 use axum::body::{Bytes, to_bytes};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;

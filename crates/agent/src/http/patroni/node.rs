@@ -103,7 +103,7 @@ impl LocalNode {
         let state = &self.snapshot.state;
         let id = state.members.get(node).map(|m| MemberId::new(node.clone(), m.incarnation));
         let rule = state.own_rules().map(|r| &r.rule).min_by_key(|r| r.acks());
-        let waits = |r: &&cluster::Rule| r.acks() > 0 && id.as_ref().is_some_and(|id| r.names(id));
+        let waits = |r: &&cluster::SyncRule| r.acks() > 0 && id.as_ref().is_some_and(|id| r.names(id));
         match rule.filter(waits) {
             None => SyncRole::Never,
             Some(r) if r.acks() as usize == r.standbys().len() => SyncRole::Always,

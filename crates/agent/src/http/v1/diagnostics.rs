@@ -7,20 +7,20 @@
 
 use std::time::Duration;
 
-use api::checkup::{Checkup, HbaLine, Login, Unchecked, shell_word};
-use api::{HostConfig, host_config};
+use api::checkup::{Checkup, HbaFileRule, Login, Unchecked, shell_word};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use cluster::command::Kind;
 use cluster::{ClusterState, MemberId};
+use host_config::HostConfig;
 use os::is_loopback;
 use peers::{Authorities, Identity, identity};
 use postgres::roles::{REPLICATION, REWIND, SUPERUSER};
 use postgres::secrets::Password;
 use postgres::witness::Replication;
-use postgres::{Error, Programs, RunAs, Secrets, checkup as server};
+use postgres::{Error, Programs, RunAs, Secrets, diagnostics as server};
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -98,7 +98,7 @@ async fn examine(api: ApiState) -> Option<Checkup> {
 }
 
 fn listens_on_loopback(config: &HostConfig) -> bool {
-    api::host_config::each(&config.listen.api).all(|address| {
+    host_config::each(&config.listen.api).all(|address| {
         address.starts_with("localhost:")
             || address.parse().is_ok_and(|a: std::net::SocketAddr| a.ip().is_loopback())
     })
@@ -165,7 +165,7 @@ async fn own_server(config: HostConfig, postgres: host_config::Postgres, lines: 
         let beyond = postgres.listen.iter().any(|a| !is_loopback(a));
         let foreign = server::foreign_hba(&dir, beyond, &lines, RunAs::for_server()?)?;
         let file = server::hba_file(&dir).display().to_string();
-        let hba = foreign.into_iter().map(|(line, rule)| HbaLine { file: file.clone(), line, rule });
+        let hba = foreign.into_iter().map(|(line, rule)| HbaFileRule { file: file.clone(), line, rule });
         let psql = format!(
             "{} -X -v ON_ERROR_STOP=1 -h {} -p {} -U {SUPERUSER}",
             shell_word(&programs.path("psql").display().to_string()),

@@ -5,15 +5,16 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use api::HostConfig;
-use api::verbs::{Ability, Done, Fault, FaultBody, Notice};
+use api::requests::{Ability, Done, Fault, FaultBody, Notice};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use guard::fault::{disk, network};
+use guard::cgroup::throttle;
+use guard::fault::network;
 use guard::protocol::{Fault as GuardFault, Order};
+use host_config::HostConfig;
 use tokio::time::Instant;
 
 use crate::base::paths;
@@ -149,7 +150,7 @@ fn why_not(config: &HostConfig, fault: Fault) -> Option<String> {
         Fault::FreezeAgent | Fault::KillAgent | Fault::KillNode => None,
         Fault::FreezePostmaster | Fault::KillPostmaster => serverless(),
         Fault::CutNetwork => network::why_not(&config.address, api_port(config)),
-        Fault::SlowDisk => serverless().or_else(|| disk::why_not(&paths::pgdata(config))),
+        Fault::SlowDisk => serverless().or_else(|| throttle::why_not(&paths::pgdata(config))),
     }
 }
 

@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api::proxies::ProxyStatus;
-use api::verbs::Notice;
+use api::requests::Notice;
 use api::{Client, Status, Vitals};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::State;
@@ -140,7 +140,7 @@ async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
         }
         let client = Client {
             token: api.credentials.read_token(),
-            trust: api.config.trust(),
+            trust: api::Trust::of_host(&api.config),
             ..Client::of(format!("http://{}", member.addresses.api))
         };
         asked.spawn(async move {

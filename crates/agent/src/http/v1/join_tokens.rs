@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use cluster::NodeId;
-use cluster::command::{Change, Kind, Member, MemberState, Registration, Tags, Ticket};
+use cluster::command::{Change, Invitation, Kind, Member, MemberState, Registration, Tags};
 use peers::{Authorities, identity};
 
 use crate::base::clock;
@@ -65,7 +65,7 @@ pub(crate) async fn invite(State(api): State<ApiState>, Path(node): Path<String>
     let cluster = api.config.cluster.clone();
     let token = Token { cluster, name: name.clone(), ask: ask(&api), authority, secret };
     let until_ms = clock::unix_ms() + TOKEN_LIFE_MS;
-    let ticket = Ticket { sha256: token.sha256(), until_ms };
+    let ticket = Invitation { sha256: token.sha256(), until_ms };
     submit(&api, Change::Invite { node: name.clone(), ticket }).await?;
     Ok(Json(Invited { name, token: token.reveal(), until_ms }).into_response())
 }

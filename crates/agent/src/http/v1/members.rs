@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use api::host_config::check_address;
-use api::verbs::MemberBody;
+use api::requests::MemberBody;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -13,6 +12,7 @@ use axum::response::Response;
 use cluster::NodeId;
 use cluster::command::{Addresses, Change, Kind};
 use failover::forecast;
+use host_config::check_address;
 use postgres::unlogged::Unlogged;
 use tokio::time::timeout;
 

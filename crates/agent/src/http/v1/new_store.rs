@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::verbs::FoundingBody;
+use api::requests::NewStoreBody;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use cluster::{Lsn, NodeId};
-use failover::forecast::{self, Unfounded};
+use failover::forecast::{self, NewStoreError};
 
 use crate::base::clock;
 use crate::base::random::random_number;
@@ -23,16 +23,16 @@ use crate::membership::force_new_store;
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
 pub(crate) async fn found(State(api): State<ApiState>, bytes: Bytes) -> Answer {
-    let asked: FoundingBody = body(&bytes)?;
+    let asked: NewStoreBody = body(&bytes)?;
     let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();
     let named = Some(&named).filter(|n| !asked.dry_run || !n.is_empty());
     let voters = api.store.health().voters;
     let asked_for = forecast::NewStore { by: &api.config.name, at_ms: clock::unix_ms(), id: random_number() };
     let foretold = forecast::founding(snapshot.scene(), &asked_for, &voters, named);
-    let refused = |e: Unfounded| {
+    let refused = |e: NewStoreError| {
         // The client then asks the next agent by itself.
-        let newer = matches!(e, Unfounded::Newer { .. });
+        let newer = matches!(e, NewStoreError::Newer { .. });
         let status = if newer { StatusCode::MISDIRECTED_REQUEST } else { StatusCode::CONFLICT };
         problem(status, e.code(), &e.to_string(), &e.advice())
     };

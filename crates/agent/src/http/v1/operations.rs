@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api::upkeep::{MaintenanceBody, RestartBody, WhenBody};
+use api::operations::{MaintenanceBody, RestartBody, WhenBody};
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -12,7 +12,7 @@ use cluster::command::{Change, Command};
 use cluster::plan::Task;
 use cluster::policy::{leader_goes_first, way_of_limit};
 use cluster::{ClusterState, NodeId, Refused};
-use failover::forecast::{self, Order, Turns, Unwise};
+use failover::forecast::{self, ForecastError, RestartPlan, RestartRequest};
 
 use super::members::unlogged_rows;
 use crate::base::clock;
@@ -68,7 +68,7 @@ pub(crate) async fn restart(State(api): State<ApiState>, bytes: Bytes) -> Answer
         async { if dry_run { unlogged_rows(&api).await } else { None } }
     );
     let leader_first = falls || keeps_slot;
-    let (snapshot, order) = (api.shared.aged(), Order { nodes, leader_first, anyway });
+    let (snapshot, order) = (api.shared.aged(), RestartRequest { nodes, leader_first, anyway });
     let turns = forecast::restart(snapshot.scene(), &api.config.name, &order).map_err(unwise)?;
     let said = foretold(&snapshot.state, &turns);
     if dry_run {
@@ -109,7 +109,7 @@ fn would_be_lost(rows: Option<String>) -> String {
     rows.map(|rows| format!("; it would discard {rows}")).unwrap_or_default()
 }
 
-fn foretold(state: &ClusterState, turns: &Turns) -> String {
+fn foretold(state: &ClusterState, turns: &RestartPlan) -> String {
     let names = |all: &[NodeId]| all.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ");
     let mut said = names(&turns.order);
     if turns.order.len() > 1 {
@@ -200,7 +200,7 @@ pub(crate) async fn maintenance(
 }
 
 /// Whether another has to take over first.
-async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Unwise> {
+async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, ForecastError> {
     let snapshot = api.shared.aged();
     let me = &api.config.name;
     if on && forecast::maintenance(snapshot.scene(), node)? {

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use api::verbs::FailoverBody;
+use api::requests::FailoverBody;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use cluster::command::Change;
-use cluster::rds::seen::Panel;
+use cluster::rds::Observers;
 use cluster::rds::step::Step;
 use cluster::state::Phase;
 use cluster::{ClusterState, Refused, Term};
@@ -42,7 +42,7 @@ pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request,
     }
 }
 
-pub(crate) async fn failover(api: &ApiState, panel: &Panel<'_>, asked: FailoverBody) -> Answer {
+pub(crate) async fn failover(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));

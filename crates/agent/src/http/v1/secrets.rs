@@ -14,7 +14,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::state::Phase;
 use cluster::{ClusterState, NodeId};
-use postgres::perform::Superuser;
+use postgres::Superuser;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

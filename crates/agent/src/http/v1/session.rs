@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::verbs::Done;
+use api::requests::Done;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};

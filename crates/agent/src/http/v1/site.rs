@@ -7,22 +7,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::host_config::host_port;
 use api::standby::{FollowBody, LOSES, Link, LinkBody, PromoteBody};
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use cluster::command::StandbyChange;
 use cluster::command::{Change, Command, Kind};
-use cluster::standby::{Look, Source, Step};
+use cluster::standby_cluster::{Source, SourceProbe};
 use cluster::state::Phase;
 use cluster::{ClusterState, Settings, Timeline};
 use failover::forecast::ALIVE_MS;
-use failover::standby::forecast::{self, Objection};
-use postgres::perform::split_address;
+use failover::standby_cluster::forecast::{self, StandbyError};
+use host_config::host_port;
 use postgres::roles;
 use postgres::secrets::Password;
+use postgres::split_address;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -41,7 +42,7 @@ fn refuse(code: &str, what: &str, advice: &str) -> Response {
     problem(StatusCode::CONFLICT, code, what, &format!("Nothing was changed. {advice}"))
 }
 
-fn objected(why: Objection) -> Response {
+fn objected(why: StandbyError) -> Response {
     refuse(why.code, &why.what, why.advice)
 }
 
@@ -136,7 +137,7 @@ pub(crate) async fn follow(State(api): State<ApiState>, bytes: Bytes) -> Answer 
     };
     standby_cluster::check(&link).map_err(unfit)?;
     let change = |rewinds_below| {
-        Change::Standby(Step::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
+        Change::Standby(StandbyChange::Follow { term: state.ctl.term, source: source.clone(), rewinds_below })
     };
     let judged = state.apply(&Command { at_ms: 0, by: api.config.name.clone(), change: change(Timeline(0)) });
     judged.map_err(|e| refuse(e.code(), &e.to_string(), "'tanist status' shows how things are"))?;
@@ -188,16 +189,17 @@ pub(crate) async fn promote(State(api): State<ApiState>, bytes: Bytes) -> Answer
         return Err(refuse(LOSES, &loss, "--yes accepts that"));
     }
     let term = state.ctl.term;
-    let state = submit(&api, Change::Standby(Step::Promote { term, order })).await.map_err(|answer| {
-        if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
-            return answer;
-        }
-        refuse(
-            "TAN0698",
-            "another 'site promote' or 'site follow' came first",
-            "'tanist status' shows what came of it",
-        )
-    })?;
+    let state =
+        submit(&api, Change::Standby(StandbyChange::Promote { term, order })).await.map_err(|answer| {
+            if answer.status() != StatusCode::CONFLICT || api.store.watch().borrow().ctl.term == term {
+                return answer;
+            }
+            refuse(
+                "TAN0698",
+                "another 'site promote' or 'site follow' came first",
+                "'tanist status' shows what came of it",
+            )
+        })?;
     Ok(done(&state, format!("it is being promoted: {loss}"), false))
 }
 
@@ -206,7 +208,7 @@ async fn look(
     state: &Arc<ClusterState>,
     source: &Source,
     password: &str,
-) -> Result<Look, Response> {
+) -> Result<SourceProbe, Response> {
     let looks = ask_all(api, state, StandbyCall::Look(Box::new(source.clone()), password.to_string())).await;
     if looks.is_empty() {
         return Err(refuse(

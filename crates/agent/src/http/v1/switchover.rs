@@ -2,15 +2,15 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::verbs::{FailoverBody, SwitchoverBody};
+use api::requests::{FailoverBody, SwitchoverBody};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use cluster::Term;
 use cluster::command::{Change, Command};
-use cluster::rds::seen::Panel;
-use failover::forecast::{self, Asked};
+use cluster::rds::Observers;
+use failover::forecast::{self, FailoverRequest};
 
 use super::members::unlogged_rows;
 use crate::base::clock;
@@ -62,10 +62,10 @@ pub(crate) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answe
     has_seat(&api)?;
     let asked: FailoverBody = body(&bytes)?;
     let snapshot = api.shared.snapshot();
-    if let Some(panel) = Panel::of(&snapshot.state, &snapshot.reports) {
+    if let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) {
         return super::rds::failover(&api, &panel, asked).await;
     }
-    let asked_for = Asked {
+    let asked_for = FailoverRequest {
         by: api.config.name.clone(),
         term: asked.term.map_or(snapshot.state.ctl.term, Term).next(),
         to: asked.to,

@@ -2,7 +2,7 @@
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
-use api::verbs::TagsBody;
+use api::requests::TagsBody;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;

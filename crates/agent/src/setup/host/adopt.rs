@@ -13,15 +13,15 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use api::HostConfig;
 use cluster::command::Kind;
 use cluster::{NodeId, Settings};
+use host_config::HostConfig;
 use os::durable;
 use postgres::{NodeDir, Programs, RunAs};
 use wal::control_file::ControlFile;
 
 use super::join::join_beside;
-use super::{HostError, Place, found};
+use super::{HostError, HostLayout, found};
 use crate::security::token::Token;
 
 pub use running::{Running, find};
@@ -89,7 +89,7 @@ impl Running {
     ///
     /// # Errors
     /// `NotToTake`.
-    pub fn check(&self, place: &Place) -> Result<(), HostError> {
+    pub fn check(&self, place: &HostLayout) -> Result<(), HostError> {
         let no = |why: String| no(&self.pgdata, why);
         let programs = Programs::find(&self.bin).map_err(|e| no(e.to_string()))?;
         if programs.differences.major < MAJOR_MIN {
@@ -129,7 +129,7 @@ impl Running {
         })
     }
 
-    fn place(&self, place: &Place) -> Place {
+    fn place(&self, place: &HostLayout) -> HostLayout {
         let mut place = place.clone();
         (place.pg_bin, place.ports.postgres) = (Some(self.bin.clone()), self.port);
         place
@@ -191,7 +191,7 @@ impl Running {
 /// In one sentence; `HalfTaken` where it was begun.
 pub fn adopt(
     running: &Running,
-    place: &Place,
+    place: &HostLayout,
     cluster: &str,
     name: &NodeId,
     first: &Settings,
@@ -213,7 +213,7 @@ pub fn adopt(
 /// In one sentence; `HalfTaken` where it was begun.
 pub async fn join(
     running: &Running,
-    place: &Place,
+    place: &HostLayout,
     token: &Token,
 ) -> Result<(HostConfig, PathBuf), HostError> {
     if !running.standby {

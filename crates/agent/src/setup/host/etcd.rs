@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::store_config::{Kind, Store};
+use host_config::store::{Kind, Store};
 
 use super::HostError;
 use crate::membership::open_store::access;

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use api::HostConfig;
 use cluster::NodeId;
 use cluster::command::{Addresses, Kind};
+use host_config::HostConfig;
 use peers::{Authorities, PeersError, certs, welcome};
 use postgres::Secrets;
 use wal::control_file::ControlFile;
 
-use super::{CONFIG, HostError, Place, SharedFiles, bind_free_ports, bind_ports, settle};
+use super::{CONFIG, HostError, HostLayout, SharedFiles, bind_free_ports, bind_ports, settle};
 use crate::base::paths;
 use crate::membership::admit::{AdmitRequest, Answer, Welcome};
 use crate::membership::bootstrap;
@@ -19,14 +19,14 @@ use crate::security::token::Token;
 ///
 /// # Errors
 /// In one sentence; nothing is written then, unless a disk failed midway.
-pub async fn join(place: &Place, token: &Token) -> Result<(HostConfig, PathBuf), HostError> {
+pub async fn join(place: &HostLayout, token: &Token) -> Result<(HostConfig, PathBuf), HostError> {
     join_beside(place, token, None).await
 }
 
 /// The same with the data of a server that still listens on the port of `brings`: the cluster's own, by
 /// its system identifier.
 pub(super) async fn join_beside(
-    place: &Place,
+    place: &HostLayout,
     token: &Token,
     brings: Option<(u16, u64)>,
 ) -> Result<(HostConfig, PathBuf), HostError> {

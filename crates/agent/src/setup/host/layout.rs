@@ -3,11 +3,11 @@
 use std::net::{IpAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 
-use api::HostConfig;
-use api::host_config::{self, Hooks, Listen, Postgres, ProxyPorts, Tls, host_port};
-use api::store_config::Store;
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
+use host_config::HostConfig;
+use host_config::store::Store;
+use host_config::{Hooks, Listen, Postgres, ProxyPorts, Tls, host_port};
 
 use super::{CONFIG, HostError};
 
@@ -34,7 +34,7 @@ impl Default for Ports {
 
 /// What an operator says of a new host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct HostLayout {
     /// Under which others reach it: a name, or an address.
     pub address: String,
     /// For configuration, certificates and the API's token.
@@ -68,7 +68,7 @@ fn is_everywhere(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
-impl Place {
+impl HostLayout {
     /// Refuses where anything of an earlier life is.
     pub(super) fn must_be_free(&self) -> Result<(), HostError> {
         let left = [self.dir.join(CONFIG), self.data_dir.join("store")];
@@ -145,7 +145,7 @@ impl Place {
             allow_drills: false,
             traces: None,
             hooks: Hooks::default(),
-            replica: api::replica::Replica::default(),
+            replica: host_config::replica::Replica::default(),
             virtual_ip: None,
             zone: self.zone.clone(),
             priority: 0,

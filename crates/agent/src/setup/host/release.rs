@@ -14,8 +14,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::HostConfig;
 use guard::LOCK_FILE;
+use host_config::HostConfig;
 use os::durable;
 use rustix::process::{Pid, Signal, kill_process};
 

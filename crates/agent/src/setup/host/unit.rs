@@ -5,8 +5,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use api::HostConfig;
 use guard::unit::drop_in;
+use host_config::HostConfig;
 
 use super::HostError;
 
@@ -74,7 +74,7 @@ fn plain(path: &Path) -> Result<&str, HostError> {
 /// `Unit`.
 pub fn check(name: &str, pgdata: Option<&Path>) -> Result<(), HostError> {
     let no = |why: &str| HostError::Unit(format!("PostgreSQL can't run in '{name}': {why}"));
-    api::host_config::check_unit(name).map_err(no)?;
+    host_config::check_unit(name).map_err(no)?;
     if !is_booted() || postgres::RunAs::current().uid != 0 {
         return Err(no("that takes systemd, and root"));
     }

@@ -115,7 +115,7 @@ fn last(state: &ClusterState) -> Option<Change<'_>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster::{Lsn, MemberId, Position, Rule, Timeline};
+    use cluster::{Lsn, MemberId, Position, SyncRule, Timeline};
 
     /// What is told of a history of these events, a second apart.
     fn told(events: Vec<(u64, Reason)>) -> Vec<(&'static str, u64)> {
@@ -134,7 +134,7 @@ mod tests {
         let asked = |to: Option<&str>| Reason::SwitchoverAsked { to: to.map(node), at_ms: None };
         let leader = MemberId::new(node("n1"), 1);
         let trigger = Trigger::HandedOver { leader, term: Term(1) };
-        let (position, rule) = (Position::new(Term(1), Lsn(9)), Rule::leader_only());
+        let (position, rule) = (Position::new(Term(1), Lsn(9)), SyncRule::leader_only());
         let leader = node("n2");
         let elected =
             Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: true };

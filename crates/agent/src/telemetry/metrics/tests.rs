@@ -7,7 +7,7 @@ use api::vitals::{Disk, Server, Slot, Stream};
 use cluster::command::{Kind, Member, MemberState, Trigger};
 use cluster::report::{Leading, Report, StandbyProgress};
 use cluster::state::{Event, Phase};
-use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, Rule, Term, Timeline};
+use cluster::{ActiveRule, ClusterState, Lsn, MemberId, NodeId, Position, Reason, SyncRule, Term, Timeline};
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn history() -> Vec<Reason> {
     let by = BTreeSet::from([node("n2"), node("n3")]);
     let trigger = Trigger::Missed { by, silent_ms: 520 };
     let position = Position::new(Term(1), Lsn(90));
-    let (leader, rule) = (node("n2"), Rule::leader_only());
+    let (leader, rule) = (node("n2"), SyncRule::leader_only());
     vec![
         Reason::TermBegan { trigger, old_leader: Some(node("n1")) },
         Reason::Elected { leader: leader.clone(), position, evidence: Vec::new(), rule, planned: false },
@@ -42,7 +42,7 @@ fn state() -> ClusterState {
         state.members.insert(NodeId::new(name).unwrap(), member);
     }
     (state.ctl.term, state.ctl.phase, state.ctl.leader) = (Term(2), Phase::Open, Some(id("n2")));
-    let rule = Rule::new(BTreeSet::from([id("n1"), id("n3")]), 1).unwrap();
+    let rule = SyncRule::new(BTreeSet::from([id("n1"), id("n3")]), 1).unwrap();
     let mode = state.settings.durability;
     state.rules.push(ActiveRule { term: Term(2), leader: id("n2"), sub: 1, rule, mode });
     let event = |(i, reason): (usize, Reason)| {

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use api::Client;
 use api::settings::Document;
-use api::{Client, HostConfig};
+use host_config::HostConfig;
 
 use crate::client::current_status;
 use crate::patroni::export::render;

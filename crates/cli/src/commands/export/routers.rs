@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 use api::{Client, Status};
-use neighbours::haproxy::{Check, Doors};
+use neighbours::haproxy::{Check, Listeners};
 use neighbours::libpq::{Want, strings};
 use neighbours::{Address, Server};
 use serde_json::json;
@@ -103,7 +103,7 @@ pub async fn haproxy(client: &Client, args: &HaproxyArgs, json: bool) -> Result<
             deaf.join(", ")
         );
     }
-    let doors = Doors { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
+    let doors = Listeners { write: args.write.clone(), read: args.read.clone(), socket: args.socket.clone() };
     let text = neighbours::haproxy::config(&status.cluster, &servers, &check, &doors)
         .map_err(|why| unwritable(&why))?;
     Ok(if json { serde_json::to_string(&text)? } else { text })

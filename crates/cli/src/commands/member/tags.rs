@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::verbs::TagsBody;
+use api::requests::TagsBody;
 
 /// Longest delay that can be written: a hundred days.
 const DELAY_MAX_S: u32 = 100 * 86_400;

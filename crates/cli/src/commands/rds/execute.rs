@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use cluster::rds::seen::NOT_FOUND;
-use cluster::rds::step::Deed;
+use cluster::rds::observation::NOT_FOUND;
+use cluster::rds::step::RdsAction;
 use failover::rds::events::Stage;
 use failover::rds::status::is_settled;
 use rds::{Aws, Error};
@@ -70,7 +70,9 @@ pub async fn execute(
     let mut states = Vec::new();
     let said = match (options.dry_run, options.no_wait) {
         (true, _) => "Nothing was changed".to_string(),
-        (false, true) if plan.is_begun && matches!(plan.order.deed, Deed::Promote(_) | Deed::FailOver) => {
+        (false, true)
+            if plan.is_begun && matches!(plan.order.deed, RdsAction::Promote(_) | RdsAction::FailOver) =>
+        {
             bail!(
                 "TAN0906: nothing was ordered, and RDS does not say what it is busy with. Without --no-wait that is found out"
             )
@@ -87,14 +89,16 @@ pub async fn execute(
 }
 
 /// Its name, what shows that it is done, and the usual limit in minutes.
-fn expected(deed: &Deed) -> (&'static str, &'static str, u64) {
+fn expected(deed: &RdsAction) -> (&'static str, &'static str, u64) {
     match deed {
-        Deed::Create(..) => ("creation", "available replica", 120),
-        Deed::Promote(_) => ("promotion", "available instance without a source", 30),
-        Deed::Delete => ("deletion", "end of it", 30),
-        Deed::FailOver => ("reboot", "zone change", 5),
-        Deed::FailOverCluster(_) => ("failover", "new writer", 5),
-        Deed::MultiAz(_) | Deed::Isolate(_) | Deed::Rename(_) | Deed::Stop => ("change", "end of it", 120),
+        RdsAction::Create(..) => ("creation", "available replica", 120),
+        RdsAction::Promote(_) => ("promotion", "available instance without a source", 30),
+        RdsAction::Delete => ("deletion", "end of it", 30),
+        RdsAction::FailOver => ("reboot", "zone change", 5),
+        RdsAction::FailOverCluster(_) => ("failover", "new writer", 5),
+        RdsAction::MultiAz(_) | RdsAction::Isolate(_) | RdsAction::Rename(_) | RdsAction::Stop => {
+            ("change", "end of it", 120)
+        }
     }
 }
 
@@ -114,8 +118,8 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
                 .any(|word| state.starts_with(word));
             // What RDS was busy with was something else.
             let was_other = state == RECOVERED
-                || plan.is_begun && is_settled(&state) && matches!(plan.order.deed, Deed::Promote(_));
-            if done.is_some() || was_other || has_failed && plan.order.deed != Deed::Delete {
+                || plan.is_begun && is_settled(&state) && matches!(plan.order.deed, RdsAction::Promote(_));
+            if done.is_some() || was_other || has_failed && plan.order.deed != RdsAction::Delete {
                 return done;
             }
             sleep((began.elapsed() / 10).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
@@ -149,7 +153,7 @@ async fn wait(aws: &Aws, plan: &Plan, limit: Option<Duration>, states: &mut Vec<
 /// RDS's state, and what to say if it is done.
 async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error> {
     let (id, deed) = (&plan.order.id, &plan.order.deed);
-    if let Deed::FailOverCluster(to) = deed {
+    if let RdsAction::FailOverCluster(to) = deed {
         let now = aws.cluster(id).await?;
         let has_moved =
             if to.is_some() { now.writer == *to } else { now.writer != plan.from || plan.is_begun };
@@ -159,28 +163,30 @@ async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
     let now = match aws.instance(id).await {
         // A new one may be unknown for a moment.
         Err(why) if why.is_not_found() => {
-            return Ok((NOT_FOUND.into(), (*deed == Deed::Delete).then(|| format!("{id} is deleted"))));
+            return Ok((NOT_FOUND.into(), (*deed == RdsAction::Delete).then(|| format!("{id} is deleted"))));
         }
         found => found?,
     };
     let (shape, address) = (&now.instance.shape, &now.instance.address);
     let done = match deed {
         _ if !is_settled(&now.status) => None,
-        Deed::Create(..) if now.status == "available" => Some(format!("{id} is available, at {address}")),
-        Deed::Create(..) => {
+        RdsAction::Create(..) if now.status == "available" => {
+            Some(format!("{id} is available, at {address}"))
+        }
+        RdsAction::Create(..) => {
             Some(format!("{id} can be used at {address}; its status is still '{}'", now.status))
         }
-        Deed::Promote(_) => {
+        RdsAction::Promote(_) => {
             now.source.is_none().then(|| format!("{id} is a primary of its own, at {address}"))
         }
-        Deed::MultiAz(on) if shape.multi_az == *on && now.pending_multi_az.is_none() => {
+        RdsAction::MultiAz(on) if shape.multi_az == *on && now.pending_multi_az.is_none() => {
             Some(format!("{id} is {}Multi-AZ", if *on { "" } else { "not " }))
         }
         // After an earlier failover, it may be the zone of that one which shows now.
-        Deed::FailOver if shape.zone != plan.from && [0, u64::MAX].contains(&plan.after_ms) => {
+        RdsAction::FailOver if shape.zone != plan.from && [0, u64::MAX].contains(&plan.after_ms) => {
             shape.zone.as_ref().map(|zone| format!("{id} has failed over to {zone}"))
         }
-        Deed::FailOver => {
+        RdsAction::FailOver => {
             let events = aws.events(&id.region, Some(&id.name), RECENT).await.unwrap_or_default();
             let has = |stage| {
                 events.iter().any(|e| e.at_ms > plan.after_ms && Stage::of(&e.message) == Some(stage))
@@ -196,12 +202,12 @@ async fn poll(aws: &Aws, plan: &Plan) -> Result<(String, Option<String>), Error>
             }
             is_over.then(|| format!("{id} has failed over, by RDS's events; its new zone may show later"))
         }
-        Deed::MultiAz(_)
-        | Deed::Delete
-        | Deed::FailOverCluster(_)
-        | Deed::Isolate(_)
-        | Deed::Rename(_)
-        | Deed::Stop => None,
+        RdsAction::MultiAz(_)
+        | RdsAction::Delete
+        | RdsAction::FailOverCluster(_)
+        | RdsAction::Isolate(_)
+        | RdsAction::Rename(_)
+        | RdsAction::Stop => None,
     };
     Ok((now.status, done))
 }

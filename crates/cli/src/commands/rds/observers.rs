@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use api::Client;
-use api::verbs::Done;
+use api::requests::Done;
 use cluster::rds::{Fleet, InstanceId, Policy};
 use rds::Aws;
 use rds::probe::Login;

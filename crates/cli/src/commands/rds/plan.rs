@@ -3,8 +3,8 @@
 //! Nothing is remembered between two runs: that an operation is under way, or done, is read from RDS.
 
 use anyhow::{Result, anyhow};
-use cluster::rds::seen::Description;
-use cluster::rds::step::{Deed, Order};
+use cluster::rds::observation::Description;
+use cluster::rds::step::{RdsAction, RdsRequest};
 use cluster::rds::{InstanceId, Shape};
 use failover::rds::events::Stage;
 use failover::rds::replica::{creation, exclusion, undescribed};
@@ -18,7 +18,7 @@ use super::status::soon;
 
 /// One change.
 pub struct Plan {
-    pub order: Order,
+    pub order: RdsRequest,
     /// What it costs in time.
     pub time: String,
     /// In data, and in money.
@@ -68,9 +68,9 @@ pub fn unfit(why: String) -> anyhow::Error {
     anyhow!("TAN0905: {why}. Nothing was changed")
 }
 
-fn plan(id: &InstanceId, deed: Deed, is_begun: bool, time: &str, data: &str) -> Plan {
+fn plan(id: &InstanceId, deed: RdsAction, is_begun: bool, time: &str, data: &str) -> Plan {
     Plan {
-        order: Order { id: id.clone(), deed },
+        order: RdsRequest { id: id.clone(), deed },
         time: time.into(),
         data: data.into(),
         is_begun,
@@ -149,7 +149,7 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
     let time = "some minutes, with a reboot that ends its sessions.";
     let Some(source) = &replica.source else {
         if was_promoted(aws, id).await {
-            return Ok(plan(id, Deed::Promote(1), true, time, "it follows nobody any more."));
+            return Ok(plan(id, RdsAction::Promote(1), true, time, "it follows nobody any more."));
         }
         return Err(unfit(format!(
             "{id} is no read replica, or none any more: 'tanist rds replica list' shows them"
@@ -169,7 +169,7 @@ pub async fn promote(aws: &Aws, id: &InstanceId) -> Result<Plan> {
     );
     // RDS does not say what it modifies; if it is something else, the wait ends in that.
     let is_begun = ["modifying", "rebooting"].contains(&replica.status.as_str());
-    Ok(plan(id, Deed::Promote(days), is_begun, time, &data).needing(&replica))
+    Ok(plan(id, RdsAction::Promote(days), is_begun, time, &data).needing(&replica))
 }
 
 /// Of late, by its events, which may be ahead of its description. Those before a deletion are of a namesake.
@@ -195,7 +195,7 @@ pub async fn delete(aws: &Aws, id: &InstanceId) -> Result<Plan> {
     }
     let below = if replica.replicas.is_empty() { "" } else { " Its own replicas follow nobody then." };
     let data = format!("this copy is gone, without a snapshot.{below}");
-    Ok(plan(id, Deed::Delete, is_begun, "some minutes; its sessions end at once.", &data))
+    Ok(plan(id, RdsAction::Delete, is_begun, "some minutes; its sessions end at once.", &data))
 }
 
 pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
@@ -217,7 +217,7 @@ pub async fn multi_az(aws: &Aws, id: &InstanceId, on: bool) -> Result<Plan> {
     } else {
         ""
     };
-    Ok(plan(id, Deed::MultiAz(on), is_begun, &format!("{time}{others}"), data).needing(&now))
+    Ok(plan(id, RdsAction::MultiAz(on), is_begun, &format!("{time}{others}"), data).needing(&now))
 }
 
 pub async fn failover(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan> {
@@ -274,8 +274,8 @@ async fn of_multi_az(aws: &Aws, now: &Description) -> Result<Plan> {
     let current = Stage::current(events.as_deref().unwrap_or_default(), |event| &event.message);
     let is_begun = now.status == "rebooting" || current.is_some_and(|(stage, _)| stage.is_in_progress());
     let time = "no connection for 60 to 120 s as a rule, says Amazon.";
-    let plan =
-        plan(id, Deed::FailOver, is_begun, time, "no commit is lost; open transactions are.").needing(now);
+    let plan = plan(id, RdsAction::FailOver, is_begun, time, "no commit is lost; open transactions are.")
+        .needing(now);
     // Without the events before, none that comes later is known to be new.
     let after_ms = if events.is_ok() { last.map_or(0, |event| event.at_ms) } else { u64::MAX };
     Ok(Plan { from: now.instance.shape.zone.clone(), after_ms, ..plan })
@@ -289,6 +289,6 @@ async fn of_cluster(aws: &Aws, id: &InstanceId, to: Option<&str>) -> Result<Plan
     }
     let time = "no writes for under 35 s as a rule, says Amazon.";
     let plan =
-        plan(id, Deed::FailOverCluster(to), is_begun, time, "no commit is lost; open transactions are.");
+        plan(id, RdsAction::FailOverCluster(to), is_begun, time, "no commit is lost; open transactions are.");
     Ok(Plan { from: now.writer, ..plan })
 }

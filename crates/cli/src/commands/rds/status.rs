@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster::rds::InstanceId;
-use cluster::rds::seen::Description;
+use cluster::rds::observation::Description;
 use failover::rds::replica::exclusion;
 use rds::{Aws, Error};
 use serde::Serialize;

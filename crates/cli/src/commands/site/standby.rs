@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use agent::standby::UNCONFIRMED;
 use anyhow::{Result, anyhow, bail};
+use api::requests::Done;
 use api::standby::{FollowBody, LOSES, Link, LinkBody, NOT_YET, PromoteBody, SourceStatus};
-use api::verbs::Done;
 use api::{Client, ClientError, Status};
 
 use super::POLL_INTERVAL;

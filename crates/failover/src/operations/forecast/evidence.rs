@@ -3,15 +3,15 @@
 use cluster::command::Evidence;
 use cluster::lineage::term_of;
 use cluster::report::{Report, WalTrust};
-use cluster::{ClusterState, Lsn, NodeId, Position, Term, Vows};
+use cluster::{ClusterState, ElectionState, Lsn, NodeId, Position, Term};
 
 use crate::election::ballot::evidence_of;
 use crate::election::wal_trust;
-use crate::state::Scene;
+use crate::state::ClusterSnapshot;
 
 /// The position that the next primary must reach; `None` if the election would have to wait.
 pub(super) fn required_position(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &[Evidence],
 ) -> Option<Position> {
@@ -21,9 +21,9 @@ pub(super) fn required_position(
 
 /// What `member` will report for `term` if it answers as it must: promised,
 /// its ack path cut, and resigned from all that it ever led (C-22).
-pub(super) fn expected_evidence(scene: Scene<'_>, report: &Report, term: Term) -> Evidence {
+pub(super) fn expected_evidence(scene: ClusterSnapshot<'_>, report: &Report, term: Term) -> Evidence {
     let led = scene.state.last_elected(&report.member).unwrap_or_default();
-    let vows = Vows {
+    let vows = ElectionState {
         promise: report.vows.promise.max(term),
         resigned: report.vows.resigned.max(led),
         ..report.vows.clone()

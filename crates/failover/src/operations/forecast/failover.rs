@@ -10,14 +10,14 @@ use cluster::{ClusterState, MemberId, NodeId, Position, Refused, Term, Timeline}
 
 use super::evidence::{expected_evidence, required_position};
 use super::loss::{self, Loss};
-use super::refusal::{Absent, Unwise};
+use super::refusal::{Absent, ForecastError};
 use crate::election::ballot::{best, fit, opening_rule};
 use crate::election::fast_forward::short;
-use crate::state::{ALIVE_MS, HEARD_MS, Scene};
+use crate::state::{ALIVE_MS, ClusterSnapshot, HEARD_MS};
 
 /// A failover, as asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct FailoverRequest {
     /// Through whom.
     pub by: NodeId,
     /// The term that is to begin.
@@ -28,7 +28,7 @@ pub struct Asked {
     pub accept_loss: BTreeSet<NodeId>,
 }
 
-impl Asked {
+impl FailoverRequest {
     /// What is asked of the store for it.
     #[must_use]
     pub fn change(&self) -> Change {
@@ -60,7 +60,7 @@ impl fmt::Display for Forecast {
 ///
 /// # Errors
 /// Why it must not, or could not, be done.
-pub fn failover(scene: Scene<'_>, asked: &Asked) -> Result<Forecast, Unwise> {
+pub fn failover(scene: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<Forecast, ForecastError> {
     let command = |change| Command { at_ms: 0, by: asked.by.clone(), change };
     let after = scene.state.apply(&command(asked.change()))?;
     refuse_minority(scene)?;
@@ -69,7 +69,7 @@ pub fn failover(scene: Scene<'_>, asked: &Asked) -> Result<Forecast, Unwise> {
     let answers = heard.filter(|r| !after.ctl.written_off.contains(&r.member));
     let evidence: Vec<Evidence> = answers.map(|r| expected_evidence(scene, r, asked.term)).collect();
     let needed = required_position(scene, &after, &evidence);
-    let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, &after, &evidence)))?;
+    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(scene, &after, &evidence)))?;
     let evidence = fast_forwarded(scene, &after, evidence, needed);
     let best = chosen(scene, &after, &evidence, needed)?;
     let (leader, base) = (best.member.clone(), best.position.unwrap_or_default());
@@ -88,7 +88,7 @@ pub fn failover(scene: Scene<'_>, asked: &Asked) -> Result<Forecast, Unwise> {
 
 /// Where only one who can't lead has all that is needed, the others fetch it first.
 pub(super) fn fast_forwarded(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     after: &ClusterState,
     mut evidence: Vec<Evidence>,
     needed: Position,
@@ -108,16 +108,20 @@ pub(super) fn fast_forwarded(
 
 /// Asked of a minority, the command would wait in a log, and could be agreed on
 /// when those it declares dead are back: the loss would then be for nothing.
-fn refuse_minority(scene: Scene<'_>) -> Result<(), Unwise> {
+fn refuse_minority(scene: ClusterSnapshot<'_>) -> Result<(), ForecastError> {
     let seats = scene.state.members.iter().filter(|(_, m)| m.has_seat());
     let seats: Vec<&NodeId> = seats.map(|(n, _)| n).collect();
     let heard = seats.iter().filter(|n| scene.age(n).is_some_and(|age| age < HEARD_MS)).count();
-    if heard * 2 > seats.len() { Ok(()) } else { Err(Unwise::NoMajority { heard, seats: seats.len() }) }
+    if heard * 2 > seats.len() {
+        Ok(())
+    } else {
+        Err(ForecastError::NoMajority { heard, seats: seats.len() })
+    }
 }
 
 /// One whose agent speaks and whose copy counts has to be asked, not buried. A
 /// copy that can't be believed (quarantined, being made anew) may be given up.
-fn refuse_living(scene: Scene<'_>, asked: &Asked) -> Result<(), Unwise> {
+fn refuse_living(scene: ClusterSnapshot<'_>, asked: &FailoverRequest) -> Result<(), ForecastError> {
     for node in &asked.accept_loss {
         let Some((report, heard_ms)) = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS) else {
             continue;
@@ -128,7 +132,7 @@ fn refuse_living(scene: Scene<'_>, asked: &Asked) -> Result<(), Unwise> {
         let counts =
             witness || is_valid(scene.state, asked.term, &expected_evidence(scene, report, asked.term));
         if id.as_ref() == Some(&report.member) && needed && counts {
-            return Err(Unwise::Alive { node: node.clone(), heard_ms: *heard_ms });
+            return Err(ForecastError::Alive { node: node.clone(), heard_ms: *heard_ms });
         }
     }
     Ok(())
@@ -140,7 +144,7 @@ fn lives_on(state: &ClusterState, node: &NodeId) -> bool {
 }
 
 /// Who is needed and can't be counted on.
-pub(super) fn absent(scene: Scene<'_>, after: &ClusterState, evidence: &[Evidence]) -> Vec<Absent> {
+pub(super) fn absent(scene: ClusterSnapshot<'_>, after: &ClusterState, evidence: &[Evidence]) -> Vec<Absent> {
     let counts = |m: &MemberId| evidence.iter().any(|e| e.member == *m && is_valid(after, after.ctl.term, e));
     let gone = after.needed().filter(|m| !after.ctl.written_off.contains(*m) && !counts(m));
     let nodes: BTreeSet<NodeId> = gone.map(|m| m.node.clone()).collect();
@@ -149,11 +153,11 @@ pub(super) fn absent(scene: Scene<'_>, after: &ClusterState, evidence: &[Evidenc
 
 /// Who would be elected.
 pub(super) fn chosen<'a>(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &'a [Evidence],
     needed: Position,
-) -> Result<&'a Evidence, Unwise> {
+) -> Result<&'a Evidence, ForecastError> {
     let fits = fit(after, after.ctl.term, evidence, needed, |m| scene.is_heard(m));
     if let Some(node) = after.ctl.preferred.as_ref().filter(|n| !fits.iter().any(|e| e.member.node == **n)) {
         let its = evidence.iter().find(|e| e.member.node == *node);

@@ -8,7 +8,7 @@ use cluster::command::Evidence;
 use cluster::{ClusterState, NodeId};
 
 use super::evidence::{expected_evidence, required_position};
-use crate::state::Scene;
+use crate::state::ClusterSnapshot;
 
 /// What could be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl fmt::Display for Loss {
 
 /// Nothing, if C-3 holds without anybody's being declared dead.
 pub(super) fn of(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     after: &ClusterState,
     evidence: &[Evidence],
     best: &Evidence,

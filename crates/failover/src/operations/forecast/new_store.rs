@@ -12,15 +12,15 @@ use cluster::{ClusterState, Lsn, NodeId, Refused, StoreId, Term};
 use super::evidence::{expected_evidence, required_position};
 use super::failover::{Forecast, absent, chosen, fast_forwarded};
 use super::loss;
-use super::refusal::{Absent, Unwise};
-use crate::state::{ALIVE_MS, Scene};
+use super::refusal::{Absent, ForecastError};
+use crate::state::{ALIVE_MS, ClusterSnapshot};
 
 /// An agent that has run for less has not heard everybody who could be heard.
 const LISTENED_MS: u64 = 5_000;
 
 /// A founding, as foretold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founding {
+pub struct NewStoreForecast {
     /// What would be agreed then.
     pub state: ClusterState,
     /// Who goes on, the founder included.
@@ -44,7 +44,7 @@ pub struct DeadMember {
 
 /// Why no store is founded here.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unfounded {
+pub enum NewStoreError {
     /// There is a majority, or could be.
     Majority {
         /// Voters that are heard, this one included.
@@ -66,18 +66,18 @@ pub enum Unfounded {
     /// Those to be declared dead are others than those that were named.
     Unnamed(BTreeSet<NodeId>),
     /// No leader could come of it.
-    Unwise(Unwise),
+    Unwise(ForecastError),
 }
 
-impl Unfounded {
+impl NewStoreError {
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Unfounded::Majority { .. } | Unfounded::JustStarted => "TAN0654",
-            Unfounded::Newer { .. } => "TAN0655",
-            Unfounded::Unnamed(_) => "TAN0656",
-            Unfounded::Unwise(why) => why.code(),
+            NewStoreError::Majority { .. } | NewStoreError::JustStarted => "TAN0654",
+            NewStoreError::Newer { .. } => "TAN0655",
+            NewStoreError::Unnamed(_) => "TAN0656",
+            NewStoreError::Unwise(why) => why.code(),
         }
     }
 
@@ -85,16 +85,16 @@ impl Unfounded {
     #[must_use]
     pub fn advice(&self) -> String {
         match self {
-            Unfounded::Majority { .. } => {
+            NewStoreError::Majority { .. } => {
                 "Nothing was changed; 'tanist status' shows how things are, and what hinders one that is heard is in its log".into()
             }
-            Unfounded::JustStarted => "Ask again in a few seconds".into(),
-            Unfounded::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
-            Unfounded::Unnamed(dead) => alloc::format!(
+            NewStoreError::JustStarted => "Ask again in a few seconds".into(),
+            NewStoreError::Newer { node, .. } => alloc::format!("Ask the agent of {node}, with --api URL"),
+            NewStoreError::Unnamed(dead) => alloc::format!(
                 "Nothing was changed; if all of these are gone for good: tanist force-new-store --dead {}",
                 list(dead)
             ),
-            Unfounded::Unwise(why) => why.advice(),
+            NewStoreError::Unwise(why) => why.advice(),
         }
     }
 }
@@ -104,45 +104,45 @@ fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
     all.join(",")
 }
 
-impl fmt::Display for Unfounded {
+impl fmt::Display for NewStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unfounded::Majority { heard, voters } => write!(
+            NewStoreError::Majority { heard, voters } => write!(
                 f,
                 "no new store is needed: {} of {voters} voters are heard ({}), which is a majority",
                 heard.len(),
                 list(heard)
             ),
-            Unfounded::JustStarted => {
+            NewStoreError::JustStarted => {
                 f.write_str("this agent has only just started and does not know yet who is there")
             }
-            Unfounded::Newer { node, has, own } => write!(
+            NewStoreError::Newer { node, has, own } => write!(
                 f,
                 "{node} knows of more that was agreed (term {}, revision {}; here: term {}, revision {})",
                 has.0, has.1, own.0, own.1
             ),
-            Unfounded::Unnamed(dead) if dead.is_empty() => {
+            NewStoreError::Unnamed(dead) if dead.is_empty() => {
                 f.write_str("everybody is heard, so nobody is to be declared dead")
             }
-            Unfounded::Unnamed(dead) => write!(
+            NewStoreError::Unnamed(dead) => write!(
                 f,
                 "those who are not heard are {}, and exactly these have to be declared dead",
                 list(dead)
             ),
-            Unfounded::Unwise(why) => why.fmt(f),
+            NewStoreError::Unwise(why) => why.fmt(f),
         }
     }
 }
 
-impl From<Unwise> for Unfounded {
-    fn from(why: Unwise) -> Unfounded {
-        Unfounded::Unwise(why)
+impl From<ForecastError> for NewStoreError {
+    fn from(why: ForecastError) -> NewStoreError {
+        NewStoreError::Unwise(why)
     }
 }
 
-impl From<Refused> for Unfounded {
-    fn from(why: Refused) -> Unfounded {
-        Unfounded::Unwise(why.into())
+impl From<Refused> for NewStoreError {
+    fn from(why: Refused) -> NewStoreError {
+        NewStoreError::Unwise(why.into())
     }
 }
 
@@ -153,7 +153,7 @@ impl fmt::Display for DeadMember {
     }
 }
 
-impl fmt::Display for Founding {
+impl fmt::Display for NewStoreForecast {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = |these: Vec<String>| these.join("; ");
         let generation = self.state.store.generation;
@@ -189,22 +189,22 @@ pub struct NewStore<'a> {
 /// # Errors
 /// Why it must not be done.
 pub fn founding(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     asked: &NewStore<'_>,
     voters: &[u64],
     named: Option<&BTreeSet<NodeId>>,
-) -> Result<Founding, Unfounded> {
+) -> Result<NewStoreForecast, NewStoreError> {
     let (state, me) = (scene.state, asked.by);
     let there = |n: &NodeId| n == me || scene.age(n).is_some_and(|age| age < ALIVE_MS);
     if scene.reports.get(me).is_none_or(|(own, _)| own.up_ms < LISTENED_MS) {
-        return Err(Unfounded::JustStarted);
+        return Err(NewStoreError::JustStarted);
     }
     refuse_majority(state, voters, there)?;
     refuse_older(scene, me, there)?;
     let seated = || state.members.iter().filter(|(_, m)| m.has_seat()).map(|(n, _)| n.clone());
     let (survivors, dead): (BTreeSet<NodeId>, BTreeSet<NodeId>) = seated().partition(there);
     if named.is_some_and(|named| *named != dead) {
-        return Err(Unfounded::Unnamed(dead));
+        return Err(NewStoreError::Unnamed(dead));
     }
     let after = state.refounded(me, &dead, asked.at_ms, asked.id)?;
     let forecast =
@@ -214,7 +214,7 @@ pub fn founding(
         |n: &NodeId| DeadMember { end: end(n), who: Absent { node: n.clone(), heard_ms: scene.age(n) } };
     let may = |s: &ClusterState, n: &NodeId| s.members.get(n).map(|m| (m.leads(), m.acknowledges()));
     let freed = survivors.iter().filter(|n| may(state, n) != may(&after, n)).cloned().collect();
-    Ok(Founding { state: after, survivors, freed, dead: dead.iter().map(gone).collect(), forecast })
+    Ok(NewStoreForecast { state: after, survivors, freed, dead: dead.iter().map(gone).collect(), forecast })
 }
 
 /// Between two stores that were founded apart an operator decides, majority or not.
@@ -222,41 +222,45 @@ fn refuse_majority(
     state: &ClusterState,
     voters: &[u64],
     there: impl Fn(&NodeId) -> bool,
-) -> Result<(), Unfounded> {
+) -> Result<(), NewStoreError> {
     let votes = |m: &Member| voters.contains(&m.raft_id);
     let heard = state.members.iter().filter(|(n, m)| votes(m) && there(n)).map(|(n, _)| n.clone());
     let heard: Vec<NodeId> = heard.collect();
     if state.contested.is_none() && heard.len() * 2 > voters.len() {
-        return Err(Unfounded::Majority { heard, voters: voters.len() });
+        return Err(NewStoreError::Majority { heard, voters: voters.len() });
     }
     Ok(())
 }
 
-fn refuse_older(scene: Scene<'_>, me: &NodeId, there: impl Fn(&NodeId) -> bool) -> Result<(), Unfounded> {
+fn refuse_older(
+    scene: ClusterSnapshot<'_>,
+    me: &NodeId,
+    there: impl Fn(&NodeId) -> bool,
+) -> Result<(), NewStoreError> {
     let own = (scene.state.ctl.term, scene.state.revision);
     let same = |id: StoreId| id == scene.state.store;
     let others = scene.reports.iter().filter(|(n, (r, _))| *n != me && there(n) && same(r.store));
     let best = others.max_by_key(|(_, (r, _))| (r.term_seen, r.revision_seen));
     match best.map(|(n, (r, _))| (n, (r.term_seen, r.revision_seen))) {
-        Some((node, has)) if has > own => Err(Unfounded::Newer { node: node.clone(), has, own }),
+        Some((node, has)) if has > own => Err(NewStoreError::Newer { node: node.clone(), has, own }),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Who would lead, if all survivors answer as they must.
 fn elected(
-    scene: Scene<'_>,
+    scene: ClusterSnapshot<'_>,
     after: &ClusterState,
     survivors: &BTreeSet<NodeId>,
     dead: &BTreeSet<NodeId>,
-) -> Result<Forecast, Unwise> {
+) -> Result<Forecast, ForecastError> {
     let term = after.ctl.term;
     let heard = scene.reports.values().map(|(r, _)| r).filter(|r| survivors.contains(&r.member.node));
     let data = |n: &NodeId| after.members.get(n).is_some_and(|m| m.kind != Kind::Witness);
     let evidence: Vec<Evidence> =
         heard.filter(|r| data(&r.member.node)).map(|r| expected_evidence(scene, r, term)).collect();
     let needed = required_position(scene, after, &evidence);
-    let needed = needed.ok_or_else(|| Unwise::WouldLose(absent(scene, after, &evidence)))?;
+    let needed = needed.ok_or_else(|| ForecastError::WouldLose(absent(scene, after, &evidence)))?;
     let evidence = fast_forwarded(scene, after, evidence, needed);
     let best = chosen(scene, after, &evidence, needed)?;
     let loss = loss::of(scene, after, &evidence, best, dead);

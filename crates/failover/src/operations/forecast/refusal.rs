@@ -3,14 +3,14 @@
 use alloc::vec::Vec;
 use core::fmt;
 
-use cluster::{NodeId, Refused, Rule};
+use cluster::{NodeId, Refused, SyncRule};
 
-use crate::standby_cluster::forecast::Objection;
+use crate::standby_cluster::forecast::StandbyError;
 use crate::state::HEARD_MS;
 
 /// Why it is not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unwise {
+pub enum ForecastError {
     /// `ClusterState::apply` would refuse it.
     Refused(Refused),
     /// A node that is declared dead and is not.
@@ -32,7 +32,7 @@ pub enum Unwise {
     /// A copy is to be made anew whose member commits can't do without.
     Needed(RequiredStandby),
     /// A standby cluster would lose by it.
-    Standby(Objection),
+    Standby(StandbyError),
     /// Commits would have to wait for a server that is to be restarted.
     Awaited {
         /// Whose.
@@ -44,18 +44,18 @@ pub enum Unwise {
     },
 }
 
-impl Unwise {
+impl ForecastError {
     /// The code under which `errors/` explains it.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
-            Unwise::Refused(why) => why.code(),
-            Unwise::Alive { .. } => "TAN0123",
-            Unwise::WouldLose(_) => "TAN0617",
-            Unwise::NoMajority { .. } => "TAN0124",
-            Unwise::Standby(why) => why.code,
-            Unwise::Needed(_) => "TAN0625",
-            Unwise::Awaited { .. } => "TAN0633",
+            ForecastError::Refused(why) => why.code(),
+            ForecastError::Alive { .. } => "TAN0123",
+            ForecastError::WouldLose(_) => "TAN0617",
+            ForecastError::NoMajority { .. } => "TAN0124",
+            ForecastError::Standby(why) => why.code,
+            ForecastError::Needed(_) => "TAN0625",
+            ForecastError::Awaited { .. } => "TAN0633",
         }
     }
 
@@ -63,22 +63,22 @@ impl Unwise {
     #[must_use]
     pub fn advice(&self) -> alloc::string::String {
         match self {
-            Unwise::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
-            Unwise::Needed(needed) => needed.advice(),
-            Unwise::Awaited { .. } => {
+            ForecastError::Standby(why) => alloc::format!("Nothing was changed. {}", why.advice),
+            ForecastError::Needed(needed) => needed.advice(),
+            ForecastError::Awaited { .. } => {
                 "Bring another standby back first; a restart may let writes wait for that moment, with --yes".into()
             }
-            Unwise::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
-            Unwise::Alive { node, .. } => alloc::format!(
+            ForecastError::Refused(_) => "Nothing was changed; 'tanist status' shows how things are".into(),
+            ForecastError::Alive { node, .. } => alloc::format!(
                 "Leave it out of --accept-loss; if its host must not be used any more, stop its agent and server first, or take it out with 'tanist member remove {node}'"
             ),
-            Unwise::NoMajority { .. } => {
+            ForecastError::NoMajority { .. } => {
                 "Bring agents back until more than half are there; a witness on a new host counts once it has joined".into()
             }
-            Unwise::WouldLose(absent) if absent.is_empty() => {
+            ForecastError::WouldLose(absent) if absent.is_empty() => {
                 "Try again when 'tanist status' shows that the remaining servers have started".into()
             }
-            Unwise::WouldLose(absent) => {
+            ForecastError::WouldLose(absent) => {
                 let names: Vec<&str> = absent.iter().map(|a| a.node.as_str()).collect();
                 let (one, list) = (names.len() == 1, names.join(","));
                 let (it, has, is) =
@@ -92,29 +92,29 @@ impl Unwise {
     }
 }
 
-impl fmt::Display for Unwise {
+impl fmt::Display for ForecastError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unwise::Refused(why) => write!(f, "{why}"),
-            Unwise::Standby(why) => f.write_str(&why.what),
-            Unwise::Needed(needed) => write!(f, "{needed}"),
-            Unwise::Awaited { node, there, needed } => write!(
+            ForecastError::Refused(why) => write!(f, "{why}"),
+            ForecastError::Standby(why) => f.write_str(&why.what),
+            ForecastError::Needed(needed) => write!(f, "{needed}"),
+            ForecastError::Awaited { node, there, needed } => write!(
                 f,
                 "without the server of {node} {there} other standbys can acknowledge commits now, and {needed} must"
             ),
-            Unwise::Alive { node, heard_ms } => {
+            ForecastError::Alive { node, heard_ms } => {
                 write!(
                     f,
                     "{node} is alive: its agent was heard {heard_ms} ms ago, so it can't be declared dead"
                 )
             }
-            Unwise::NoMajority { heard, seats } => {
+            ForecastError::NoMajority { heard, seats } => {
                 write!(f, "{heard} of {seats} agents are heard, too few to agree on a failover")
             }
-            Unwise::WouldLose(absent) if absent.is_empty() => {
+            ForecastError::WouldLose(absent) if absent.is_empty() => {
                 f.write_str("a failover now could lose acknowledged commits, or could not be completed")
             }
-            Unwise::WouldLose(absent) => {
+            ForecastError::WouldLose(absent) => {
                 f.write_str("a failover now could lose acknowledged commits that only a missing node has: ")?;
                 for (i, a) in absent.iter().enumerate() {
                     let comma = if i == 0 { "" } else { ", " };
@@ -126,9 +126,9 @@ impl fmt::Display for Unwise {
     }
 }
 
-impl From<Refused> for Unwise {
-    fn from(why: Refused) -> Unwise {
-        Unwise::Refused(why)
+impl From<Refused> for ForecastError {
+    fn from(why: Refused) -> ForecastError {
+        ForecastError::Refused(why)
     }
 }
 
@@ -161,7 +161,7 @@ pub struct RequiredStandby {
     /// Whether it acknowledges now.
     pub acknowledges: bool,
     /// What commits wait for.
-    pub rule: Rule,
+    pub rule: SyncRule,
     /// Another one streams and is not let in, as automatic changes are off.
     pub paused: bool,
     /// Who would have to come back.

@@ -12,9 +12,9 @@ use cluster::report::Leading;
 use cluster::state::Phase;
 use cluster::{Durability, MemberId, NodeId, Term};
 
-use super::refusal::{RequiredStandby, Unwise};
+use super::refusal::{ForecastError, RequiredStandby};
 use crate::standby_cluster;
-use crate::state::Scene;
+use crate::state::ClusterSnapshot;
 
 /// How a copy would be made anew. In words: what the member does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,12 +54,12 @@ impl fmt::Display for ReinitImpact {
 /// # Errors
 /// Why it can't be done: as `ClusterState::apply` says, or that it would wait for
 /// another standby that is not there.
-pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpact, Unwise> {
+pub fn reinit(scene: ClusterSnapshot<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpact, ForecastError> {
     let state = scene.state;
     let change = Change::Reinit { node: node.clone() };
     state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     if let Some(follows) = state.standby() {
-        standby_cluster::forecast::reinit(scene, follows, node).map_err(Unwise::Standby)?;
+        standby_cluster::forecast::reinit(scene, follows, node).map_err(ForecastError::Standby)?;
         return Ok(ReinitImpact::Free);
     }
     let newest = state.newest_rule().filter(|_| state.ctl.phase == Phase::Open);
@@ -95,7 +95,7 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpa
     }
     let paused = others.iter().any(|m| replies(scene, leading, m));
     let away = others.into_iter().map(|m| m.node).collect();
-    Err(Unwise::Needed(RequiredStandby {
+    Err(ForecastError::Needed(RequiredStandby {
         node: node.clone(),
         acknowledges,
         rule: newest.rule.clone(),
@@ -107,7 +107,7 @@ pub fn reinit(scene: Scene<'_>, by: &NodeId, node: &NodeId) -> Result<ReinitImpa
 /// Whether `node` may delete its old copy first if there is no room for two. Only a copy that is of no
 /// use to the cluster may go, and only while the primary and another standby have theirs.
 #[must_use]
-pub fn may_discard(scene: Scene<'_>, node: &NodeId) -> bool {
+pub fn may_discard(scene: ClusterSnapshot<'_>, node: &NodeId) -> bool {
     let state = scene.state;
     let streams = |node: &NodeId| {
         scene.alive(node).is_some_and(|r| r.server.as_ref().is_some_and(|s| s.streaming.is_some()))
@@ -123,12 +123,12 @@ fn stays(member: &Member) -> bool {
 }
 
 /// Whether the leader's server has heard it within the limit, as the leader says.
-fn replies(scene: Scene<'_>, leading: &Leading, member: &MemberId) -> bool {
+fn replies(scene: ClusterSnapshot<'_>, leading: &Leading, member: &MemberId) -> bool {
     leading.hears(member, scene.state.settings.timing.shrink_ms)
 }
 
 /// The newest term to whose leader it attached; one that is not heard may have in any.
-fn attached(scene: Scene<'_>, member: &MemberId) -> Term {
+fn attached(scene: ClusterSnapshot<'_>, member: &MemberId) -> Term {
     let said = scene.reports.get(&member.node).filter(|(r, _)| r.member == *member);
     said.map_or(scene.state.ctl.term, |(r, _)| r.vows.attached)
 }

@@ -7,13 +7,13 @@ use cluster::command::{Change, Command, Kind, Member};
 use cluster::state::Phase;
 use cluster::{Durability, NodeId, Refused};
 
-use super::refusal::Unwise;
+use super::refusal::ForecastError;
 use crate::operations::restart::{AckShortfall, missing};
-use crate::state::{ALIVE_MS, Scene};
+use crate::state::{ALIVE_MS, ClusterSnapshot};
 
 /// A restart, as asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Order {
+pub struct RestartRequest {
     /// Whose servers; empty: all.
     pub nodes: BTreeSet<NodeId>,
     /// See `Change::Restart`.
@@ -24,7 +24,7 @@ pub struct Order {
 
 /// What it would come to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Turns {
+pub struct RestartPlan {
     /// Whose server is restarted, in this order.
     pub order: Vec<NodeId>,
     /// Those that do not run: their next start is one with everything new.
@@ -37,7 +37,11 @@ pub struct Turns {
 ///
 /// # Errors
 /// Why it must not be done.
-pub fn restart(scene: Scene<'_>, by: &NodeId, order: &Order) -> Result<Turns, Unwise> {
+pub fn restart(
+    scene: ClusterSnapshot<'_>,
+    by: &NodeId,
+    order: &RestartRequest,
+) -> Result<RestartPlan, ForecastError> {
     let state = scene.state;
     if state.ctl.phase != Phase::Open && state.standby().is_none() {
         return Err(Refused::WrongPhase { term: state.ctl.term, phase: state.ctl.phase }.into());
@@ -59,15 +63,15 @@ pub fn restart(scene: Scene<'_>, by: &NodeId, order: &Order) -> Result<Turns, Un
     let change = Change::Restart { servers, leader_first: order.leader_first, anyway: order.anyway };
     let after = state.apply(&Command { at_ms: 0, by: by.clone(), change: change.clone() })?;
     let order = after.restarts().into_iter().cloned().collect();
-    Ok(Turns { order, down: down.into_iter().cloned().collect(), change })
+    Ok(RestartPlan { order, down: down.into_iter().cloned().collect(), change })
 }
 
-fn pid(scene: Scene<'_>, node: &NodeId) -> u32 {
+fn pid(scene: ClusterSnapshot<'_>, node: &NodeId) -> u32 {
     let heard = scene.reports.get(node).filter(|(_, age)| *age < ALIVE_MS);
     heard.and_then(|(r, _)| r.server.as_ref()).map_or(0, |s| s.postmaster_pid)
 }
 
-fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
+fn must_not_be_awaited(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<(), ForecastError> {
     let state = scene.state;
     if state.standby().is_some() {
         return Ok(());
@@ -77,7 +81,9 @@ fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
     let id = state.member_id(node).ok_or_else(|| Refused::NoSuchNode(node.clone()))?;
     match missing(state, leading, state.settings.timing.shrink_ms, &id) {
         None => Ok(()),
-        Some(AckShortfall { there, needed }) => Err(Unwise::Awaited { node: node.clone(), there, needed }),
+        Some(AckShortfall { there, needed }) => {
+            Err(ForecastError::Awaited { node: node.clone(), there, needed })
+        }
     }
 }
 
@@ -85,7 +91,7 @@ fn must_not_be_awaited(scene: Scene<'_>, node: &NodeId) -> Result<(), Unwise> {
 ///
 /// # Errors
 /// That too few would be left to acknowledge commits then, or are there to do so.
-pub fn maintenance(scene: Scene<'_>, node: &NodeId) -> Result<bool, Unwise> {
+pub fn maintenance(scene: ClusterSnapshot<'_>, node: &NodeId) -> Result<bool, ForecastError> {
     let state = scene.state;
     if state.ctl.leader.as_ref().is_none_or(|l| l.node != *node) {
         let change = Change::Maintain { node: node.clone(), on: true };

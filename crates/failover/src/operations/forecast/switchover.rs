@@ -9,7 +9,7 @@ use cluster::state::Phase;
 use cluster::{MemberId, NodeId, Refused};
 
 use crate::election::switchover::Successors;
-use crate::state::Scene;
+use crate::state::ClusterSnapshot;
 
 /// A standby that lags by more is no successor now: the leader would wait for
 /// it until it calls the switchover off. Above what the leader itself asks for
@@ -21,7 +21,7 @@ pub(crate) const LAG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// # Errors
 /// Why it can't be done: as `ClusterState::apply` says, or that nobody who
 /// could take over is healthy.
-pub fn switchover(scene: Scene<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<NodeId, Refused> {
+pub fn switchover(scene: ClusterSnapshot<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<NodeId, Refused> {
     let change = Change::Switchover { to: to.cloned(), at_ms: None };
     scene.state.apply(&Command { at_ms: 0, by: by.clone(), change })?;
     let leader = scene.state.ctl.leader.as_ref().filter(|_| scene.state.ctl.phase == Phase::Open);
@@ -49,7 +49,7 @@ pub fn switchover(scene: Scene<'_>, by: &NodeId, to: Option<&NodeId>) -> Result<
 }
 
 /// Why `member` could not take over soon.
-fn unready(scene: Scene<'_>, field: &Successors<'_>, member: &MemberId) -> Option<String> {
+fn unready(scene: ClusterSnapshot<'_>, field: &Successors<'_>, member: &MemberId) -> Option<String> {
     let node = &member.node;
     if !scene.is_heard(member) {
         return Some(alloc::format!("{node}'s agent is not heard"));

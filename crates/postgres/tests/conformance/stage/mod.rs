@@ -64,14 +64,14 @@ fn forget_templates(server: &Server) {
 }
 
 /// Where one test takes place. Servers must be dropped before it.
-pub struct Stage {
+pub struct Harness {
     dir: tempfile::TempDir,
     template: Arc<Template>,
 }
 
-impl Stage {
-    pub fn new() -> Stage {
-        Stage { dir: scratch(), template: template() }
+impl Harness {
+    pub fn new() -> Harness {
+        Harness { dir: scratch(), template: template() }
     }
 
     /// A copy of the template that does not run, with settings of its own.

@@ -1,6 +1,6 @@
 //! Coming to a leader: follow, rewind, clone.
 
-use cluster::local::Rebuild;
+use cluster::election_state::Rebuild;
 use cluster::report::ServerState;
 use cluster::{MemberId, Term};
 

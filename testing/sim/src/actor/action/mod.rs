@@ -1,4 +1,4 @@
-//! Actions as the real executor does them (`agent::executor`, `postgres::perform`):
+//! Actions as the real executor does them (`agent::executor`, `postgres`):
 //! step by step, with time, crashes and everybody else in between.
 //!
 //! What must be durable is durable before the action goes on, and an action that is
@@ -7,10 +7,10 @@
 mod joining;
 mod opening;
 
-use cluster::local::Rebuild;
+use cluster::election_state::Rebuild;
 use cluster::report::ServerState;
 use cluster::{Action, Position, Term};
-use failover::{Event, Outcome, Setback};
+use failover::{ActionError, Event, Outcome};
 
 use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
@@ -28,7 +28,7 @@ const CUT_LIMIT: Us = ms(5000);
 const BARRIER_LIMIT: Us = ms(5000);
 const HAND_OVER_LIMIT: Us = ms(3000);
 const SENT_LIMIT: Us = ms(500);
-/// `postgres::perform::life::GUARD_KILLS`.
+/// `postgres::life::GUARD_KILLS`.
 const GUARD_KILLS: Us = ms(1000);
 const LAGGING_LIMIT: Us = ms(2000);
 const CHANGE_LIMIT: Us = ms(15_000);
@@ -51,7 +51,7 @@ enum Next {
     /// This step again, after so long.
     Again(Us),
     /// It is over.
-    Done(Result<Outcome, Setback>),
+    Done(Result<Outcome, ActionError>),
 }
 
 fn done() -> Next {
@@ -59,7 +59,7 @@ fn done() -> Next {
 }
 
 fn failed(why: &str, of_the_data: bool) -> Next {
-    Next::Done(Err(Setback { why: why.to_string(), of_the_data }))
+    Next::Done(Err(ActionError { why: why.to_string(), of_the_data }))
 }
 
 impl World {
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// As `tell_end`: promises, a fresh look, and the end itself.
-    fn end_action(&mut self, at: At, life: u32, action: Action, outcome: Result<Outcome, Setback>) {
+    fn end_action(&mut self, at: At, life: u32, action: Action, outcome: Result<Outcome, ActionError>) {
         self.note(Some(at), || match &outcome {
             Ok(o) => format!("done {} {o:?}", failover::retry::kind_of(&action)),
             Err(e) => format!("failed {} {}", failover::retry::kind_of(&action), e.why),

@@ -1,9 +1,9 @@
 //! Opening and leading: promotion, barriers, rule changes (C5, C6, M2).
 
-use cluster::local::Promoting;
+use cluster::election_state::Promoting;
 use cluster::report::ServerState;
 use cluster::state::Phase;
-use cluster::{MemberId, Rule, Term};
+use cluster::{MemberId, SyncRule, Term};
 use failover::Outcome;
 
 use super::{BARRIER_LIMIT, CHANGE_LIMIT, LAGGING_LIMIT, LOOK, Next, Order, RELOAD_LIMIT, done, failed};
@@ -24,7 +24,7 @@ impl World {
         running: &mut RunningAction,
         waited: Us,
         order: Order,
-        rule: &Rule,
+        rule: &SyncRule,
     ) -> Next {
         let standby = self.hosts[at].server.state == ServerState::Standby;
         if running.step < 7 && !standby {
@@ -43,7 +43,7 @@ impl World {
         running: &mut RunningAction,
         waited: Us,
         order: Order,
-        rule: &Rule,
+        rule: &SyncRule,
     ) -> Next {
         let Order { term, timeline, sub } = order;
         match running.step {
@@ -168,7 +168,13 @@ impl World {
     }
 
     /// C6: k members of the rule have flushed a record of ours.
-    pub(super) fn barrier(&mut self, at: At, running: &mut RunningAction, waited: Us, rule: &Rule) -> Next {
+    pub(super) fn barrier(
+        &mut self,
+        at: At,
+        running: &mut RunningAction,
+        waited: Us,
+        rule: &SyncRule,
+    ) -> Next {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
         }
@@ -185,7 +191,7 @@ impl World {
         }
     }
 
-    fn has_flushed(&self, at: At, rule: &Rule, count: usize) -> bool {
+    fn has_flushed(&self, at: At, rule: &SyncRule, count: usize) -> bool {
         let server = &self.hosts[at].server;
         let flushed =
             server.senders.iter().filter(|(_, id)| self.streams.get(id).is_some_and(|s| s.flush >= count));
@@ -198,8 +204,8 @@ impl World {
         at: At,
         running: &mut RunningAction,
         waited: Us,
-        from: &Rule,
-        to: &Rule,
+        from: &SyncRule,
+        to: &SyncRule,
     ) -> Next {
         if !self.hosts[at].server.is_primary() {
             return failed("it is no primary", false);
@@ -243,8 +249,8 @@ impl World {
         at: At,
         running: &mut RunningAction,
         waited: Us,
-        from: &Rule,
-        to: &Rule,
+        from: &SyncRule,
+        to: &SyncRule,
     ) -> Next {
         let count = running.found.count;
         let named = |m: &MemberId| from.names(m) || to.names(m);

@@ -1,7 +1,7 @@
 //! Leases of proxies: asked for, given and held (`proxy::follow`, `agent::run`).
 
 use failover::Event;
-use failover::lease::{Lease, Ticket};
+use failover::lease::{Lease, RequestId};
 use route::lease::{Given, RENEW};
 
 use crate::base::clock::{Us, us};
@@ -44,7 +44,7 @@ impl World {
     /// A question reaches an agent.
     pub(super) fn lease_asked(&mut self, proxy: usize, at: At, seq: u64) {
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::LeaseAsked(Ticket { from: proxy as u64, seq }));
+        self.tell(at, life, Event::LeaseAsked(RequestId { from: proxy as u64, seq }));
     }
 
     /// An agent answers.

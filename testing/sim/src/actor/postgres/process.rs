@@ -21,7 +21,7 @@ impl World {
     pub(crate) fn start_server(&mut self, at: At) {
         let writes_signal = !self.is(Env::NoStandbySignal);
         let prepared = if self.is(Env::EmptyNames) {
-            Names::Set(cluster::Rule::leader_only())
+            Names::Set(cluster::SyncRule::leader_only())
         } else {
             Names::Placeholder
         };

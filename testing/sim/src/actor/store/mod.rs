@@ -63,7 +63,7 @@ impl World {
         if matches!(change, Change::BeginTerm { .. }) {
             let host = &mut self.hosts[at];
             let now = host.clock.local(self.now);
-            let since = host.agent.controller.view(now, 0).watch.missing_since;
+            let since = host.agent.controller.view(now, 0).timers.missing_since;
             host.ghost.asked.extend(since.map(|since| (since, now)));
             // One may still be on its way when the next is sent.
             let old = host.ghost.asked.len().saturating_sub(4);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster::command::{Change, Command};
-use cluster::seats::{Change as Voting, next_change};
+use cluster::raft_voters::{VoterChange as Voting, next_change};
 use cluster::{ClusterState, Term};
 use consensus::{HardState, Log, Machine, Message, ReadId, Snapshot, Tuning, Voters};
 use failover::Event;

@@ -8,10 +8,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::HostConfig;
-use api::host_config::Postgres;
 use guard::tree;
 use guard::unit::drop_in;
+use host_config::HostConfig;
+use host_config::Postgres;
 use os::durable;
 use postgres::config::parameters::IN_RECOVERY;
 use postgres::layout::{MAIN_CONF, SYNC_CONF, UPSTREAM_CONF};

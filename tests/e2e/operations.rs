@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use api::Status;
+use api::operations::{MaintenanceBody, RestartBody};
+use api::requests::Done;
 use api::status::MemberStatus;
-use api::upkeep::{MaintenanceBody, RestartBody};
-use api::verbs::Done;
 use playground::layout::PlannedNode;
 
-use crate::story::{Story, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
+use crate::harness::{TestCluster, all_went_well, sql_beside, tanist, told, try_tanist, wait_until};
 
 fn member<'a>(status: &'a Status, node: &PlannedNode) -> &'a MemberStatus {
     status.members.iter().find(|m| m.name == node.name.as_str()).unwrap()
@@ -35,20 +35,21 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
             std::fs::rename(&new, &programs).unwrap();
         };
         point_to("15.17");
-        let story = Story::begin_behind_proxy_with("upgrade", |o| o.pg_bin = Some(programs.clone())).await;
-        let runs = |node: &PlannedNode| sql_beside(&story, node, "SHOW server_version").unwrap();
-        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.17")));
+        let cluster =
+            TestCluster::begin_behind_proxy_with("upgrade", |o| o.pg_bin = Some(programs.clone())).await;
+        let runs = |node: &PlannedNode| sql_beside(&cluster, node, "SHOW server_version").unwrap();
+        assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with("15.17")));
         point_to("15");
         let said = Command::new(programs.join("postgres")).arg("--version").output().unwrap().stdout;
         let newest = String::from_utf8_lossy(&said).split_whitespace().nth(2).unwrap().to_string();
         let waits = format!("PostgreSQL 15.17 runs, {newest} is installed");
-        story.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(&waits))).await;
-        let said = tanist(&story, &["restart"]);
+        cluster.wait_until("it to be told", |s| s.members.iter().all(|m| m.note.contains(&waits))).await;
+        let said = tanist(&cluster, &["restart"]);
         assert!(said.contains("restarted n1, n2, n3 in"), "{said}");
-        assert!(story.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
-        story.wait_until("nothing to be told", |s| s.members.iter().all(|m| m.note.is_empty())).await;
-        story.writes_flow().await;
-        all_went_well(story).await;
+        assert!(cluster.stage.plan.data_nodes().all(|n| runs(n).starts_with(&newest)));
+        cluster.wait_until("nothing to be told", |s| s.members.iter().all(|m| m.note.is_empty())).await;
+        cluster.writes_flow().await;
+        all_went_well(cluster).await;
         std::fs::remove_file(&programs).unwrap();
     });
 }
@@ -56,112 +57,112 @@ fn a_minor_release_is_taken_by_every_server_and_no_client_sees_an_error() {
 #[test]
 fn a_leader_under_maintenance_is_stopped_and_nobody_is_alarmed() {
     told(async {
-        let story = Story::begin_behind_proxy("maintenance").await;
-        let node = story.leader().await;
-        tanist(&story, &["maintenance", node.name.as_str(), "on"]);
-        assert_ne!(story.leader().await.name, node.name);
-        story.stage.stop(&node);
-        let away = story.wait_until("its absence", |s| member(s, &node).state == "unreachable").await;
+        let cluster = TestCluster::begin_behind_proxy("maintenance").await;
+        let node = cluster.leader().await;
+        tanist(&cluster, &["maintenance", node.name.as_str(), "on"]);
+        assert_ne!(cluster.leader().await.name, node.name);
+        cluster.stage.stop(&node);
+        let away = cluster.wait_until("its absence", |s| member(s, &node).state == "unreachable").await;
         assert!(away.writable && away.problems.is_empty(), "{:?}", away.problems);
         // Whoever is left acknowledges alone: of these nobody may be taken as well.
-        let other = story.standby().await;
+        let other = cluster.standby().await;
         let other =
-            if other.name == node.name { story.stage.plan.data_nodes().last().unwrap() } else { &other };
+            if other.name == node.name { cluster.stage.plan.data_nodes().last().unwrap() } else { &other };
         let asked = MaintenanceBody { on: true, ..MaintenanceBody::default() };
         let path = format!("/v1/members/{}/maintenance", other.name);
-        let refused = story.stage.client().send::<Done>("POST", &path, &asked).await.unwrap_err();
+        let refused = cluster.stage.client().send::<Done>("POST", &path, &asked).await.unwrap_err();
         assert!(refused.to_string().contains("TAN0125"), "{refused}");
         let all = RestartBody::default();
-        let refused = story.stage.client().send::<Done>("POST", "/v1/restart", &all).await.unwrap_err();
+        let refused = cluster.stage.client().send::<Done>("POST", "/v1/restart", &all).await.unwrap_err();
         assert!(refused.to_string().contains("acknowledge"), "{refused}");
-        story.stage.start(&node).unwrap();
-        tanist(&story, &["maintenance", node.name.as_str(), "off"]);
-        story
+        cluster.stage.start(&node).unwrap();
+        tanist(&cluster, &["maintenance", node.name.as_str(), "off"]);
+        cluster
             // One that has just started may not know its members yet.
             .wait_until("it to take part again", |s| {
                 s.members.iter().any(|m| m.name == node.name.as_str() && (m.sync || m.role == "leader"))
             })
             .await;
-        all_went_well(story).await;
+        all_went_well(cluster).await;
     });
 }
 
-fn renew(story: &Story, node: &PlannedNode) {
-    let guard = nix::unistd::Pid::from_raw(story.stage.pids(node).guard.unwrap());
+fn renew(cluster: &TestCluster, node: &PlannedNode) {
+    let guard = nix::unistd::Pid::from_raw(cluster.stage.pids(node).guard.unwrap());
     nix::sys::signal::kill(guard, nix::sys::signal::Signal::SIGUSR2).unwrap();
 }
 
 /// Replaces the program whole, as a package does it.
-fn install(story: &Story, other: &Path) {
-    let new = story.stage.plan.binary.with_extension("new");
+fn install(cluster: &TestCluster, other: &Path) {
+    let new = cluster.stage.plan.binary.with_extension("new");
     symlink(other, &new).unwrap();
-    std::fs::rename(&new, &story.stage.plan.binary).unwrap();
+    std::fs::rename(&new, &cluster.stage.plan.binary).unwrap();
 }
 
 /// Once the level is raised the older version would stop the server.
-async fn the_way_back_is_refused(story: &Story, node: &PlannedNode, next: &Path) {
+async fn the_way_back_is_refused(cluster: &TestCluster, node: &PlannedNode, next: &Path) {
     let older = next.with_file_name("tanist-older");
     std::fs::hard_link(next, &older).unwrap();
-    install(story, &older);
-    let config = story.stage.plan.node_dir(node).join("tanist.toml").display().to_string();
-    let check = || try_tanist(story, &["run", "--check", "--config", &config]);
+    install(cluster, &older);
+    let config = cluster.stage.plan.node_dir(node).join("tanist.toml").display().to_string();
+    let check = || try_tanist(cluster, &["run", "--check", "--config", &config]);
     wait_until(|| check().is_err_and(|why| why.contains("TAN0207")), "the check to refuse it").await;
-    is_refused(story, node).await;
-    install(story, next);
+    is_refused(cluster, node).await;
+    install(cluster, next);
 }
 
 /// The next version would end at once over its configuration, and take the server along.
-async fn a_typo_changes_nothing(story: &Story, node: &PlannedNode) {
-    let config = story.stage.plan.node_dir(node).join("tanist.toml");
+async fn a_typo_changes_nothing(cluster: &TestCluster, node: &PlannedNode) {
+    let config = cluster.stage.plan.node_dir(node).join("tanist.toml");
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, text.replace("bin_dir = \"", "bin_dir = \"/typo")).unwrap();
-    is_refused(story, node).await;
+    is_refused(cluster, node).await;
     std::fs::write(&config, text).unwrap();
 }
 
 /// A reload leaves every process as it is, and says so.
-async fn is_refused(story: &Story, node: &PlannedNode) {
-    let (log, before) = (story.stage.plan.node_dir(node).join("tanist.log"), story.stage.pids(node));
+async fn is_refused(cluster: &TestCluster, node: &PlannedNode) {
+    let (log, before) = (cluster.stage.plan.node_dir(node).join("tanist.log"), cluster.stage.pids(node));
     let refusals = || std::fs::read_to_string(&log).unwrap().matches("TAN0506").count();
     let known = refusals();
-    renew(story, node);
+    renew(cluster, node);
     wait_until(|| refusals() > known, "the other version to be refused").await;
-    assert_eq!(story.stage.pids(node), before);
+    assert_eq!(cluster.stage.pids(node), before);
 }
 
 /// Every guard becomes the next version in place: servers and proxies go on, and nobody is elected.
 #[test]
 fn tanist_itself_is_upgraded_host_by_host_and_no_client_notices() {
     told(async {
-        let story = Story::begin_behind_proxy("next").await;
-        let (term, program) = (story.term().await, story.stage.plan.binary.clone());
+        let cluster = TestCluster::begin_behind_proxy("next").await;
+        let (term, program) = (cluster.term().await, cluster.stage.plan.binary.clone());
         let next = program.with_file_name("tanist-next");
         std::fs::copy(&program, &next).unwrap();
         // What a full disk leaves of a copy; a shell would run it without an error.
         let empty = program.with_file_name("tanist-empty");
         std::fs::copy("/bin/true", &empty).and_then(|_| std::fs::write(&empty, "")).unwrap();
-        install(&story, &empty);
-        is_refused(&story, &story.leader().await).await;
-        install(&story, &next);
-        a_typo_changes_nothing(&story, &story.leader().await).await;
-        for node in story.stage.plan.data_nodes() {
-            let before = story.stage.pids(node);
-            renew(&story, node);
+        install(&cluster, &empty);
+        is_refused(&cluster, &cluster.leader().await).await;
+        install(&cluster, &next);
+        a_typo_changes_nothing(&cluster, &cluster.leader().await).await;
+        for node in cluster.stage.plan.data_nodes() {
+            let before = cluster.stage.pids(node);
+            renew(&cluster, node);
             // One that has just started may not know its members yet.
             let named = |s: &Status| s.members.iter().find(|m| m.name == node.name.as_str()).cloned();
             let runs = |s: &Status| named(s).is_some_and(|m| m.build.ends_with("-next"));
-            story.wait_until("its new version", runs).await;
-            let now = story.stage.pids(node);
+            cluster.wait_until("its new version", runs).await;
+            let now = cluster.stage.pids(node);
             assert_eq!((now.guard, now.postmaster), (before.guard, before.postmaster), "{}", node.name);
-            story.writes_flow().await;
+            cluster.writes_flow().await;
         }
-        story.wait_until("all to follow", |s| s.members.iter().all(|m| m.state != "stopped")).await;
-        assert_eq!(story.term().await, term, "somebody was elected");
+        cluster.wait_until("all to follow", |s| s.members.iter().all(|m| m.state != "stopped")).await;
+        assert_eq!(cluster.term().await, term, "somebody was elected");
         let raised = format!("level {}", cluster::state::LEVEL + 1);
-        while !tanist(&story, &["history"]).contains(&raised) {
-            story.writes_flow().await;
+        while !tanist(&cluster, &["history"]).contains(&raised) {
+            cluster.writes_flow().await;
         }
-        the_way_back_is_refused(&story, &story.leader().await, &next).await;
-        all_went_well(story).await;
+        the_way_back_is_refused(&cluster, &cluster.leader().await, &next).await;
+        all_went_well(cluster).await;
     });
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use api::Status;
 use api::client::ClientError;
-use api::verbs::{Done, SwitchoverBody};
-use checker::{Fate, History};
-use drill::load::{CLIENTS, INSERT_LIMIT, Load, Manner, PAUSE, prepare};
+use api::requests::{Done, SwitchoverBody};
+use checker::{CommitOutcome, History};
+use drill::load::{CLIENTS, INSERT_LIMIT, Load, PAUSE, WriterOptions, prepare};
 use drill::verdict::examine;
-use playground::Stage;
+use playground::LocalCluster;
 use playground::layout::{Options, PlannedNode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -59,14 +59,14 @@ pub async fn turn() -> SemaphorePermit<'static> {
     CLUSTERS.acquire().await.unwrap()
 }
 
-pub struct Story {
-    pub stage: Stage,
+pub struct TestCluster {
+    pub stage: LocalCluster,
     pub load: Option<Load>,
     dir: PathBuf,
     _turn: SemaphorePermit<'static>,
 }
 
-impl Drop for Story {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("logs of the failed story are in {}", self.dir.display());
@@ -78,48 +78,48 @@ impl Drop for Story {
     }
 }
 
-impl Story {
-    pub async fn begin(name: &str, nodes: u16) -> Story {
-        Story::begin_with(name, |options| options.nodes = Some(nodes)).await
+impl TestCluster {
+    pub async fn begin(name: &str, nodes: u16) -> TestCluster {
+        TestCluster::begin_with(name, |options| options.nodes = Some(nodes)).await
     }
 
     /// One whose clients come through the cluster's proxy.
-    pub async fn begin_behind_proxy(name: &str) -> Story {
-        Story::begin_behind_proxy_with(name, |options| options.nodes = Some(3)).await
+    pub async fn begin_behind_proxy(name: &str) -> TestCluster {
+        TestCluster::begin_behind_proxy_with(name, |options| options.nodes = Some(3)).await
     }
 
-    pub async fn begin_behind_proxy_with(name: &str, ask: impl FnOnce(&mut Options)) -> Story {
-        let mut story = Story::begin_with(name, ask).await;
-        let url = story.stage.document().write_url;
-        story.come_through(&url, 100).await;
-        story
+    pub async fn begin_behind_proxy_with(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
+        let mut cluster = TestCluster::begin_with(name, ask).await;
+        let url = cluster.stage.document().write_url;
+        cluster.come_through(&url, 100).await;
+        cluster
     }
 
     /// From now on clients connect there, and write rows with numbers from `first` on: those of the
     /// clients before are there.
     pub async fn come_through(&mut self, url: &str, first: u32) {
         self.load.take().unwrap().finish().await;
-        self.load = Some(Story::load(url, first));
+        self.load = Some(TestCluster::load(url, first));
         self.writes_flow().await;
     }
 
     pub fn load(url: &str, first: u32) -> Load {
-        let manner = |client| Manner { client: first + client, pause: PAUSE, limit: INSERT_LIMIT };
+        let manner = |client| WriterOptions { client: first + client, pause: PAUSE, limit: INSERT_LIMIT };
         Load::start_with(url, &(0..CLIENTS).map(manner).collect::<Vec<_>>()).unwrap()
     }
 
-    pub async fn begin_with(name: &str, ask: impl FnOnce(&mut Options)) -> Story {
+    pub async fn begin_with(name: &str, ask: impl FnOnce(&mut Options)) -> TestCluster {
         let turn = turn().await;
         let mut options = options(name);
         let dir = options.dir.clone();
         ask(&mut options);
-        let stage = Stage::up(&options).await.unwrap();
+        let stage = LocalCluster::up(&options).await.unwrap();
         let url = stage.document().direct_url;
         prepare(&url).await.unwrap();
         let load = Some(Load::start(&url, CLIENTS).unwrap());
-        let story = Story { stage, load, dir, _turn: turn };
-        story.writes_flow().await;
-        story
+        let cluster = TestCluster { stage, load, dir, _turn: turn };
+        cluster.writes_flow().await;
+        cluster
     }
 
     pub async fn wait_until(&self, what: &str, holds: impl Fn(&Status) -> bool) -> Status {
@@ -275,13 +275,13 @@ const BESIDE_LIMIT: Duration = Duration::from_secs(3);
 
 /// Asks a server through its own unix socket, as the superuser, with no agent
 /// and no network between; what it answered.
-pub fn sql_beside(story: &Story, node: &PlannedNode, sql: &str) -> Result<String, String> {
+pub fn sql_beside(cluster: &TestCluster, node: &PlannedNode, sql: &str) -> Result<String, String> {
     let limit = BESIDE_LIMIT.as_secs().to_string();
     let out = Command::new("timeout")
         .args(["-s", "KILL", &limit])
-        .arg(story.stage.plan.pg_bin.join("psql"))
+        .arg(cluster.stage.plan.pg_bin.join("psql"))
         .args(["-XqAt", "-U", "postgres", "-d", "postgres", "-p", &node.postgres.to_string(), "-h"])
-        .arg(story.stage.plan.node_dir(node).join("run"))
+        .arg(cluster.stage.plan.node_dir(node).join("run"))
         .args(["-c", sql])
         .output()
         .unwrap();
@@ -290,17 +290,17 @@ pub fn sql_beside(story: &Story, node: &PlannedNode, sql: &str) -> Result<String
 }
 
 /// Every write of the load was acknowledged, whatever happened meanwhile.
-pub async fn all_went_well(story: Story) {
-    let history = story.end_with_history().await;
-    let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != Fate::Acknowledged).collect();
+pub async fn all_went_well(cluster: TestCluster) {
+    let history = cluster.end_with_history().await;
+    let bad: Vec<_> = history.operations.iter().filter(|o| o.fate != CommitOutcome::Acknowledged).collect();
     assert!(bad.is_empty(), "not acknowledged through the proxy: {bad:?}");
 }
 
 /// What a verb says, asked as people do; what it complained of where it did not do it.
-pub fn try_tanist(story: &Story, args: &[&str]) -> Result<String, String> {
-    let document = story.stage.document();
+pub fn try_tanist(cluster: &TestCluster, args: &[&str]) -> Result<String, String> {
+    let document = cluster.stage.document();
     let apis: Vec<&str> = document.nodes.iter().map(|n| n.api.as_str()).collect();
-    let out = Command::new(&story.stage.plan.binary)
+    let out = Command::new(&cluster.stage.plan.binary)
         .args(["--api", &apis.join(","), "--token-file"])
         .arg(&document.token_file)
         .args(args)
@@ -311,8 +311,8 @@ pub fn try_tanist(story: &Story, args: &[&str]) -> Result<String, String> {
 }
 
 /// The same of one that must be done.
-pub fn tanist(story: &Story, args: &[&str]) -> String {
-    try_tanist(story, args).unwrap_or_else(|why| panic!("{args:?}: {why}"))
+pub fn tanist(cluster: &TestCluster, args: &[&str]) -> String {
+    try_tanist(cluster, args).unwrap_or_else(|why| panic!("{args:?}: {why}"))
 }
 
 /// Whether this process may make network namespaces and mounts; says so where it may not.
@@ -326,11 +326,11 @@ pub fn may_be_root(name: &str) -> bool {
     root
 }
 
-pub fn told(story: impl Future<Output = ()>) {
+pub fn told(cluster: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .unwrap()
-        .block_on(story);
+        .block_on(cluster);
 }
