@@ -1,13 +1,18 @@
-//! Where a client's statements go, and what it is told when a server is lost.
+//! The proxy's protocol logic, without I/O: where a client's statements go, and what the client is told when a
+//! server is lost. The crate reads no clock or socket, and does not look into a client's rows.
 //!
-//! One `Session` is one client's life: bytes of either side in, stretches to
-//! send out. It decides when a server is needed and when it can be given back,
-//! what a client takes with it from server to server, and what is certain about
-//! a statement that was under way when its server went.
+//! A [`Session`] is the state machine of one client. The caller passes bytes from the client to [`Session::front`]
+//! and bytes from the server to [`Session::back`]. Both fill an [`Out`], whose two [`Plan`]s list what to send each
+//! way without copying it. The session says when it needs a server and when that can return to its pool. After
+//! [`Session::lost`] it retries the request, reports an error, or asks the caller for the outcome of a commit.
 //!
-//! And where the servers are: what agents push (`routes`), and one picture out of all of it (`merge`).
-//!
-//! Never reads a clock or a socket, and never looks into rows.
+//! | Layer | Modules |
+//! |---|---|
+//! | Client state machine | [`session`] |
+//! | State of a server connection | [`backend`] ([`Backend`]), [`expect`] (the answers that it owes) |
+//! | What follows a client between servers | [`prepared`] ([`Shelf`]), [`settings`], [`read_after`] |
+//! | Building blocks | [`sql`] (statement classification), [`pin`] (why a client keeps its server), [`plan`] |
+//! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;

@@ -1,19 +1,18 @@
 //! What a client says, and what of it goes to its server.
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use wire::back::{self, Transaction, Words};
 use wire::frame::Header;
 use wire::front::{self, Object};
 
-use super::handover::Reset;
-use super::{Mode, Session, by_name};
+use super::reset::Reset;
+use super::{Mode, Session, sql_prepared};
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect, OWED_MAX};
 use crate::pin::Pin;
 use crate::plan::{Out, Plan};
-use crate::prepared::{PARSE_BYTES_MAX, Shelf, Statement};
+use crate::prepared::{PARSE_BYTES_MAX, Shelf};
 use crate::read_after;
 use crate::sql::{self, Traits, Verb};
 
@@ -115,7 +114,7 @@ impl Session {
         out: &mut Out,
     ) -> Taken {
         let taken = self.read(shelf, backend, buf, out);
-        self.batch.again.consumed(taken.bytes);
+        self.retry.consumed(taken.bytes);
         taken
     }
 
@@ -123,17 +122,11 @@ impl Session {
         let mut backend = backend;
         let mut at = 0;
         loop {
-            if self.from_client.left > 0 {
-                let n = self.from_client.take(buf.len() - at);
-                if self.from_client.shown {
-                    out.to_server.pass(at..at + n);
-                }
-                if self.scanning {
-                    self.scan_unread(&buf[at..at + n]);
-                    self.scanning = self.from_client.left > 0;
-                }
+            if self.from_client.is_mid_message() {
+                let n = self.from_client.advance(buf, at, &mut out.to_server);
+                self.scanner.resume(&buf[at..at + n], self.from_client.is_mid_message(), &mut self.pins);
                 at += n;
-                if self.from_client.left > 0 {
+                if self.from_client.is_mid_message() {
                     return Taken { bytes: at, step: Step::More };
                 }
             }
@@ -141,17 +134,16 @@ impl Session {
             let header = match Header::read(bytes) {
                 Ok(Some(header)) => header,
                 Ok(None) => return Taken { bytes: at, step: Step::More },
-                Err(_) => return self.unusable(at, "invalid message length", out),
+                Err(_) => return self.protocol_error(at, "invalid message length", out),
             };
             if !front::is_known(header.tag) {
                 let text = alloc::format!("invalid frontend message type {}", header.tag);
-                return self.unusable(at, &text, out);
+                return self.protocol_error(at, &text, out);
             }
             let message = Message { header, bytes, at };
             match self.message(&message, shelf, backend.as_deref_mut(), out) {
                 Next::Took { bytes, shown } => {
-                    self.from_client.left = header.bytes() - bytes as u64;
-                    self.from_client.shown = shown;
+                    self.from_client.begin(header.bytes() - bytes as u64, shown);
                     at += bytes;
                 }
                 Next::Stop(step) => return Taken { bytes: at, step },
@@ -163,14 +155,15 @@ impl Session {
     /// `Step::Link`, at more cost.
     #[must_use]
     pub fn asks_for_server(&self, buf: &[u8]) -> bool {
-        let plain = self.from_client.left == 0 && !self.skipping && self.fallen.is_none();
+        let plain =
+            !self.from_client.is_mid_message() && !self.pipeline.is_skipping() && self.aborted.is_none();
         let Ok(Some(header)) = Header::read(buf) else { return false };
         let asks = matches!(header.tag, front::QUERY | front::PARSE | front::BIND);
         plain && self.refusal.is_empty() && asks && header.body(buf).is_some()
     }
 
     #[cold]
-    pub(super) fn unusable(&mut self, at: usize, why: &str, out: &mut Out) -> Taken {
+    pub(super) fn protocol_error(&mut self, at: usize, why: &str, out: &mut Out) -> Taken {
         out.to_client.make(|to| Words::fatal("08P01", why).put(to));
         Taken { bytes: at, step: Step::End }
     }
@@ -188,11 +181,11 @@ impl Session {
         if message.header.tag == front::TERMINATE {
             return Next::Stop(Step::End);
         }
-        if self.skipping && message.header.tag != front::SYNC {
+        if self.pipeline.is_skipping() && message.header.tag != front::SYNC {
             return dropped(message);
         }
-        if self.fallen.is_some() {
-            return self.fallen_message(message, shelf, out);
+        if self.aborted.is_some() {
+            return self.aborted_message(message, shelf, out);
         }
         if !self.refusal.is_empty() && self.owed.is_empty() {
             return self.refused(message, out);
@@ -204,7 +197,7 @@ impl Session {
         if self.reset == Reset::Due {
             self.send_reset(backend, out);
         }
-        if let Some(changed) = self.changed.take() {
+        if let Some(changed) = self.statements.take_rejection() {
             self.fail_batch(changed.error(), out);
         }
         let turn = &mut Turn { shelf, backend, out };
@@ -216,22 +209,22 @@ impl Session {
                 dropped(message)
             }
             front::COPY_DATA => {
-                self.batch.again.keep(None, message.at);
+                self.retry.keep(None, message.at);
                 passed(message, &mut turn.out.to_server)
             }
             front::COPY_DONE | front::COPY_FAIL => {
-                self.batch.again.keep(None, message.at);
-                self.copying = false;
+                self.retry.keep(None, message.at);
+                self.pipeline.set_copying(false);
                 self.owed.push_back(Expect::CopyEnd);
                 passed(message, &mut turn.out.to_server)
             }
-            front::FLUSH if self.owed.is_empty() && !self.batch.open => dropped(message),
+            front::FLUSH if self.owed.is_empty() && !self.pipeline.is_open() => dropped(message),
             front::FLUSH => {
-                if self.batch.open {
+                if self.pipeline.is_open() {
                     self.keep(message);
                 }
-                self.batch.flushed = true;
-                self.say_ours(turn.out);
+                self.pipeline.note_flush();
+                self.send_local_replies(turn.out);
                 passed(message, &mut turn.out.to_server)
             }
             front::SYNC => self.sync(message, turn),
@@ -241,11 +234,13 @@ impl Session {
 
     /// Whether nothing of the client's may be sent before the server has answered.
     fn must_wait(&mut self, tag: u8) -> bool {
-        self.barrier &= !self.owed.is_empty();
-        let barred = self.barrier && !self.batch.open;
+        let barred = self.pipeline.check_barrier(&self.owed);
         // What a COPY needs is part of what is under way.
         let goes_on = matches!(tag, front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL | front::SYNC);
-        let awaits = self.applying || self.proving || self.uncommitted || self.verifying;
+        let awaits = self.settings.is_applying()
+            || self.commit.is_proving()
+            || self.commit.is_deferred()
+            || self.statements.is_verifying();
         awaits || self.owed.len() >= OWED_MAX || barred && !goes_on
     }
 
@@ -264,7 +259,8 @@ impl Session {
                 back::ready(to, transaction);
             }
         });
-        self.skipping = !matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC);
+        self.pipeline
+            .set_skipping(!matches!(message.header.tag, front::QUERY | front::FUNCTION_CALL | front::SYNC));
         dropped(message)
     }
 
@@ -273,7 +269,7 @@ impl Session {
         match message.header.tag {
             // After an error: its end. Alone: it asks whether we are there.
             front::SYNC => {
-                self.skipping = false;
+                self.pipeline.set_skipping(false);
                 let transaction = self.transaction();
                 out.to_client.make(|to| back::ready(to, transaction));
                 dropped(message)
@@ -281,7 +277,7 @@ impl Session {
             front::FLUSH | front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL => dropped(message),
             front::CLOSE => match message.body().map(Object::read) {
                 Some(Some(Object::Statement(name))) => {
-                    self.forget(name);
+                    self.statements.remove(name);
                     out.to_client.make(|to| back::bare(to, back::CLOSE_COMPLETE));
                     dropped(message)
                 }
@@ -293,46 +289,38 @@ impl Session {
         }
     }
 
-    pub(super) fn forget(&mut self, name: &[u8]) -> Option<Arc<Statement>> {
-        if name.is_empty() { self.unnamed.take() } else { self.names.remove(name) }
-    }
-
     /// A request begins: one that begins when nothing is owed may be run again.
-    pub(super) fn begins(&mut self) {
-        if self.owed.is_empty() && !self.batch.open {
-            self.batch.requests = 0;
-            self.batch.answered = false;
-            self.batch.flushed = false;
-            self.batch.again.begin(self.rules.rides && self.transaction == Transaction::Idle);
+    pub(super) fn begin_request(&mut self) {
+        if self.owed.is_empty() && !self.pipeline.is_open() {
+            self.pipeline.restart();
+            self.retry.begin(self.rules.rides && self.transaction == Transaction::Idle);
             if self.transaction == Transaction::Idle {
-                self.xid = None;
+                self.commit.forget_xid();
             }
-        } else if !self.batch.open && (self.batch.number != self.batch.over || self.wrapped || self.proving) {
-            self.batch.again.next();
+        } else if !self.pipeline.is_open()
+            && (self.pipeline.number() != self.pipeline.completed() || self.commit.is_proxy_driven())
+        {
+            self.retry.next();
         }
     }
 
     /// The first request of the client's that is owed has its answer.
     pub(super) fn request_over(&mut self) {
         self.counts.answers = self.counts.answers.wrapping_add(1);
-        self.batch.again.over();
-        self.batch.answered = false;
+        self.retry.over();
+        self.pipeline.set_answered(false);
     }
 
     /// A request ends here: a query, a call, a Sync.
-    fn is_request(&mut self) {
-        self.batch.requests = self.batch.requests.saturating_add(1);
-        self.batch.number = self.batch.number.wrapping_add(1);
+    fn end_request(&mut self) {
+        self.pipeline.end_request();
         self.counts.requests = self.counts.requests.wrapping_add(1);
-        self.batch.open = false;
-        self.batch.ends = false;
-        self.batch.deallocation = by_name::Deallocation::None;
     }
 
     /// Keeps a message, if it may be said again.
     pub(super) fn keep(&mut self, message: &Message<'_>) {
         let whole = message.body().map(|_| &message.bytes[..message.there()]);
-        self.batch.again.keep(whole, message.at);
+        self.retry.keep(whole, message.at);
     }
 
     fn query(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
@@ -352,27 +340,28 @@ impl Session {
         if self.rules.mode == Mode::Statement && traits.verb == Verb::Begin {
             return self.no_blocks(turn.out);
         }
-        if let Some(words) = self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.batch.open)
+        if let Some(words) =
+            self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
         {
-            return self.query_in_vain(message, words, turn);
+            return self.reject_query(message, words, turn);
         }
-        let names = whole.is_some() && by_name::may_name(&traits);
-        let busy = !self.owed.is_empty() && !self.batch.open;
+        let names = whole.is_some() && sql_prepared::may_name(&traits);
+        let busy = !self.owed.is_empty() && !self.pipeline.is_open();
         if names && busy && sql::prepared_name(text).is_some() {
             // Which statement it means, and whether it succeeds, hangs on what is under way.
             return Next::Stop(Step::Wait);
         }
         let named = if names { self.with_our_name(text) } else { None };
-        self.begins();
+        self.begin_request();
         self.keep(message);
-        let in_batch = self.batch.open;
+        let in_batch = self.pipeline.is_open();
         self.no_more_unnamed();
-        self.is_request();
+        self.end_request();
         turn.backend.unnamed = 0;
-        self.marks(text, &traits, turn);
+        self.note_statement(text, &traits, turn);
         if whole.is_none() {
-            self.marks_unread(text, turn);
-            self.scanning = true;
+            self.note_unread(text, turn);
+            self.scanner.set_active(true);
         }
         if let Some(named) = named {
             self.query_by_name(&named, &traits, in_batch, turn);
@@ -384,7 +373,7 @@ impl Session {
         }
         let wraps = whole.is_some() && !in_batch && self.wraps(&traits);
         if wraps {
-            self.begin_wrap(turn);
+            self.commit.begin_wrap(&mut self.owed, turn.backend, turn.out);
         }
         self.owed.push_back(Expect::Query(Asker::Client(ends)));
         if is_ours {
@@ -393,7 +382,7 @@ impl Session {
         }
         let next = passed(message, &mut turn.out.to_server);
         if wraps {
-            self.end_wrap(turn);
+            self.commit.end_wrap(&mut self.owed, turn.backend, turn.out);
         }
         next
     }
@@ -401,10 +390,10 @@ impl Session {
     /// A simple query destroys it.
     fn no_more_unnamed(&mut self) {
         self.long_unnamed_replaced();
-        if let Some(old) = self.unnamed.take() {
-            self.batch.again.renames(b"", Some(old));
+        if let Some(old) = self.statements.replace_unnamed(None) {
+            self.retry.renames(b"", Some(old));
         }
-        self.unnamed_changed = Some(self.batch.number);
+        self.statements.note_unnamed_change(&self.pipeline);
     }
 
     /// The error that a text must fail with instead of being run. In a block that has failed it fails anyway.
@@ -415,12 +404,12 @@ impl Session {
 
     /// A query that only we know to be wrong: the server is made to fail as well, and its transaction with it.
     #[cold]
-    fn query_in_vain(&mut self, message: &Message<'_>, words: Vec<u8>, turn: &mut Turn<'_>) -> Next {
-        self.begins();
+    fn reject_query(&mut self, message: &Message<'_>, words: Vec<u8>, turn: &mut Turn<'_>) -> Next {
+        self.begin_request();
         self.keep(message);
         self.no_more_unnamed();
         turn.backend.unnamed = 0;
-        self.is_request();
+        self.end_request();
         self.owed.push_back(Expect::Refused(words.into()));
         self.owed.push_back(Expect::Sync { shown: true });
         turn.out.to_server.make(|to| {
@@ -438,11 +427,11 @@ impl Session {
     }
 
     fn call(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
-        self.begins();
+        self.begin_request();
         self.keep(message);
-        self.is_request();
+        self.end_request();
         // Large objects are written so.
-        self.wrote = true;
+        self.commit.note_write(true);
         self.runs_code(false, turn);
         let function = wire::frame::int32(message.beginning()).map(|(oid, _)| oid);
         if function == Some(SET_CONFIG_FUNCTION) {
@@ -453,19 +442,19 @@ impl Session {
     }
 
     fn sync(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
-        self.skipping = false;
-        self.begins();
+        self.pipeline.set_skipping(false);
+        self.begin_request();
         // PostgreSQL reads over a Sync in the middle of a COPY (`CopyGetData` in commands/copyfromparse.c).
         // Were it sent, and the COPY had just failed, it would be answered after all.
-        if self.copying {
+        if self.pipeline.is_copying() {
             return dropped(message);
         }
         self.keep(message);
-        self.is_request();
+        self.end_request();
         self.owed.push_back(Expect::Sync { shown: true });
         let next = passed(message, &mut turn.out.to_server);
-        if self.wrapping {
-            self.end_wrap(turn);
+        if self.commit.is_wrapping() {
+            self.commit.end_wrap(&mut self.owed, turn.backend, turn.out);
         }
         next
     }

@@ -3,9 +3,9 @@
 use wire::back;
 
 use super::Session;
-use super::back::Reply;
-use super::front::Message;
-use super::wrap::Snapshot;
+use super::client::Message;
+use super::server::Reply;
+use super::state::Snapshot;
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
 use crate::pin::Pin;
@@ -18,8 +18,8 @@ impl Session {
             self.tag(message.body().unwrap_or_default(), backend);
         }
         if message.header.tag == back::PORTAL_SUSPENDED {
-            self.asks |= self.effects.sets;
-            self.snapshot = Snapshot::Taken;
+            self.settings.mark_dirty(self.effects.sets());
+            self.commit.set_snapshot(Snapshot::Taken);
         }
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let ends = match self.owed.front() {
@@ -28,25 +28,21 @@ impl Session {
                 self.done();
                 ends
             }
-            Some(Expect::Query(Asker::Client(ends))) if self.part.ended == Ends::No => *ends,
+            Some(Expect::Query(Asker::Client(ends))) if self.progress.ended() == Ends::No => *ends,
             _ => Ends::No,
         };
-        self.part.behind |= self.part.ended != Ends::No && !simple;
-        if message.header.tag == back::COMMAND_COMPLETE && ends != Ends::No {
-            self.part.ended = self.part.ended.then(ends);
-        }
+        self.progress.note_statement(simple);
         if message.header.tag == back::COMMAND_COMPLETE {
-            self.part.begun |= begins(message.body().unwrap_or_default());
-            self.doubts(ends);
-            if let Some(reply) = self.rolled_back_unasked(message, ends, out) {
+            self.progress.note_completion(message.body().unwrap_or_default(), ends);
+            self.check_durability(ends);
+            if let Some(reply) = self.unexpected_rollback(message, ends, out) {
                 return reply;
             }
         }
         // Said only once the commit is certain. In a batch it never says so: ReadyForQuery does.
-        self.completion_at = usize::MAX;
-        if shown && simple && self.wrapped && message.header.tag == back::COMMAND_COMPLETE {
-            self.completion_at = self.held.len();
-            self.held.extend_from_slice(&message.bytes[..message.there()]);
+        self.held.unmark_completion();
+        if shown && simple && self.commit.is_wrapped() && message.header.tag == back::COMMAND_COMPLETE {
+            self.held.push_completion(&message.bytes[..message.there()]);
             return Reply::Swallow;
         }
         Session::show_if(shown)
@@ -55,34 +51,29 @@ impl Session {
     /// What a statement has left behind, by its tag.
     fn tag(&mut self, tag: &[u8], backend: &mut Backend) {
         let tag = tag.strip_suffix(b"\0").unwrap_or(tag);
-        self.asks |= self.effects.sets;
-        self.snapshot = self.snapshot.after(tag);
+        self.settings.mark_dirty(self.effects.sets());
+        self.commit.note_tag(tag);
         if !self.pins.is_empty() {
-            self.doubt_pins_after(tag);
+            self.inspection.recheck_after(self.pins, tag);
         }
         match tag {
             // Which setting it was is not known.
-            b"SET" | b"RESET" | b"DO" if self.effects.unread => self.pins.add(Pin::Settings),
-            b"RESET" => self.asks = true,
+            b"SET" | b"RESET" | b"DO" if self.effects.has_unread() => self.pins.add(Pin::Settings),
+            b"RESET" => self.settings.mark_dirty(true),
             b"LISTEN" => self.pins.add(Pin::Listen),
             b"PREPARE" => self.pins.add(Pin::SqlPrepared),
             b"LOAD" => self.pins.add(Pin::Loaded),
             b"DEALLOCATE ALL" => {
                 backend.forget_prepared();
-                self.names.clear();
+                self.statements.clear_named();
             }
             b"DISCARD ALL" => {
                 backend.forget_prepared();
-                self.names.clear();
+                self.statements.clear_named();
                 self.discarded();
-                self.asks = true;
+                self.settings.mark_dirty(true);
             }
             _ => {}
         }
     }
-}
-
-/// Whether a statement of that tag has begun a block.
-fn begins(tag: &[u8]) -> bool {
-    matches!(tag, b"BEGIN\0" | b"START TRANSACTION\0")
 }

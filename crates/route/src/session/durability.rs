@@ -1,19 +1,18 @@
 //! Successes that are not shown as they come: a commit that may not have waited for the standbys, and one
 //! that was none because a question of ours had failed before it.
 
-use wire::back::{self, Transaction, Words};
-use wire::frame::{HEADER_BYTES, Header};
+use wire::back::{self, Transaction};
 
 use super::Session;
-use super::back::Reply;
-use super::front::Message;
+use super::client::Message;
+use super::server::Reply;
 use crate::expect::{Asker, Ends, Expect};
 use crate::plan::Out;
 
 impl Session {
     /// A cancel for what is under way was passed on: a success that comes now may be one that did not wait.
     pub fn cancelled(&mut self) {
-        self.cancelled = self.rules.rides;
+        self.commit.set_cancelled(self.rules.rides);
     }
 
     /// Whether what is under way may be stopped when its client has gone: where that can't make a commit
@@ -25,36 +24,36 @@ impl Session {
             Expect::Query(Asker::Commit | Asker::Prove) => true,
             _ => false,
         };
-        let in_block = self.transaction != Transaction::Idle && !self.wrapped;
-        !self.rules.rides || in_block && !self.owed.iter().any(ends) || self.only_reads()
+        let in_block = self.transaction != Transaction::Idle && !self.commit.is_wrapped();
+        !self.rules.rides || in_block && !self.owed.iter().any(ends) || self.replay().only_reads()
     }
 
     /// A statement has succeeded. With `client_min_messages` above warning PostgreSQL does not say that a wait
     /// was cut short, and who was cancelled may have been so in that wait.
-    pub(super) fn doubts(&mut self, ends: Ends) {
+    pub(super) fn check_durability(&mut self, ends: Ends) {
         let commits = match self.owed.front() {
             Some(Expect::Query(Asker::Commit)) => true,
-            Some(Expect::Query(Asker::Client(_))) | None => !self.wrapped && self.commits_now(ends),
-            Some(_) => !self.wrapped && self.is_for_client() && self.commits_now(ends),
+            Some(Expect::Query(Asker::Client(_))) | None => {
+                !self.commit.is_wrapped() && self.commits_now(ends)
+            }
+            Some(_) => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
         };
-        if self.rules.rides && commits && (self.cancelled || self.is_mute()) && !self.only_reads() {
-            self.cancelled = false;
-            self.tainted = true;
+        if self.rules.rides
+            && commits
+            && (self.commit.is_cancelled() || self.settings.is_mute())
+            && !self.replay().only_reads()
+        {
+            self.commit.set_cancelled(false);
+            self.commit.mark_in_doubt();
         }
     }
 
     fn commits_now(&self, ends: Ends) -> bool {
-        self.transaction == Transaction::Idle && !self.part.begun || ends != Ends::No
-    }
-
-    /// Whether PostgreSQL would not say that a commit's wait was cut short.
-    pub(super) fn is_mute(&self) -> bool {
-        let set = self.settings.get("client_min_messages").map(alloc::string::String::as_str);
-        matches!(set, Some("error" | "fatal" | "panic"))
+        self.transaction == Transaction::Idle && !self.progress.has_begun() || ends != Ends::No
     }
 
     /// The block ended in a rollback that its client did not ask for: a question of ours had failed in it.
-    pub(super) fn rolled_back_unasked(
+    pub(super) fn unexpected_rollback(
         &mut self,
         message: &Message<'_>,
         ends: Ends,
@@ -64,44 +63,28 @@ impl Session {
             return None;
         }
         if matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)))
-            && !holds_error(&self.held)
-            && !self.part.failed
+            && !self.held.has_error()
+            && !self.progress.has_failed()
         {
-            self.held.clear();
-            self.held.extend(core::mem::take(&mut self.unasked));
-            if self.held.is_empty() {
-                Words::error("40001", "the transaction was rolled back").put(&mut self.held);
-            }
+            self.held.replace_with_error(&self.commit.take_error());
         }
-        if ends == Ends::Commit && !self.unasked.is_empty() {
-            let words = core::mem::take(&mut self.unasked);
+        if ends == Ends::Commit && self.commit.has_error() {
+            let words = self.commit.take_error();
             out.to_client.make(|to| to.extend_from_slice(&words));
             return Some(Reply::Swallow);
         }
-        self.unasked.clear();
+        self.commit.clear_error();
         None
     }
 
     /// The client hears of a block that has failed without a word to it: the word is said now.
-    pub(super) fn tells_unasked(&mut self, body: &[u8], out: &mut Out) -> bool {
-        if self.unasked.is_empty() || back::field(body, b'C') != Some(b"25P02") {
+    pub(super) fn report_deferred_error(&mut self, body: &[u8], out: &mut Out) -> bool {
+        if !self.commit.has_error() || back::field(body, b'C') != Some(b"25P02") {
             return false;
         }
-        let words = core::mem::take(&mut self.unasked);
-        self.batch.answered = true;
+        let words = self.commit.take_error();
+        self.pipeline.set_answered(true);
         out.to_client.make(|to| to.extend_from_slice(&words));
         true
     }
-}
-
-fn holds_error(held: &[u8]) -> bool {
-    let mut rest = held;
-    while let Ok(Some(header)) = Header::read(rest) {
-        if header.tag == back::ERROR {
-            return true;
-        }
-        let Some(body) = header.body(rest) else { return false };
-        rest = &rest[HEADER_BYTES + body.len()..];
-    }
-    false
 }

@@ -1,17 +1,14 @@
 //! An error from the server: who is told, and what is taken back of the batch that the server gives up.
 
-use alloc::sync::Arc;
-
 use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::back::{Heard, Reply};
-use super::front::Message;
+use super::client::Message;
+use super::server::{Heard, Reply};
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect, Undo};
 use crate::plan::Out;
-use crate::prepared::Statement;
 
 impl Session {
     pub(super) fn error(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
@@ -19,18 +16,20 @@ impl Session {
         if back::is_fatal(body) {
             return Reply::Stop(Heard::Fatal(message.there()));
         }
-        self.say_ours(out);
-        self.copying = false;
-        self.part.failed |=
-            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)));
-        if matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)))) && self.tells_unasked(body, out)
+        self.send_local_replies(out);
+        self.pipeline.set_copying(false);
+        self.progress.note_failure(
+            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Asker::Commit))),
+        );
+        if matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_))))
+            && self.report_deferred_error(body, out)
         {
             return Reply::Swallow;
         }
         match self.owed.front() {
             // Deferred constraints fail at COMMIT: the client is told that, and nothing that was held.
             Some(Expect::Query(Asker::Commit)) => {
-                self.held.truncate(self.completion_at);
+                self.held.drop_completion();
                 return Reply::Show;
             }
             Some(Expect::Query(asker)) => self.query_failed(*asker, message, backend),
@@ -38,9 +37,9 @@ impl Session {
             Some(Expect::Refused(bytes)) => {
                 let bytes = bytes.clone();
                 if self.holds_answers() {
-                    self.held.extend_from_slice(&bytes);
+                    self.held.push(&bytes);
                 } else {
-                    self.batch.answered = true;
+                    self.pipeline.set_answered(true);
                     out.to_client.make(|to| to.extend_from_slice(&bytes));
                 }
                 self.batch_failed(backend);
@@ -81,17 +80,16 @@ impl Session {
     fn query_failed(&mut self, asker: Asker, message: &Message<'_>, backend: &mut Backend) {
         let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
         match asker {
-            Asker::Apply => self.unapplied = error.to_vec(),
+            Asker::Apply => self.settings.fail_apply(error),
             // Cancelled: it is asked for again.
-            Asker::Prove if code == Some(b"57014") => self.tainted = true,
+            Asker::Prove if code == Some(b"57014") => self.commit.mark_in_doubt(),
             Asker::Ask | Asker::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
             Asker::Xid if code == Some(b"25P02") => {}
             Asker::Restore | Asker::Unchecked if self.transaction != Transaction::Open => {}
             // Ours failed, and the transaction with it: its client is told so, instead of a success.
             Asker::Xid | Asker::Begin | Asker::Restore | Asker::Unchecked => {
-                self.unbegun |= asker == Asker::Begin;
-                self.unasked = error.to_vec();
+                self.commit.fail(asker, error);
             }
             Asker::Client(_) | Asker::Commit | Asker::Probe | Asker::Pins => {}
         }
@@ -104,8 +102,8 @@ impl Session {
         backend: &mut Backend,
         out: &mut Out,
     ) -> Reply {
-        self.part.failed = true;
-        let told = self.tells_unasked(body, out);
+        self.progress.note_failure(true);
+        let told = self.report_deferred_error(body, out);
         self.batch_failed(backend);
         if let Some(id) = taken {
             backend.spoil(id);
@@ -118,11 +116,12 @@ impl Session {
         let sync = self.owed.iter().position(|e| matches!(e, Expect::Sync { .. }));
         // Nothing is sent behind a statement that is being verified, so it belongs to the last batch.
         if sync.is_none() {
-            (self.verifying, self.changed) = (false, None);
+            self.statements.cancel_verification();
         }
         // The client has not sent it yet. What it sends before is read over here as well.
-        self.skipping |= sync.is_none();
-        self.batch.open |= sync.is_none();
+        if sync.is_none() {
+            self.pipeline.skip_to_sync();
+        }
         let end = sync.unwrap_or(self.owed.len());
         // A Parse that fails takes the unnamed statement with it.
         let took_unnamed = match self.owed.front() {
@@ -134,47 +133,27 @@ impl Session {
         let given_up: alloc::vec::Vec<Expect> = self.owed.drain(..end).collect();
         let queries = given_up.iter().filter(|e| e.is_clients() && e.ends_ready()).count();
         for expect in given_up.into_iter().rev() {
-            self.take_back(expect, Some(backend));
+            self.undo(expect, Some(backend));
         }
-        self.batch.over = self.batch.over.wrapping_add(u32::try_from(queries).unwrap_or(u32::MAX));
-        (0..queries).for_each(|_| self.batch.again.over());
+        self.pipeline.complete(u32::try_from(queries).unwrap_or(u32::MAX));
+        (0..queries).for_each(|_| self.retry.over());
         if took_unnamed {
-            self.restore_unnamed(None);
-        }
-    }
-
-    /// The unnamed statement is what it was before the batch that is given up; a later batch may have
-    /// replaced it, and falls back on that.
-    fn restore_unnamed(&mut self, old: Option<Arc<Statement>>) {
-        if self.unnamed_changed.is_none_or(|batch| batch == self.batch.over) {
-            self.unnamed = old;
-            return;
-        }
-        // A query takes it away, whatever it was.
-        let until_query = self.owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Asker::Client(_))));
-        let later = until_query.filter_map(|expect| match expect {
-            Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
-            Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
-            _ => None,
-        });
-        let later = later.into_iter().next();
-        if let Some(later) = later {
-            *later = old;
+            self.statements.restore_unnamed(None, &self.pipeline, &mut self.owed);
         }
     }
 
     /// Takes back what would be so now if the server had answered to it.
-    pub(super) fn take_back(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
+    pub(super) fn undo(&mut self, expect: Expect, mut backend: Option<&mut Backend>) {
         let mut one = |undo: Undo| match undo {
             Undo::Name(name, old) if name.is_empty() => {
-                self.restore_unnamed(old);
+                self.statements.restore_unnamed(old, &self.pipeline, &mut self.owed);
                 if let Some(backend) = backend.as_deref_mut() {
                     backend.unnamed = 0;
                 }
             }
             Undo::Name(name, old) => {
-                self.batch.again.found(&name, old.as_ref());
-                self.stands_for(name, old);
+                self.retry.found(&name, old.as_ref());
+                self.statements.set(name, old);
             }
             Undo::Prepared(id) => {
                 if let Some(backend) = backend.as_deref_mut() {

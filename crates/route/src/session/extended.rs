@@ -1,7 +1,7 @@
 //! Parse, Bind, Describe, Execute and Close: a client's names become ours on the way.
 //!
 //! A statement with a name is prepared on a server under a name of ours, which
-//! clients share (`statements`). The unnamed one stays unnamed: it is only said again where
+//! clients share (`prepare`). The unnamed one stays unnamed: it is only said again where
 //! the server is another than the one that parsed it.
 
 use alloc::boxed::Box;
@@ -12,15 +12,15 @@ use alloc::vec::Vec;
 use wire::back::{self, Transaction, Words};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::by_name::{self, Deallocation};
-use super::front::{Message, Next, Step, Turn, dropped, passed};
-use super::{Change, Session};
+use super::Session;
+use super::client::{Message, Next, Step, Turn, dropped, passed};
+use super::sql_prepared;
 use crate::expect::{Asker, Ends, Expect, Undo};
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::prepared::{NAMES_MAX, PARSE_BYTES_MAX, Shelf, Statement};
+use crate::prepared::{PARSE_BYTES_MAX, Shelf, Statement};
 use crate::read_after;
-use crate::sql::{self, Verb};
+use crate::sql::{self};
 
 /// Names in Bind that are not whole after so much are no names of anybody's.
 const NAMES_BYTES_MAX: u64 = 8 << 10;
@@ -50,21 +50,22 @@ impl Session {
             if message.header.tag == front::BIND { BindNames::read(message.beginning()) } else { None };
         if message.header.tag == front::BIND && names.is_none() && message.body().is_none() {
             return if message.bytes.len() as u64 >= NAMES_BYTES_MAX {
-                Next::Stop(self.unusable(message.at, "name of a statement is too long", turn.out).step)
+                Next::Stop(self.protocol_error(message.at, "name of a statement is too long", turn.out).step)
             } else {
                 Next::Stop(Step::Whole(message.bytes.len() + 1))
             };
         }
-        let deallocates = self.batch.deallocation != Deallocation::None;
-        if deallocates && self.awaits_deallocation(turn.out) || self.hangs(message, names, turn.shelf) {
+        if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, turn.out)
+            || self.depends_on_earlier_batch(message, names, turn.shelf)
+        {
             return Next::Stop(Step::Wait);
         }
-        self.begins();
-        if !self.batch.open && self.owed.is_empty() && self.is_one_write(message.bytes) {
-            self.begin_wrap(turn);
+        self.begin_request();
+        if !self.pipeline.is_open() && self.owed.is_empty() && self.is_one_write(message.bytes) {
+            self.commit.begin_wrap(&mut self.owed, turn.backend, turn.out);
         }
         self.keep(message);
-        self.batch.open = true;
+        self.pipeline.open_batch();
         match message.header.tag {
             front::PARSE => self.parse(message, turn),
             front::BIND => self.bind(message, names, turn),
@@ -74,17 +75,19 @@ impl Session {
     }
 
     /// Whether what this message means hangs on a batch before this one that is not over.
-    fn hangs(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, shelf: &Shelf) -> bool {
-        while self.changes.front().is_some_and(|change| self.is_over(change.batch)) {
-            self.changes.pop_front();
-        }
-        if self.changes.is_empty() && self.unnamed_changed.is_none() {
+    fn depends_on_earlier_batch(
+        &mut self,
+        message: &Message<'_>,
+        names: Option<BindNames<'_>>,
+        shelf: &Shelf,
+    ) -> bool {
+        if !self.statements.prune_changes(&self.pipeline) {
             return false;
         }
         let body = message.body();
-        let (name, mut id) = match message.header.tag {
+        let (name, id) = match message.header.tag {
             front::PARSE => match body.and_then(Parse::read).filter(|parse| !parse.name.is_empty()) {
-                Some(parse) => (parse.name, shelf.find(self.context, parse.tail)),
+                Some(parse) => (parse.name, shelf.find(self.settings.context(), parse.tail)),
                 None => return false,
             },
             front::BIND => match names {
@@ -96,67 +99,42 @@ impl Session {
                 Some(Object::Statement(_) | Object::Portal(_)) | None => return false,
             },
         };
-        let means = self.named(name);
-        if means.is_some_and(|statement| by_name::names_another(statement)) {
+        let means = self.statements.get(name);
+        if means.is_some_and(|statement| sql_prepared::names_another(statement)) {
             // What it means, and whether it succeeds, hangs on everything before, also on a commit of ours. Questions
             // of ours may be a part of this batch, and then wait for its Sync.
             let asks = |e: &Expect| matches!(e, Expect::Query(Asker::Begin | Asker::Xid));
             return self.owed.iter().any(|expect| expect.ends_ready() && !asks(expect));
         }
-        if name.is_empty() {
-            let changed = self.unnamed_changed.filter(|batch| *batch != self.batch.number);
-            return changed.is_some_and(|batch| !self.is_over(batch));
-        }
-        id = means.map_or(id, |statement| statement.id);
-        let same = |change: &Change| change.id == id && id != 0 || *change.name == *name;
-        self.changes.iter().any(|change| change.batch != self.batch.number && same(change))
-    }
-
-    /// Whether all that was sent with this number is answered. Numbers go round.
-    fn is_over(&self, batch: u32) -> bool {
-        self.batch.over.wrapping_sub(batch).wrapping_sub(1) < u32::MAX / 2
-    }
-
-    pub(super) fn changes(&mut self, id: u64, name: &[u8]) {
-        self.changes.push_back(Change { batch: self.batch.number, id, name: name.into() });
+        self.statements.is_pending(name, means.map_or(id, |statement| statement.id), &self.pipeline)
     }
 
     /// The client has seen nothing of the first request, and it left nothing behind; nor did those after it.
     /// Gives whether the unnamed statement was changed.
-    pub(super) fn rename_back(&mut self) -> bool {
+    pub(super) fn undo_renames(&mut self) -> bool {
         let mut unnamed = false;
-        while let Some((name, old)) = self.batch.again.last_renamed() {
+        while let Some((name, old)) = self.retry.last_renamed() {
             unnamed |= name.is_empty();
-            self.stands_for(name, old);
+            self.statements.set(name, old);
         }
         unnamed
-    }
-
-    /// A name of the client's stands for this, or for nothing.
-    pub(super) fn stands_for(&mut self, name: Box<[u8]>, statement: Option<Arc<Statement>>) {
-        match statement {
-            _ if name.is_empty() => self.unnamed = statement,
-            Some(statement) => drop(self.names.insert(name, statement)),
-            None => drop(self.names.remove(&name)),
-        }
     }
 
     fn parse(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
         let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
         let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
             let name = wire::frame::cstr(message.beginning()).map(|(name, _)| name);
-            if let Some(name) = name.filter(|name| self.names.contains_key(*name)) {
+            if let Some(name) = name.filter(|name| self.statements.contains(name)) {
                 return self.name_in_use(message, name, turn.out);
             }
             // Too long to keep, or none: the server knows better, under the client's own name.
             self.pins.add(Pin::LongStatement);
             if message.beginning().first() == Some(&0) {
-                self.unnamed = None;
-                self.long_unnamed = true;
+                self.statements.set_long_unnamed();
                 turn.backend.unnamed = 0;
             }
-            self.marks_unread(message.beginning(), turn);
-            self.scanning = message.body().is_none();
+            self.note_unread(message.beginning(), turn);
+            self.scanner.set_active(message.body().is_none());
             self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
             return passed(message, &mut turn.out.to_server);
         };
@@ -173,7 +151,7 @@ impl Session {
         if parse.name.is_empty() {
             return self.parse_unnamed(message, parse, instead.is_some(), turn);
         }
-        if self.names.contains_key(parse.name) {
+        if self.statements.contains(parse.name) {
             // PostgreSQL reports a fault of the statement before it looks at the name.
             self.try_parse(TRIAL, parse.tail, turn.out);
             return self.name_in_use(message, parse.name, turn.out);
@@ -181,7 +159,7 @@ impl Session {
         if self.has_own_names() {
             self.try_parse(parse.name, parse.tail, turn.out);
         }
-        if self.names.len() >= NAMES_MAX {
+        if self.statements.is_full() {
             let words = Words::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
             return self.cause_error(message, words, turn.out);
@@ -189,9 +167,9 @@ impl Session {
         let statement = self.new_statement(&parse, turn.shelf);
         self.counts.parses = self.counts.parses.wrapping_add(1);
         let name: Box<[u8]> = parse.name.into();
-        self.names.insert(name.clone(), statement.clone());
-        self.batch.again.renames(&name, None);
-        self.changes(statement.id, &name);
+        self.statements.set(name.clone(), Some(statement.clone()));
+        self.retry.renames(&name, None);
+        self.statements.note_change(statement.id, &name, &self.pipeline);
         self.prepare_first(&statement, &name, turn);
         dropped(message)
     }
@@ -235,23 +213,23 @@ impl Session {
 
     fn takes_unnamed_place(&mut self, statement: Arc<Statement>, turn: &mut Turn<'_>) {
         turn.backend.unnamed = Arc::as_ptr(&statement) as usize;
-        self.unnamed_changed = Some(self.batch.number);
-        let old = self.unnamed.replace(statement);
-        self.batch.again.renames(b"", old.clone());
+        self.statements.note_unnamed_change(&self.pipeline);
+        let old = self.statements.replace_unnamed(Some(statement));
+        self.retry.renames(b"", old.clone());
         let undo = alloc::vec![Undo::Name(Box::default(), old)];
         self.owed.push_back(Expect::Parse { shown: true, undo });
     }
 
     /// The unnamed statement is about to be replaced, which may end the pin for a long one.
     pub(super) fn long_unnamed_replaced(&mut self) {
-        if core::mem::take(&mut self.long_unnamed) {
-            self.doubt_pin(Pin::LongStatement);
+        if self.statements.take_long_unnamed() {
+            self.inspection.recheck(self.pins, Pin::LongStatement);
         }
     }
 
     /// Says a message of ours when its turn has come: before the next of the server's, or when the client asks
     /// for all that there is. Not sooner, for a request of which something was shown is not run again.
-    fn say(&mut self, tag: u8, undo: Option<Undo>) {
+    fn queue_local_reply(&mut self, tag: u8, undo: Option<Undo>) {
         self.owed.push_back(Expect::Said { tag, undo });
     }
 
@@ -278,23 +256,19 @@ impl Session {
             self.owed.push_back(Expect::Bind { id: 0 });
             return passed(message, &mut turn.out.to_server);
         };
-        let statement = self.statement(names.statement);
-        if self.is_nobodys(names.statement, statement.is_some()) {
+        let statement = self.statements.get(names.statement).cloned();
+        if self.statements.lacks_unnamed(names.statement, statement.is_some()) {
             return self.no_unnamed(message, turn.out);
         }
-        self.takes_no_more(names.portal);
+        self.statements.rebind(names.portal);
         match &statement {
-            Some(statement) => self.marks(statement.text(), &statement.traits, turn),
-            None if self.pins.has(Pin::LongStatement) => self.marks_unread(b"", turn),
+            Some(statement) => self.note_statement(statement.text(), &statement.traits, turn),
+            None if self.pins.has(Pin::LongStatement) => self.note_unread(b"", turn),
             None => {}
         }
         let statement = statement.map(|s| self.with_its_name(s, names.statement, Some(names.portal), turn));
         let traits = statement.as_ref().map_or_else(Default::default, |s| s.traits);
-        if names.portal.is_empty() {
-            self.portal = traits;
-        } else {
-            self.named_ends |= traits.ends;
-        }
+        self.statements.bind(names.portal, traits);
         self.counts.binds = self.counts.binds.wrapping_add(1);
         self.owed.push_back(Expect::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
         let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.name()) else {
@@ -307,39 +281,23 @@ impl Session {
         Next::Took { bytes: message.there(), shown: true }
     }
 
-    /// Whether a client means its unnamed statement and has none. The server may have one of somebody else's.
-    fn is_nobodys(&self, name: &[u8], known: bool) -> bool {
-        name.is_empty() && !known && !self.long_unnamed
-    }
-
     fn no_unnamed(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
         let words = Words::error("26000", "unnamed prepared statement does not exist");
         self.cause_error(message, words, out)
     }
 
-    pub(super) fn statement(&self, name: &[u8]) -> Option<Arc<Statement>> {
-        self.named(name).cloned()
-    }
-
-    fn named(&self, name: &[u8]) -> Option<&Arc<Statement>> {
-        if name.is_empty() { self.unnamed.as_ref() } else { self.names.get(name) }
-    }
-
     fn execute(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
         let unnamed = message.beginning().first() == Some(&0);
-        let ends = match unnamed {
-            true => Ends::of(&self.portal),
-            false if self.named_ends => Ends::Maybe,
-            false => Ends::No,
-        };
+        let ends = self.statements.portal_ends(unnamed);
         if ends == Ends::Commit {
             self.ask_xid(true, turn.out);
         }
-        self.batch.ends |= ends != Ends::No;
-        if unnamed && matches!(self.portal.verb, Verb::Deallocate | Verb::Discard) && !self.names.is_empty() {
-            self.batch.deallocation = Deallocation::Sent;
+        self.pipeline.note_execute(ends);
+        if unnamed && self.statements.portal_deallocates() {
+            self.pipeline.note_deallocation();
         }
-        let undo = message.body().and_then(|execute| self.takes_by(execute, turn));
+        let name = message.body().and_then(|execute| self.statements.take_deallocated(execute));
+        let undo = name.and_then(|name| self.deallocate(&name, turn));
         self.owed.push_back(Expect::Execute { ends, undo });
         passed(message, &mut turn.out.to_server)
     }
@@ -352,32 +310,34 @@ impl Session {
             Some(Object::Portal(_)) | None => None,
         };
         let under_its_own_name = |name: &[u8]| match name {
-            b"" => self.long_unnamed,
-            name => !self.names.contains_key(name) && self.has_own_names(),
+            b"" => self.statements.has_long_unnamed(),
+            name => !self.statements.contains(name) && self.has_own_names(),
         };
         if let Some(name) = named.filter(|name| closes && !under_its_own_name(name)) {
-            self.changes(0, name);
+            self.statements.note_change(0, name, &self.pipeline);
             if name.is_empty() {
-                self.unnamed_changed = Some(self.batch.number);
+                self.statements.note_unnamed_change(&self.pipeline);
             }
-            let old = self.forget(name);
-            self.batch.again.renames(name, old.clone());
+            let old = self.statements.remove(name);
+            self.retry.renames(name, old.clone());
             let undo = Undo::Name(name.into(), old);
-            self.say(back::CLOSE_COMPLETE, Some(undo));
+            self.queue_local_reply(back::CLOSE_COMPLETE, Some(undo));
             return dropped(message);
         }
         match named.filter(|_| closes) {
-            Some(_) => self.doubt_pins(),
-            None if closes => self.doubt_pin(Pin::HeldCursor),
+            Some(_) => self.inspection.recheck_all(self.pins),
+            None if closes => self.inspection.recheck(self.pins, Pin::HeldCursor),
             None => {}
         }
-        let statement = named.and_then(|name| self.statement(name));
-        if named.is_some_and(|name| self.is_nobodys(name, statement.is_some())) {
+        let statement = named.and_then(|name| self.statements.get(name).cloned());
+        if named.is_some_and(|name| self.statements.lacks_unnamed(name, statement.is_some())) {
             return self.no_unnamed(message, turn.out);
         }
         let statement =
             statement.map(|statement| self.with_its_name(statement, named.unwrap_or_default(), None, turn));
-        self.long_unnamed &= !closes || named != Some(b"");
+        if closes && named == Some(b"") {
+            self.statements.take_long_unnamed();
+        }
         self.owed.push_back(if closes {
             Expect::Close { shown: true, id: 0 }
         } else {

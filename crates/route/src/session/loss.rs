@@ -16,13 +16,13 @@
 //! PostgreSQL sends the answer to one message before it reads the next
 //! (`ReadyForQuery` in tcop/dest.c flushes). One that went silent proves nothing.
 
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use wire::back::{self, Transaction, Words};
 
-use super::tell::{Verdict, lost_twice, rolled_back, unknown};
-use super::{Fallen, Part, Rest, Session};
+use super::Session;
+use super::state::{AbortedTransaction, Effects, Inspection, Progress, Stream};
+use super::verdict::{Verdict, lost_twice, rolled_back, unknown};
 use crate::expect::{Asker, Ends, Expect};
 use crate::pin::Pin;
 use crate::plan::Out;
@@ -98,36 +98,37 @@ impl Session {
             _ => false,
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
-        let ours = self.applying || self.reset == super::handover::Reset::Sent || self.is_inspecting();
+        let ours =
+            self.settings.is_applying() || self.reset == super::reset::Reset::Sent || self.is_inspecting();
         self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
     /// Its server is lost. `last_words` is the body of the FATAL error that it sent, if it did.
     pub fn lost(&mut self, loss: Loss, last_words: Option<&[u8]>, out: &mut Out) -> Outcome {
-        let cut_short = self.from_server.left > 0 && self.from_server.shown;
-        self.from_server = Rest::default();
+        let cut_short = self.from_server.is_partly_forwarded();
+        self.from_server = Stream::default();
         // The rest of a message that was on its way to the server goes nowhere.
-        self.from_client.shown = false;
-        self.scanning = false;
-        self.reset = super::handover::Reset::None;
+        self.from_client.stop_forwarding();
+        self.scanner.set_active(false);
+        self.reset = super::reset::Reset::None;
         if cut_short {
             return Outcome::End;
         }
-        if self.due {
+        if self.settings.is_stale() {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
-        if let Some(words) = self.cannot_stay(last_words) {
+        if let Some(words) = self.fatal_error(last_words) {
             let answer = self.take_aborted_answer();
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
         }
-        self.applying = false;
-        self.copying = false;
+        self.settings.set_applying(false);
+        self.pipeline.set_copying(false);
         let requests = self.requests();
         let Some(first) = requests.first() else {
             self.owed.clear();
-            self.falls(last_words);
+            self.abort_transaction(last_words);
             return Outcome::Goes;
         };
         self.only_first = loss == Loss::Ended || self.gave_up(last_words);
@@ -137,7 +138,7 @@ impl Session {
             Known::RolledBack => self.settled(Fate::NotCommitted, out),
             Known::Nothing => self.settled(Fate::Unknown, out),
             Known::Told => {
-                let sets = self.asks && self.part.ended == Ends::Commit;
+                let sets = self.settings.is_dirty() && self.progress.ended() == Ends::Commit;
                 self.first_is_over(&requests, Verdict::Told, !sets, out)
             }
         }
@@ -147,28 +148,30 @@ impl Session {
     pub fn settled(&mut self, fate: Fate, out: &mut Out) -> Outcome {
         let requests = self.requests();
         let first = requests.first().copied().unwrap_or_default();
-        let again = !self.batch.answered && self.may_run_again(&requests, false);
-        let sets = self.asks;
+        let retry = !self.pipeline.is_answered() && self.may_retry(&requests, false);
+        let sets = self.settings.is_dirty();
         match fate {
-            Fate::Committed if self.can_tell_done() => {
+            Fate::Committed if self.can_answer_success() => {
                 return self.first_is_over(&requests, Verdict::Done, !sets, out);
             }
-            Fate::NotCommitted if again => {
-                self.take_all_back();
-                self.rename_back();
-                self.at_rest();
+            Fate::NotCommitted if retry => {
+                self.undo_all();
+                self.undo_renames();
+                self.reset_after_loss();
                 return Outcome::Again;
             }
             // What was to be rolled back is.
-            Fate::NotCommitted if first.ends == Ends::Rollback => self.tell(&requests, Verdict::Done, out),
+            Fate::NotCommitted if first.ends == Ends::Rollback => {
+                self.answer_lost(&requests, Verdict::Done, out)
+            }
             // What only reads and fails changes nothing for those behind it.
             Fate::NotCommitted => {
-                let reads = self.first_only_reads();
-                let words = if self.batch.again.repeats_from(0) { lost_twice() } else { rolled_back() };
-                return self.tell_first(&requests, Verdict::Error(words), reads, out);
+                let reads = self.replay().first_only_reads();
+                let words = if self.retry.repeats_from(0) { lost_twice() } else { rolled_back() };
+                return self.answer_first(&requests, Verdict::Error(words), reads, out);
             }
             // What else was asked for in the same batch can't be answered any more.
-            Fate::Committed | Fate::Unknown => self.tell(&requests, Verdict::Error(unknown()), out),
+            Fate::Committed | Fate::Unknown => self.answer_lost(&requests, Verdict::Error(unknown()), out),
         }
         Outcome::Goes
     }
@@ -181,7 +184,7 @@ impl Session {
         stays: bool,
         out: &mut Out,
     ) -> Outcome {
-        match self.tell_first(requests, first, stays, out) {
+        match self.answer_first(requests, first, stays, out) {
             Outcome::Goes => self.stays_if(stays, out),
             outcome => outcome,
         }
@@ -189,35 +192,38 @@ impl Session {
 
     /// The client gets the end of the first request. What it has sent behind that is run again if it may be,
     /// and `leaves` nothing hanging on the first.
-    fn tell_first(
+    fn answer_first(
         &mut self,
         requests: &[Request],
         first: Verdict<'_>,
         leaves: bool,
         out: &mut Out,
     ) -> Outcome {
-        let again = leaves && requests.len() > 1 && !self.part.begun && self.may_run_again(requests, true);
-        if !again {
-            self.tell(requests, first, out);
+        let retry =
+            leaves && requests.len() > 1 && !self.progress.has_begun() && self.may_retry(requests, true);
+        if !retry {
+            self.answer_lost(requests, first, out);
             return Outcome::Goes;
         }
-        self.batch.again.keep_first_names();
-        self.rename_back();
-        self.batch.again.drop_first();
-        self.tell(&requests[..1], first, out);
+        self.retry.keep_first_names();
+        self.undo_renames();
+        self.retry.drop_first();
+        self.answer_lost(&requests[..1], first, out);
         Outcome::Again
     }
 
     /// Whether the requests from the first or from the second on, which are not in a block, can be run again.
-    fn may_run_again(&self, requests: &[Request], but_first: bool) -> bool {
-        let single = self.transaction == Transaction::Idle || self.wrapped;
-        let first = self.batch.again.first().len();
+    fn may_retry(&self, requests: &[Request], but_first: bool) -> bool {
+        let single = self.transaction == Transaction::Idle || self.commit.is_wrapped();
+        let first = self.retry.first().len();
         let skipped = if but_first { first } else { 0 };
-        let there = self.batch.again.all().len() > skipped && !self.proving;
+        let there = self.retry.all().len() > skipped && !self.commit.is_proving();
         let harmless = || {
-            requests.len() == 1 || self.only_first || self.all_only_read(first..self.batch.again.all().len())
+            requests.len() == 1
+                || self.only_first
+                || self.replay().all_only_read(first..self.retry.all().len())
         };
-        single && there && !self.batch.again.repeats_from(skipped) && harmless()
+        single && there && !self.retry.repeats_from(skipped) && harmless()
     }
 
     /// A client that was told that its settings hold can't stay when they went with its server.
@@ -226,18 +232,18 @@ impl Session {
             return Outcome::Goes;
         }
         self.pins.add(Pin::Settings);
-        let words = self.cannot_stay(None).unwrap_or_default();
+        let words = self.fatal_error(None).unwrap_or_default();
         out.to_client.make(|to| to.extend_from_slice(&words));
         Outcome::End
     }
 
     /// The request that must be handed in again.
     pub fn take_again(&mut self) -> Vec<u8> {
-        self.batch.again.take()
+        self.retry.take()
     }
 
     /// The last words for a client that can't go on with another server.
-    fn cannot_stay(&self, last_words: Option<&[u8]>) -> Option<Vec<u8>> {
+    fn fatal_error(&self, last_words: Option<&[u8]>) -> Option<Vec<u8>> {
         let pin = self.pins.iter().next();
         if self.rules.rides && pin.is_none() {
             return None;
@@ -256,61 +262,38 @@ impl Session {
     }
 
     /// A transaction that was open is gone; the client is told when it speaks next.
-    fn falls(&mut self, last_words: Option<&[u8]>) {
+    fn abort_transaction(&mut self, last_words: Option<&[u8]>) {
         if self.transaction != Transaction::Idle {
             let text =
                 |key| last_words.and_then(|b| back::field(b, key)).and_then(|b| core::str::from_utf8(b).ok());
             // Time limits of the server's own keep their words; everything else is a lost server.
             let own = text(b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
             let words = rolled_back();
-            self.fallen = Some(Fallen {
-                told: false,
-                code: own.unwrap_or(words.code).to_string(),
-                message: own.and_then(|_| text(b'M')).unwrap_or(words.message).to_string(),
-            });
+            let message = own.and_then(|_| text(b'M')).unwrap_or(words.message);
+            self.aborted = Some(AbortedTransaction::new(own.unwrap_or(words.code), message, false));
         }
-        self.at_rest();
+        self.reset_after_loss();
     }
 
     /// As between two requests.
-    pub(super) fn at_rest(&mut self) {
-        self.batch.again.rest();
+    pub(super) fn reset_after_loss(&mut self) {
+        self.retry.rest();
         self.transaction = Transaction::Idle;
-        self.wrapped = false;
-        self.wrapping = false;
-        self.tainted = false;
-        self.proving = false;
-        self.proofs = 0;
+        self.commit.reset();
         self.held.clear();
-        self.xid = None;
-        self.wrote = false;
-        self.uncommitted = false;
-        self.cancelled = false;
-        self.unbegun = false;
-        self.unasked.clear();
-        self.part = Part::default();
-        self.effects = super::effects::Effects::default();
-        self.asks = false;
-        self.inspection = super::inspect::Inspection::default();
-        self.restores.clear();
-        self.told_before = None;
-        self.snapshot = super::wrap::Snapshot::None;
-        (self.verifying, self.changed) = (false, None);
-        self.barrier = false;
-        self.unapplied.clear();
-        self.changes.clear();
-        self.unnamed_changed = None;
-        self.takes.clear();
-        self.batch.over = self.batch.number;
-        self.batch.open = false;
-        self.batch.aborted = false;
-        self.batch.ends = false;
+        self.progress = Progress::default();
+        self.effects = Effects::default();
+        self.settings.reset();
+        self.inspection = Inspection::default();
+        self.reported.reset();
+        self.statements.reset();
+        self.pipeline.reset();
     }
 
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
     fn gave_up(&self, last_words: Option<&[u8]>) -> bool {
-        let Some(words) = last_words.filter(|_| !self.tainted) else { return false };
+        let Some(words) = last_words.filter(|_| !self.commit.is_in_doubt()) else { return false };
         let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
         let code = back::field(words, b'C').unwrap_or_default();
         // A crash of another backend (57P02) may come at any time; a PANIC may come while a commit is written.
@@ -320,50 +303,48 @@ impl Session {
 
     fn known(&self, first: Request, requests: &[Request], last_words: Option<&[u8]>) -> Known {
         let gave_up = self.gave_up(last_words);
-        if self.proving {
+        if self.commit.is_proving() {
             return self.known_by_number(false);
         }
-        let ended = matches!(self.part.ended, Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
-        let done = ended && !self.part.behind && self.has_run_all();
-        let said = done || first.simple && self.part.ended == first.ends && first.ends != Ends::No;
-        if self.part.failed || said && !self.tainted && !self.wrapped && first.ends != Ends::Maybe {
+        let ended = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
+        let done = ended && !self.progress.ran_after_end() && self.has_run_all();
+        let said = done || first.simple && self.progress.ended() == first.ends && first.ends != Ends::No;
+        if self.progress.has_failed()
+            || said && !self.commit.is_in_doubt() && !self.commit.is_wrapped() && first.ends != Ends::Maybe
+        {
             return Known::Told;
         }
-        if ended && !done && !self.wrapped {
+        if ended && !done && !self.commit.is_wrapped() {
             // What stands behind the end in the same batch is a transaction by itself.
             return Known::Nothing;
         }
-        if self.transaction == Transaction::Idle && self.needs_no_server() {
+        if self.transaction == Transaction::Idle && self.replay().needs_no_server(&self.owed) {
             return Known::Done;
         }
-        if self.on_standby && !self.may_have_written() {
+        if self.commit.is_standby_read() {
             return Known::RolledBack;
         }
-        if self.unbegun {
+        if self.commit.begin_failed() {
             return Known::Nothing;
         }
-        if self.wrapped || self.part.ended.then(first.ends) == Ends::Commit {
-            let unsent = self.uncommitted || self.wrapping;
+        if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == Ends::Commit {
+            let unsent = self.commit.is_deferred() || self.commit.is_wrapping();
             return self.known_by_number(gave_up || unsent || self.only_first && first.asked);
         }
-        let undone = match (self.part.ended, first.ends) {
+        let undone = match (self.progress.ended(), first.ends) {
             (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
             (Ends::No, Ends::No) => {
-                let surely = || self.first_only_reads() || !self.may_commit_later(requests);
-                self.only_reads() && surely() || gave_up && self.is_all_or_nothing()
+                let surely = || self.replay().first_only_reads() || !self.may_commit_later(requests);
+                self.replay().only_reads() && surely() || gave_up && self.replay().is_all_or_nothing()
             }
             // A CALL before it may have committed by itself.
-            (Ends::No, Ends::Rollback) => self.transaction != Transaction::Idle || self.none_is_loose(),
+            (Ends::No, Ends::Rollback) => {
+                self.transaction != Transaction::Idle || self.replay().none_is_loose()
+            }
             // It ends, and may have begun another, or is one text of several statements.
             (_, _) => false,
         };
         if undone { Known::RolledBack } else { Known::Nothing }
-    }
-
-    /// Whether something was written as far as words and numbers tell: a standby that was promoted says so only behind
-    /// the next statement (`in_hot_standby` in tcop/postgres.c), and that one may write.
-    fn may_have_written(&self) -> bool {
-        self.wrote || matches!(self.xid, Some(Some(_)))
     }
 
     /// Whether a request behind the first may have been read by the server, and have committed its transaction.
@@ -379,7 +360,7 @@ impl Session {
     }
 
     fn known_by_number(&self, never_begun: bool) -> Known {
-        match self.xid {
+        match self.commit.xid() {
             Some(Some(xid)) => Known::Ask(xid),
             Some(None) => Known::Done,
             None if never_begun => Known::RolledBack,
@@ -392,7 +373,7 @@ impl Session {
         let mut requests = Vec::new();
         let mut now = Request::default();
         // A transaction of ours ends with our COMMIT, and what is proven was answered but for the proof.
-        let mut ours = self.wrapped || self.proving;
+        let mut ours = self.commit.is_proxy_driven();
         let mut any = ours;
         for expect in &self.owed {
             let ends_here = match expect {
@@ -430,16 +411,16 @@ impl Session {
                 any = false;
             }
         }
-        if any || self.batch.open && !self.skipping {
+        if any || self.pipeline.is_open() && !self.pipeline.is_skipping() {
             requests.push(now);
         }
         requests
     }
 
-    pub(super) fn take_all_back(&mut self) {
+    pub(super) fn undo_all(&mut self) {
         let owed: Vec<Expect> = self.owed.drain(..).collect();
         for expect in owed.into_iter().rev() {
-            self.take_back(expect, None);
+            self.undo(expect, None);
         }
     }
 }

@@ -6,62 +6,35 @@
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
-use alloc::vec::Vec;
 
-use wire::back::{self, Words};
+use wire::back::{self};
 use wire::front::{self, Parse};
 
 use super::Session;
-use super::back::{Heard, Reply};
-use super::front::{Message, Turn};
+use super::client::{Message, Turn};
+use super::server::{Heard, Reply};
+use super::state::Changed;
 use crate::backend::Backend;
 use crate::expect::{Describing, Expect, Undo};
 use crate::pin::Pin;
-use crate::prepared::{self, Name, Shape, Shelf, Statement};
+use crate::prepared::{Name, Shape, Shelf, Statement};
 use crate::sql;
-
-/// Why a statement that was just prepared again must not run.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Changed {
-    ResultType,
-    Syntax,
-}
-
-impl Changed {
-    pub fn error(self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        match self {
-            // Drivers recognize this error by the routine that raises it, and prepare the statement again.
-            Changed::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
-                let message = "Mcached plan must not change result type";
-                for field in ["SERROR", "VERROR", "C0A000", message, "RRevalidateCachedQuery", ""] {
-                    wire::put::cstr(to, field.as_bytes());
-                }
-            }),
-            Changed::Syntax => {
-                let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
-                Words::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
-            }
-        }
-        bytes
-    }
-}
 
 impl Session {
     /// The statement for a named Parse of the client's.
     pub(super) fn new_statement(&self, parse: &Parse<'_>, shelf: &mut Shelf) -> Arc<Statement> {
-        let statement = shelf.parse(parse.tail, parse.text, self.context, self.knows_settings());
-        Arc::new(Statement { syntax: sql::depends_on_syntax(parse.text).then(|| self.syntax()), ..statement })
+        let statement = shelf.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
+        Arc::new(Statement {
+            syntax: sql::depends_on_syntax(parse.text).then(|| self.reported.syntax()),
+            ..statement
+        })
     }
 
     /// Whether constants are read as the tracked settings say.
     fn knows_settings(&self) -> bool {
-        !(self.effects.changes_input || self.told_before.is_some() || self.pins.has(Pin::Settings))
-    }
-
-    fn syntax(&self) -> u64 {
-        let names = ["client_encoding", "standard_conforming_strings"];
-        prepared::hash(names.iter().filter_map(|name| self.told.get(*name)).map(|value| value.as_bytes()))
+        !(self.effects.changes_input()
+            || self.reported.changed_in_transaction()
+            || self.pins.has(Pin::Settings))
     }
 
     /// Sends the client's own Parse under our name.
@@ -84,7 +57,9 @@ impl Session {
 
     /// Keeps other clients from a copy that is used under other settings than it was prepared under.
     pub(super) fn reserve_copy(&self, statement: &Statement, backend: &mut Backend) {
-        if statement.context.is_some_and(|context| context != self.context || !self.knows_settings())
+        if statement
+            .context
+            .is_some_and(|context| context != self.settings.context() || !self.knows_settings())
             && let Some(copy) = backend.copy_of(statement.id)
         {
             copy.only_for = Some(statement.parsed);
@@ -95,7 +70,7 @@ impl Session {
         let address = Arc::as_ptr(statement) as usize;
         if turn.backend.unnamed != address {
             turn.backend.unnamed = address;
-            self.unnamed_changed = Some(self.batch.number);
+            self.statements.note_unnamed_change(&self.pipeline);
             turn.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
             self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
         }
@@ -105,8 +80,8 @@ impl Session {
     fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
         let parsed = turn.shelf.tick();
         self.prepare(statement, parsed, None, turn);
-        if statement.syntax.is_some_and(|syntax| syntax != self.syntax()) {
-            self.changed = Some(Changed::Syntax);
+        if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
+            self.statements.reject(Changed::Syntax);
             return turn.backend.spoil(statement.id);
         }
         match (&statement.shape, turn.backend.copy_of(statement.id)) {
@@ -115,7 +90,7 @@ impl Session {
                 self.describe(statement, name, parsed, turn);
                 // The Execute that follows waits for the answer.
                 turn.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
-                self.verifying = true;
+                self.statements.begin_verification();
             }
             (None, _) => self.describe(statement, name, parsed, turn),
         }
@@ -130,7 +105,7 @@ impl Session {
         turn: &mut Turn<'_>,
     ) {
         for id in turn.backend.make_room(statement.id, parsed) {
-            self.changes(id, b"");
+            self.statements.note_change(id, b"", &self.pipeline);
             self.owed.push_back(Expect::Close { shown: false, id });
             turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
         }
@@ -140,7 +115,7 @@ impl Session {
             .to_server
             .make(|to| front::parse(to, &statement.name(), typed.as_deref().unwrap_or(&statement.tail)));
         let shown = name.is_some();
-        self.changes(statement.id, b"");
+        self.statements.note_change(statement.id, b"", &self.pipeline);
         self.counts.server_parses = self.counts.server_parses.wrapping_add(1);
         let undo = name.into_iter().chain([Undo::Prepared(statement.id)]).collect();
         self.owed.push_back(Expect::Parse { shown, undo });
@@ -177,14 +152,7 @@ impl Session {
         if let Some(copy) = backend.copy_of(statement.id).filter(|copy| copy.parsed == describing.parsed) {
             copy.shape = Some(shape.hash);
         }
-        if let Some(before) = &statement.shape {
-            self.verifying = false;
-            self.changed = (before.columns != shape.columns).then_some(Changed::ResultType);
-        } else if let Some(named) =
-            self.names.get_mut(&describing.name).filter(|named| Arc::ptr_eq(named, statement))
-        {
-            *named = Arc::new(Statement { shape: Some(shape), ..Statement::clone(statement) });
-        }
+        self.statements.described(describing, shape);
         self.done();
         Reply::Swallow
     }

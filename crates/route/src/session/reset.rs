@@ -10,8 +10,8 @@ use wire::back::{self, Words};
 use wire::front;
 
 use super::Session;
-use super::back::{Heard, Reply};
-use super::front::{Message, Turn};
+use super::client::{Message, Turn};
+use super::server::{Heard, Reply};
 use crate::backend::Backend;
 use crate::expect::Asker;
 use crate::plan::Out;
@@ -37,12 +37,15 @@ impl Session {
     /// until then `front` answers `Step::Wait`.
     pub fn attach(&mut self, backend: &mut Backend, out: &mut Out) {
         backend.unnamed = 0;
-        self.on_standby = backend.on_standby();
+        self.commit.attach(backend);
         self.reset = Reset::None;
-        let same = settings::share(&mut backend.settings, &mut self.settings);
+        let same = self.settings.share(backend);
         if same && !self.is_foreign(backend) {
-            self.tell_reported(backend, out);
-        } else if same && !self.has_short_timeout() && !self.settings.contains_key(settings::ROLE) {
+            self.reported.sync(backend, out);
+        } else if same
+            && !self.settings.has_short_timeout()
+            && !self.settings.current().contains_key(settings::ROLE)
+        {
             // The same user has made these settings on this server before, so nothing is expected to fail.
             self.reset = Reset::Due;
         } else {
@@ -52,9 +55,11 @@ impl Session {
 
     /// Gives the server the client's settings before anything else is sent.
     fn set_up(&mut self, backend: &mut Backend, out: &mut Out) {
-        if let Some(query) =
-            settings::before_encoding(&self.settings, backend.base.as_deref(), self.role_first)
-        {
+        if let Some(query) = settings::before_encoding(
+            self.settings.current(),
+            backend.base.as_deref(),
+            self.settings.role_first(),
+        ) {
             self.send_own(Asker::Unchecked, &query, backend, out);
         }
         let query = self.reset_query(backend);
@@ -72,15 +77,9 @@ impl Session {
         backend.has_residue() && !self.is_own(backend)
     }
 
-    /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
-    fn has_short_timeout(&self) -> bool {
-        let ms =
-            self.settings.get("statement_timeout").and_then(|v| v.trim_end_matches("ms").trim().parse().ok());
-        matches!(ms, Some(1..1000_u32))
-    }
-
     fn reset_query(&self, backend: &mut Backend) -> Vec<u8> {
-        let mut query = settings::replace(&self.settings, backend.base.as_deref(), self.role_first);
+        let mut query =
+            settings::replace(self.settings.current(), backend.base.as_deref(), self.settings.role_first());
         if !self.is_foreign(backend) {
             return query;
         }
@@ -122,7 +121,7 @@ impl Session {
             }
             back::READY => {
                 self.reset = Reset::None;
-                self.tell_reported(backend, out);
+                self.reported.sync(backend, out);
             }
             back::ERROR if back::is_fatal(body) => return Reply::Stop(Heard::Fatal(message.there())),
             // The request is on its way already.
@@ -140,7 +139,7 @@ impl Session {
 
     /// A statement that may run code is about to be sent.
     pub(super) fn runs_code(&mut self, reads_sequence: bool, turn: &mut Turn<'_>) {
-        self.effects.opaque = true;
+        self.effects.note_opaque();
         if turn.backend.has_residue() {
             return;
         }

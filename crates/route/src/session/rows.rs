@@ -4,10 +4,10 @@ use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::back::Reply;
-use super::effects::Effects;
-use super::front::Message;
-use super::handover::{Reset, reset_row};
+use super::client::Message;
+use super::reset::{Reset, reset_row};
+use super::server::Reply;
+use super::state::Effects;
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
 use crate::plan::Out;
@@ -18,10 +18,9 @@ impl Session {
         let theirs =
             matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)) | Expect::Execute { .. }));
         theirs
-            && !self.wrapped
-            && !self.batch.aborted
-            && !self.proving
-            && !self.tainted
+            && !self.commit.is_wrapped()
+            && !self.pipeline.is_interrupted()
+            && !self.commit.awaits_proof()
             && self.reset != Reset::Sent
     }
 
@@ -30,7 +29,9 @@ impl Session {
     pub(super) fn pass_rows(&mut self, buf: &[u8], at: usize, out: &mut Out) -> usize {
         let simple = matches!(self.owed.front(), Some(Expect::Query(_)));
         let rows = rows_of(buf, simple);
-        self.batch.answered |= rows > 0;
+        if rows > 0 {
+            self.pipeline.set_answered(true);
+        }
         let whole = simple && self.ends_plainly(&buf[rows..]);
         let passed = if whole { buf.len() } else { rows };
         out.to_client.pass(at..at + passed);
@@ -43,30 +44,37 @@ impl Session {
         let plain = is_plain_end(rest) && self.owed.len() == 1 && self.leaves_nothing();
         if plain {
             self.owed.clear();
-            self.batch.over = self.batch.over.wrapping_add(1);
-            self.copying = false;
-            self.comes_to_rest(Transaction::Idle, true);
+            self.pipeline.complete(1);
+            self.pipeline.set_copying(false);
+            self.update_transaction(Transaction::Idle, true);
             self.answered_request();
         }
         plain
     }
 
     /// Whether what is under way is a query outside of a block of which nothing is noted that matters once it is
-    /// over: there `complete` and `is_ready` find nothing to do either. What they look at is to be looked at here.
+    /// over: there `complete` and `ready_for_query` find nothing to do either. What they look at is to be looked at here.
     fn leaves_nothing(&self) -> bool {
         let simple = matches!(self.owed.front(), Some(Expect::Query(Asker::Client(Ends::No))));
-        let sets = self.effects != Effects::default() || self.asks || self.due || self.inspection.is_due();
-        let told = self.cancelled || !self.unasked.is_empty() || self.rules.rides && self.is_mute();
-        simple && self.transaction == Transaction::Idle && !self.batch.open && !sets && !told
+        let sets = self.effects != Effects::default()
+            || self.settings.is_dirty()
+            || self.settings.is_stale()
+            || self.inspection.is_due();
+        let told = self.commit.is_cancelled()
+            || self.commit.has_error()
+            || self.rules.rides && self.settings.is_mute();
+        simple && self.transaction == Transaction::Idle && !self.pipeline.is_open() && !sets && !told
     }
 
     /// A row by itself, of the client's or of ours.
     pub(super) fn row(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
         let body = message.body().unwrap_or_default();
         match self.owed.front() {
-            Some(Expect::Query(Asker::Ask)) => self.setting_row(message.body()),
-            Some(Expect::Query(Asker::Probe)) => self.probe_row(body, backend),
-            Some(Expect::Query(Asker::Pins)) => self.pins_row(body),
+            Some(Expect::Query(Asker::Ask)) => self.settings.refresh_row(message.body()),
+            Some(Expect::Query(Asker::Probe)) => {
+                self.inspection.probe_row(self.pins, &mut self.settings, body, backend)
+            }
+            Some(Expect::Query(Asker::Pins)) => self.inspection.pins_row(&mut self.pins, body),
             Some(Expect::Query(Asker::Apply)) => reset_row(body, backend),
             _ => {}
         }

@@ -4,18 +4,15 @@
 //! whole or not at all, so that a server which dies in the middle of one leaves
 //! the client's stream in order.
 
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use wire::back::{self, Transaction};
 use wire::frame::{Header, int32};
 
 use super::Session;
-use super::carry::reported_as;
-use super::front::Message;
-use super::handover::Reset;
-use super::texts::each;
-use super::wrap::Snapshot;
+use super::client::Message;
+use super::reset::Reset;
+use super::state::{Snapshot, each};
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect};
 use crate::pin::Pin;
@@ -57,18 +54,14 @@ impl Session {
     pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut Out) -> (usize, Heard) {
         let mut at = 0;
         loop {
-            if self.from_server.left > 0 {
-                let n = self.from_server.take(buf.len() - at);
-                if self.from_server.shown {
-                    out.to_client.pass(at..at + n);
-                }
-                at += n;
-                if self.from_server.left > 0 {
+            if self.from_server.is_mid_message() {
+                at += self.from_server.advance(buf, at, &mut out.to_client);
+                if self.from_server.is_mid_message() {
                     return (at, Heard::More);
                 }
             }
-            if !self.batch.answered && !self.batch.aborted && is_cut_short(&buf[at..]) {
-                self.batch.aborted = self.rules.rides && self.is_retryable_read();
+            if !self.pipeline.is_answered() && !self.pipeline.is_interrupted() && is_cut_short(&buf[at..]) {
+                self.pipeline.set_interrupted(self.rules.rides && self.is_retryable_read());
             }
             if self.shows_rows() {
                 at += self.pass_rows(&buf[at..], at, out);
@@ -85,12 +78,12 @@ impl Session {
             }
             let answers = is_answer(header.tag) && self.reset != Reset::Sent;
             if answers {
-                self.say_ours(out);
+                self.send_local_replies(out);
             }
             let shown = match self.reply(&message, backend, out) {
                 // Whatever comes after a commit that is not proven waits with it.
-                Reply::Show if self.proving || self.tainted => {
-                    self.held.extend_from_slice(&bytes[..message.there()]);
+                Reply::Show if self.commit.awaits_proof() => {
+                    self.held.push(&bytes[..message.there()]);
                     if self.held.len() > HELD_BYTES_MAX || message.body().is_none() {
                         return (at, Heard::Broken);
                     }
@@ -98,27 +91,26 @@ impl Session {
                 }
                 // Nothing of it is shown yet, so that it can be run again if its transaction is lost.
                 Reply::Show if self.may_hold(&message) => {
-                    self.held.extend_from_slice(&bytes[..message.there()]);
+                    self.held.push(&bytes[..message.there()]);
                     false
                 }
                 Reply::Show => {
                     // What comes after the end of a request belongs to the next.
-                    self.batch.answered = header.tag != back::READY;
-                    self.show_kept_back(out);
+                    self.pipeline.set_answered(header.tag != back::READY);
+                    self.release_held(out);
                     out.to_client.pass(at..at + message.there());
                     true
                 }
                 Reply::Swallow => false,
                 Reply::Stop(heard) => return (at, heard),
             };
-            self.from_server.left = header.bytes() - message.there() as u64;
-            self.from_server.shown = shown;
+            self.from_server.begin(header.bytes() - message.there() as u64, shown);
             at += message.there();
             // What belongs to the next request need not be said before its server says something, unless the client
             // asks for it.
-            let next = header.tag == back::READY && !self.batch.flushed;
+            let next = header.tag == back::READY && !self.pipeline.is_flushed();
             if !next && (answers || header.tag == back::READY) {
-                self.say_ours(out);
+                self.send_local_replies(out);
             }
         }
     }
@@ -126,19 +118,20 @@ impl Session {
     /// Whether the first request is a read outside a transaction block that is kept to be run again.
     #[cold]
     fn is_retryable_read(&self) -> bool {
-        let single = self.transaction == Transaction::Idle && !self.wrapped && !self.proving && !self.tainted;
-        single && self.is_busy() && !self.batch.again.first().is_empty() && self.first_only_reads()
+        let single =
+            self.transaction == Transaction::Idle && !self.commit.is_wrapped() && !self.commit.awaits_proof();
+        single && self.is_busy() && !self.retry.first().is_empty() && self.replay().first_only_reads()
     }
 
     /// Whether answers are held back so that the request can still be run again.
     pub(super) fn holds_answers(&self) -> bool {
-        (self.wrapped || self.batch.aborted) && !self.batch.answered
+        (self.commit.is_wrapped() || self.pipeline.is_interrupted()) && !self.pipeline.is_answered()
     }
 
     /// Takes the partial answer that was held back. The caller sends it before the error of a backend that was
     /// terminated on purpose.
     pub fn take_aborted_answer(&mut self) -> Vec<u8> {
-        if self.batch.aborted { core::mem::take(&mut self.held) } else { Vec::new() }
+        if self.pipeline.is_interrupted() { self.held.take() } else { Vec::new() }
     }
 
     /// Whether the answer to a statement can still be kept back as a whole.
@@ -169,7 +162,7 @@ impl Session {
             back::COPY_DATA | back::COPY_DONE | back::PARAMETER_DESCRIPTION => {
                 Session::show_if(self.is_for_client())
             }
-            back::READY => match self.is_ready(message, backend, out) {
+            back::READY => match self.ready_for_query(message, backend, out) {
                 Ok(shown) => Session::show_if(shown),
                 Err(heard) => Reply::Stop(heard),
             },
@@ -204,19 +197,19 @@ impl Session {
 
     /// Says what is ours to say now.
     #[inline]
-    pub(super) fn say_ours(&mut self, out: &mut Out) {
+    pub(super) fn send_local_replies(&mut self, out: &mut Out) {
         if let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
-            self.say_all_of_ours(out);
+            self.drain_local_replies(out);
         }
     }
 
-    fn say_all_of_ours(&mut self, out: &mut Out) {
+    fn drain_local_replies(&mut self, out: &mut Out) {
         while let Some(Expect::Said { .. } | Expect::CopyEnd) = self.owed.front() {
             if let Some(Expect::Said { tag, .. }) = self.owed.pop_front() {
-                if self.tainted || self.holds_answers() {
-                    back::bare(&mut self.held, tag);
+                if self.commit.is_in_doubt() || self.holds_answers() {
+                    self.held.push_bare(tag);
                 } else {
-                    self.batch.answered = true;
+                    self.pipeline.set_answered(true);
                     out.to_client.make(|to| back::bare(to, tag));
                 }
             }
@@ -245,19 +238,21 @@ impl Session {
             let mut read_over = false;
             while let Some(Expect::Sync { .. }) = self.owed.get(1) {
                 self.owed.remove(1);
-                self.batch.over = self.batch.over.wrapping_add(1);
+                self.pipeline.complete(1);
                 read_over = matches!(self.owed.front(), Some(Expect::Execute { .. }));
             }
             // Then the one that ends its batch is still to come.
-            self.batch.open |= read_over && !self.owed.iter().any(Expect::ends_ready);
-            self.copying = self.owed.len() == 1;
+            if read_over && !self.owed.iter().any(Expect::ends_ready) {
+                self.pipeline.open_batch();
+            }
+            self.pipeline.set_copying(self.owed.len() == 1);
         }
         Session::show_if(self.is_for_client())
     }
 
     fn function_result(&mut self, message: &Message<'_>) -> Reply {
         if !matches!(self.owed.front(), Some(Expect::Query(Asker::Xid))) {
-            self.snapshot = Snapshot::Taken;
+            self.commit.set_snapshot(Snapshot::Taken);
             return Session::show_if(self.is_for_client());
         }
         let body = message.body().unwrap_or_default();
@@ -268,7 +263,7 @@ impl Session {
         // 'None' counts for what came before the question: if it is asked again, that answer counts.
         let again = self.owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Asker::Xid)));
         if xid.is_some() || !again {
-            self.xid = Some(xid);
+            self.commit.set_xid(xid);
         }
         Reply::Swallow
     }
@@ -277,7 +272,7 @@ impl Session {
         let body = message.body().unwrap_or_default();
         // syncrep.c: somebody cancelled the wait, or ended this backend, after it had committed on its own disk.
         if back::field(body, b'R') == Some(b"SyncRepWaitForLSN") {
-            self.tainted = true;
+            self.commit.mark_in_doubt();
             return Session::show_if(!self.rules.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
@@ -291,31 +286,29 @@ impl Session {
         };
         backend.report(name, value);
         // Promoted, if it was a standby.
-        self.on_standby &= backend.on_standby();
+        self.commit.note_promotion(backend);
         let name = core::str::from_utf8(name).unwrap_or_default();
-        let known = self.told.get(name).map(|known| known.as_str());
+
         let restoring = matches!(self.owed.front(), Some(Expect::Query(Asker::Restore)));
-        if self.applying || restoring || self.restores.iter().any(|(reset, _)| reported_as(reset) == name) {
+        if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
         }
-        if known.is_some_and(|known| known.as_bytes() == value) {
+        if self.reported.is_current(name, value) {
             return Reply::Swallow;
         }
         match name {
             // In no list of settings, so it can't be followed.
-            "session_authorization"
-                if self.welcome.get(name).is_some_and(|user| user.as_bytes() == value) =>
-            {
+            "session_authorization" if self.reported.is_login_value(name, value) => {
                 self.pins.remove(Pin::Authorization)
             }
             "session_authorization" => self.pins.add(Pin::Authorization),
             // A promotion changes these.
             "in_hot_standby" | "default_transaction_read_only" => {}
-            _ => drop(self.told_before.get_or_insert_with(|| self.told.clone())),
+            _ => self.reported.begin_change(),
         }
         if let Some(value) = backend.reported.get(name) {
-            Arc::make_mut(&mut self.told).insert(name.into(), value.clone());
+            self.reported.set(name, value);
         }
         Reply::Show
     }

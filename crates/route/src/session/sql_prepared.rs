@@ -7,7 +7,6 @@
 //! names is not asked before it is bound. What DEALLOCATE names is gone when its
 //! portal is executed.
 
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -15,9 +14,8 @@ use wire::back::Transaction;
 use wire::front;
 
 use super::Session;
-use super::front::Turn;
+use super::client::Turn;
 use crate::expect::{Asker, Ends, Expect, Undo};
-use crate::plan::Out;
 use crate::prepared::Statement;
 use crate::sql::{self, Traits, Verb};
 
@@ -38,27 +36,6 @@ pub(super) struct Named<'a> {
     /// The text with our name for it.
     new: Vec<u8>,
 }
-
-/// A portal that takes a name of the client's away once it is executed.
-#[derive(Debug)]
-pub(super) struct Takes {
-    portal: Box<[u8]>,
-    name: Box<[u8]>,
-}
-
-/// The progress of a DEALLOCATE or DISCARD in the open batch. The rest of the batch waits for its outcome, which
-/// decides what the names of prepared statements mean.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Deallocation {
-    #[default]
-    None,
-    Sent,
-    /// The server has been asked for its answer.
-    Flushed,
-}
-
-/// Most portals that are bound to a DEALLOCATE and not executed; of more the first are forgotten.
-const TAKES_MAX: usize = 16;
 
 impl Session {
     /// What is to be bound to a portal, or else only described, for a statement of the client's; the server has it then.
@@ -94,15 +71,15 @@ impl Session {
         let takes = statement.traits.verb == Verb::Deallocate;
         self.ensure_for_sql(&other, takes, turn);
         if !takes && portal.is_some() {
-            self.marks(other.text(), &other.traits, turn);
+            self.note_statement(other.text(), &other.traits, turn);
         }
         tail.extend_from_slice(&statement.tail[statement.text_bytes..]);
         turn.backend.unnamed = 0;
-        self.unnamed_changed = Some(self.batch.number);
+        self.statements.note_unnamed_change(&self.pipeline);
         turn.out.to_server.make(|to| front::parse(to, b"", &tail));
         self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
         if let Some(portal) = portal.filter(|_| takes) {
-            self.will_take(portal, name);
+            self.statements.bind_deallocate(portal, name);
         }
         // Where it runs the other, what that does is what counts; how it ends a block is not looked into.
         let mut traits = if takes { statement.traits } else { other.traits };
@@ -123,51 +100,15 @@ impl Session {
         lacks
     }
 
-    /// Whether the next message of the batch has to wait for the outcome of its `Deallocation`.
-    #[cold]
-    pub(super) fn awaits_deallocation(&mut self, out: &mut Out) -> bool {
-        let waits = self.owed.iter().any(|expect| matches!(expect, Expect::Execute { .. }));
-        if waits && self.batch.deallocation == Deallocation::Sent {
-            out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
-        }
-        self.batch.deallocation = if waits { Deallocation::Flushed } else { Deallocation::None };
-        waits
-    }
-
-    /// A portal was bound to a DEALLOCATE.
-    fn will_take(&mut self, portal: &[u8], name: &[u8]) {
-        if self.takes.len() >= TAKES_MAX {
-            self.takes.remove(0);
-        }
-        self.takes.push(Takes { portal: portal.into(), name: name.into() });
-    }
-
-    /// A portal is bound, to whatever it is.
-    pub(super) fn takes_no_more(&mut self, portal: &[u8]) {
-        self.takes.retain(|takes| *takes.portal != *portal);
-    }
-
-    /// A portal is executed. Gives what is taken back if that fails.
-    pub(super) fn takes_by(&mut self, execute: &[u8], turn: &mut Turn<'_>) -> Option<Undo> {
-        // Hardly ever there is one.
-        if self.takes.is_empty() {
-            return None;
-        }
-        let (portal, _) = front::execute_of(execute)?;
-        let at = self.takes.iter().position(|takes| *takes.portal == *portal)?;
-        let name = self.takes.remove(at).name;
-        self.take_away(&name, turn)
-    }
-
     /// DEALLOCATE is about to run: neither the client nor the server has what it names.
-    fn take_away(&mut self, name: &[u8], turn: &mut Turn<'_>) -> Option<Undo> {
+    pub(super) fn deallocate(&mut self, name: &[u8], turn: &mut Turn<'_>) -> Option<Undo> {
         // In a block that has failed it fails as well.
-        if self.transaction == Transaction::Failed && !self.batch.ends {
+        if self.transaction == Transaction::Failed && !self.pipeline.may_end() {
             return None;
         }
         // Another name of the client's for the same text stays.
-        let old = self.names.remove(name)?;
-        self.batch.again.renames(name, Some(old.clone()));
+        let old = self.statements.remove(name)?;
+        self.retry.renames(name, Some(old.clone()));
         // Should it not come to that, it is closed before it is prepared again.
         turn.backend.spoil(old.id);
         Some(Undo::Name(name.into(), Some(old)))
@@ -187,12 +128,12 @@ impl Session {
         if self.ensure_for_sql(statement, deallocates, turn) && !in_batch {
             self.owed.push_back(Expect::Sync { shown: false });
             turn.out.to_server.make(front::sync);
-            self.batch.number = self.batch.number.wrapping_add(1);
+            self.pipeline.next_number();
         }
         if deallocates {
-            let _ = self.take_away(name, turn);
+            let _ = self.deallocate(name, turn);
         } else {
-            self.marks(statement.text(), &statement.traits, turn);
+            self.note_statement(statement.text(), &statement.traits, turn);
         }
         // Other statements of the same text may end it as well.
         let ends = if statement.traits.ends || traits.ends { Ends::Maybe } else { Ends::No };
@@ -204,7 +145,7 @@ impl Session {
     pub(super) fn with_our_name<'a>(&self, text: &'a [u8]) -> Option<Named<'a>> {
         let range = sql::prepared_name(text)?;
         let name = &text[range.clone()];
-        let statement = self.names.get(name)?.clone();
+        let statement = self.statements.named(name)?.clone();
         let new = [&text[..range.start], &statement.name(), &text[range.end..]].concat();
         Some(Named { name, statement, new })
     }

@@ -1,12 +1,12 @@
 //! What the client is told of requests whose server is lost: one ReadyForQuery for each of them, as it counts.
 
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use wire::back::{self, Transaction, Words};
 
+use super::Session;
 use super::loss::Request;
-use super::{Fallen, Session};
+use super::state::AbortedTransaction;
 use crate::expect::{Asker, Ends, Expect};
 use crate::plan::Out;
 
@@ -40,21 +40,21 @@ pub(super) fn lost_twice() -> Words<'static> {
 
 impl Session {
     /// Answers everything that is owed. A block that was open and did not end stays open as a failed one.
-    pub(super) fn tell(&mut self, requests: &[Request], first: Verdict<'_>, out: &mut Out) {
-        let block = self.transaction != Transaction::Idle && !self.wrapped && !self.proving;
+    pub(super) fn answer_lost(&mut self, requests: &[Request], first: Verdict<'_>, out: &mut Out) {
+        let block = self.transaction != Transaction::Idle && !self.commit.is_proxy_driven();
         // Those that are in the same block as the first share its fate.
         let mut shares = block && !matches!(first, Verdict::Done);
         let mut failed = block;
-        let answered_end = matches!(self.part.ended, Ends::Commit | Ends::Rollback);
+        let answered_end = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback);
         for (index, request) in requests.iter().enumerate() {
-            let ends = if index == 0 && answered_end { self.part.ended } else { request.ends };
+            let ends = if index == 0 && answered_end { self.progress.ended() } else { request.ends };
             let over = matches!(ends, Ends::Commit | Ends::Rollback);
             match first {
                 Verdict::Error(words) if index == 0 || shares && !(over && request.simple) => {
                     out.to_client.make(|to| words.put(to));
                 }
-                Verdict::Told if index == 0 => self.show_kept_back(out),
-                Verdict::Done if index == 0 => self.tell_done(*request, out),
+                Verdict::Told if index == 0 => self.release_held(out),
+                Verdict::Done if index == 0 => self.answer_success(*request, out),
                 // As PostgreSQL does with the end of a block that has failed.
                 Verdict::Error(Words { code: "40001", .. }) | Verdict::Told
                     if shares && over && request.simple =>
@@ -69,46 +69,44 @@ impl Session {
             failed &= !over;
             shares &= ends == Ends::No;
             let transaction = if failed { Transaction::Failed } else { Transaction::Idle };
-            let held = index == 0 && self.proving && matches!(first, Verdict::Done);
+            let held = index == 0 && self.commit.is_proving() && matches!(first, Verdict::Done);
             if request.whole && !held {
                 out.to_client.make(|to| back::ready(to, transaction));
             }
             // Of a batch that failed nothing more is read before its Sync.
             let good = index == 0 && matches!(first, Verdict::Told | Verdict::Done);
-            self.skipping |= !request.whole && !good;
+            if !request.whole && !good {
+                self.pipeline.set_skipping(true);
+            }
         }
-        self.fallen = failed.then(|| Fallen {
-            told: true,
-            code: rolled_back().code.to_string(),
-            message: rolled_back().message.to_string(),
-        });
+        self.aborted =
+            failed.then(|| AbortedTransaction::new(rolled_back().code, rolled_back().message, true));
         if matches!(first, Verdict::Done) {
             self.keep_first();
         }
-        self.take_all_back();
+        self.undo_all();
         // Those behind it have changed nothing; nor has it, if its client has seen nothing of it.
-        if !matches!(first, Verdict::Error(_)) || self.batch.answered {
-            self.batch.again.keep_first_names();
+        if !matches!(first, Verdict::Error(_)) || self.pipeline.is_answered() {
+            self.retry.keep_first_names();
         }
-        if self.rename_back() {
+        if self.undo_renames() {
             // Who fails takes it away, a query or a Parse.
-            self.unnamed = None;
+            self.statements.replace_unnamed(None);
         }
-        self.at_rest();
+        self.reset_after_loss();
     }
 
     /// What was kept back so that a statement could be run again, which it can't or need not be.
     #[inline]
-    pub(super) fn show_kept_back(&mut self, out: &mut Out) {
-        if (self.wrapped || self.batch.aborted) && !self.held.is_empty() {
-            let held = core::mem::take(&mut self.held);
-            out.to_client.make(|to| to.extend_from_slice(&held));
+    pub(super) fn release_held(&mut self, out: &mut Out) {
+        if self.commit.is_wrapped() || self.pipeline.is_interrupted() {
+            self.held.release(out);
         }
     }
 
     /// What the first request has done stays done.
     fn keep_first(&mut self) {
-        let ours = self.wrapped || self.proving;
+        let ours = self.commit.is_proxy_driven();
         let end = self.owed.iter().position(|e| match e {
             Expect::Query(Asker::Commit | Asker::Prove) => ours,
             _ => !ours && e.is_clients() && e.ends_ready(),
@@ -119,8 +117,8 @@ impl Session {
 
     /// Whether all that the server would have said of the first request is known: it ends a transaction, and does
     /// nothing else.
-    pub(super) fn can_tell_done(&self) -> bool {
-        if self.wrapped || self.proving {
+    pub(super) fn can_answer_success(&self) -> bool {
+        if self.commit.is_proxy_driven() {
             return true;
         }
         let (mut parses, mut bound, mut executes, mut looks) = (0, None, 0, false);
@@ -145,10 +143,10 @@ impl Session {
     }
 
     /// The first request has succeeded: the client gets what the server would have said, but for ReadyForQuery.
-    fn tell_done(&mut self, request: Request, out: &mut Out) {
-        let held = core::mem::take(&mut self.held);
+    fn answer_success(&mut self, request: Request, out: &mut Out) {
+        let held = self.held.take();
         let tag: &[u8] = if request.ends == Ends::Rollback { b"ROLLBACK" } else { b"COMMIT" };
-        let answered = self.wrapped || self.proving || self.part.ended != Ends::No;
+        let answered = self.commit.is_proxy_driven() || self.progress.ended() != Ends::No;
         out.to_client.make(|to| {
             to.extend_from_slice(&held);
             for expect in self.owed.iter().filter(|e| e.is_clients() || matches!(e, Expect::Said { .. })) {

@@ -14,41 +14,10 @@ use wire::frame::Header;
 use wire::front::{self, BindNames, Parse};
 
 use super::Session;
-use super::front::Turn;
+use super::state::{Snapshot, XID_FUNCTION};
 use crate::expect::{Asker, Expect};
 use crate::plan::Out;
 use crate::sql::{self, Traits, Verb};
-
-/// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
-pub const XID_FUNCTION: u32 = 3348;
-
-/// Whether the open transaction has taken its snapshot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Snapshot {
-    /// No statement that takes one has completed, so nothing was written either.
-    #[default]
-    None,
-    /// It has.
-    Taken,
-    /// Since it was taken, a new transaction may have begun.
-    Unknown,
-}
-
-impl Snapshot {
-    /// The state after a statement with this tag (`PlannedStmtRequiresSnapshot` in tcop/pquery.c).
-    pub fn after(self, tag: &[u8]) -> Snapshot {
-        match tag {
-            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" if self != Snapshot::None => Snapshot::Unknown,
-            b"COMMIT" | b"ROLLBACK" | b"PREPARE TRANSACTION" | b"BEGIN" | b"START TRANSACTION" => self,
-            b"SAVEPOINT" | b"RELEASE" | b"LOCK TABLE" | b"SET" | b"RESET" | b"SET CONSTRAINTS" | b"SHOW" => {
-                self
-            }
-            b"LISTEN" | b"UNLISTEN" | b"NOTIFY" | b"CHECKPOINT" => self,
-            _ if tag.starts_with(b"FETCH") || tag.starts_with(b"MOVE") => self,
-            _ => Snapshot::Taken,
-        }
-    }
-}
 
 impl Session {
     /// Asks for the number of the transaction that is about to commit.
@@ -58,12 +27,12 @@ impl Session {
     pub(super) fn ask_xid(&mut self, in_batch: bool, out: &mut Out) {
         // Asked already, and nothing of the client's came after the question.
         let asked = self.owed.len() == 1 && matches!(self.owed.front(), Some(Expect::Query(Asker::Xid)));
-        if matches!(self.xid, Some(Some(_))) || asked && self.transaction == Transaction::Open {
+        if self.commit.has_xid() || asked && self.transaction == Transaction::Open {
             return;
         }
         // One that had none may have one by now.
-        self.xid = None;
-        let first = self.batch.requests == 0 && !self.batch.ends && !self.wrapped;
+        self.commit.forget_xid();
+        let first = self.pipeline.requests() == 0 && !self.pipeline.may_end() && !self.commit.is_wrapped();
         let open = self.transaction == Transaction::Open && first;
         if !self.rules.settle_commits || self.transaction == Transaction::Failed || in_batch && !open {
             return;
@@ -71,10 +40,10 @@ impl Session {
         // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
         let runs = |e: &Expect| matches!(e, Expect::Query(Asker::Client(_)) | Expect::Execute { .. });
         if self.transaction == Transaction::Open
-            && self.snapshot == Snapshot::None
+            && self.commit.snapshot() == Snapshot::None
             && !self.owed.iter().any(runs)
         {
-            self.xid = Some(None);
+            self.commit.set_xid(None);
             return;
         }
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
@@ -83,50 +52,24 @@ impl Session {
 
     /// Something was written in a block, and its client has the answer: asks for the number meanwhile.
     pub(super) fn ask_xid_early(&mut self, out: &mut Out) {
-        let rests = self.owed.is_empty() && !self.batch.open && !self.wrapped;
-        let known = matches!(self.xid, Some(Some(_)));
-        let open = self.transaction == Transaction::Open && self.snapshot == Snapshot::Taken;
-        if self.rules.settle_commits && rests && self.wrote && !known && open {
-            self.wrote = false;
-            self.xid = None;
-            out.to_server.make(|to| front::call(to, XID_FUNCTION));
-            self.owed.push_back(Expect::Query(Asker::Xid));
-        }
-    }
+        let rests = self.owed.is_empty() && !self.pipeline.is_open() && !self.commit.is_wrapped();
 
-    /// The number is known, or there is none: the transaction of ours may commit.
-    pub(super) fn commit_wrap(&mut self, out: &mut Out) {
-        if core::mem::take(&mut self.uncommitted) {
-            out.to_server.make(|to| front::query(to, b"COMMIT"));
+        let open = self.transaction == Transaction::Open && self.commit.snapshot() == Snapshot::Taken;
+        if self.rules.settle_commits && rests && self.commit.needs_xid() && open {
+            self.commit.request_xid_early(&mut self.owed, out);
         }
     }
 
     pub(super) fn wraps(&self, traits: &Traits) -> bool {
-        let alone = self.transaction == Transaction::Idle && self.batch.requests == 1 && self.owed.is_empty();
-        self.rules.settle_autocommit && alone && is_write(traits) && !self.wrapped
-    }
-
-    pub(super) fn begin_wrap(&mut self, turn: &mut Turn<'_>) {
-        self.wrapped = true;
-        self.wrapping = true;
-        turn.backend.unnamed = 0;
-        turn.out.to_server.make(|to| front::query(to, b"BEGIN"));
-        self.owed.push_back(Expect::Query(Asker::Begin));
-    }
-
-    pub(super) fn end_wrap(&mut self, turn: &mut Turn<'_>) {
-        self.wrapping = false;
-        // A simple query destroys it.
-        turn.backend.unnamed = 0;
-        turn.out.to_server.make(|to| front::call(to, XID_FUNCTION));
-        self.uncommitted = true;
-        self.owed.push_back(Expect::Query(Asker::Xid));
-        self.owed.push_back(Expect::Query(Asker::Commit));
+        let alone =
+            self.transaction == Transaction::Idle && self.pipeline.requests() == 1 && self.owed.is_empty();
+        self.rules.settle_autocommit && alone && is_write(traits) && !self.commit.is_wrapped()
     }
 
     /// Whether a whole batch is here, up to its Sync, that runs one writing statement and nothing else.
     pub(super) fn is_one_write(&self, bytes: &[u8]) -> bool {
-        if !self.rules.settle_autocommit || self.wrapped || self.transaction != Transaction::Idle {
+        if !self.rules.settle_autocommit || self.commit.is_wrapped() || self.transaction != Transaction::Idle
+        {
             return false;
         }
         let (mut rest, mut writes, mut binds, mut executes) = (bytes, false, 0, 0);
@@ -141,7 +84,7 @@ impl Session {
                     let here = parsed.filter(|parse| parse.name == names.statement);
                     writes = match here {
                         Some(parse) => is_write(&sql::look(parse.text)),
-                        None => self.statement(names.statement).is_some_and(|s| is_write(&s.traits)),
+                        None => self.statements.get(names.statement).is_some_and(|s| is_write(&s.traits)),
                     };
                     binds += 1;
                 }

@@ -1,4 +1,4 @@
-//! What the requests that are kept would do, as far as words tell.
+//! Classifies the requests in the retry buffer by their SQL text, to decide whether a replay is safe.
 
 use alloc::sync::Arc;
 use core::ops::Range;
@@ -6,17 +6,28 @@ use core::ops::Range;
 use wire::frame::{HEADER_BYTES, Header};
 use wire::front::{self, BindNames, Object, Parse};
 
-use super::Session;
-use crate::expect::Expect;
+use super::retry::RetryBuffer;
+use super::statements::Statements;
+use crate::expect::{Expect, Owed};
 use crate::prepared::Statement;
 use crate::sql::{self, Verb};
 
-impl Session {
+/// The buffered requests, with the prepared statements that they refer to.
+pub struct Replay<'a> {
+    retry: &'a RetryBuffer,
+    statements: &'a Statements,
+}
+
+impl<'a> Replay<'a> {
+    pub fn new(retry: &'a RetryBuffer, statements: &'a Statements) -> Self {
+        Replay { retry, statements }
+    }
+
     /// Whether all that is kept of the first request surely leaves nothing behind: it only reads, or
     /// begins a transaction and does not end it.
-    pub(super) fn only_reads(&self) -> bool {
+    pub fn only_reads(&self) -> bool {
         let mut begun = false;
-        self.every_run(0..self.batch.again.first().len(), |text, runs| {
+        self.every_run(0..self.retry.first().len(), |text, runs| {
             let traits = sql::look(text);
             let begins = traits.verb == Verb::Begin && !traits.ends;
             begun |= begins && runs;
@@ -29,39 +40,39 @@ impl Session {
 
     /// Whether nothing of the first request is left for a server to do: it runs nothing, and what it prepares was
     /// answered.
-    pub(super) fn needs_no_server(&self) -> bool {
-        let first = self.batch.again.first();
+    pub fn needs_no_server(&self, owed: &Owed) -> bool {
+        let first = self.retry.first();
         let runs_nothing = |(tag, body): (u8, &[u8])| match tag {
             front::CLOSE => matches!(Object::read(body), Some(Object::Statement(_))),
             tag => matches!(tag, front::SYNC | front::FLUSH | front::PARSE | front::DESCRIBE),
         };
-        let mut left = self.owed.iter().take_while(|expect| !expect.ends_ready());
+        let mut left = owed.iter().take_while(|expect| !expect.ends_ready());
         let ours = left.all(|expect| matches!(expect, Expect::Said { .. } | Expect::Shape(_)));
         ours && !first.is_empty() && each(first).all(runs_nothing)
     }
 
     /// Whether the first request leaves nothing behind, and begins nothing that another could commit.
-    pub(super) fn first_only_reads(&self) -> bool {
-        self.all_only_read(0..self.batch.again.first().len())
+    pub fn first_only_reads(&self) -> bool {
+        self.all_only_read(0..self.retry.first().len())
     }
 
     /// Whether nothing in that part of what is kept can leave anything behind.
-    pub(super) fn all_only_read(&self, part: Range<usize>) -> bool {
+    pub fn all_only_read(&self, part: Range<usize>) -> bool {
         let reads = |text: &[u8]| sql::look(text).verb == Verb::Empty || sql::only_reads(text);
         self.every_text(part, reads)
     }
 
     /// Whether all that is kept of the first request is done as a whole or not at all.
-    pub(super) fn is_all_or_nothing(&self) -> bool {
-        self.every_text(0..self.batch.again.first().len(), |text| {
+    pub fn is_all_or_nothing(&self) -> bool {
+        self.every_text(0..self.retry.first().len(), |text| {
             let traits = sql::look(text);
             !traits.loose && !traits.ends
         })
     }
 
     /// Whether nothing of the first request commits by itself.
-    pub(super) fn none_is_loose(&self) -> bool {
-        self.every_text(0..self.batch.again.first().len(), |text| !sql::look(text).loose)
+    pub fn none_is_loose(&self) -> bool {
+        self.every_text(0..self.retry.first().len(), |text| !sql::look(text).loose)
     }
 
     /// Whether `holds` for the text of everything in a part of what is kept that runs.
@@ -71,23 +82,23 @@ impl Session {
 
     /// The same, with whether it surely runs before what stands behind it: who is bound need not be executed.
     fn every_run(&self, part: Range<usize>, mut holds: impl FnMut(&[u8], bool) -> bool) -> bool {
-        let again = self.batch.again.all();
+        let buffered = self.retry.all();
         let end = part.end;
-        let mut rest = &again[part];
+        let mut rest = &buffered[part];
         let mut any = false;
         while let Ok(Some(header)) = Header::read(rest) {
             let Some(body) = header.body(rest) else { return false };
             let so = match header.tag {
                 front::QUERY => holds(body.strip_suffix(b"\0").unwrap_or(body), true),
                 front::BIND => {
-                    let before = &again[..end - rest.len()];
+                    let before = &buffered[..end - rest.len()];
                     let behind = &rest[HEADER_BYTES + body.len()..];
                     BindNames::read(body).is_some_and(|names| {
                         let runs = is_executed(names.portal, behind);
                         match text_of(names.statement, before) {
                             Bound::Here(text) => holds(text, runs),
                             Bound::Before => {
-                                let stood_for = self.stood_for(names.statement, again);
+                                let stood_for = self.stood_for(names.statement, buffered);
                                 stood_for.is_some_and(|s| holds(s.text(), runs))
                             }
                             Bound::Changes => false,
@@ -107,12 +118,12 @@ impl Session {
     }
 
     /// What a name stood for before all that is kept, if that is certain.
-    fn stood_for(&self, name: &[u8], again: &[u8]) -> Option<Arc<Statement>> {
-        if let Some(old) = self.batch.again.before(name) {
+    fn stood_for(&self, name: &[u8], buffered: &[u8]) -> Option<Arc<Statement>> {
+        if let Some(old) = self.retry.before(name) {
             return old.cloned();
         }
-        let changes = parsed(name, again).next().is_some() || closed(name, again);
-        if changes { None } else { self.statement(name) }
+        let changes = parsed(name, buffered).next().is_some() || closed(name, buffered);
+        if changes { None } else { self.statements.get(name).cloned() }
     }
 }
 
@@ -169,7 +180,7 @@ fn closed(name: &[u8], messages: &[u8]) -> bool {
 }
 
 /// Messages with their types.
-pub(super) fn each(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+pub fn each(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = messages;
     core::iter::from_fn(move || {
         let header = Header::read(rest).ok().flatten()?;

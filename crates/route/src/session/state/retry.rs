@@ -29,7 +29,7 @@ struct End {
 
 /// The requests that are owed.
 #[derive(Debug, Default)]
-pub(super) struct Again {
+pub struct RetryBuffer {
     /// All of them are kept.
     keeps: bool,
     bytes: Vec<u8>,
@@ -45,7 +45,7 @@ pub(super) struct Again {
     repeated: usize,
 }
 
-impl Again {
+impl RetryBuffer {
     /// Nothing is owed; whether the requests that come now may be kept.
     pub fn begin(&mut self, keeps: bool) {
         self.rest();
@@ -180,24 +180,24 @@ mod tests {
 
     #[test]
     fn no_more_is_kept_than_may_be() {
-        let mut again = Again::default();
-        again.begin(true);
-        again.keep(Some(&[1; AGAIN_BYTES_MAX]), 0);
-        assert_eq!(again.all().len(), AGAIN_BYTES_MAX);
-        again.keep(Some(&[2]), 0);
-        again.keep(Some(&[3]), 0);
-        assert!(again.all().is_empty(), "a part of what was said would be run again");
+        let mut retry = RetryBuffer::default();
+        retry.begin(true);
+        retry.keep(Some(&[1; AGAIN_BYTES_MAX]), 0);
+        assert_eq!(retry.all().len(), AGAIN_BYTES_MAX);
+        retry.keep(Some(&[2]), 0);
+        retry.keep(Some(&[3]), 0);
+        assert!(retry.all().is_empty(), "a part of what was said would be run again");
     }
 
     #[test]
     fn what_was_said_before_is_not_run_again() {
-        let mut again = Again::default();
-        again.begin(true);
-        again.keep(Some(b"before"), 0);
-        again.renames(b"a", None);
-        again.begin(true);
-        again.keep(Some(b"now"), 0);
-        assert_eq!(again.all(), b"now");
-        assert!(again.last_renamed().is_none());
+        let mut retry = RetryBuffer::default();
+        retry.begin(true);
+        retry.keep(Some(b"before"), 0);
+        retry.renames(b"a", None);
+        retry.begin(true);
+        retry.keep(Some(b"now"), 0);
+        assert_eq!(retry.all(), b"now");
+        assert!(retry.last_renamed().is_none());
     }
 }

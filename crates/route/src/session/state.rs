@@ -1,0 +1,32 @@
+//! The parts of a session's state. Each keeps its fields private, and takes what it needs of another part as an
+//! argument.
+
+mod aborted;
+mod commit;
+mod effects;
+mod held;
+mod inspection;
+mod pipeline;
+mod progress;
+mod replay;
+mod reported;
+mod retry;
+mod scanner;
+mod settings;
+mod statements;
+mod stream;
+
+pub use aborted::AbortedTransaction;
+pub use commit::{BARRIER, Commit, Snapshot, XID_FUNCTION};
+pub use effects::Effects;
+pub use held::HeldAnswers;
+pub use inspection::Inspection;
+pub use pipeline::Pipeline;
+pub use progress::Progress;
+pub use replay::{Replay, each};
+pub use reported::ReportedParameters;
+pub use retry::{AGAIN_BYTES_MAX, RetryBuffer};
+pub use scanner::Scanner;
+pub use settings::{ApplyError, TrackedSettings, is_spent};
+pub use statements::{Changed, Statements};
+pub use stream::Stream;

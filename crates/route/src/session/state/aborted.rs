@@ -1,0 +1,36 @@
+//! A transaction that was lost with its server, and that the client has not ended yet.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use wire::back::Words;
+
+/// PostgreSQL's own words (`errdetail_abort` and its callers in tcop/postgres.c).
+const ABORTED: &str = "current transaction is aborted, commands ignored until end of transaction block";
+
+#[derive(Clone, Debug)]
+pub struct AbortedTransaction {
+    /// The client has received the error.
+    reported: bool,
+    code: String,
+    message: String,
+}
+
+impl AbortedTransaction {
+    pub fn new(code: &str, message: &str, reported: bool) -> Self {
+        Self { reported, code: code.into(), message: message.into() }
+    }
+
+    pub fn is_reported(&self) -> bool {
+        self.reported
+    }
+
+    /// Writes the error for a statement: the cause the first time, and 25P02 after that.
+    pub fn put_error(&mut self, to: &mut Vec<u8>) {
+        if core::mem::replace(&mut self.reported, true) {
+            Words::error("25P02", ABORTED).put(to);
+        } else {
+            Words::error(&self.code, &self.message).put(to);
+        }
+    }
+}

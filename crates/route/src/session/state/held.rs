@@ -1,0 +1,85 @@
+//! Answers that are withheld from the client until a commit is certain or a retry is ruled out.
+
+use alloc::vec::Vec;
+
+use wire::back::{self, Words};
+use wire::frame::{HEADER_BYTES, Header};
+
+use crate::plan::Out;
+
+#[derive(Debug, Default)]
+pub struct HeldAnswers {
+    bytes: Vec<u8>,
+    /// The offset of what is dropped if the commit fails. PostgreSQL completes a simple query after its commit,
+    /// and an Execute before.
+    completion_at: usize,
+}
+
+impl HeldAnswers {
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn push(&mut self, message: &[u8]) {
+        self.bytes.extend_from_slice(message);
+    }
+
+    /// Holds a message without a body.
+    pub fn push_bare(&mut self, tag: u8) {
+        back::bare(&mut self.bytes, tag);
+    }
+
+    /// Holds a CommandComplete that is valid only if the commit succeeds.
+    pub fn push_completion(&mut self, message: &[u8]) {
+        self.completion_at = self.bytes.len();
+        self.push(message);
+    }
+
+    /// Makes everything that is held valid even if the commit fails.
+    pub fn unmark_completion(&mut self) {
+        self.completion_at = usize::MAX;
+    }
+
+    /// The commit has failed.
+    pub fn drop_completion(&mut self) {
+        self.bytes.truncate(self.completion_at);
+    }
+
+    /// Replaces the answers with `error`, or with a generic one if that is empty.
+    pub fn replace_with_error(&mut self, error: &[u8]) {
+        self.clear();
+        self.push(error);
+        if error.is_empty() {
+            Words::error("40001", "the transaction was rolled back").put(&mut self.bytes);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+    }
+
+    pub fn take(&mut self) -> Vec<u8> {
+        core::mem::take(&mut self.bytes)
+    }
+
+    /// Sends the answers to the client.
+    #[inline]
+    pub fn release(&mut self, out: &mut Out) {
+        if !self.bytes.is_empty() {
+            let held = self.take();
+            out.to_client.make(|to| to.extend_from_slice(&held));
+        }
+    }
+
+    pub fn has_error(&self) -> bool {
+        let mut rest = &self.bytes[..];
+        while let Ok(Some(header)) = Header::read(rest) {
+            if header.tag == back::ERROR {
+                return true;
+            }
+            let Some(body) = header.body(rest) else { return false };
+            rest = &rest[HEADER_BYTES + body.len()..];
+        }
+        false
+    }
+}

@@ -1,0 +1,169 @@
+//! The queries that ask a server what the client has left in its session, and which of them are due.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use wire::back;
+
+use super::settings::TrackedSettings;
+use crate::backend::Backend;
+use crate::expect::Asker;
+use crate::pin::{Pin, Pins};
+use crate::settings::{NO_ROLE, OWN_TRANSACTION, ROLE};
+
+const PROBE: &str = "SELECT pg_catalog.current_setting('role'), pg_catalog.current_setting('search_path'), \
+    pg_catalog.pg_my_temp_schema() <> 0";
+/// Added to the probe once for each connection.
+const DEFAULT_SEARCH_PATH: &str =
+    ", (SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'search_path')";
+
+/// For each pin that the server can confirm, the rows that are its reason. Every object in a schema depends on
+/// that schema; without a temporary schema its OID is 0, on which nothing depends.
+const REASONS: [(Pin, &str); 6] = [
+    (Pin::Listen, "pg_catalog.pg_listening_channels()"),
+    (
+        Pin::Temporary,
+        "pg_catalog.pg_depend WHERE refclassid = 'pg_catalog.pg_namespace'::pg_catalog.regclass \
+         AND refobjid = pg_catalog.pg_my_temp_schema()",
+    ),
+    (Pin::HeldCursor, "pg_catalog.pg_cursors WHERE is_holdable"),
+    (
+        Pin::AdvisoryLock,
+        "pg_catalog.pg_locks WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid()",
+    ),
+    (Pin::SqlPrepared, "pg_catalog.pg_prepared_statements WHERE from_sql"),
+    (
+        Pin::LongStatement,
+        "pg_catalog.pg_prepared_statements WHERE NOT from_sql AND name !~ '^tanist_[0-9]+$'",
+    ),
+];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Inspection {
+    /// The probe is due.
+    probe: bool,
+    /// The pins to check, whether the client has them or not.
+    to_check: Pins,
+    /// The running query has returned its row.
+    answered: bool,
+}
+
+impl Inspection {
+    pub fn is_due(self) -> bool {
+        self.probe || !self.to_check.is_empty()
+    }
+
+    pub fn request_probe(&mut self, needed: bool) {
+        self.probe |= needed;
+    }
+
+    /// Anything may have been left in the session.
+    pub fn check_all(&mut self) {
+        REASONS.iter().for_each(|(pin, _)| self.to_check.add(*pin));
+    }
+
+    pub fn skip(&mut self, pin: Pin) {
+        self.to_check.remove(pin);
+    }
+
+    /// The reason for a pin may have ended.
+    pub fn recheck(&mut self, pins: Pins, pin: Pin) {
+        if pins.has(pin) {
+            self.to_check.add(pin);
+        }
+    }
+
+    /// An error or a rollback undoes, or prevents, whatever a statement was pinned for.
+    pub fn recheck_all(&mut self, pins: Pins) {
+        if !pins.is_empty() {
+            REASONS.iter().for_each(|(pin, _)| self.recheck(pins, *pin));
+        }
+    }
+
+    /// Notes a statement that may have ended a reason, by its tag.
+    pub fn recheck_after(&mut self, pins: Pins, tag: &[u8]) {
+        match tag {
+            b"ROLLBACK" | b"DISCARD ALL" | b"DEALLOCATE" | b"DEALLOCATE ALL" | b"CALL" => {
+                self.recheck_all(pins)
+            }
+            b"UNLISTEN" => self.recheck(pins, Pin::Listen),
+            b"CLOSE CURSOR" | b"CLOSE CURSOR ALL" => self.recheck(pins, Pin::HeldCursor),
+            _ if tag == b"DISCARD TEMP" || tag.starts_with(b"DROP ") => self.recheck(pins, Pin::Temporary),
+            _ => {}
+        }
+    }
+
+    /// The query that is due.
+    pub fn next_query(&mut self, backend: &Backend) -> (Asker, String) {
+        let mut text = String::from(OWN_TRANSACTION);
+        let asker = if core::mem::take(&mut self.probe) {
+            text.extend([
+                PROBE,
+                if backend.default_search_path.is_none() { DEFAULT_SEARCH_PATH } else { "" },
+            ]);
+            Asker::Probe
+        } else {
+            let asked = REASONS.iter().filter(|(pin, _)| self.to_check.has(*pin));
+            let columns: Vec<String> =
+                asked.map(|(_, rows)| alloc::format!("EXISTS (SELECT FROM {rows})")).collect();
+            text.extend(["SELECT ", &columns.join(", ")]);
+            Asker::Pins
+        };
+        (asker, text)
+    }
+
+    /// The answer to the probe.
+    pub fn probe_row(
+        &mut self,
+        pins: Pins,
+        settings: &mut TrackedSettings,
+        body: &[u8],
+        backend: &mut Backend,
+    ) {
+        let mut values = back::values(body).flatten();
+        let (Some(role), Some(path), Some(temporary)) = (values.next(), values.next(), values.next()) else {
+            return;
+        };
+        self.answered = true;
+        if let Some(default) = values.next() {
+            backend.default_search_path = Some(default.to_vec());
+        }
+        let tracked = |name: &str| settings.current().get(name).or_else(|| backend.base.as_ref()?.get(name));
+        let same_role =
+            tracked(ROLE).or(backend.default_role.as_ref()).map_or(NO_ROLE, String::as_str).as_bytes()
+                == role;
+        let expected =
+            tracked("search_path").map(String::as_bytes).or(backend.default_search_path.as_deref());
+        if !same_role || expected != Some(path) {
+            settings.mark_stale();
+            // A reload of the server's configuration may have changed it.
+            backend.default_search_path = None;
+        }
+        if temporary == b"t" && !pins.has(Pin::Temporary) {
+            self.to_check.add(Pin::Temporary);
+        }
+    }
+
+    /// The answer to the pin check.
+    pub fn pins_row(&mut self, pins: &mut Pins, body: &[u8]) {
+        self.answered = true;
+        let asked = self.to_check;
+        for ((pin, _), value) in REASONS.iter().filter(|(pin, _)| asked.has(*pin)).zip(back::values(body)) {
+            if value == Some(b"f") { pins.remove(*pin) } else { pins.add(*pin) }
+        }
+    }
+
+    /// One of the two queries is over. What it failed to rule out is assumed.
+    pub fn finish(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, asker: Asker) {
+        let answered = core::mem::take(&mut self.answered);
+        if asker == Asker::Probe {
+            if !answered {
+                settings.mark_stale();
+            }
+            return;
+        }
+        for pin in core::mem::take(&mut self.to_check).iter().filter(|_| !answered) {
+            pins.add(pin);
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! The client's settings, and the state of reading them from a server and applying them to another.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use wire::back;
+
+use super::effects::Effects;
+use super::reported::ReportedParameters;
+use crate::backend::Backend;
+use crate::pin::{Pin, Pins};
+use crate::plan::Out;
+use crate::prepared;
+use crate::read_after::{self, READ_AFTER};
+use crate::settings::{self, NO_ROLE, ROLE, SETTINGS_MAX, Settings};
+use crate::sql::{self, Traits};
+
+/// Servers that are replaced one after the other because they can't be set up.
+const UNFIT_MAX: u8 = 50;
+
+/// Whether an error says that a server can't be set up as others can: once a session has had a temporary table its
+/// `temp_buffers` stay as they are (`check_temp_buffers`).
+#[must_use]
+pub fn is_spent(code: &str, message: &str) -> bool {
+    code == "22023" && message.contains("temp_buffers")
+}
+
+/// The hash of the settings that decide how the constants of a statement are read.
+fn context_of(settings: &Settings) -> u64 {
+    let relevant = settings.iter().filter(|(name, _)| sql::is_input_setting(name));
+    prepared::hash(relevant.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]))
+}
+
+/// The name under which the server reports a change of a setting.
+fn reported_as(name: &str) -> &str {
+    if name == ROLE { "is_superuser" } else { name }
+}
+
+/// Why the settings could not be applied to a server.
+pub enum ApplyError {
+    /// Another server may accept them.
+    Unfit,
+    /// The client has been sent a fatal error.
+    Fatal,
+}
+
+#[derive(Debug, Default)]
+pub struct TrackedSettings {
+    current: Arc<Settings>,
+    /// The values of the startup message, to which RESET returns.
+    startup: Arc<Settings>,
+    /// The names of the custom settings that the client has ever set.
+    custom: BTreeSet<String>,
+    /// The hash of the settings that affect parsing.
+    context: u64,
+    /// The settings need the privileges of the client's role.
+    role_first: bool,
+    /// Settings with a startup value that the last request resets, and whether only for the transaction.
+    restores: Vec<(String, bool)>,
+    /// The open transaction has set something.
+    dirty: bool,
+    /// A finished transaction has set something, so `current` must be read from the server.
+    stale: bool,
+    /// The rows that were read so far.
+    answer: Settings,
+    /// One of those rows could not be kept.
+    answer_is_partial: bool,
+    /// The settings are being applied, and the client's messages wait.
+    applying: bool,
+    /// The error with which that has failed.
+    apply_error: Vec<u8>,
+    /// How many servers in a row were replaced because it failed.
+    unfit: u8,
+}
+
+impl TrackedSettings {
+    pub fn new(startup: Arc<Settings>) -> Self {
+        Self { context: context_of(&startup), current: startup.clone(), startup, ..Self::default() }
+    }
+
+    pub fn current(&self) -> &Settings {
+        &self.current
+    }
+
+    pub fn context(&self) -> u64 {
+        self.context
+    }
+
+    pub fn role_first(&self) -> bool {
+        self.role_first
+    }
+
+    pub fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.stale
+    }
+
+    pub fn is_applying(&self) -> bool {
+        self.applying
+    }
+
+    pub fn has_startup_values(&self) -> bool {
+        !self.startup.is_empty()
+    }
+
+    /// Whether the server has the same settings. If so, the two share one allocation from now on.
+    pub fn share(&mut self, backend: &mut Backend) -> bool {
+        settings::share(&mut backend.settings, &mut self.current)
+    }
+
+    /// Whether `statement_timeout` is below a second, and so may cancel the reset on a busy host.
+    pub fn has_short_timeout(&self) -> bool {
+        let ms =
+            self.current.get("statement_timeout").and_then(|v| v.trim_end_matches("ms").trim().parse().ok());
+        matches!(ms, Some(1..1000_u32))
+    }
+
+    /// Whether PostgreSQL would not say that a commit's wait was cut short.
+    pub fn is_mute(&self) -> bool {
+        let set = self.current.get("client_min_messages").map(String::as_str);
+        matches!(set, Some("error" | "fatal" | "panic"))
+    }
+
+    pub fn mark_dirty(&mut self, dirty: bool) {
+        self.dirty |= dirty;
+    }
+
+    pub fn mark_stale(&mut self) {
+        self.stale = true;
+    }
+
+    /// The transaction has ended; `changed` if it changed a setting without a statement that says so.
+    pub fn end_transaction(&mut self, changed: bool) {
+        self.stale |= self.dirty || changed;
+        self.dirty = false;
+    }
+
+    /// Records the custom settings that a text sets, and returns whether all its changes can be tracked.
+    pub fn track(&mut self, text: &[u8]) -> bool {
+        let mut followed = sql::can_follow(text);
+        for name in sql::own_settings(text) {
+            let fits = name.is_ascii() && (self.custom.len() < SETTINGS_MAX || self.custom.contains(&name));
+            followed &= fits;
+            self.custom.extend(fits.then_some(name));
+        }
+        followed
+    }
+
+    pub fn forget_custom(&mut self) {
+        self.custom.clear();
+    }
+
+    /// Notes whether a text sets the role, and which startup values it resets. The server's own defaults are not
+    /// those of this client.
+    pub fn note_assignments(&mut self, text: &[u8], traits: &Traits, effects: &mut Effects) {
+        // Part of a text that ends the transaction may be rolled back. `end_refresh` corrects it afterwards.
+        let restores = !self.startup.is_empty() && !traits.ends;
+        for assignment in sql::assignments(text) {
+            let restored = assignment.resets && restores && self.startup.contains_key(ROLE);
+            if assignment.name == ROLE && !assignment.local && !restored {
+                effects.note_role(!assignment.resets);
+            }
+            if !restores {
+                continue;
+            }
+            let is_meant = |name: &String| {
+                name.eq_ignore_ascii_case(&assignment.name) || assignment.name == "all" && name != ROLE
+            };
+            self.restores
+                .retain(|(name, local)| !is_meant(name) || assignment.local && !local && assignment.resets);
+            let reset = self.startup.keys().filter(|name| assignment.resets && is_meant(name));
+            self.restores.extend(reset.map(|name| (name.clone(), assignment.local)));
+        }
+    }
+
+    pub fn has_restores(&self) -> bool {
+        !self.restores.is_empty()
+    }
+
+    /// Whether the reported parameter `name` is about to get its startup value back.
+    pub fn will_restore(&self, name: &str) -> bool {
+        self.restores.iter().any(|(reset, _)| reported_as(reset) == name)
+    }
+
+    /// The query that sets the startup values which a request has reset; empty if there are none or it `failed`.
+    pub fn restore_query(
+        &mut self,
+        failed: bool,
+        in_block: bool,
+        may_query: bool,
+        reported: &mut ReportedParameters,
+        out: &mut Out,
+    ) -> Vec<u8> {
+        let mut query = Vec::new();
+        for (name, local) in core::mem::take(&mut self.restores) {
+            let lasts = !failed && (!local || in_block);
+            let Some(value) = self.startup.get(&name).filter(|_| lasts) else { continue };
+
+            settings::set(&mut query, (&name, value), local, may_query);
+            // The client must hear of it before ReadyForQuery, which comes before the answer to this query.
+            let name = reported_as(&name);
+            reported.restore(name, out);
+        }
+        query
+    }
+
+    /// The query that reads the settings from the server.
+    pub fn begin_refresh(&mut self, effects: Effects, pins: Pins, backend: &Backend) -> Vec<u8> {
+        self.answer.clear();
+        let theirs = backend.base.iter().flat_map(|base| base.keys());
+        // A statement that could not be tracked may have changed a startup value, which must not look as if reset.
+        let theirs = theirs.chain(self.startup.keys().filter(|_| pins.has(Pin::Settings)));
+        let theirs = theirs.filter(|name| name.contains('.') && !self.custom.contains(*name));
+        // The server shows SET ROLE NONE and RESET ROLE alike, but only the latter returns to an inherited role.
+        let inherits =
+            self.startup.contains_key(ROLE) || backend.base.iter().any(|base| base.contains_key(ROLE));
+        let chose_none =
+            effects.sets_role().unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
+        let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
+
+        settings::question(self.custom.iter().chain(theirs), lists_no_role)
+    }
+
+    /// One row of the answer; `None` if it is too long.
+    pub fn refresh_row(&mut self, body: Option<&[u8]>) {
+        let mut values = body.into_iter().flat_map(back::values).flatten();
+        let name = values.next().and_then(|name| core::str::from_utf8(name).ok());
+        match (name, values.next().map(settings::decode)) {
+            (Some(name), Some(Some(value))) if self.answer.len() < SETTINGS_MAX => {
+                drop(self.answer.insert(name.into(), value))
+            }
+            // It only looked like the name of a custom setting.
+            (Some(name), None) => drop(self.custom.remove(name)),
+            // In another encoding, too long, too many.
+            _ => self.answer_is_partial = true,
+        }
+    }
+
+    /// Adopts the answer, and returns whether it was complete. A setting that it lacks was reset to its startup
+    /// value. `refusal` receives the error for an invalid value.
+    pub fn end_refresh(&mut self, backend: &mut Backend, refusal: &mut Vec<u8>) -> bool {
+        self.stale = false;
+        // What a partial answer lacks was not reset. The server is left as it is, and the client keeps it.
+        if core::mem::take(&mut self.answer_is_partial) || !backend.clean {
+            return false;
+        }
+        let mut answer = core::mem::take(&mut self.answer);
+        let reset = backend.base.as_ref().map(|base| settings::without_base(&mut answer, base));
+        let reset = reset.unwrap_or_default();
+        let answer = Arc::new(answer);
+        backend.settings = answer.clone();
+        // Not as it was before, whatever it is: set right below.
+        Arc::make_mut(&mut backend.settings).extend(reset.iter().map(|name| (name.clone(), String::new())));
+        let (answer, wrong) = self.without_invalid(answer, refusal);
+        let lacks = wrong || !reset.is_empty() || self.startup.keys().any(|name| !answer.contains_key(name));
+        self.current = match lacks {
+            false => answer,
+            true => {
+                let mut all = (*self.startup).clone();
+                all.extend(answer.iter().map(|(name, value)| (name.clone(), value.clone())));
+                Arc::new(all)
+            }
+        };
+        self.context = context_of(&self.current);
+        true
+    }
+
+    /// What a function or one text of several statements has set wrongly is what it was before, and the next
+    /// statement is told so. Whether there was something of the kind.
+    fn without_invalid(&self, answer: Arc<Settings>, refusal: &mut Vec<u8>) -> (Arc<Settings>, bool) {
+        let Some(value) = answer.get(READ_AFTER).filter(|value| !read_after::is_valid(value)) else {
+            return (answer, false);
+        };
+        *refusal = read_after::invalid(value);
+        let mut right = (*answer).clone();
+        right.remove(READ_AFTER);
+        right.extend(self.current.get(READ_AFTER).map(|before| (READ_AFTER.into(), before.clone())));
+        (Arc::new(right), true)
+    }
+
+    pub fn set_applying(&mut self, applying: bool) {
+        self.applying = applying;
+    }
+
+    pub fn fail_apply(&mut self, error: &[u8]) {
+        self.apply_error = error.to_vec();
+    }
+
+    /// The query that applies the settings is over. `replaceable` says that the server holds nothing of the client's.
+    pub fn end_apply(
+        &mut self,
+        replaceable: bool,
+        backend: &mut Backend,
+        out: &mut Out,
+    ) -> Result<(), ApplyError> {
+        self.applying = false;
+        if !self.apply_error.is_empty() {
+            // As PostgreSQL does with a startup message whose settings it can't take.
+            let why = core::mem::take(&mut self.apply_error);
+            let field = |key| {
+                String::from_utf8_lossy(
+                    back::field(&why[wire::frame::HEADER_BYTES..], key).unwrap_or_default(),
+                )
+            };
+            let (code, text) = (field(b'C'), field(b'M'));
+            let needs_role = code == "42501" && self.current.contains_key(ROLE) && self.unfit == 0;
+            self.role_first ^= needs_role;
+            // A cancel or a timeout says nothing about the settings.
+            if (is_spent(&code, &text) || code == "57014" || needs_role)
+                && replaceable
+                && self.unfit < UNFIT_MAX
+            {
+                self.unfit += 1;
+                return Err(ApplyError::Unfit);
+            }
+            out.to_client.make(|to| back::Words::fatal(&code, &text).put(to));
+            return Err(ApplyError::Fatal);
+        }
+        self.unfit = 0;
+        backend.settings = self.current.clone();
+        backend.clean = true;
+        Ok(())
+    }
+
+    /// Forgets the transaction after its server was lost.
+    pub fn reset(&mut self) {
+        self.dirty = false;
+        self.restores.clear();
+        self.apply_error.clear();
+    }
+}

@@ -1,0 +1,285 @@
+//! The client's prepared statements and portals, under the names that the client gave them.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use wire::back::{self, Words};
+use wire::front;
+
+use super::pipeline::Pipeline;
+use crate::expect::{Asker, Describing, Ends, Expect, Owed, Undo};
+use crate::prepared::{NAMES_MAX, Shape, Statement};
+use crate::sql::{Traits, Verb};
+
+/// Most portals that are bound to a DEALLOCATE and not executed; of more the first are forgotten.
+const DEALLOCATING_MAX: usize = 16;
+
+/// Why a statement that was just prepared again must not run.
+#[derive(Clone, Copy, Debug)]
+pub enum Changed {
+    ResultType,
+    Syntax,
+}
+
+impl Changed {
+    pub fn error(self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self {
+            // Drivers recognize this error by the routine that raises it, and prepare the statement again.
+            Changed::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
+                let message = "Mcached plan must not change result type";
+                for field in ["SERROR", "VERROR", "C0A000", message, "RRevalidateCachedQuery", ""] {
+                    wire::put::cstr(to, field.as_bytes());
+                }
+            }),
+            Changed::Syntax => {
+                let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
+                Words::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
+            }
+        }
+        bytes
+    }
+}
+
+/// A statement that is created or closed only if its batch succeeds.
+#[derive(Debug)]
+struct PendingChange {
+    batch: u32,
+    id: u64,
+    /// The client's name for it; empty if the proxy made the change.
+    name: Box<[u8]>,
+}
+
+/// A portal that deallocates the statement `name` when it is executed.
+#[derive(Debug)]
+struct DeallocatingPortal {
+    portal: Box<[u8]>,
+    name: Box<[u8]>,
+}
+
+#[derive(Debug, Default)]
+pub struct Statements {
+    names: BTreeMap<Box<[u8]>, Arc<Statement>>,
+    unnamed: Option<Arc<Statement>>,
+    /// The server holds an unnamed statement that is too long to be sent again.
+    long_unnamed: bool,
+    /// The batch in which the unnamed statement last changed.
+    unnamed_changed: Option<u32>,
+    pending: VecDeque<PendingChange>,
+    /// What was last bound to the unnamed portal.
+    portal: Traits,
+    /// A named portal was bound to something that may end the transaction.
+    named_ends: bool,
+    deallocating: Vec<DeallocatingPortal>,
+    /// The description of a statement that was prepared again is awaited.
+    verifying: bool,
+    /// The statement that was just bound must not run.
+    changed: Option<Changed>,
+}
+
+impl Statements {
+    /// The number of named statements.
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.names.len() >= NAMES_MAX
+    }
+
+    pub fn named(&self, name: &[u8]) -> Option<&Arc<Statement>> {
+        self.names.get(name)
+    }
+
+    pub fn contains(&self, name: &[u8]) -> bool {
+        self.names.contains_key(name)
+    }
+
+    /// Looks up a statement; the empty name means the unnamed one.
+    pub fn get(&self, name: &[u8]) -> Option<&Arc<Statement>> {
+        if name.is_empty() { self.unnamed.as_ref() } else { self.names.get(name) }
+    }
+
+    /// A name of the client's stands for this, or for nothing.
+    pub fn set(&mut self, name: Box<[u8]>, statement: Option<Arc<Statement>>) {
+        match statement {
+            _ if name.is_empty() => self.unnamed = statement,
+            Some(statement) => drop(self.names.insert(name, statement)),
+            None => drop(self.names.remove(&name)),
+        }
+    }
+
+    pub fn remove(&mut self, name: &[u8]) -> Option<Arc<Statement>> {
+        if name.is_empty() { self.unnamed.take() } else { self.names.remove(name) }
+    }
+
+    pub fn clear_named(&mut self) {
+        self.names.clear();
+    }
+
+    pub fn replace_unnamed(&mut self, statement: Option<Arc<Statement>>) -> Option<Arc<Statement>> {
+        core::mem::replace(&mut self.unnamed, statement)
+    }
+
+    /// The unnamed statement is what it was before the batch that is given up; a later batch may have
+    /// replaced it, and falls back on that.
+    pub fn restore_unnamed(&mut self, old: Option<Arc<Statement>>, pipeline: &Pipeline, owed: &mut Owed) {
+        if self.unnamed_changed.is_none_or(|batch| batch == pipeline.completed()) {
+            self.unnamed = old;
+            return;
+        }
+        // A query takes it away, whatever it was.
+        let until_query = owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Asker::Client(_))));
+        let later = until_query.filter_map(|expect| match expect {
+            Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
+            Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),
+            _ => None,
+        });
+        let later = later.into_iter().next();
+        if let Some(later) = later {
+            *later = old;
+        }
+    }
+
+    /// Whether `name` means the unnamed statement and the client has none. The server may have another client's.
+    pub fn lacks_unnamed(&self, name: &[u8], known: bool) -> bool {
+        name.is_empty() && !known && !self.long_unnamed
+    }
+
+    /// An unnamed statement was sent that is too long to keep.
+    pub fn set_long_unnamed(&mut self) {
+        self.unnamed = None;
+        self.long_unnamed = true;
+    }
+
+    pub fn take_long_unnamed(&mut self) -> bool {
+        core::mem::take(&mut self.long_unnamed)
+    }
+
+    pub fn has_long_unnamed(&self) -> bool {
+        self.long_unnamed
+    }
+
+    pub fn portal(&self) -> &Traits {
+        &self.portal
+    }
+
+    pub fn is_verifying(&self) -> bool {
+        self.verifying
+    }
+
+    pub fn note_unnamed_change(&mut self, pipeline: &Pipeline) {
+        self.unnamed_changed = Some(pipeline.number());
+    }
+
+    pub fn note_change(&mut self, id: u64, name: &[u8], pipeline: &Pipeline) {
+        self.pending.push_back(PendingChange { batch: pipeline.number(), id, name: name.into() });
+    }
+
+    /// Forgets the changes of completed batches, and returns whether any change may still be pending.
+    pub fn prune_changes(&mut self, pipeline: &Pipeline) -> bool {
+        while self.pending.front().is_some_and(|change| pipeline.is_complete(change.batch)) {
+            self.pending.pop_front();
+        }
+        !self.pending.is_empty() || self.unnamed_changed.is_some()
+    }
+
+    /// Whether an earlier batch that is not complete changes the statement `name` or `id`.
+    pub fn is_pending(&self, name: &[u8], id: u64, pipeline: &Pipeline) -> bool {
+        if name.is_empty() {
+            let changed = self.unnamed_changed.filter(|batch| *batch != pipeline.number());
+            return changed.is_some_and(|batch| !pipeline.is_complete(batch));
+        }
+        let same = |change: &PendingChange| change.id == id && id != 0 || *change.name == *name;
+        self.pending.iter().any(|change| change.batch != pipeline.number() && same(change))
+    }
+
+    pub fn bind(&mut self, portal: &[u8], traits: Traits) {
+        if portal.is_empty() {
+            self.portal = traits;
+        } else {
+            self.named_ends |= traits.ends;
+        }
+    }
+
+    /// What executing the unnamed portal, or a named one, does to the transaction.
+    pub fn portal_ends(&self, unnamed: bool) -> Ends {
+        match unnamed {
+            true => Ends::of(&self.portal),
+            false if self.named_ends => Ends::Maybe,
+            false => Ends::No,
+        }
+    }
+
+    /// Whether executing the unnamed portal may remove named statements.
+    pub fn portal_deallocates(&self) -> bool {
+        matches!(self.portal.verb, Verb::Deallocate | Verb::Discard) && !self.names.is_empty()
+    }
+
+    /// A portal was bound to a DEALLOCATE.
+    pub fn bind_deallocate(&mut self, portal: &[u8], name: &[u8]) {
+        if self.deallocating.len() >= DEALLOCATING_MAX {
+            self.deallocating.remove(0);
+        }
+        self.deallocating.push(DeallocatingPortal { portal: portal.into(), name: name.into() });
+    }
+
+    /// A portal is bound, to whatever it is.
+    pub fn rebind(&mut self, portal: &[u8]) {
+        self.deallocating.retain(|entry| *entry.portal != *portal);
+    }
+
+    /// The name of the statement that this Execute deallocates, if any.
+    pub fn take_deallocated(&mut self, execute: &[u8]) -> Option<Box<[u8]>> {
+        if self.deallocating.is_empty() {
+            return None;
+        }
+        let (portal, _) = front::execute_of(execute)?;
+        let at = self.deallocating.iter().position(|entry| *entry.portal == *portal)?;
+        Some(self.deallocating.remove(at).name)
+    }
+
+    /// The transaction has ended, and its portals with it.
+    pub fn close_portals(&mut self) {
+        self.deallocating.clear();
+    }
+
+    pub fn begin_verification(&mut self) {
+        self.verifying = true;
+    }
+
+    pub fn cancel_verification(&mut self) {
+        (self.verifying, self.changed) = (false, None);
+    }
+
+    pub fn reject(&mut self, why: Changed) {
+        self.changed = Some(why);
+    }
+
+    pub fn take_rejection(&mut self) -> Option<Changed> {
+        self.changed.take()
+    }
+
+    /// Records the shape of a new statement, or verifies that of one that was prepared again.
+    pub fn described(&mut self, describing: &Describing, shape: Shape) {
+        let statement = &describing.statement;
+        if let Some(before) = &statement.shape {
+            self.verifying = false;
+            self.changed = (before.columns != shape.columns).then_some(Changed::ResultType);
+        } else if let Some(named) =
+            self.names.get_mut(&describing.name).filter(|named| Arc::ptr_eq(named, statement))
+        {
+            *named = Arc::new(Statement { shape: Some(shape), ..Statement::clone(statement) });
+        }
+    }
+
+    /// Forgets what was in progress after the server was lost.
+    pub fn reset(&mut self) {
+        self.cancel_verification();
+        self.pending.clear();
+        self.unnamed_changed = None;
+        self.close_portals();
+    }
+}
