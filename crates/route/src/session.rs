@@ -25,6 +25,7 @@ mod error;
 mod extended;
 mod inspect;
 mod loss;
+mod message;
 mod prepare;
 mod ready;
 mod reset;
@@ -55,9 +56,9 @@ use state::{
     ReportedParameters, RetryBuffer, Scanner, Statements, Stream, TrackedSettings,
 };
 
-pub use client::{Step, Taken};
 pub use loss::{Fate, Loss, Outcome};
-pub use server::{Heard, WHOLE_BYTES};
+pub use message::{Heard, Step, Taken};
+pub use server::WHOLE_BYTES;
 pub use state::{AGAIN_BYTES_MAX, BARRIER, XID_FUNCTION, is_spent};
 
 /// How long a client keeps its server.

@@ -7,7 +7,7 @@ use wire::back::{self, Transaction};
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
-use super::client::{Message, Next, Step, dropped};
+use super::message::{Message, Next, Step, dropped};
 use super::state::AbortedTransaction;
 use super::verdict::describe_nothing;
 use crate::expect::Ends;

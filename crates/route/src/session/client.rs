@@ -6,12 +6,13 @@ use wire::back::{self, Transaction, Words};
 use wire::frame::Header;
 use wire::front::{self, Object};
 
+use super::message::{Context, Message, Next, Step, Taken, dropped, passed};
 use super::reset::Reset;
 use super::{Mode, Session, sql_prepared};
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect, OWED_MAX};
 use crate::pin::Pin;
-use crate::plan::{Out, Plan};
+use crate::plan::Out;
 use crate::prepared::{PARSE_BYTES_MAX, Shelf};
 use crate::read_after;
 use crate::sql::{self, Traits, Verb};
@@ -21,88 +22,6 @@ const SET_CONFIG_FUNCTION: i32 = 2078;
 
 /// Longest message that is waited for before a server is asked for, in bytes.
 pub(super) const WHOLE_BYTES_MAX: u64 = 16 << 10;
-
-/// What is needed before more can be done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// More bytes.
-    More,
-    /// So many bytes in the buffer, from the first that was not taken.
-    Whole(usize),
-    /// A server.
-    Link,
-    /// Something from the server first.
-    Wait,
-    /// Nothing: the client has said good-bye, or can't be followed; its last words are in `out`.
-    End,
-}
-
-/// How far a buffer was used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken {
-    /// Bytes that were, which the caller must not hand in again.
-    pub bytes: usize,
-    /// What comes next.
-    pub step: Step,
-}
-
-/// What one call works with.
-pub(super) struct Turn<'a> {
-    pub shelf: &'a mut Shelf,
-    pub backend: &'a mut Backend,
-    pub out: &'a mut Out,
-}
-
-/// One message in the caller's buffer.
-#[derive(Clone, Copy)]
-pub(super) struct Message<'a> {
-    pub header: Header,
-    /// From its header to the end of the buffer.
-    pub bytes: &'a [u8],
-    /// Where that is in the buffer.
-    pub at: usize,
-}
-
-impl<'a> Message<'a> {
-    pub fn body(&self) -> Option<&'a [u8]> {
-        self.header.body(self.bytes)
-    }
-
-    /// What there is of the body.
-    pub fn beginning(&self) -> &'a [u8] {
-        let there = self.there();
-        &self.bytes[wire::frame::HEADER_BYTES.min(there)..there]
-    }
-
-    /// Bytes of it that are in the buffer.
-    pub fn there(&self) -> usize {
-        usize::try_from(self.header.bytes()).unwrap_or(usize::MAX).min(self.bytes.len())
-    }
-
-    /// The step that waits for all of it.
-    pub fn whole(&self) -> Next {
-        Next::Stop(Step::Whole(usize::try_from(self.header.bytes()).unwrap_or(usize::MAX)))
-    }
-}
-
-/// What became of one message.
-pub(super) enum Next {
-    /// So many bytes of it were used; the rest goes the same way.
-    Took {
-        bytes: usize,
-        shown: bool,
-    },
-    Stop(Step),
-}
-
-pub(super) fn passed(message: &Message<'_>, plan: &mut Plan) -> Next {
-    plan.pass(message.at..message.at + message.there());
-    Next::Took { bytes: message.there(), shown: true }
-}
-
-pub(super) fn dropped(message: &Message<'_>) -> Next {
-    Next::Took { bytes: message.there(), shown: false }
-}
 
 impl Session {
     /// Takes what the client has sent. `backend` is its server, if it has one.
@@ -197,38 +116,38 @@ impl Session {
         if self.reset == Reset::Due {
             self.send_reset(backend, out);
         }
-        if let Some(changed) = self.statements.take_rejection() {
-            self.fail_batch(changed.error(), out);
+        if let Some(invalidation) = self.statements.take_invalidation() {
+            self.fail_batch(invalidation.error(), out);
         }
-        let turn = &mut Turn { shelf, backend, out };
+        let cx = &mut Context { shelf, backend, out };
         match message.header.tag {
-            front::QUERY => self.query(message, turn),
-            front::FUNCTION_CALL => self.call(message, turn),
+            front::QUERY => self.query(message, cx),
+            front::FUNCTION_CALL => self.call(message, cx),
             // What comes after the COPY is over, or failed, means nothing.
             front::COPY_DATA | front::COPY_DONE | front::COPY_FAIL if self.owed.is_empty() => {
                 dropped(message)
             }
             front::COPY_DATA => {
-                self.retry.keep(None, message.at);
-                passed(message, &mut turn.out.to_server)
+                self.retry.record(None, message.at);
+                passed(message, &mut cx.out.to_server)
             }
             front::COPY_DONE | front::COPY_FAIL => {
-                self.retry.keep(None, message.at);
+                self.retry.record(None, message.at);
                 self.pipeline.set_copying(false);
                 self.owed.push_back(Expect::CopyEnd);
-                passed(message, &mut turn.out.to_server)
+                passed(message, &mut cx.out.to_server)
             }
             front::FLUSH if self.owed.is_empty() && !self.pipeline.is_open() => dropped(message),
             front::FLUSH => {
                 if self.pipeline.is_open() {
-                    self.keep(message);
+                    self.record_for_retry(message);
                 }
                 self.pipeline.note_flush();
-                self.send_local_replies(turn.out);
-                passed(message, &mut turn.out.to_server)
+                self.send_local_replies(cx.out);
+                passed(message, &mut cx.out.to_server)
             }
-            front::SYNC => self.sync(message, turn),
-            _ => self.extended(message, turn),
+            front::SYNC => self.sync(message, cx),
+            _ => self.extended(message, cx),
         }
     }
 
@@ -300,14 +219,14 @@ impl Session {
         } else if !self.pipeline.is_open()
             && (self.pipeline.number() != self.pipeline.completed() || self.commit.is_proxy_driven())
         {
-            self.retry.next();
+            self.retry.begin_next();
         }
     }
 
     /// The first request of the client's that is owed has its answer.
     pub(super) fn request_over(&mut self) {
         self.counts.answers = self.counts.answers.wrapping_add(1);
-        self.retry.over();
+        self.retry.complete_first();
         self.pipeline.set_answered(false);
     }
 
@@ -318,12 +237,12 @@ impl Session {
     }
 
     /// Keeps a message, if it may be said again.
-    pub(super) fn keep(&mut self, message: &Message<'_>) {
+    pub(super) fn record_for_retry(&mut self, message: &Message<'_>) {
         let whole = message.body().map(|_| &message.bytes[..message.there()]);
-        self.retry.keep(whole, message.at);
+        self.retry.record(whole, message.at);
     }
 
-    fn query(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn query(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let whole = message.body();
         if whole.is_none() && message.header.bytes() <= PARSE_BYTES_MAX as u64 {
             return message.whole();
@@ -338,12 +257,12 @@ impl Session {
             traits = Traits { verb: Verb::Select, ..Traits::default() };
         }
         if self.rules.mode == Mode::Statement && traits.verb == Verb::Begin {
-            return self.no_blocks(turn.out);
+            return self.no_blocks(cx.out);
         }
         if let Some(words) =
             self.wrong_setting(text, &traits).filter(|_| whole.is_some() && !self.pipeline.is_open())
         {
-            return self.reject_query(message, words, turn);
+            return self.reject_query(message, words, cx);
         }
         let names = whole.is_some() && sql_prepared::may_name(&traits);
         let busy = !self.owed.is_empty() && !self.pipeline.is_open();
@@ -353,45 +272,45 @@ impl Session {
         }
         let named = if names { self.with_our_name(text) } else { None };
         self.begin_request();
-        self.keep(message);
+        self.record_for_retry(message);
         let in_batch = self.pipeline.is_open();
-        self.no_more_unnamed();
+        self.drop_unnamed();
         self.end_request();
-        turn.backend.unnamed = 0;
-        self.note_statement(text, &traits, turn);
+        cx.backend.unnamed = 0;
+        self.note_statement(text, &traits, cx);
         if whole.is_none() {
-            self.note_unread(text, turn);
+            self.note_unread(text, cx);
             self.scanner.set_active(true);
         }
         if let Some(named) = named {
-            self.query_by_name(&named, &traits, in_batch, turn);
+            self.query_by_name(&named, &traits, in_batch, cx);
             return dropped(message);
         }
         let ends = if whole.is_some() { Ends::of(&traits) } else { Ends::Maybe };
         if ends == Ends::Commit && !in_batch {
-            self.ask_xid(false, turn.out);
+            self.ask_xid(false, cx.out);
         }
         let wraps = whole.is_some() && !in_batch && self.wraps(&traits);
         if wraps {
-            self.commit.begin_wrap(&mut self.owed, turn.backend, turn.out);
+            self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
         self.owed.push_back(Expect::Query(Asker::Client(ends)));
         if is_ours {
-            turn.out.to_server.make(|to| front::query(to, sql::LSN_QUESTION.as_bytes()));
+            cx.out.to_server.make(|to| front::query(to, sql::LSN_QUESTION.as_bytes()));
             return dropped(message);
         }
-        let next = passed(message, &mut turn.out.to_server);
+        let next = passed(message, &mut cx.out.to_server);
         if wraps {
-            self.commit.end_wrap(&mut self.owed, turn.backend, turn.out);
+            self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);
         }
         next
     }
 
     /// A simple query destroys it.
-    fn no_more_unnamed(&mut self) {
+    fn drop_unnamed(&mut self) {
         self.long_unnamed_replaced();
         if let Some(old) = self.statements.replace_unnamed(None) {
-            self.retry.renames(b"", Some(old));
+            self.retry.record_rename(b"", Some(old));
         }
         self.statements.note_unnamed_change(&self.pipeline);
     }
@@ -404,15 +323,15 @@ impl Session {
 
     /// A query that only we know to be wrong: the server is made to fail as well, and its transaction with it.
     #[cold]
-    fn reject_query(&mut self, message: &Message<'_>, words: Vec<u8>, turn: &mut Turn<'_>) -> Next {
+    fn reject_query(&mut self, message: &Message<'_>, words: Vec<u8>, cx: &mut Context<'_>) -> Next {
         self.begin_request();
-        self.keep(message);
-        self.no_more_unnamed();
-        turn.backend.unnamed = 0;
+        self.record_for_retry(message);
+        self.drop_unnamed();
+        cx.backend.unnamed = 0;
         self.end_request();
         self.owed.push_back(Expect::Refused(words.into()));
         self.owed.push_back(Expect::Sync { shown: true });
-        turn.out.to_server.make(|to| {
+        cx.out.to_server.make(|to| {
             front::of_statement(to, front::DESCRIBE, super::extended::NO_STATEMENT);
             front::sync(to);
         });
@@ -426,22 +345,22 @@ impl Session {
         Next::Stop(Step::End)
     }
 
-    fn call(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn call(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         self.begin_request();
-        self.keep(message);
+        self.record_for_retry(message);
         self.end_request();
         // Large objects are written so.
         self.commit.note_write(true);
-        self.runs_code(false, turn);
+        self.runs_code(false, cx);
         let function = wire::frame::int32(message.beginning()).map(|(oid, _)| oid);
         if function == Some(SET_CONFIG_FUNCTION) {
             self.pins.add(Pin::Settings);
         }
         self.owed.push_back(Expect::Query(Asker::Client(Ends::No)));
-        passed(message, &mut turn.out.to_server)
+        passed(message, &mut cx.out.to_server)
     }
 
-    fn sync(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn sync(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         self.pipeline.set_skipping(false);
         self.begin_request();
         // PostgreSQL reads over a Sync in the middle of a COPY (`CopyGetData` in commands/copyfromparse.c).
@@ -449,12 +368,12 @@ impl Session {
         if self.pipeline.is_copying() {
             return dropped(message);
         }
-        self.keep(message);
+        self.record_for_retry(message);
         self.end_request();
         self.owed.push_back(Expect::Sync { shown: true });
-        let next = passed(message, &mut turn.out.to_server);
+        let next = passed(message, &mut cx.out.to_server);
         if self.commit.is_wrapping() {
-            self.commit.end_wrap(&mut self.owed, turn.backend, turn.out);
+            self.commit.end_wrap(&mut self.owed, cx.backend, cx.out);
         }
         next
     }

@@ -3,8 +3,7 @@
 use wire::back;
 
 use super::Session;
-use super::client::Message;
-use super::server::Reply;
+use super::message::{Message, Reply};
 use super::state::Snapshot;
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};

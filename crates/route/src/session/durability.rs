@@ -4,8 +4,7 @@
 use wire::back::{self, Transaction};
 
 use super::Session;
-use super::client::Message;
-use super::server::Reply;
+use super::message::{Message, Reply};
 use crate::expect::{Asker, Ends, Expect};
 use crate::plan::Out;
 
@@ -40,7 +39,7 @@ impl Session {
         };
         if self.rules.rides
             && commits
-            && (self.commit.is_cancelled() || self.settings.is_mute())
+            && (self.commit.is_cancelled() || self.settings.hides_warnings())
             && !self.replay().only_reads()
         {
             self.commit.set_cancelled(false);

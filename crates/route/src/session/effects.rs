@@ -1,6 +1,6 @@
 //! What a statement that is about to run may leave in its session, as far as its text tells.
 
-use super::client::Turn;
+use super::message::Context;
 use super::{Mode, Session};
 use crate::pin::Pin;
 use crate::sql::{self, Traits, Verb};
@@ -14,7 +14,7 @@ impl Session {
 
     /// Notes a statement that is about to run.
     #[inline]
-    pub(super) fn note_statement(&mut self, text: &[u8], traits: &Traits, turn: &mut Turn<'_>) {
+    pub(super) fn note_statement(&mut self, text: &[u8], traits: &Traits, cx: &mut Context<'_>) {
         // The first of many words says nothing of the others.
         self.commit.note_write(
             traits.many || matches!(traits.verb, Verb::Write | Verb::With | Verb::Copy | Verb::Other),
@@ -27,25 +27,25 @@ impl Session {
             self.administration = self.administration.or(sql::administration(text));
         }
         if traits.backslash && self.reported.may_misread_strings() {
-            self.note_unread(text, turn);
+            self.note_unread(text, cx);
         }
         if traits.sets || traits.sets_local || traits.verb == Verb::Discard {
             self.note_settings(text, traits);
         }
-        self.note_session_state(traits, turn);
+        self.note_session_state(traits, cx);
     }
 
     /// Notes a statement of which only `beginning` is known. The rest goes through the `Scanner`.
     #[cold]
-    pub(super) fn note_unread(&mut self, beginning: &[u8], turn: &mut Turn<'_>) {
+    pub(super) fn note_unread(&mut self, beginning: &[u8], cx: &mut Context<'_>) {
         self.effects.note_unread();
         self.commit.note_write(true);
         self.pipeline.raise_barrier(true);
         self.scanner.start(beginning, &mut self.pins);
-        self.note_session_state(&Traits::default().unread(), turn);
+        self.note_session_state(&Traits::default().unread(), cx);
     }
 
-    fn note_session_state(&mut self, traits: &Traits, turn: &mut Turn<'_>) {
+    fn note_session_state(&mut self, traits: &Traits, cx: &mut Context<'_>) {
         self.effects.note_input_change(traits.block);
         let pins = [
             (traits.temporary, Pin::Temporary),
@@ -64,7 +64,7 @@ impl Session {
         }
         self.inspection.request_probe(traits.calls && self.rules.mode != Mode::Session);
         if traits.opaque {
-            self.runs_code(traits.reads_sequence, turn);
+            self.runs_code(traits.reads_sequence, cx);
         }
     }
 
@@ -79,8 +79,7 @@ impl Session {
         self.effects.note_set();
         // RESET goes back to the startup message's values, which are set again before anything else runs.
         self.pipeline.raise_barrier(self.settings.has_startup_values());
-        let followed = self.settings.track(text);
-        if !followed {
+        if !self.settings.track(text) {
             self.pins.add(Pin::Settings);
         }
     }

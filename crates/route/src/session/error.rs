@@ -4,8 +4,7 @@ use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::client::Message;
-use super::server::{Heard, Reply};
+use super::message::{Heard, Message, Reply};
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect, Undo};
 use crate::plan::Out;
@@ -117,9 +116,8 @@ impl Session {
         // Nothing is sent behind a statement that is being verified, so it belongs to the last batch.
         if sync.is_none() {
             self.statements.cancel_verification();
-        }
-        // The client has not sent it yet. What it sends before is read over here as well.
-        if sync.is_none() {
+            // The client has not sent its Sync yet. What it sends before is skipped here as well.
+
             self.pipeline.skip_to_sync();
         }
         let end = sync.unwrap_or(self.owed.len());
@@ -136,7 +134,7 @@ impl Session {
             self.undo(expect, Some(backend));
         }
         self.pipeline.complete(u32::try_from(queries).unwrap_or(u32::MAX));
-        (0..queries).for_each(|_| self.retry.over());
+        (0..queries).for_each(|_| self.retry.complete_first());
         if took_unnamed {
             self.statements.restore_unnamed(None, &self.pipeline, &mut self.owed);
         }
@@ -152,7 +150,7 @@ impl Session {
                 }
             }
             Undo::Name(name, old) => {
-                self.retry.found(&name, old.as_ref());
+                self.retry.rebase_rename(&name, old.as_ref());
                 self.statements.set(name, old);
             }
             Undo::Prepared(id) => {

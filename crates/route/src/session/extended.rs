@@ -13,7 +13,7 @@ use wire::back::{self, Transaction, Words};
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
-use super::client::{Message, Next, Step, Turn, dropped, passed};
+use super::message::{Context, Message, Next, Step, dropped, passed};
 use super::sql_prepared;
 use crate::expect::{Asker, Ends, Expect, Undo};
 use crate::pin::Pin;
@@ -36,7 +36,7 @@ fn with_our_text(parse: &Parse<'_>) -> Vec<u8> {
 
 impl Session {
     /// One message of an extended batch.
-    pub(super) fn extended(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    pub(super) fn extended(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let bytes = message.header.bytes();
         let needs_all = message.header.tag != front::BIND;
         if message.body().is_none() && needs_all && bytes <= PARSE_BYTES_MAX as u64 {
@@ -50,27 +50,27 @@ impl Session {
             if message.header.tag == front::BIND { BindNames::read(message.beginning()) } else { None };
         if message.header.tag == front::BIND && names.is_none() && message.body().is_none() {
             return if message.bytes.len() as u64 >= NAMES_BYTES_MAX {
-                Next::Stop(self.protocol_error(message.at, "name of a statement is too long", turn.out).step)
+                Next::Stop(self.protocol_error(message.at, "name of a statement is too long", cx.out).step)
             } else {
                 Next::Stop(Step::Whole(message.bytes.len() + 1))
             };
         }
-        if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, turn.out)
-            || self.depends_on_earlier_batch(message, names, turn.shelf)
+        if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, cx.out)
+            || self.depends_on_earlier_batch(message, names, cx.shelf)
         {
             return Next::Stop(Step::Wait);
         }
         self.begin_request();
         if !self.pipeline.is_open() && self.owed.is_empty() && self.is_one_write(message.bytes) {
-            self.commit.begin_wrap(&mut self.owed, turn.backend, turn.out);
+            self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
-        self.keep(message);
+        self.record_for_retry(message);
         self.pipeline.open_batch();
         match message.header.tag {
-            front::PARSE => self.parse(message, turn),
-            front::BIND => self.bind(message, names, turn),
-            front::EXECUTE => self.execute(message, turn),
-            _ => self.describe_or_close(message, turn),
+            front::PARSE => self.parse(message, cx),
+            front::BIND => self.bind(message, names, cx),
+            front::EXECUTE => self.execute(message, cx),
+            _ => self.describe_or_close(message, cx),
         }
     }
 
@@ -113,30 +113,30 @@ impl Session {
     /// Gives whether the unnamed statement was changed.
     pub(super) fn undo_renames(&mut self) -> bool {
         let mut unnamed = false;
-        while let Some((name, old)) = self.retry.last_renamed() {
+        while let Some((name, old)) = self.retry.pop_rename() {
             unnamed |= name.is_empty();
             self.statements.set(name, old);
         }
         unnamed
     }
 
-    fn parse(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn parse(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let is_short = message.header.bytes() <= PARSE_BYTES_MAX as u64;
         let Some(parse) = message.body().filter(|_| is_short).and_then(Parse::read) else {
             let name = wire::frame::cstr(message.beginning()).map(|(name, _)| name);
             if let Some(name) = name.filter(|name| self.statements.contains(name)) {
-                return self.name_in_use(message, name, turn.out);
+                return self.name_in_use(message, name, cx.out);
             }
             // Too long to keep, or none: the server knows better, under the client's own name.
             self.pins.add(Pin::LongStatement);
             if message.beginning().first() == Some(&0) {
                 self.statements.set_long_unnamed();
-                turn.backend.unnamed = 0;
+                cx.backend.unnamed = 0;
             }
-            self.note_unread(message.beginning(), turn);
+            self.note_unread(message.beginning(), cx);
             self.scanner.set_active(message.body().is_none());
             self.owed.push_back(Expect::Parse { shown: true, undo: Vec::new() });
-            return passed(message, &mut turn.out.to_server);
+            return passed(message, &mut cx.out.to_server);
         };
         let instead = sql::asks_lsn(parse.text).then(|| with_our_text(&parse));
         let parse = match &instead {
@@ -146,31 +146,31 @@ impl Session {
         if self.transaction != Transaction::Failed
             && let Some(words) = read_after::refusal(parse.text)
         {
-            return self.cause(message, words, turn.out);
+            return self.cause(message, words, cx.out);
         }
         if parse.name.is_empty() {
-            return self.parse_unnamed(message, parse, instead.is_some(), turn);
+            return self.parse_unnamed(message, parse, instead.is_some(), cx);
         }
         if self.statements.contains(parse.name) {
             // PostgreSQL reports a fault of the statement before it looks at the name.
-            self.try_parse(TRIAL, parse.tail, turn.out);
-            return self.name_in_use(message, parse.name, turn.out);
+            self.try_parse(TRIAL, parse.tail, cx.out);
+            return self.name_in_use(message, parse.name, cx.out);
         }
         if self.has_own_names() {
-            self.try_parse(parse.name, parse.tail, turn.out);
+            self.try_parse(parse.name, parse.tail, cx.out);
         }
         if self.statements.is_full() {
             let words = Words::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
-            return self.cause_error(message, words, turn.out);
+            return self.cause_error(message, words, cx.out);
         }
-        let statement = self.new_statement(&parse, turn.shelf);
+        let statement = self.new_statement(&parse, cx.shelf);
         self.counts.parses = self.counts.parses.wrapping_add(1);
         let name: Box<[u8]> = parse.name.into();
         self.statements.set(name.clone(), Some(statement.clone()));
-        self.retry.renames(&name, None);
+        self.retry.record_rename(&name, None);
         self.statements.note_change(statement.id, &name, &self.pipeline);
-        self.prepare_first(&statement, &name, turn);
+        self.prepare_first(&statement, &name, cx);
         dropped(message)
     }
 
@@ -199,23 +199,23 @@ impl Session {
         message: &Message<'_>,
         parse: Parse<'_>,
         is_ours: bool,
-        turn: &mut Turn<'_>,
+        cx: &mut Context<'_>,
     ) -> Next {
         let statement = Statement::unnamed(parse.tail, parse.text);
         self.long_unnamed_replaced();
-        self.takes_unnamed_place(statement, turn);
+        self.install_unnamed(statement, cx);
         if is_ours {
-            turn.out.to_server.make(|to| front::parse(to, b"", parse.tail));
+            cx.out.to_server.make(|to| front::parse(to, b"", parse.tail));
             return dropped(message);
         }
-        passed(message, &mut turn.out.to_server)
+        passed(message, &mut cx.out.to_server)
     }
 
-    fn takes_unnamed_place(&mut self, statement: Arc<Statement>, turn: &mut Turn<'_>) {
-        turn.backend.unnamed = Arc::as_ptr(&statement) as usize;
+    fn install_unnamed(&mut self, statement: Arc<Statement>, cx: &mut Context<'_>) {
+        cx.backend.unnamed = Arc::as_ptr(&statement) as usize;
         self.statements.note_unnamed_change(&self.pipeline);
         let old = self.statements.replace_unnamed(Some(statement));
-        self.retry.renames(b"", old.clone());
+        self.retry.record_rename(b"", old.clone());
         let undo = alloc::vec![Undo::Name(Box::default(), old)];
         self.owed.push_back(Expect::Parse { shown: true, undo });
     }
@@ -251,33 +251,33 @@ impl Session {
         self.owed.push_back(Expect::Refused(error.into()));
     }
 
-    fn bind(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, turn: &mut Turn<'_>) -> Next {
+    fn bind(&mut self, message: &Message<'_>, names: Option<BindNames<'_>>, cx: &mut Context<'_>) -> Next {
         let Some(names) = names else {
             self.owed.push_back(Expect::Bind { id: 0 });
-            return passed(message, &mut turn.out.to_server);
+            return passed(message, &mut cx.out.to_server);
         };
         let statement = self.statements.get(names.statement).cloned();
         if self.statements.lacks_unnamed(names.statement, statement.is_some()) {
-            return self.no_unnamed(message, turn.out);
+            return self.no_unnamed(message, cx.out);
         }
         self.statements.rebind(names.portal);
         match &statement {
-            Some(statement) => self.note_statement(statement.text(), &statement.traits, turn),
-            None if self.pins.has(Pin::LongStatement) => self.note_unread(b"", turn),
+            Some(statement) => self.note_statement(statement.text(), &statement.traits, cx),
+            None if self.pins.has(Pin::LongStatement) => self.note_unread(b"", cx),
             None => {}
         }
-        let statement = statement.map(|s| self.with_its_name(s, names.statement, Some(names.portal), turn));
+        let statement = statement.map(|s| self.resolve_statement(s, names.statement, Some(names.portal), cx));
         let traits = statement.as_ref().map_or_else(Default::default, |s| s.traits);
         self.statements.bind(names.portal, traits);
         self.counts.binds = self.counts.binds.wrapping_add(1);
         self.owed.push_back(Expect::Bind { id: statement.as_ref().map_or(0, |s| s.id) });
         let Some(name) = statement.filter(|_| !names.statement.is_empty()).map(|s| s.name()) else {
-            return passed(message, &mut turn.out.to_server);
+            return passed(message, &mut cx.out.to_server);
         };
         let head = wire::frame::HEADER_BYTES + names.bytes;
         let tail = message.header.body_bytes - names.bytes as u64;
-        turn.out.to_server.make(|to| front::bind_head(to, names.portal, &name, tail));
-        turn.out.to_server.pass(message.at + head..message.at + message.there());
+        cx.out.to_server.make(|to| front::bind_head(to, names.portal, &name, tail));
+        cx.out.to_server.pass(message.at + head..message.at + message.there());
         Next::Took { bytes: message.there(), shown: true }
     }
 
@@ -286,23 +286,23 @@ impl Session {
         self.cause_error(message, words, out)
     }
 
-    fn execute(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn execute(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let unnamed = message.beginning().first() == Some(&0);
         let ends = self.statements.portal_ends(unnamed);
         if ends == Ends::Commit {
-            self.ask_xid(true, turn.out);
+            self.ask_xid(true, cx.out);
         }
         self.pipeline.note_execute(ends);
         if unnamed && self.statements.portal_deallocates() {
             self.pipeline.note_deallocation();
         }
         let name = message.body().and_then(|execute| self.statements.take_deallocated(execute));
-        let undo = name.and_then(|name| self.deallocate(&name, turn));
+        let undo = name.and_then(|name| self.deallocate(&name, cx));
         self.owed.push_back(Expect::Execute { ends, undo });
-        passed(message, &mut turn.out.to_server)
+        passed(message, &mut cx.out.to_server)
     }
 
-    fn describe_or_close(&mut self, message: &Message<'_>, turn: &mut Turn<'_>) -> Next {
+    fn describe_or_close(&mut self, message: &Message<'_>, cx: &mut Context<'_>) -> Next {
         let object = message.body().and_then(Object::read);
         let closes = message.header.tag == front::CLOSE;
         let named = match object {
@@ -319,7 +319,7 @@ impl Session {
                 self.statements.note_unnamed_change(&self.pipeline);
             }
             let old = self.statements.remove(name);
-            self.retry.renames(name, old.clone());
+            self.retry.record_rename(name, old.clone());
             let undo = Undo::Name(name.into(), old);
             self.queue_local_reply(back::CLOSE_COMPLETE, Some(undo));
             return dropped(message);
@@ -331,10 +331,10 @@ impl Session {
         }
         let statement = named.and_then(|name| self.statements.get(name).cloned());
         if named.is_some_and(|name| self.statements.lacks_unnamed(name, statement.is_some())) {
-            return self.no_unnamed(message, turn.out);
+            return self.no_unnamed(message, cx.out);
         }
         let statement =
-            statement.map(|statement| self.with_its_name(statement, named.unwrap_or_default(), None, turn));
+            statement.map(|statement| self.resolve_statement(statement, named.unwrap_or_default(), None, cx));
         if closes && named == Some(b"") {
             self.statements.take_long_unnamed();
         }
@@ -344,9 +344,9 @@ impl Session {
             Expect::Describe { statement: named.is_some(), id: statement.as_ref().map_or(0, |s| s.id) }
         });
         match statement.filter(|_| named != Some(b"")) {
-            None => passed(message, &mut turn.out.to_server),
+            None => passed(message, &mut cx.out.to_server),
             Some(s) => {
-                turn.out.to_server.make(|to| front::of_statement(to, message.header.tag, &s.name()));
+                cx.out.to_server.make(|to| front::of_statement(to, message.header.tag, &s.name()));
                 dropped(message)
             }
         }

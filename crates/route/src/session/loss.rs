@@ -21,8 +21,9 @@ use alloc::vec::Vec;
 use wire::back::{self, Transaction, Words};
 
 use super::Session;
+use super::reset::Reset;
 use super::state::{AbortedTransaction, Effects, Inspection, Progress, Stream};
-use super::verdict::{Verdict, lost_twice, rolled_back, unknown};
+use super::verdict::{Request, Verdict, lost_twice, rolled_back, unknown};
 use crate::expect::{Asker, Ends, Expect};
 use crate::pin::Pin;
 use crate::plan::Out;
@@ -72,45 +73,32 @@ enum Known {
     Nothing,
 }
 
-/// One request of the client's that is owed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Request {
-    pub ends: Ends,
-    /// It is a query or a call: one answer and no steps.
-    pub simple: bool,
-    /// What ends it was sent: ReadyForQuery is owed.
-    pub whole: bool,
-    /// Our question for its number is not answered.
-    pub asked: bool,
-}
-
 impl Session {
     /// Whether a FATAL error with this body may have ended only this connection, on purpose. If the server still
     /// accepts logins it has, and the client must get that error instead of a second try. `pg_terminate_backend`
     /// and a fast shutdown send the same error.
     #[must_use]
-    pub fn may_be_deliberate(&self, last_words: &[u8]) -> bool {
-        let severity = back::field(last_words, b'V').or_else(|| back::field(last_words, b'S'));
-        let excluded = match back::field(last_words, b'C').unwrap_or_default() {
+    pub fn may_be_deliberate(&self, fatal_body: &[u8]) -> bool {
+        let severity = back::field(fatal_body, b'V').or_else(|| back::field(fatal_body, b'S'));
+        let excluded = match back::field(fatal_body, b'C').unwrap_or_default() {
             // A crash, and timeouts that end a session in which nothing runs.
             b"57P02" | b"57P05" | b"25P03" => true,
             b"25P04" => !self.is_busy(),
             _ => false,
         };
         // While only a query of ours has begun, no statement of the client's can have been meant.
-        let ours =
-            self.settings.is_applying() || self.reset == super::reset::Reset::Sent || self.is_inspecting();
+        let ours = self.settings.is_applying() || self.reset == Reset::Sent || self.is_inspecting();
         self.rules.rides && severity == Some(b"FATAL") && !excluded && !ours
     }
 
-    /// Its server is lost. `last_words` is the body of the FATAL error that it sent, if it did.
-    pub fn lost(&mut self, loss: Loss, last_words: Option<&[u8]>, out: &mut Out) -> Outcome {
+    /// Its server is lost. `fatal_body` is the body of the FATAL error that it sent, if it did.
+    pub fn lost(&mut self, loss: Loss, fatal_body: Option<&[u8]>, out: &mut Out) -> Outcome {
         let cut_short = self.from_server.is_partly_forwarded();
         self.from_server = Stream::default();
         // The rest of a message that was on its way to the server goes nowhere.
         self.from_client.stop_forwarding();
         self.scanner.set_active(false);
-        self.reset = super::reset::Reset::None;
+        self.reset = Reset::None;
         if cut_short {
             return Outcome::End;
         }
@@ -118,7 +106,7 @@ impl Session {
             // It has set something, and was told so, and nobody can say what any more.
             self.pins.add(Pin::Settings);
         }
-        if let Some(words) = self.fatal_error(last_words) {
+        if let Some(words) = self.fatal_error(fatal_body) {
             let answer = self.take_aborted_answer();
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
@@ -128,11 +116,11 @@ impl Session {
         let requests = self.requests();
         let Some(first) = requests.first() else {
             self.owed.clear();
-            self.abort_transaction(last_words);
+            self.abort_transaction(fatal_body);
             return Outcome::Goes;
         };
-        self.only_first = loss == Loss::Ended || self.gave_up(last_words);
-        match self.known(*first, &requests, last_words) {
+        self.only_first = loss == Loss::Ended || self.gave_up(fatal_body);
+        match self.known(*first, &requests, fatal_body) {
             Known::Ask(xid) => Outcome::Settle(xid),
             Known::Done => self.settled(Fate::Committed, out),
             Known::RolledBack => self.settled(Fate::NotCommitted, out),
@@ -243,13 +231,13 @@ impl Session {
     }
 
     /// The last words for a client that can't go on with another server.
-    fn fatal_error(&self, last_words: Option<&[u8]>) -> Option<Vec<u8>> {
+    fn fatal_error(&self, fatal_body: Option<&[u8]>) -> Option<Vec<u8>> {
         let pin = self.pins.iter().next();
         if self.rules.rides && pin.is_none() {
             return None;
         }
         let mut bytes = Vec::new();
-        let said = last_words.and_then(|body| {
+        let said = fatal_body.and_then(|body| {
             let text = |key| back::field(body, key).and_then(|b| core::str::from_utf8(b).ok());
             Some((text(b'C')?, text(b'M')?))
         });
@@ -262,10 +250,10 @@ impl Session {
     }
 
     /// A transaction that was open is gone; the client is told when it speaks next.
-    fn abort_transaction(&mut self, last_words: Option<&[u8]>) {
+    fn abort_transaction(&mut self, fatal_body: Option<&[u8]>) {
         if self.transaction != Transaction::Idle {
             let text =
-                |key| last_words.and_then(|b| back::field(b, key)).and_then(|b| core::str::from_utf8(b).ok());
+                |key| fatal_body.and_then(|b| back::field(b, key)).and_then(|b| core::str::from_utf8(b).ok());
             // Time limits of the server's own keep their words; everything else is a lost server.
             let own = text(b'C').filter(|code| matches!(*code, "25P03" | "25P04"));
             let words = rolled_back();
@@ -277,7 +265,7 @@ impl Session {
 
     /// As between two requests.
     pub(super) fn reset_after_loss(&mut self) {
-        self.retry.rest();
+        self.retry.settle();
         self.transaction = Transaction::Idle;
         self.commit.reset();
         self.held.clear();
@@ -292,8 +280,8 @@ impl Session {
 
     /// Whether it said that it gives up: then all that it had said was read, and it began nothing more.
     /// It does not do so once it has committed (syncrep.c warns instead, and says nothing more).
-    fn gave_up(&self, last_words: Option<&[u8]>) -> bool {
-        let Some(words) = last_words.filter(|_| !self.commit.is_in_doubt()) else { return false };
+    fn gave_up(&self, fatal_body: Option<&[u8]>) -> bool {
+        let Some(words) = fatal_body.filter(|_| !self.commit.is_in_doubt()) else { return false };
         let severity = back::field(words, b'V').or_else(|| back::field(words, b'S'));
         let code = back::field(words, b'C').unwrap_or_default();
         // A crash of another backend (57P02) may come at any time; a PANIC may come while a commit is written.
@@ -301,10 +289,10 @@ impl Session {
         severity == Some(b"FATAL") && kind
     }
 
-    fn known(&self, first: Request, requests: &[Request], last_words: Option<&[u8]>) -> Known {
-        let gave_up = self.gave_up(last_words);
+    fn known(&self, first: Request, requests: &[Request], fatal_body: Option<&[u8]>) -> Known {
+        let gave_up = self.gave_up(fatal_body);
         if self.commit.is_proving() {
-            return self.known_by_number(false);
+            return self.known_by_xid(false);
         }
         let ended = matches!(self.progress.ended(), Ends::Commit | Ends::Rollback) && first.ends == Ends::No;
         let done = ended && !self.progress.ran_after_end() && self.has_run_all();
@@ -329,7 +317,7 @@ impl Session {
         }
         if self.commit.is_wrapped() || self.progress.ended().then(first.ends) == Ends::Commit {
             let unsent = self.commit.is_deferred() || self.commit.is_wrapping();
-            return self.known_by_number(gave_up || unsent || self.only_first && first.asked);
+            return self.known_by_xid(gave_up || unsent || self.only_first && first.asked);
         }
         let undone = match (self.progress.ended(), first.ends) {
             (Ends::No, Ends::No) if self.transaction != Transaction::Idle => !self.may_commit_later(requests),
@@ -359,7 +347,7 @@ impl Session {
         matches!(next, Some(Expect::Sync { .. }) | None)
     }
 
-    fn known_by_number(&self, never_begun: bool) -> Known {
+    fn known_by_xid(&self, never_begun: bool) -> Known {
         match self.commit.xid() {
             Some(Some(xid)) => Known::Ask(xid),
             Some(None) => Known::Done,

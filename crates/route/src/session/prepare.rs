@@ -11,9 +11,8 @@ use wire::back::{self};
 use wire::front::{self, Parse};
 
 use super::Session;
-use super::client::{Message, Turn};
-use super::server::{Heard, Reply};
-use super::state::Changed;
+use super::message::{Context, Heard, Message, Reply};
+use super::state::Invalidation;
 use crate::backend::Backend;
 use crate::expect::{Describing, Expect, Undo};
 use crate::pin::Pin;
@@ -38,21 +37,21 @@ impl Session {
     }
 
     /// Sends the client's own Parse under our name.
-    pub(super) fn prepare_first(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
-        self.prepare(statement, statement.parsed, Some(Undo::Name(name.into(), None)), turn);
-        self.describe(statement, name, statement.parsed, turn);
+    pub(super) fn prepare_first(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
+        self.prepare(statement, statement.parsed, Some(Undo::Name(name.into(), None)), cx);
+        self.describe(statement, name, statement.parsed, cx);
     }
 
     /// Makes sure that the server has a copy of `statement`, which the client calls `name`.
     #[inline]
-    pub(super) fn ensure(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
+    pub(super) fn ensure(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
         if statement.id == 0 {
-            return self.ensure_unnamed(statement, turn);
+            return self.ensure_unnamed(statement, cx);
         }
-        if turn.backend.usable(statement).is_none() {
-            self.prepare_again(statement, name, turn);
+        if cx.backend.usable(statement).is_none() {
+            self.prepare_again(statement, name, cx);
         }
-        self.reserve_copy(statement, turn.backend);
+        self.reserve_copy(statement, cx.backend);
     }
 
     /// Keeps other clients from a copy that is used under other settings than it was prepared under.
@@ -66,33 +65,33 @@ impl Session {
         }
     }
 
-    fn ensure_unnamed(&mut self, statement: &Arc<Statement>, turn: &mut Turn<'_>) {
+    fn ensure_unnamed(&mut self, statement: &Arc<Statement>, cx: &mut Context<'_>) {
         let address = Arc::as_ptr(statement) as usize;
-        if turn.backend.unnamed != address {
-            turn.backend.unnamed = address;
+        if cx.backend.unnamed != address {
+            cx.backend.unnamed = address;
             self.statements.note_unnamed_change(&self.pipeline);
-            turn.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
+            cx.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
             self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
         }
     }
 
     #[cold]
-    fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], turn: &mut Turn<'_>) {
-        let parsed = turn.shelf.tick();
-        self.prepare(statement, parsed, None, turn);
+    fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
+        let parsed = cx.shelf.tick();
+        self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
-            self.statements.reject(Changed::Syntax);
-            return turn.backend.spoil(statement.id);
+            self.statements.invalidate(Invalidation::Syntax);
+            return cx.backend.spoil(statement.id);
         }
-        match (&statement.shape, turn.backend.copy_of(statement.id)) {
+        match (&statement.shape, cx.backend.copy_of(statement.id)) {
             (Some(shape @ Shape { columns: None, .. }), Some(copy)) => copy.shape = Some(shape.hash),
             (Some(_), _) => {
-                self.describe(statement, name, parsed, turn);
+                self.describe(statement, name, parsed, cx);
                 // The Execute that follows waits for the answer.
-                turn.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
+                cx.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
                 self.statements.begin_verification();
             }
-            (None, _) => self.describe(statement, name, parsed, turn),
+            (None, _) => self.describe(statement, name, parsed, cx),
         }
     }
 
@@ -102,16 +101,16 @@ impl Session {
         statement: &Statement,
         parsed: u64,
         name: Option<Undo>,
-        turn: &mut Turn<'_>,
+        cx: &mut Context<'_>,
     ) {
-        for id in turn.backend.make_room(statement.id, parsed) {
+        for id in cx.backend.make_room(statement.id, parsed) {
             self.statements.note_change(id, b"", &self.pipeline);
             self.owed.push_back(Expect::Close { shown: false, id });
-            turn.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
+            cx.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
         }
         let typed =
             statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
-        turn.out
+        cx.out
             .to_server
             .make(|to| front::parse(to, &statement.name(), typed.as_deref().unwrap_or(&statement.tail)));
         let shown = name.is_some();
@@ -121,9 +120,9 @@ impl Session {
         self.owed.push_back(Expect::Parse { shown, undo });
     }
 
-    fn describe(&mut self, statement: &Arc<Statement>, name: &[u8], parsed: u64, turn: &mut Turn<'_>) {
+    fn describe(&mut self, statement: &Arc<Statement>, name: &[u8], parsed: u64, cx: &mut Context<'_>) {
         if statement.is_analyzed() {
-            turn.out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, &statement.name()));
+            cx.out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, &statement.name()));
             let describing = Describing {
                 statement: statement.clone(),
                 name: name.into(),

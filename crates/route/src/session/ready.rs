@@ -3,8 +3,7 @@
 use wire::back::{self, Transaction};
 
 use super::Session;
-use super::client::Message;
-use super::server::Heard;
+use super::message::{Heard, Message};
 use super::state::{Progress, Snapshot};
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
@@ -140,7 +139,6 @@ impl Session {
             self.unproven(out);
             return;
         }
-
         self.held.push(&ready.bytes[..ready.there()]);
         self.commit.send_proof(&mut self.owed, backend, out);
     }

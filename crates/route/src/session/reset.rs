@@ -10,8 +10,7 @@ use wire::back::{self, Words};
 use wire::front;
 
 use super::Session;
-use super::client::{Message, Turn};
-use super::server::{Heard, Reply};
+use super::message::{Context, Heard, Message, Reply};
 use crate::backend::Backend;
 use crate::expect::Asker;
 use crate::plan::Out;
@@ -138,15 +137,15 @@ impl Session {
     }
 
     /// A statement that may run code is about to be sent.
-    pub(super) fn runs_code(&mut self, reads_sequence: bool, turn: &mut Turn<'_>) {
+    pub(super) fn runs_code(&mut self, reads_sequence: bool, cx: &mut Context<'_>) {
         self.effects.note_opaque();
-        if turn.backend.has_residue() {
+        if cx.backend.has_residue() {
             return;
         }
-        self.last_run = turn.shelf.tick();
-        turn.backend.residue.mark = self.last_run;
-        if reads_sequence && core::mem::take(&mut turn.backend.residue.foreign_sequences) {
-            self.send_own(Asker::Unchecked, DISCARD_SEQUENCES, turn.backend, turn.out);
+        self.last_run = cx.shelf.tick();
+        cx.backend.residue.mark = self.last_run;
+        if reads_sequence && core::mem::take(&mut cx.backend.residue.foreign_sequences) {
+            self.send_own(Asker::Unchecked, DISCARD_SEQUENCES, cx.backend, cx.out);
         }
     }
 }

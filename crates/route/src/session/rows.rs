@@ -4,9 +4,8 @@ use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::client::Message;
+use super::message::{Message, Reply};
 use super::reset::{Reset, reset_row};
-use super::server::Reply;
 use super::state::Effects;
 use crate::backend::Backend;
 use crate::expect::{Asker, Ends, Expect};
@@ -62,7 +61,7 @@ impl Session {
             || self.inspection.is_due();
         let told = self.commit.is_cancelled()
             || self.commit.has_error()
-            || self.rules.rides && self.settings.is_mute();
+            || self.rules.rides && self.settings.hides_warnings();
         simple && self.transaction == Transaction::Idle && !self.pipeline.is_open() && !sets && !told
     }
 

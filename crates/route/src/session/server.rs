@@ -10,9 +10,9 @@ use wire::back::{self, Transaction};
 use wire::frame::{Header, int32};
 
 use super::Session;
-use super::client::Message;
+use super::message::{Heard, Message, Reply};
 use super::reset::Reset;
-use super::state::{Snapshot, each};
+use super::state::{Snapshot, split_messages};
 use crate::backend::Backend;
 use crate::expect::{Asker, Expect};
 use crate::pin::Pin;
@@ -23,31 +23,6 @@ pub const WHOLE_BYTES: u64 = 16 << 10;
 
 /// What may wait for the proof of a commit.
 const HELD_BYTES_MAX: usize = 1 << 20;
-
-/// What is needed before more can be done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
-    /// More bytes.
-    More,
-    /// So many bytes in the buffer, from the first that was not taken.
-    Whole(usize),
-    /// It has said that it ends this connection, why is in the message of so many bytes at the front
-    /// of what was not taken.
-    Fatal(usize),
-    /// It says what it can't: the connection must not be used any more, and the client must be closed.
-    Broken,
-    /// It can't be set up for this client any more, which has nothing in it: close it, and link another.
-    Unfit,
-    /// The client must be closed; its last words are in `out`.
-    End,
-}
-
-/// What becomes of one message.
-pub(super) enum Reply {
-    Show,
-    Swallow,
-    Stop(Heard),
-}
 
 impl Session {
     /// Takes what the server has sent. Gives how many bytes were used.
@@ -288,7 +263,6 @@ impl Session {
         // Promoted, if it was a standby.
         self.commit.note_promotion(backend);
         let name = core::str::from_utf8(name).unwrap_or_default();
-
         let restoring = matches!(self.owed.front(), Some(Expect::Query(Asker::Restore)));
         if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
@@ -332,7 +306,7 @@ fn is_cut_short(bytes: &[u8]) -> bool {
         return false;
     }
     let bytes = &bytes[..bytes.len().min(super::AGAIN_BYTES_MAX)];
-    each(bytes).take_while(|(tag, _)| *tag != back::READY).any(|(tag, body)| match tag {
+    split_messages(bytes).take_while(|(tag, _)| *tag != back::READY).any(|(tag, body)| match tag {
         back::ERROR => back::is_fatal(body),
         // After a crash or an immediate shutdown (tcop/postgres.c).
         back::NOTICE => back::field(body, b'R') == Some(b"quickdie"),

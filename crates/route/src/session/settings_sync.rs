@@ -5,7 +5,7 @@
 
 use wire::back::Transaction;
 
-use super::server::Heard;
+use super::message::Heard;
 use super::state::{ApplyError, Snapshot};
 use super::{Mode, Session};
 use crate::backend::Backend;

@@ -14,7 +14,7 @@ use wire::back::Transaction;
 use wire::front;
 
 use super::Session;
-use super::client::Turn;
+use super::message::Context;
 use crate::expect::{Asker, Ends, Expect, Undo};
 use crate::prepared::Statement;
 use crate::sql::{self, Traits, Verb};
@@ -40,12 +40,12 @@ pub(super) struct Named<'a> {
 impl Session {
     /// What is to be bound to a portal, or else only described, for a statement of the client's; the server has it then.
     #[inline]
-    pub(super) fn with_its_name(
+    pub(super) fn resolve_statement(
         &mut self,
         statement: Arc<Statement>,
         own_name: &[u8],
         portal: Option<&[u8]>,
-        turn: &mut Turn<'_>,
+        cx: &mut Context<'_>,
     ) -> Arc<Statement> {
         // What DEALLOCATE is described as does not hang on whom it names, and a block that has failed parses nothing.
         let any = statement.traits.verb == Verb::Deallocate && portal.is_none();
@@ -53,9 +53,9 @@ impl Session {
             && may_name(&statement.traits)
             && let Some(named) = self.with_our_name(statement.text())
         {
-            return self.parse_renamed(&statement, named, portal, turn);
+            return self.parse_renamed(&statement, named, portal, cx);
         }
-        self.ensure(&statement, own_name, turn);
+        self.ensure(&statement, own_name, cx);
         statement
     }
 
@@ -66,17 +66,17 @@ impl Session {
         statement: &Statement,
         Named { name, statement: other, new: mut tail }: Named<'_>,
         portal: Option<&[u8]>,
-        turn: &mut Turn<'_>,
+        cx: &mut Context<'_>,
     ) -> Arc<Statement> {
         let takes = statement.traits.verb == Verb::Deallocate;
-        self.ensure_for_sql(&other, takes, turn);
+        self.ensure_for_sql(&other, takes, cx);
         if !takes && portal.is_some() {
-            self.note_statement(other.text(), &other.traits, turn);
+            self.note_statement(other.text(), &other.traits, cx);
         }
         tail.extend_from_slice(&statement.tail[statement.text_bytes..]);
-        turn.backend.unnamed = 0;
+        cx.backend.unnamed = 0;
         self.statements.note_unnamed_change(&self.pipeline);
-        turn.out.to_server.make(|to| front::parse(to, b"", &tail));
+        cx.out.to_server.make(|to| front::parse(to, b"", &tail));
         self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
         if let Some(portal) = portal.filter(|_| takes) {
             self.statements.bind_deallocate(portal, name);
@@ -89,28 +89,27 @@ impl Session {
 
     /// Lets the server prepare a statement that EXECUTE or DEALLOCATE names, unless it has a copy that will do.
     /// Whether it was sent.
-    fn ensure_for_sql(&mut self, statement: &Statement, deallocates: bool, turn: &mut Turn<'_>) -> bool {
-        let copy =
-            if deallocates { turn.backend.copy_of(statement.id) } else { turn.backend.usable(statement) };
+    fn ensure_for_sql(&mut self, statement: &Statement, deallocates: bool, cx: &mut Context<'_>) -> bool {
+        let copy = if deallocates { cx.backend.copy_of(statement.id) } else { cx.backend.usable(statement) };
         let lacks = copy.is_none();
         if lacks {
-            self.prepare(statement, turn.shelf.tick(), None, turn);
+            self.prepare(statement, cx.shelf.tick(), None, cx);
         }
-        self.reserve_copy(statement, turn.backend);
+        self.reserve_copy(statement, cx.backend);
         lacks
     }
 
     /// DEALLOCATE is about to run: neither the client nor the server has what it names.
-    pub(super) fn deallocate(&mut self, name: &[u8], turn: &mut Turn<'_>) -> Option<Undo> {
+    pub(super) fn deallocate(&mut self, name: &[u8], cx: &mut Context<'_>) -> Option<Undo> {
         // In a block that has failed it fails as well.
         if self.transaction == Transaction::Failed && !self.pipeline.may_end() {
             return None;
         }
         // Another name of the client's for the same text stays.
         let old = self.statements.remove(name)?;
-        self.retry.renames(name, Some(old.clone()));
+        self.retry.record_rename(name, Some(old.clone()));
         // Should it not come to that, it is closed before it is prepared again.
-        turn.backend.spoil(old.id);
+        cx.backend.spoil(old.id);
         Some(Undo::Name(name.into(), Some(old)))
     }
 
@@ -122,23 +121,23 @@ impl Session {
         Named { name, statement, new }: &Named<'_>,
         traits: &Traits,
         in_batch: bool,
-        turn: &mut Turn<'_>,
+        cx: &mut Context<'_>,
     ) {
         let deallocates = traits.verb == Verb::Deallocate;
-        if self.ensure_for_sql(statement, deallocates, turn) && !in_batch {
+        if self.ensure_for_sql(statement, deallocates, cx) && !in_batch {
             self.owed.push_back(Expect::Sync { shown: false });
-            turn.out.to_server.make(front::sync);
+            cx.out.to_server.make(front::sync);
             self.pipeline.next_number();
         }
         if deallocates {
-            let _ = self.deallocate(name, turn);
+            let _ = self.deallocate(name, cx);
         } else {
-            self.note_statement(statement.text(), &statement.traits, turn);
+            self.note_statement(statement.text(), &statement.traits, cx);
         }
         // Other statements of the same text may end it as well.
         let ends = if statement.traits.ends || traits.ends { Ends::Maybe } else { Ends::No };
         self.owed.push_back(Expect::Query(Asker::Client(ends)));
-        turn.out.to_server.make(|to| front::query(to, new));
+        cx.out.to_server.make(|to| front::query(to, new));
     }
 
     /// What a text names, if it is a statement of the client's.

@@ -5,10 +5,21 @@ use alloc::vec::Vec;
 use wire::back::{self, Transaction, Words};
 
 use super::Session;
-use super::loss::Request;
 use super::state::AbortedTransaction;
 use crate::expect::{Asker, Ends, Expect};
 use crate::plan::Out;
+
+/// One request of the client's that is owed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Request {
+    pub ends: Ends,
+    /// It is a query or a call: one answer and no steps.
+    pub simple: bool,
+    /// What ends it was sent: ReadyForQuery is owed.
+    pub whole: bool,
+    /// Our question for its number is not answered.
+    pub asked: bool,
+}
 
 /// What is said of the first request.
 #[derive(Clone, Copy)]

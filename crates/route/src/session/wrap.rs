@@ -53,7 +53,6 @@ impl Session {
     /// Something was written in a block, and its client has the answer: asks for the number meanwhile.
     pub(super) fn ask_xid_early(&mut self, out: &mut Out) {
         let rests = self.owed.is_empty() && !self.pipeline.is_open() && !self.commit.is_wrapped();
-
         let open = self.transaction == Transaction::Open && self.commit.snapshot() == Snapshot::Taken;
         if self.rules.settle_commits && rests && self.commit.needs_xid() && open {
             self.commit.request_xid_early(&mut self.owed, out);

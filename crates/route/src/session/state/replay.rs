@@ -48,7 +48,7 @@ impl<'a> Replay<'a> {
         };
         let mut left = owed.iter().take_while(|expect| !expect.ends_ready());
         let ours = left.all(|expect| matches!(expect, Expect::Said { .. } | Expect::Shape(_)));
-        ours && !first.is_empty() && each(first).all(runs_nothing)
+        ours && !first.is_empty() && split_messages(first).all(runs_nothing)
     }
 
     /// Whether the first request leaves nothing behind, and begins nothing that another could commit.
@@ -98,8 +98,8 @@ impl<'a> Replay<'a> {
                         match text_of(names.statement, before) {
                             Bound::Here(text) => holds(text, runs),
                             Bound::Before => {
-                                let stood_for = self.stood_for(names.statement, buffered);
-                                stood_for.is_some_and(|s| holds(s.text(), runs))
+                                let original = self.original(names.statement, buffered);
+                                original.is_some_and(|s| holds(s.text(), runs))
                             }
                             Bound::Changes => false,
                         }
@@ -118,7 +118,7 @@ impl<'a> Replay<'a> {
     }
 
     /// What a name stood for before all that is kept, if that is certain.
-    fn stood_for(&self, name: &[u8], buffered: &[u8]) -> Option<Arc<Statement>> {
+    fn original(&self, name: &[u8], buffered: &[u8]) -> Option<Arc<Statement>> {
         if let Some(old) = self.retry.before(name) {
             return old.cloned();
         }
@@ -129,7 +129,7 @@ impl<'a> Replay<'a> {
 
 /// Whether a portal that was just bound is executed before anything else is.
 fn is_executed(portal: &[u8], behind: &[u8]) -> bool {
-    let next = each(behind).find(|(tag, _)| !matches!(*tag, front::DESCRIBE | front::FLUSH));
+    let next = split_messages(behind).find(|(tag, _)| !matches!(*tag, front::DESCRIBE | front::FLUSH));
     next.is_some_and(|(tag, body)| {
         tag == front::EXECUTE && front::execute_of(body).is_some_and(|(name, _)| name == portal)
     })
@@ -159,7 +159,7 @@ fn text_of<'a>(name: &[u8], before: &'a [u8]) -> Bound<'a> {
 fn request_of(messages: &[u8]) -> &[u8] {
     let mut rest = messages;
     let mut begin = 0;
-    for (tag, body) in each(messages) {
+    for (tag, body) in split_messages(messages) {
         rest = &rest[HEADER_BYTES + body.len()..];
         if matches!(tag, front::SYNC | front::QUERY | front::FUNCTION_CALL) {
             begin = messages.len() - rest.len();
@@ -169,18 +169,18 @@ fn request_of(messages: &[u8]) -> &[u8] {
 }
 
 fn parsed<'a>(name: &[u8], messages: &'a [u8]) -> impl Iterator<Item = Parse<'a>> {
-    let parses = each(messages).filter(|(tag, _)| *tag == front::PARSE);
+    let parses = split_messages(messages).filter(|(tag, _)| *tag == front::PARSE);
     parses.filter_map(|(_, body)| Parse::read(body)).filter(move |parse| parse.name == name)
 }
 
 fn closed(name: &[u8], messages: &[u8]) -> bool {
-    each(messages).any(|(tag, body)| {
+    split_messages(messages).any(|(tag, body)| {
         tag == front::CLOSE && matches!(Object::read(body), Some(Object::Statement(n)) if n == name)
     })
 }
 
 /// Messages with their types.
-pub fn each(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+pub fn split_messages(messages: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     let mut rest = messages;
     core::iter::from_fn(move || {
         let header = Header::read(rest).ok().flatten()?;

@@ -31,14 +31,14 @@ struct End {
 #[derive(Debug, Default)]
 pub struct RetryBuffer {
     /// All of them are kept.
-    keeps: bool,
+    enabled: bool,
     bytes: Vec<u8>,
     /// What names of the client's stood for before them, the newest change last.
     renamed: Vec<Renamed>,
     /// Ends of all but the last.
     ends: VecDeque<End>,
     /// What has gone from the front.
-    gone: End,
+    dropped: End,
     /// How many bytes at the front of the client's input were handed back by `take` and not read yet.
     returned: usize,
     /// How many bytes at the front of `bytes` are being run for the second time.
@@ -47,24 +47,24 @@ pub struct RetryBuffer {
 
 impl RetryBuffer {
     /// Nothing is owed; whether the requests that come now may be kept.
-    pub fn begin(&mut self, keeps: bool) {
-        self.rest();
-        self.keeps = keeps;
+    pub fn begin(&mut self, enabled: bool) {
+        self.settle();
+        self.enabled = enabled;
         self.clear();
     }
 
     /// A request begins while others are owed.
-    pub fn next(&mut self) {
-        let bytes = self.gone.bytes + self.bytes.len();
-        self.ends.push_back(End { bytes, renamed: self.gone.renamed + self.renamed.len() });
+    pub fn begin_next(&mut self) {
+        let bytes = self.dropped.bytes + self.bytes.len();
+        self.ends.push_back(End { bytes, renamed: self.dropped.renamed + self.renamed.len() });
     }
 
     /// A message of the last request, at offset `at` of the client's input: `None` if it can't be said a
     /// second time.
-    pub fn keep(&mut self, message: Option<&[u8]>, at: usize) {
-        let message = message.filter(|m| self.keeps && self.bytes.len() + m.len() <= AGAIN_BYTES_MAX);
+    pub fn record(&mut self, message: Option<&[u8]>, at: usize) {
+        let message = message.filter(|m| self.enabled && self.bytes.len() + m.len() <= AGAIN_BYTES_MAX);
         let Some(message) = message else {
-            self.keeps = false;
+            self.enabled = false;
             return self.clear();
         };
         self.bytes.extend_from_slice(message);
@@ -89,14 +89,14 @@ impl RetryBuffer {
     }
 
     /// A name of the client's stood for `old` before the message that is kept.
-    pub fn renames(&mut self, name: &[u8], old: Option<Arc<Statement>>) {
-        if self.keeps {
+    pub fn record_rename(&mut self, name: &[u8], old: Option<Arc<Statement>>) {
+        if self.enabled {
             self.renamed.push((name.into(), old));
         }
     }
 
     /// The first request is over.
-    pub fn over(&mut self) {
+    pub fn complete_first(&mut self) {
         // Mostly there is one at a time.
         if self.ends.is_empty() {
             self.clear();
@@ -105,7 +105,7 @@ impl RetryBuffer {
         }
         self.drop_first();
         self.keep_first_names();
-        self.gone = self.ends.pop_front().unwrap_or_default();
+        self.dropped = self.ends.pop_front().unwrap_or_default();
     }
 
     /// Where the first request ends in what there is.
@@ -113,13 +113,13 @@ impl RetryBuffer {
         let all = End { bytes: self.bytes.len(), renamed: self.renamed.len() };
         // Where nothing is kept any more the ends say nothing.
         self.ends.front().map_or(all, |end| End {
-            bytes: end.bytes.saturating_sub(self.gone.bytes).min(all.bytes),
-            renamed: end.renamed.saturating_sub(self.gone.renamed).min(all.renamed),
+            bytes: end.bytes.saturating_sub(self.dropped.bytes).min(all.bytes),
+            renamed: end.renamed.saturating_sub(self.dropped.renamed).min(all.renamed),
         })
     }
 
     /// The first request has failed: those behind it have found the name as it was before.
-    pub fn found(&mut self, name: &[u8], old: Option<&Arc<Statement>>) {
+    pub fn rebase_rename(&mut self, name: &[u8], old: Option<&Arc<Statement>>) {
         let behind = self.first_end().renamed;
         let next = self.renamed.iter_mut().skip(behind).find(|(changed, _)| **changed == *name);
         if let Some((_, found)) = next {
@@ -140,10 +140,10 @@ impl RetryBuffer {
     }
 
     /// Nothing is owed any more; the bytes may still be taken.
-    pub fn rest(&mut self) {
+    pub fn settle(&mut self) {
         self.renamed.clear();
         self.ends.clear();
-        self.gone = End::default();
+        self.dropped = End::default();
     }
 
     /// All that is kept.
@@ -162,7 +162,7 @@ impl RetryBuffer {
     }
 
     /// The newest change of a name, which is forgotten.
-    pub fn last_renamed(&mut self) -> Option<Renamed> {
+    pub fn pop_rename(&mut self) -> Option<Renamed> {
         self.renamed.pop()
     }
 
@@ -182,10 +182,10 @@ mod tests {
     fn no_more_is_kept_than_may_be() {
         let mut retry = RetryBuffer::default();
         retry.begin(true);
-        retry.keep(Some(&[1; AGAIN_BYTES_MAX]), 0);
+        retry.record(Some(&[1; AGAIN_BYTES_MAX]), 0);
         assert_eq!(retry.all().len(), AGAIN_BYTES_MAX);
-        retry.keep(Some(&[2]), 0);
-        retry.keep(Some(&[3]), 0);
+        retry.record(Some(&[2]), 0);
+        retry.record(Some(&[3]), 0);
         assert!(retry.all().is_empty(), "a part of what was said would be run again");
     }
 
@@ -193,11 +193,11 @@ mod tests {
     fn what_was_said_before_is_not_run_again() {
         let mut retry = RetryBuffer::default();
         retry.begin(true);
-        retry.keep(Some(b"before"), 0);
-        retry.renames(b"a", None);
+        retry.record(Some(b"before"), 0);
+        retry.record_rename(b"a", None);
         retry.begin(true);
-        retry.keep(Some(b"now"), 0);
+        retry.record(Some(b"now"), 0);
         assert_eq!(retry.all(), b"now");
-        assert!(retry.last_renamed().is_none());
+        assert!(retry.pop_rename().is_none());
     }
 }

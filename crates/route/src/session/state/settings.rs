@@ -121,7 +121,7 @@ impl TrackedSettings {
     }
 
     /// Whether PostgreSQL would not say that a commit's wait was cut short.
-    pub fn is_mute(&self) -> bool {
+    pub fn hides_warnings(&self) -> bool {
         let set = self.current.get("client_min_messages").map(String::as_str);
         matches!(set, Some("error" | "fatal" | "panic"))
     }
@@ -200,7 +200,6 @@ impl TrackedSettings {
         for (name, local) in core::mem::take(&mut self.restores) {
             let lasts = !failed && (!local || in_block);
             let Some(value) = self.startup.get(&name).filter(|_| lasts) else { continue };
-
             settings::set(&mut query, (&name, value), local, may_query);
             // The client must hear of it before ReadyForQuery, which comes before the answer to this query.
             let name = reported_as(&name);
@@ -222,7 +221,6 @@ impl TrackedSettings {
         let chose_none =
             effects.sets_role().unwrap_or_else(|| self.current.get(ROLE).is_some_and(|role| role == NO_ROLE));
         let lists_no_role = backend.default_role.is_some() || inherits && chose_none;
-
         settings::question(self.custom.iter().chain(theirs), lists_no_role)
     }
 

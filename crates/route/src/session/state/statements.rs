@@ -18,23 +18,23 @@ const DEALLOCATING_MAX: usize = 16;
 
 /// Why a statement that was just prepared again must not run.
 #[derive(Clone, Copy, Debug)]
-pub enum Changed {
+pub enum Invalidation {
     ResultType,
     Syntax,
 }
 
-impl Changed {
+impl Invalidation {
     pub fn error(self) -> Vec<u8> {
         let mut bytes = Vec::new();
         match self {
             // Drivers recognize this error by the routine that raises it, and prepare the statement again.
-            Changed::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
+            Invalidation::ResultType => wire::put::message(&mut bytes, back::ERROR, |to| {
                 let message = "Mcached plan must not change result type";
                 for field in ["SERROR", "VERROR", "C0A000", message, "RRevalidateCachedQuery", ""] {
                     wire::put::cstr(to, field.as_bytes());
                 }
             }),
-            Changed::Syntax => {
+            Invalidation::Syntax => {
                 let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
                 Words::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
             }
@@ -76,7 +76,7 @@ pub struct Statements {
     /// The description of a statement that was prepared again is awaited.
     verifying: bool,
     /// The statement that was just bound must not run.
-    changed: Option<Changed>,
+    invalidation: Option<Invalidation>,
 }
 
 impl Statements {
@@ -251,15 +251,15 @@ impl Statements {
     }
 
     pub fn cancel_verification(&mut self) {
-        (self.verifying, self.changed) = (false, None);
+        (self.verifying, self.invalidation) = (false, None);
     }
 
-    pub fn reject(&mut self, why: Changed) {
-        self.changed = Some(why);
+    pub fn invalidate(&mut self, why: Invalidation) {
+        self.invalidation = Some(why);
     }
 
-    pub fn take_rejection(&mut self) -> Option<Changed> {
-        self.changed.take()
+    pub fn take_invalidation(&mut self) -> Option<Invalidation> {
+        self.invalidation.take()
     }
 
     /// Records the shape of a new statement, or verifies that of one that was prepared again.
@@ -267,7 +267,7 @@ impl Statements {
         let statement = &describing.statement;
         if let Some(before) = &statement.shape {
             self.verifying = false;
-            self.changed = (before.columns != shape.columns).then_some(Changed::ResultType);
+            self.invalidation = (before.columns != shape.columns).then_some(Invalidation::ResultType);
         } else if let Some(named) =
             self.names.get_mut(&describing.name).filter(|named| Arc::ptr_eq(named, statement))
         {
