@@ -1,0 +1,158 @@
+//! Makes a server's copy of a prepared statement mean what the client's Parse meant.
+//!
+//! Every Parse of a client reaches a server, and is described. A server that lacks a copy as recent as that
+//! Parse prepares it again with the same parameter types. If the result columns are then different, the client
+//! gets the error that PostgreSQL gives for a statement whose table has changed.
+
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+
+use wire::back::{self};
+use wire::front::{self, Parse};
+
+use super::Session;
+use super::message::{Context, Heard, Message, Reply};
+use super::state::Invalidation;
+use crate::backend::Backend;
+use crate::expect::{Describing, Expect, Undo};
+use crate::pin::Pin;
+use crate::prepared::{Name, Shape, Shelf, Statement};
+use crate::sql;
+
+impl Session {
+    /// The statement for a named Parse of the client's.
+    pub(super) fn new_statement(&self, parse: &Parse<'_>, shelf: &mut Shelf) -> Arc<Statement> {
+        let statement = shelf.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
+        Arc::new(Statement {
+            syntax: sql::depends_on_syntax(parse.text).then(|| self.reported.syntax()),
+            ..statement
+        })
+    }
+
+    /// Whether constants are read as the tracked settings say.
+    fn knows_settings(&self) -> bool {
+        !(self.effects.changes_input()
+            || self.reported.changed_in_transaction()
+            || self.pins.has(Pin::Settings))
+    }
+
+    /// Sends the client's own Parse under our name.
+    pub(super) fn prepare_first(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
+        self.prepare(statement, statement.parsed, Some(Undo::Name(name.into(), None)), cx);
+        self.describe(statement, name, statement.parsed, cx);
+    }
+
+    /// Makes sure that the server has a copy of `statement`, which the client calls `name`.
+    #[inline]
+    pub(super) fn ensure(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
+        if statement.id == 0 {
+            return self.ensure_unnamed(statement, cx);
+        }
+        if cx.backend.usable(statement).is_none() {
+            self.prepare_again(statement, name, cx);
+        }
+        self.reserve_copy(statement, cx.backend);
+    }
+
+    /// Keeps other clients from a copy that is used under other settings than it was prepared under.
+    pub(super) fn reserve_copy(&self, statement: &Statement, backend: &mut Backend) {
+        if statement
+            .context
+            .is_some_and(|context| context != self.settings.context() || !self.knows_settings())
+            && let Some(copy) = backend.copy_of(statement.id)
+        {
+            copy.only_for = Some(statement.parsed);
+        }
+    }
+
+    fn ensure_unnamed(&mut self, statement: &Arc<Statement>, cx: &mut Context<'_>) {
+        let address = Arc::as_ptr(statement) as usize;
+        if cx.backend.unnamed != address {
+            cx.backend.unnamed = address;
+            self.statements.note_unnamed_change(&self.pipeline);
+            cx.out.to_server.make(|to| front::parse(to, b"", &statement.tail));
+            self.owed.push_back(Expect::Parse { shown: false, undo: alloc::vec![Undo::Unnamed] });
+        }
+    }
+
+    #[cold]
+    fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
+        let parsed = cx.shelf.tick();
+        self.prepare(statement, parsed, None, cx);
+        if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
+            self.statements.invalidate(Invalidation::Syntax);
+            return cx.backend.spoil(statement.id);
+        }
+        match (&statement.shape, cx.backend.copy_of(statement.id)) {
+            (Some(shape @ Shape { columns: None, .. }), Some(copy)) => copy.shape = Some(shape.hash),
+            (Some(_), _) => {
+                self.describe(statement, name, parsed, cx);
+                // The Execute that follows waits for the answer.
+                cx.out.to_server.make(|to| wire::put::message(to, front::FLUSH, |_| {}));
+                self.statements.begin_verification();
+            }
+            (None, _) => self.describe(statement, name, parsed, cx),
+        }
+    }
+
+    /// Lets the server prepare a statement under our name; the client sees the answer if `name` is its own.
+    pub(super) fn prepare(
+        &mut self,
+        statement: &Statement,
+        parsed: u64,
+        name: Option<Undo>,
+        cx: &mut Context<'_>,
+    ) {
+        for id in cx.backend.make_room(statement.id, parsed) {
+            self.statements.note_change(id, b"", &self.pipeline);
+            self.owed.push_back(Expect::Close { shown: false, id });
+            cx.out.to_server.make(|to| front::of_statement(to, front::CLOSE, &Name::of(id)));
+        }
+        let typed =
+            statement.shape.as_ref().map(|shape| [statement.text(), b"\0", &shape.parameters].concat());
+        cx.out
+            .to_server
+            .make(|to| front::parse(to, &statement.name(), typed.as_deref().unwrap_or(&statement.tail)));
+        let shown = name.is_some();
+        self.statements.note_change(statement.id, b"", &self.pipeline);
+        self.counts.server_parses = self.counts.server_parses.wrapping_add(1);
+        let undo = name.into_iter().chain([Undo::Prepared(statement.id)]).collect();
+        self.owed.push_back(Expect::Parse { shown, undo });
+    }
+
+    fn describe(&mut self, statement: &Arc<Statement>, name: &[u8], parsed: u64, cx: &mut Context<'_>) {
+        if statement.is_analyzed() {
+            cx.out.to_server.make(|to| front::of_statement(to, front::DESCRIBE, &statement.name()));
+            let describing = Describing {
+                statement: statement.clone(),
+                name: name.into(),
+                parsed,
+                parameters: Box::default(),
+            };
+            self.owed.push_back(Expect::Shape(Box::new(describing)));
+        }
+    }
+
+    /// One of the two messages that answer a Describe of ours.
+    pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
+        let Some(body) = message.body() else {
+            return Reply::Stop(Heard::Whole(usize::try_from(message.header.bytes()).unwrap_or(usize::MAX)));
+        };
+        let Some(Expect::Shape(describing)) = self.owed.front_mut() else {
+            return Reply::Stop(Heard::Broken);
+        };
+        if message.header.tag == back::PARAMETER_DESCRIPTION {
+            describing.parameters = body.into();
+            return Reply::Swallow;
+        }
+        let rows = (message.header.tag == back::ROW_DESCRIPTION).then_some(body);
+        let shape = Shape::new(core::mem::take(&mut describing.parameters), rows);
+        let statement = &describing.statement;
+        if let Some(copy) = backend.copy_of(statement.id).filter(|copy| copy.parsed == describing.parsed) {
+            copy.shape = Some(shape.hash);
+        }
+        self.statements.described(describing, shape);
+        self.done();
+        Reply::Swallow
+    }
+}

@@ -1,0 +1,80 @@
+//! Carries a client's settings from server to server.
+//!
+//! After a transaction that may have set something, the server is asked what is set. A server that the client
+//! gets later is given exactly those settings before the client's request is sent.
+
+use wire::back::Transaction;
+
+use super::message::Heard;
+use super::state::{ApplyError, Snapshot};
+use super::{Mode, Session};
+use crate::backend::Backend;
+use crate::expect::Asker;
+use crate::pin::Pin;
+use crate::plan::Out;
+use crate::settings::{self};
+
+impl Session {
+    /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
+    pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
+        self.send_own(Asker::Apply, query, backend, out);
+        self.settings.set_applying(true);
+        // Until the answer has come nobody else may believe anything of it.
+        backend.clean = false;
+    }
+
+    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
+        self.settings.end_apply(self.may_replace(), backend, out).map_err(|error| match error {
+            ApplyError::Unfit => Heard::Unfit,
+            ApplyError::Fatal => Heard::End,
+        })?;
+        self.reported.sync(backend, out);
+        Ok(())
+    }
+
+    /// Whether its server can be replaced by another: there is nothing of the client's in it.
+    fn may_replace(&self) -> bool {
+        let untouched = self.rules.mode != Mode::Session || self.counts.requests == 0;
+        untouched && self.pins.is_empty()
+    }
+
+    /// Sets the startup values that the request which is now over has reset, unless it `failed`.
+    pub(super) fn restore(&mut self, failed: bool, backend: &mut Backend, out: &mut Out) {
+        if !self.settings.has_restores() || !self.owed.is_empty() || self.pipeline.is_open() {
+            return;
+        }
+        let in_block = self.transaction == Transaction::Open;
+        let may_query = self.transaction == Transaction::Idle || self.commit.snapshot() == Snapshot::Taken;
+        let query = self.settings.restore_query(failed, in_block, may_query, &mut self.reported, out);
+        if !query.is_empty() {
+            self.send_own(Asker::Restore, &query, backend, out);
+        } else if !(self.settings.is_stale() && self.is_idle()) {
+            // Otherwise `settings_refreshed` reports, after it has restored what was reset and committed before the error.
+            self.reported.sync(backend, out);
+        }
+    }
+
+    /// Asks what the client has set, once its transaction is over.
+    pub(super) fn refresh_settings(&mut self, backend: &mut Backend, out: &mut Out) {
+        if !self.is_idle() {
+            return;
+        }
+        let effects = core::mem::take(&mut self.effects);
+        if !self.settings.is_stale() {
+            return;
+        }
+        let question = self.settings.begin_refresh(effects, self.pins, backend);
+        self.send_own(Asker::Ask, &question, backend, out);
+    }
+
+    /// What is not in the answer was RESET, to what the client's startup message says.
+    pub(super) fn settings_refreshed(&mut self, backend: &mut Backend, out: &mut Out) {
+        if !self.settings.end_refresh(backend, &mut self.refusal) {
+            return self.pins.add(Pin::Settings);
+        }
+        match settings::change(&backend.settings, self.settings.current(), backend.base.as_deref()) {
+            Some(change) => self.apply(&change, backend, out),
+            None => self.reported.sync(backend, out),
+        }
+    }
+}
