@@ -1,4 +1,4 @@
-//! Which of our crates may use which: the arrows of ARCHITECTURE.md, as a table.
+//! Which of our crates may use which: ARCHITECTURE.md shows their groups.
 //!
 //! A new arrow fails here until this table changes, so it is seen in review as
 //! the rare thing it is.
