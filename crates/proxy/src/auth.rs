@@ -6,24 +6,34 @@
 //! Who is unknown is asked as well, and fails as with a wrong password: nobody
 //! learns which users there are.
 
+mod auth_query;
+pub(crate) mod cluster_hba;
+pub(crate) mod secrets;
+pub(crate) mod verifiers;
+
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use wire::back::{Authentication, Words};
+use wire::back::{self, Authentication, Words};
+use wire::front;
 use wire::scram::server::{Offer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
 use wire::start::Startup;
-use wire::{back, front};
 
-use crate::cluster_hba;
-use crate::hba::{Method, Rule};
-use crate::line::Line;
-use crate::login::nonce;
-use crate::lookup::{Asked, Found};
-use crate::origin::Origin;
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::secrets::{Asks, Common, Proof, Secret, Secrets};
+use self::auth_query::{Found, LookupRequest};
+use self::secrets::{Secret, SecretSource, Secrets, SharedSecrets};
+use crate::config::Config;
+use crate::config::hba::{Method, Rule};
+use crate::config::live::LiveConfig;
+use crate::config::target::Target;
+use crate::net::buffered::BufferedSocket;
+use crate::net::origin::Origin;
+use crate::pool::context::PoolContext;
+use crate::server::credential::ServerCredential;
+use crate::server::login::nonce;
+use crate::topology::hba_source::HbaSource;
 
 /// Longest message of SCRAM.
 const SASL_BYTES_MAX: u64 = 2_000;
@@ -34,28 +44,56 @@ const PASSWORD_BYTES_MAX: u64 = 65_535;
 const OFFER_PLUS: &[u8] = b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0";
 const OFFER_PLAIN: &[u8] = b"SCRAM-SHA-256\0\0";
 
+/// What one thread needs to authenticate clients.
+pub struct Authenticator {
+    pub config: Rc<LiveConfig>,
+    /// The pools through which `auth_query` runs.
+    pub pooler: Rc<PoolContext>,
+    /// Replaced as a whole by a reload.
+    pub secrets: RefCell<Rc<Secrets>>,
+    /// The cluster's `pg_hba.conf` rules; `None` without a cluster.
+    pub cluster_hba: Option<Arc<HbaSource>>,
+}
+
+impl Authenticator {
+    /// Who a client is at the servers, and what proves it there, if that is not what it has shown itself.
+    #[must_use]
+    pub fn server_identity(&self, database: &str, user: &str) -> (String, Option<ServerCredential>) {
+        let entry = self.config.database(database).0;
+        let Some((entry, forced)) = entry.and_then(|d| Some((d, d.user.as_ref()?))) else {
+            return (user.to_string(), None);
+        };
+        let own = entry
+            .password
+            .as_ref()
+            .map(|password| ServerCredential::Password(password.0.clone().into_bytes()));
+        let listed = || self.secrets.borrow().common.list.get(forced).and_then(|secret| secret.proof());
+        (forced.clone(), own.or_else(listed))
+    }
+}
+
 /// Why a client does not come in; the words are for it, and for our log.
 #[derive(Debug)]
 pub enum Denied {
     /// The socket went.
-    Gone(io::Error),
+    Gone,
     /// SQLSTATE and words.
-    Told(&'static str, String),
+    Rejected(&'static str, String),
 }
 
 impl From<io::Error> for Denied {
     fn from(e: io::Error) -> Denied {
         if e.kind() == io::ErrorKind::InvalidData {
-            return Denied::Told("08P01", "invalid message length during authentication".to_string());
+            return Denied::Rejected("08P01", "invalid message length during authentication".to_string());
         }
-        Denied::Gone(e)
+        Denied::Gone
     }
 }
 
 impl Denied {
     /// Logs it with who it was and where from; a stranger chose the names.
     pub fn log(&self, startup: &Startup, origin: &Origin) {
-        if let Denied::Told(code, why) = self {
+        if let Denied::Rejected(code, why) = self {
             let text = |name: &[u8]| String::from_utf8_lossy(name).escape_debug().to_string();
             let (user, database) = (text(startup.user()), text(startup.database()));
             tracing::info!(from = %origin.host_words(), user, database, code, %why, "a login was refused");
@@ -64,7 +102,7 @@ impl Denied {
 
     /// Appends what the client is told.
     pub fn put(&self, out: &mut Vec<u8>) {
-        if let Denied::Told(code, message) = self {
+        if let Denied::Rejected(code, message) = self {
             Words::fatal(code, message).put(out);
         }
     }
@@ -72,14 +110,14 @@ impl Denied {
 
 /// Who asks to come in.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker<'a> {
+pub struct AuthRequest<'a> {
     /// Where it is.
     pub origin: &'a Origin,
     /// Who it says it is.
     pub user: &'a str,
     /// What it wants, in the words of clients.
     pub database: &'a str,
-    /// What its door leads to.
+    /// Whether it wants to write or to read.
     pub target: Target,
 }
 
@@ -88,21 +126,20 @@ pub struct Asker<'a> {
 /// # Errors
 /// The rules refuse it, or could not be evaluated.
 pub async fn check_cluster_hba(
-    reactor: &Reactor,
+    auth: &Authenticator,
     origin: &Origin,
     database: &str,
     user: &str,
 ) -> Result<(), Denied> {
-    let config: &crate::Config = &reactor.config;
+    let config: &Config = &auth.config;
     let applies = !config.auth.ignore_cluster_hba && config.rds.is_none();
-    let Some(follower) = reactor.threads.follower().filter(|_| applies) else { return Ok(()) };
+    let Some(source) = auth.cluster_hba.as_ref().filter(|_| applies) else { return Ok(()) };
     let limit = config.hold.timeout.min(config.timeouts.client_login.mul_f32(0.95));
     let deadline = tokio::time::Instant::now() + limit;
     let server_tls = config.cluster.as_ref().is_some_and(|cluster| cluster.server_tls);
     // Boxed, because every connection that has yet to log in holds this future.
-    let checked =
-        Box::pin(cluster_hba::check(follower.hba(), deadline, server_tls, origin, (database, user))).await;
-    checked.map_err(|(code, message)| Denied::Told(code, message))
+    let checked = Box::pin(cluster_hba::check(source, deadline, server_tls, origin, (database, user))).await;
+    checked.map_err(|(code, message)| Denied::Rejected(code, message))
 }
 
 /// Lets a client prove who it is. Gives what the proxy needs to be that user at a server.
@@ -110,31 +147,34 @@ pub async fn check_cluster_hba(
 /// # Errors
 /// Why not.
 pub async fn authenticate(
-    reactor: &Rc<Reactor>,
-    line: &mut Line,
-    asker: Asker<'_>,
-) -> Result<Option<Proof>, Denied> {
-    let secrets = reactor.secrets.borrow().clone();
+    auth: &Authenticator,
+    socket: &mut BufferedSocket,
+    request: AuthRequest<'_>,
+) -> Result<Option<ServerCredential>, Denied> {
+    let secrets = auth.secrets.borrow().clone();
     let rule = match &secrets.common.hba {
-        Some(hba) => Some(hba.find(asker.origin, asker.database, asker.user)?),
+        Some(hba) => Some(
+            hba.find(request.origin, request.database, request.user)
+                .map_err(|why| Denied::Rejected("28000", why))?,
+        ),
         None => None,
     };
     let method = rule.map_or(secrets.common.method, |rule| rule.method);
     match method {
         Method::Trust => {}
         // `find` has said so already.
-        Method::Reject => return Err(failed(asker.user)),
-        Method::Cert => certificate(&secrets, rule, asker)?,
-        Method::Peer => peer(&secrets, rule, asker).await?,
-        method => return by_secret(reactor, &secrets, line, asker, method).await,
+        Method::Reject => return Err(failed(request.user)),
+        Method::Cert => certificate(&secrets, rule, request)?,
+        Method::Peer => peer(&secrets, rule, request).await?,
+        method => return by_secret(auth, &secrets, socket, request, method).await,
     }
-    if reactor.config.auth.known_users_only && !secrets.common.names.contains(asker.user) {
-        let Some(secret) = find(reactor, &secrets, asker).await? else {
-            return Err(unknown(asker.user, method));
+    if auth.config.auth.known_users_only && !secrets.common.names.contains(request.user) {
+        let Some(secret) = find(auth, &secrets, request).await? else {
+            return Err(unknown(request.user, method));
         };
         return Ok(secret.as_ref().and_then(Secret::proof));
     }
-    Ok(secrets.common.list.get(asker.user).and_then(Secret::proof))
+    Ok(secrets.common.list.get(request.user).and_then(Secret::proof))
 }
 
 fn unknown(user: &str, method: Method) -> Denied {
@@ -144,11 +184,11 @@ fn unknown(user: &str, method: Method) -> Denied {
         Method::Peer => "Peer",
         _ => "\"trust\"",
     };
-    Denied::Told("28000", format!("{method} authentication failed for user \"{user}\""))
+    Denied::Rejected("28000", format!("{method} authentication failed for user \"{user}\""))
 }
 
 fn failed(user: &str) -> Denied {
-    Denied::Told("28P01", format!("password authentication failed for user \"{user}\""))
+    Denied::Rejected("28P01", format!("password authentication failed for user \"{user}\""))
 }
 
 fn is_mapped(secrets: &Secrets, rule: Option<&Rule>, system: &str, user: &str) -> bool {
@@ -159,117 +199,121 @@ fn is_mapped(secrets: &Secrets, rule: Option<&Rule>, system: &str, user: &str) -
     }
 }
 
-fn certificate(secrets: &Secrets, rule: Option<&Rule>, asker: Asker<'_>) -> Result<(), Denied> {
-    let name = asker.origin.certificate.as_deref();
-    if name.is_some_and(|name| is_mapped(secrets, rule, name, asker.user)) {
+fn certificate(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>) -> Result<(), Denied> {
+    let name = request.origin.certificate.as_deref();
+    if name.is_some_and(|name| is_mapped(secrets, rule, name, request.user)) {
         return Ok(());
     }
-    tracing::info!(user = asker.user, certificate = ?name, "the certificate is not this user's");
+    tracing::info!(user = request.user, certificate = ?name, "the certificate is not this user's");
     let words = match name {
-        Some(_) => format!("certificate authentication failed for user \"{}\"", asker.user),
+        Some(_) => format!("certificate authentication failed for user \"{}\"", request.user),
         None => "connection requires a valid client certificate".to_string(),
     };
-    Err(Denied::Told("28000", words))
+    Err(Denied::Rejected("28000", words))
 }
 
-async fn peer(secrets: &Secrets, rule: Option<&Rule>, asker: Asker<'_>) -> Result<(), Denied> {
-    let name = match asker.origin.uid {
+async fn peer(secrets: &Secrets, rule: Option<&Rule>, request: AuthRequest<'_>) -> Result<(), Denied> {
+    let name = match request.origin.uid {
         // Where users are is the system's own affair, and may take it a while.
         Some(uid) => tokio::task::spawn_blocking(move || nix::unistd::User::from_uid(uid.into())).await,
         None => Ok(Ok(None)),
     };
     let name = name.ok().and_then(Result::ok).flatten().map(|user| user.name);
-    if name.as_deref().is_some_and(|name| is_mapped(secrets, rule, name, asker.user)) {
+    if name.as_deref().is_some_and(|name| is_mapped(secrets, rule, name, request.user)) {
         return Ok(());
     }
-    tracing::info!(user = asker.user, process = ?name, "the process is not this user's");
-    Err(Denied::Told("28000", format!("Peer authentication failed for user \"{}\"", asker.user)))
+    tracing::info!(user = request.user, process = ?name, "the process is not this user's");
+    Err(Denied::Rejected("28000", format!("Peer authentication failed for user \"{}\"", request.user)))
 }
 
 async fn by_secret(
-    reactor: &Rc<Reactor>,
+    auth: &Authenticator,
     secrets: &Secrets,
-    line: &mut Line,
-    asker: Asker<'_>,
+    socket: &mut BufferedSocket,
+    request: AuthRequest<'_>,
     method: Method,
-) -> Result<Option<Proof>, Denied> {
-    let secret = find(reactor, secrets, asker).await?.flatten();
+) -> Result<Option<ServerCredential>, Denied> {
+    let secret = find(auth, secrets, request).await?.flatten();
     let proven = match method {
-        Method::Password => password(line, secret.as_ref(), asker.user).await,
-        Method::Md5 => match secret.as_ref().and_then(|s| s.md5(asker.user)) {
-            Some(stored) => md5(line, &stored, asker.user).await.map(|()| None),
-            None => by_scram(secrets, line, secret.as_ref(), asker).await,
+        Method::Password => password(socket, secret.as_ref(), request.user).await,
+        Method::Md5 => match secret.as_ref().and_then(|s| s.md5(request.user)) {
+            Some(stored) => md5(socket, &stored, request.user).await.map(|()| None),
+            None => by_scram(secrets, socket, secret.as_ref(), request).await,
         },
-        _ => by_scram(secrets, line, secret.as_ref(), asker).await,
+        _ => by_scram(secrets, socket, secret.as_ref(), request).await,
     };
-    if let (Err(Denied::Told("28P01", _)), Asks::Query) = (&proven, &secrets.asks) {
+    if let (Err(Denied::Rejected("28P01", _)), SecretSource::Query) = (&proven, &secrets.asks) {
         // It may have been changed since it was asked for.
-        secrets.common.answers.forget(asker.user);
+        secrets.common.answers.forget(request.user);
     }
     let shown = proven?;
     Ok(secret.as_ref().and_then(Secret::proof).or(shown))
 }
 
-async fn find(reactor: &Rc<Reactor>, secrets: &Secrets, asker: Asker<'_>) -> Result<Found, Denied> {
-    if let Some(secret) = secrets.common.list.get(asker.user) {
+async fn find(auth: &Authenticator, secrets: &Secrets, request: AuthRequest<'_>) -> Result<Found, Denied> {
+    if let Some(secret) = secrets.common.list.get(request.user) {
         return Ok(Some(Some(secret.clone())));
     }
     match &secrets.asks {
-        Asks::Nobody => Ok(None),
-        Asks::Cluster(verifiers) => {
+        SecretSource::Nobody => Ok(None),
+        SecretSource::Cluster(verifiers) => {
             // The client is told why, before its login is ended for taking too long.
-            let limit = reactor.config.hold.timeout.min(reactor.config.timeouts.client_login.mul_f32(0.95));
-            verifiers.wait_for(asker.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
+            let limit = auth.config.hold.timeout.min(auth.config.timeouts.client_login.mul_f32(0.95));
+            verifiers.wait_for(request.user, limit).await.map(|secret| secret.map(Some)).map_err(|why| {
                 tracing::warn!(%why, "no agent says what this user's secret is");
-                Denied::Told("57P03", "the users of the cluster can't be looked up now".to_string())
+                Denied::Rejected("57P03", "the users of the cluster can't be looked up now".to_string())
             })
         }
-        Asks::Query => {
-            let Asker { user, database, target, .. } = asker;
-            let Common { list, answers, .. } = &secrets.common;
-            answers.get(reactor, list, Asked { user, database, target }).await
+        SecretSource::Query => {
+            let AuthRequest { user, database, target, .. } = request;
+            let SharedSecrets { list, answers, .. } = &secrets.common;
+            answers.get(&auth.pooler, list, LookupRequest { user, database, target }).await
         }
     }
 }
 
 /// By its password in clear.
-async fn password(line: &mut Line, secret: Option<&Secret>, user: &str) -> Result<Option<Proof>, Denied> {
+async fn password(
+    socket: &mut BufferedSocket,
+    secret: Option<&Secret>,
+    user: &str,
+) -> Result<Option<ServerCredential>, Denied> {
     let mut out = Vec::new();
     Authentication::Cleartext.put(&mut out);
-    line.tell(&out).await?;
-    let body = password_message(line).await?;
+    socket.write_all(&out).await?;
+    let body = password_message(socket).await?;
     let said = body.strip_suffix(b"\0").filter(|p| !p.is_empty() && !p.contains(&0));
     match said.filter(|said| secret.is_some_and(|s| s.is_password(user, said))) {
-        Some(right) => Ok(Some(Proof::Password(right.to_vec()))),
+        Some(right) => Ok(Some(ServerCredential::Password(right.to_vec()))),
         None => Err(failed(user)),
     }
 }
 
 /// By the MD5 of what is stored of it.
-async fn md5(line: &mut Line, stored: &str, user: &str) -> Result<(), Denied> {
+async fn md5(socket: &mut BufferedSocket, stored: &str, user: &str) -> Result<(), Denied> {
     let mut salt = [0; wire::md5::SALT_BYTES];
-    getrandom::fill(&mut salt).map_err(|e| Denied::Told("58000", format!("no random bytes: {e}")))?;
+    getrandom::fill(&mut salt).map_err(|e| Denied::Rejected("58000", format!("no random bytes: {e}")))?;
     let mut out = Vec::new();
     Authentication::Md5(salt).put(&mut out);
-    line.tell(&out).await?;
-    let body = password_message(line).await?;
+    socket.write_all(&out).await?;
+    let body = password_message(socket).await?;
     let is_right = body.strip_suffix(b"\0").is_some_and(|said| wire::md5::is_right(stored, salt, said));
     if is_right { Ok(()) } else { Err(failed(user)) }
 }
 
 async fn by_scram(
     secrets: &Secrets,
-    line: &mut Line,
+    socket: &mut BufferedSocket,
     secret: Option<&Secret>,
-    asker: Asker<'_>,
-) -> Result<Option<Proof>, Denied> {
+    request: AuthRequest<'_>,
+) -> Result<Option<ServerCredential>, Denied> {
     let known = secret.and_then(Secret::verifier).cloned();
-    let verifier = known.unwrap_or_else(|| Verifier::mock(asker.user.as_bytes(), &secrets.mock));
-    match scram(line, &verifier, asker.origin.end_point.as_deref()).await {
-        Ok(keys) => Ok(Some(Proof::Keys(keys))),
+    let verifier = known.unwrap_or_else(|| Verifier::mock(request.user.as_bytes(), &secrets.mock));
+    match scram(socket, &verifier, request.origin.end_point.as_deref()).await {
+        Ok(keys) => Ok(Some(ServerCredential::Keys(keys))),
         Err(Failed::Denied(denied)) => Err(denied),
-        Err(Failed::Scram(wire::scram::Error::Proof)) => Err(failed(asker.user)),
-        Err(Failed::Scram(e)) => Err(Denied::Told(e.sqlstate(), e.to_string())),
+        Err(Failed::Scram(wire::scram::Error::Proof)) => Err(failed(request.user)),
+        Err(Failed::Scram(e)) => Err(Denied::Rejected(e.sqlstate(), e.to_string())),
     }
 }
 
@@ -292,49 +336,53 @@ impl From<Denied> for Failed {
 
 /// One exchange. With an `end_point` the client may bind it to the TLS connection, and may not say that it was
 /// never asked to.
-async fn scram(line: &mut Line, verifier: &Verifier, end_point: Option<&[u8]>) -> Result<Keys, Failed> {
+async fn scram(
+    socket: &mut BufferedSocket,
+    verifier: &Verifier,
+    end_point: Option<&[u8]>,
+) -> Result<Keys, Failed> {
     let mut out = Vec::new();
     Authentication::Sasl(if end_point.is_some() { OFFER_PLUS } else { OFFER_PLAIN }).put(&mut out);
-    line.tell(&out).await?;
-    let body = sasl_message(line).await?;
-    let malformed = || Denied::Told("08P01", "malformed SASL message".to_string());
+    socket.write_all(&out).await?;
+    let body = sasl_message(socket).await?;
+    let malformed = || Denied::Rejected("08P01", "malformed SASL message".to_string());
     let (name, rest) = wire::frame::cstr(&body).ok_or_else(malformed)?;
     let offered = |m: &Mechanism| *m == Mechanism::Plain || end_point.is_some();
     let chosen = Mechanism::from_name(name).filter(offered).ok_or_else(|| {
-        Denied::Told("08P01", "client selected an invalid SASL authentication mechanism".to_string())
+        Denied::Rejected("08P01", "client selected an invalid SASL authentication mechanism".to_string())
     })?;
     let (_, client_first) = wire::frame::int32(rest).ok_or_else(malformed)?;
-    let nonce = nonce().map_err(|r| Denied::Told("58000", r.message))?;
+    let nonce = nonce().map_err(|r| Denied::Rejected("58000", r.message))?;
     let offer = Offer { chosen, end_point };
     let (server, first) = Server::begin(verifier, offer, &nonce, client_first).map_err(Failed::Scram)?;
     out.clear();
     Authentication::SaslContinue(first.as_bytes()).put(&mut out);
-    line.tell(&out).await?;
-    let body = sasl_message(line).await?;
+    socket.write_all(&out).await?;
+    let body = sasl_message(socket).await?;
     let accepted = server.finish(&body).map_err(Failed::Scram)?;
     out.clear();
     Authentication::SaslFinal(accepted.server_final.as_bytes()).put(&mut out);
-    line.tell(&out).await?;
+    socket.write_all(&out).await?;
     Ok(accepted.keys)
 }
 
-async fn password_message(line: &mut Line) -> Result<Vec<u8>, Denied> {
-    expect(line, "password", PASSWORD_BYTES_MAX).await
+async fn password_message(socket: &mut BufferedSocket) -> Result<Vec<u8>, Denied> {
+    expect(socket, "password", PASSWORD_BYTES_MAX).await
 }
 
-async fn sasl_message(line: &mut Line) -> Result<Vec<u8>, Denied> {
-    expect(line, "SASL", SASL_BYTES_MAX).await
+async fn sasl_message(socket: &mut BufferedSocket) -> Result<Vec<u8>, Denied> {
+    expect(socket, "SASL", SASL_BYTES_MAX).await
 }
 
-async fn expect(line: &mut Line, what: &str, bytes_max: u64) -> Result<Vec<u8>, Denied> {
-    let (tag, body) = line.message(bytes_max).await?;
+async fn expect(socket: &mut BufferedSocket, what: &str, bytes_max: u64) -> Result<Vec<u8>, Denied> {
+    let (tag, body) = socket.message(bytes_max).await?;
     if tag != front::PASSWORD {
-        return Err(Denied::Told("08P01", format!("expected {what} response, got message type {tag}")));
+        return Err(Denied::Rejected("08P01", format!("expected {what} response, got message type {tag}")));
     }
     Ok(body)
 }
 
-/// Appends what a client is greeted with once it is believed.
+/// Appends what a client is greeted with once it is authenticated.
 pub fn greeting<'a>(
     out: &mut Vec<u8>,
     told: impl Iterator<Item = (&'a String, &'a String)>,

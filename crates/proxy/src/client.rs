@@ -4,7 +4,25 @@
 //! an idle client is a few hundred bytes and a waker. What goes where is `route`'s
 //! to say; here it is only carried.
 
-mod link;
+mod assign;
+mod cancel;
+pub(crate) mod context;
+pub(crate) mod global;
+pub(crate) mod info;
+pub(crate) mod login;
+mod orders;
+pub(crate) mod peering;
+mod pending_logins;
+mod read_after;
+pub(crate) mod replication;
+mod resolve_commit;
+mod server_loss;
+mod startup_params;
+mod strict_read;
+mod task;
+mod terminated;
+mod timeouts;
+pub(crate) mod tls;
 
 use std::cell::RefCell;
 use std::io;
@@ -17,20 +35,14 @@ use route::{Mode, Session};
 use wire::back::Words;
 use wire::frame::HEADER_BYTES;
 
-use crate::cancel;
-use crate::control::{Control, Order};
-use crate::facts::{ClientFacts, Count};
-use crate::line::Line;
+use self::context::ClientContext;
+use self::info::ClientInfo;
+use crate::base::control::{Control, Order};
+use crate::base::stats::Count;
+use crate::net::buffered::BufferedSocket;
 use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::server::Server;
-use crate::waiter::{Held, Waiter};
-
-mod lost;
-mod orders;
-pub(crate) mod serving;
-mod sure;
-mod terminated;
+use crate::pool::pooled::PooledServer;
+use crate::pool::waiter::{HeldBytes, Waiter};
 
 /// Longest that last words may take to be sent.
 const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
@@ -39,15 +51,15 @@ const TOLD_TO_END: &str = "terminating connection due to administrator command";
 
 /// One client.
 pub struct Client {
-    reactor: Rc<Reactor>,
+    ctx: Rc<ClientContext>,
     pool: Rc<Pool>,
-    line: Line,
+    socket: BufferedSocket,
     session: Session,
-    server: Option<Box<Server>>,
+    server: Option<Box<PooledServer>>,
     waiting: Option<Rc<Waiter>>,
     settling: Option<Rc<RefCell<Option<Fate>>>>,
     control: Rc<Control>,
-    facts: Rc<ClientFacts>,
+    info: Rc<ClientInfo>,
     /// What has come in was not looked at since something changed.
     unread: bool,
     /// Its server has not been sent anything of its yet.
@@ -76,7 +88,7 @@ impl Drop for Client {
             waiter.gone.set(true);
         }
         if self.busy {
-            self.reactor.account(-1);
+            self.ctx.account(-1);
         }
     }
 }
@@ -88,22 +100,22 @@ impl Client {
     /// One that has logged in; it may have sent more already.
     #[must_use]
     pub fn new(
-        reactor: Rc<Reactor>,
+        ctx: Rc<ClientContext>,
         pool: Rc<Pool>,
-        line: Line,
+        socket: BufferedSocket,
         session: Session,
-        (control, facts): (Rc<Control>, Rc<ClientFacts>),
+        (control, info): (Rc<Control>, Rc<ClientInfo>),
     ) -> Client {
         Client {
-            reactor,
+            ctx,
             pool,
-            line,
+            socket,
             session,
             server: None,
             waiting: None,
             settling: None,
             control,
-            facts,
+            info,
             unread: true,
             fresh: false,
             leaving: false,
@@ -122,9 +134,9 @@ impl Client {
     fn leave(&mut self) {
         let Some(server) = self.server.take().filter(|_| self.termination.is_none()) else { return };
         if self.session.is_between() && self.session.pins().is_empty() && server.cancels.get() == 0 {
-            let pool = Rc::clone(&server.place.pool);
+            let pool = Rc::clone(&server.slot.pool);
             if self.session.mode() == Mode::Session {
-                tokio::task::spawn_local(pool.wash(server));
+                tokio::task::spawn_local(pool.reset(server));
             } else {
                 pool.give_back(server);
             }
@@ -137,7 +149,7 @@ impl Client {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.control.wakes(cx.waker());
-        self.reactor.turns.set(self.reactor.turns.get() + 1);
+        self.ctx.turns.set(self.ctx.turns.get() + 1);
         let polled = loop {
             match self.turn(cx) {
                 Ok(true) => {}
@@ -152,14 +164,14 @@ impl Client {
     /// Does what can be done now; whether anything was.
     fn turn(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let mut moved = !self.control.is_quiet() && self.obey(cx)?;
-        if let Poll::Ready(Err(_)) = self.line.poll_drain(cx) {
+        if let Poll::Ready(Err(_)) = self.socket.poll_drain(cx) {
             return Err(End);
         }
         moved |= self.termination.is_some() && self.poll_termination(cx)?;
         moved |= self.settled(cx)?;
         moved |= self.linked(cx)?;
-        moved |= self.hear_server(cx)?;
-        let heard = self.hear_client(cx)?;
+        moved |= self.poll_server(cx)?;
+        let heard = self.poll_client(cx)?;
         if !heard && self.only_listens() {
             return Ok(false);
         }
@@ -174,23 +186,24 @@ impl Client {
     /// Whether it has nothing but a client that has just been listened to in vain: another turn would show the same.
     fn only_listens(&self) -> bool {
         let asks = self.waiting.is_some() || self.settling.is_some() || self.unread || self.leaving;
-        self.server.is_none() && !asks && self.line.is_drained() && self.control.is_quiet()
+        self.server.is_none() && !asks && self.socket.is_drained() && self.control.is_quiet()
     }
 
     /// Whether nothing of it is under way or waits.
     fn rests(&self) -> bool {
-        let asks = self.waiting.is_some() || self.settling.is_some() || !self.line.input.filled().is_empty();
+        let asks =
+            self.waiting.is_some() || self.settling.is_some() || !self.socket.input.filled().is_empty();
         self.session.is_between() && !asks
     }
 
     fn account(&mut self) {
-        self.facts.note(self.reactor.now.get(), &self.pool, &self.session, self.server.as_deref());
-        self.facts.waits.set(self.waiting.as_ref().map(|w| w.since).or(self.unsure));
-        self.facts.prepared.set(self.session.prepared());
+        self.info.note(self.ctx.pooler.now.get(), &self.pool, &self.session, self.server.as_deref());
+        self.info.waits.set(self.waiting.as_ref().map(|w| w.since).or(self.unsure));
+        self.info.prepared.set(self.session.prepared());
         let busy = self.server.as_ref().is_some_and(|s| s.led) && !self.session.is_between();
         if busy != self.busy {
             self.busy = busy;
-            self.reactor.account(if busy { 1 } else { -1 });
+            self.ctx.account(if busy { 1 } else { -1 });
         }
     }
 
@@ -199,16 +212,16 @@ impl Client {
     fn last_words(&mut self, cx: &mut Context<'_>, words: &Words<'_>) {
         let mut bytes = Vec::new();
         words.put(&mut bytes);
-        let _ = self.line.say(cx, &bytes);
+        let _ = self.socket.send_bytes(cx, &bytes);
     }
 
-    fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<Server>) -> Result<(), End> {
-        let reactor = self.reactor.clone();
-        let mut out = reactor.out.borrow_mut();
+    fn attach(&mut self, cx: &mut Context<'_>, mut server: Box<PooledServer>) -> Result<(), End> {
+        let ctx = self.ctx.clone();
+        let mut out = ctx.out.borrow_mut();
         out.clear();
         self.session.attach(&mut server.backend, &mut out);
-        self.line.send(cx, &out.to_client, &[]).map_err(|_| End)?;
-        let sent = server.line.send(cx, &out.to_server, &[]);
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        let sent = server.socket.send(cx, &out.to_server, &[]);
         drop(out);
         self.pool.totals.add(Count::Assignments, 1);
         self.server = Some(server);
@@ -219,16 +232,16 @@ impl Client {
         Ok(())
     }
 
-    fn hear_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(server) = self.server.as_mut().filter(|_| self.termination.is_none()) else {
             return Ok(false);
         };
-        if let Poll::Ready(Err(_)) = server.line.poll_drain(cx) {
+        if let Poll::Ready(Err(_)) = server.socket.poll_drain(cx) {
             // It may have said why before it went.
             let heard = self.read_server(cx)?;
             return if heard { Ok(true) } else { self.lose(cx, Loss::Silent, None).map(|()| true) };
         }
-        if !self.line.is_drained() {
+        if !self.socket.is_drained() {
             return Ok(false);
         }
         self.read_server(cx)
@@ -236,9 +249,9 @@ impl Client {
 
     fn read_server(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(server) = self.server.as_mut() else { return Ok(false) };
-        let alone = self.reactor.turns.get() == self.turn + 1;
-        self.turn = self.reactor.turns.get();
-        match server.line.poll_gather(cx, alone) {
+        let alone = self.ctx.turns.get() == self.turn + 1;
+        self.turn = self.ctx.turns.get();
+        match server.socket.poll_gather(cx, alone) {
             Poll::Pending => Ok(false),
             Poll::Ready(Ok(0)) => self.lose(cx, Loss::Ended, None).map(|()| true),
             Poll::Ready(Err(why)) => {
@@ -252,25 +265,25 @@ impl Client {
     }
 
     fn take_from_server(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
-        let reactor = self.reactor.clone();
+        let ctx = self.ctx.clone();
         let Some(server) = self.server.as_mut() else { return Ok(()) };
-        let mut out = reactor.out.borrow_mut();
+        let mut out = ctx.out.borrow_mut();
         out.clear();
-        let came_in = server.line.input.filled();
-        let (bytes, heard) = self.session.back(&mut server.backend, came_in, &mut out);
-        let to_client = self.line.send(cx, &out.to_client, came_in);
+        let came_in = server.conn.socket.input.filled();
+        let (bytes, heard) = self.session.back(&mut server.conn.backend, came_in, &mut out);
+        let to_client = self.socket.send(cx, &out.to_client, came_in);
         let last_words = match heard {
             Heard::Fatal(n) => Some(came_in[bytes + HEADER_BYTES..bytes + n].to_vec()),
             Heard::More | Heard::Whole(_) | Heard::Broken | Heard::Unfit | Heard::End => None,
         };
-        server.line.input.consume(bytes);
+        server.socket.input.consume(bytes);
         self.pool.totals.add(Count::Sent, bytes as u64);
-        let to_server = server.line.send(cx, &out.to_server, &[]);
+        let to_server = server.socket.send(cx, &out.to_server, &[]);
         drop(out);
         to_client.map_err(|_| End)?;
-        server.line.whole = if let Heard::Whole(n) = heard { n } else { 0 };
+        server.socket.whole = if let Heard::Whole(n) = heard { n } else { 0 };
         // A client that waited for the server's word may go on.
-        self.unread |= !self.line.input.filled().is_empty();
+        self.unread |= !self.socket.input.filled().is_empty();
         match heard {
             Heard::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
             Heard::Broken => {
@@ -300,8 +313,9 @@ impl Client {
 
     /// Gives the server back if it is not needed any more.
     fn release(&mut self) {
-        let idle =
-            |s: &Server| s.line.is_drained() && s.line.input.filled().is_empty() && s.cancels.get() == 0;
+        let idle = |s: &PooledServer| {
+            s.socket.is_drained() && s.socket.input.filled().is_empty() && s.cancels.get() == 0
+        };
         if !self.fresh
             && self.termination.is_none()
             && self.server.as_deref().is_some_and(idle)
@@ -309,21 +323,21 @@ impl Client {
             && let Some(server) = self.server.take()
         {
             // Of its own pool, or of those who write: a reader may have been sent to the leader.
-            Rc::clone(&server.place.pool).give_back(server);
+            Rc::clone(&server.slot.pool).give_back(server);
         }
     }
 
     /// Whether the client must be kept waiting before its next transaction: the leader is about to change.
     fn is_held(&self) -> bool {
-        let routing = self.reactor.routing.borrow();
+        let routing = self.ctx.pooler.routing.borrow();
         self.server.is_some()
             && self.session.is_between()
             && (routing.holds(self.pool.wants.get()) || self.pool.paused.get())
     }
 
-    fn hear_client(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+    fn poll_client(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let awaits = self.settling.is_some() || self.waiting.is_some() || self.termination.is_some();
-        if awaits || self.session.is_inspecting() || !self.line.is_drained() {
+        if awaits || self.session.is_inspecting() || !self.socket.is_drained() {
             return Ok(false);
         }
         if self.is_held() {
@@ -342,14 +356,14 @@ impl Client {
             };
         }
         // A cancel that comes too late must not meet its next request either.
-        let late = |s: &Server| s.cancels.get() > 0 && !self.session.is_busy();
-        if self.server.as_ref().is_some_and(|s| !s.line.is_drained() || late(s)) {
+        let late = |s: &PooledServer| s.cancels.get() > 0 && !self.session.is_busy();
+        if self.server.as_ref().is_some_and(|s| !s.socket.is_drained() || late(s)) {
             return Ok(false);
         }
         self.release();
-        let mut moved = std::mem::take(&mut self.unread) && !self.line.input.filled().is_empty();
+        let mut moved = std::mem::take(&mut self.unread) && !self.socket.input.filled().is_empty();
         if !moved {
-            match self.line.poll_news(cx, &mut self.listening) {
+            match self.socket.poll_news(cx, &mut self.listening) {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(Ok(0) | Err(_)) => return Err(End),
                 Poll::Ready(Ok(_)) => moved = true,
@@ -365,7 +379,7 @@ impl Client {
 
     fn take_from_client(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
         // Whoever comes with a whole statement gets a server at once.
-        let asks = self.server.is_none() && self.session.asks_for_server(self.line.input.filled());
+        let asks = self.server.is_none() && self.session.asks_for_server(self.socket.input.filled());
         if asks && !self.is_linked(cx)? {
             return Ok(());
         }
@@ -378,14 +392,14 @@ impl Client {
                 }
                 return Ok(());
             }
-            self.line.whole = 0;
+            self.socket.whole = 0;
             if step != Step::Link {
                 self.unsure = None;
             }
             match step {
                 Step::More => return Ok(()),
                 Step::Whole(n) => {
-                    self.line.whole = n;
+                    self.socket.whole = n;
                     return Ok(());
                 }
                 // Looked at again when the server has spoken.
@@ -412,26 +426,26 @@ impl Client {
             None => return self.wait().map(|()| false),
         }
         if self.waiting.is_some() {
-            self.line.input.park();
+            self.socket.input.park();
         }
         Ok(self.waiting.is_none())
     }
 
     fn wait(&mut self) -> Result<(), End> {
-        let hold = &self.reactor.config.hold;
+        let hold = &self.ctx.config.hold;
         if self.pool.counts().2 >= hold.clients_max {
             self.refuse("53300", "too many clients wait for a connection to a server");
             return Ok(());
         }
-        let said = self.line.input.filled().len();
-        let Some(held) = Held::take(&self.reactor.threads, said, hold.bytes_max) else {
+        let said = self.socket.input.filled().len();
+        let Some(held) = HeldBytes::take(&self.ctx.pooler.global, said, hold.bytes_max) else {
             self.refuse(
                 "53200",
                 "the statements that wait for a connection to a server take too much memory",
             );
             return Ok(());
         };
-        self.line.input.park();
+        self.socket.input.park();
         let waiter = self.pool.wait(&self.control);
         waiter.held.replace(Some(held));
         self.waiting = Some(waiter);
@@ -446,11 +460,11 @@ impl Client {
     }
 
     fn feed(&mut self, cx: &mut Context<'_>) -> Result<(Step, io::Result<()>), End> {
-        let reactor = self.reactor.clone();
-        let mut out = reactor.out.borrow_mut();
+        let ctx = self.ctx.clone();
+        let mut out = ctx.out.borrow_mut();
         out.clear();
-        let mut shelf = reactor.shelf.borrow_mut();
-        let came_in = self.line.input.filled();
+        let mut shelf = ctx.shelf.borrow_mut();
+        let came_in = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
         let taken = self.session.front(&mut shelf, backend, came_in, &mut out);
         if let Some(statement) = self.session.take_administration() {
@@ -459,13 +473,13 @@ impl Client {
         let sent = match self.server.as_mut() {
             Some(server) => {
                 self.fresh &= out.to_server.is_empty() && out.to_client.is_empty();
-                server.line.send(cx, &out.to_server, came_in)
+                server.socket.send(cx, &out.to_server, came_in)
             }
             None => Ok(()),
         };
-        self.line.input.consume(taken.bytes);
+        self.socket.input.consume(taken.bytes);
         self.pool.totals.add(Count::Received, taken.bytes as u64);
-        self.line.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
         Ok((taken.step, sent))
     }
 }

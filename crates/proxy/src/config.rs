@@ -1,5 +1,22 @@
 //! The configuration of a proxy: TOML, unknown keys refused.
 
+pub(crate) mod auth;
+pub(crate) mod auth_query;
+pub(crate) mod client_tls;
+pub(crate) mod database;
+pub mod file_mode;
+pub(crate) mod forced_user;
+pub mod hba;
+pub(crate) mod live;
+mod peers;
+pub mod pgbouncer;
+pub(crate) mod pool;
+pub(crate) mod server_tls;
+pub(crate) mod servers;
+pub(crate) mod target;
+pub(crate) mod timeouts;
+pub(crate) mod unix_socket;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,27 +24,18 @@ use std::time::Duration;
 use api::host_config::ConfigError as FileError;
 use serde::Deserialize;
 
-use crate::client_tls::{ClientTls, Verify};
-use crate::hba;
-use crate::limits::{self, Database, UserLimits};
-use crate::network::Network;
-use crate::over_rds::{self, Rds};
-use crate::peering::{self, Peer};
-use crate::pgbouncer;
-use crate::strict;
-use crate::threads::THREADS_MAX;
-use crate::timeouts;
-use crate::unix_door::UnixSocket;
-use crate::{forced, lookup, stream};
-
-mod auth;
-mod location;
-mod pool;
-mod server_tls;
-
-pub use auth::{Auth, AuthKind, userlist};
-pub use pool::{Hold, Late, PoolMode, PoolRules};
-pub use server_tls::{ServerTls, SslMode};
+use self::auth::Auth;
+use self::client_tls::{ClientTls, Verify};
+use self::database::{Database, UserLimits};
+use self::peers::Peer;
+use self::pool::{Hold, PoolRules};
+use self::server_tls::ServerTls;
+use self::servers::Rds;
+use self::unix_socket::UnixSocket;
+use crate::base::mailbox::THREADS_MAX;
+use crate::net::cidr::Network;
+use crate::net::stream;
+use crate::net::tls_policy::TlsPolicy;
 
 /// The largest configuration file.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -82,7 +90,7 @@ pub struct Config {
     /// Clients at a time.
     #[serde(default = "clients_max")]
     pub clients_max: usize,
-    /// Threads that serve clients; 0: as `threads::fitting` says.
+    /// Threads that serve clients; 0: one for every two cores.
     #[serde(default)]
     pub threads: usize,
     /// The shutdown mode that SIGTERM selects.
@@ -111,7 +119,7 @@ pub struct Config {
     pub auth: Auth,
     /// Rules of who may come in and how; the first that fits counts. Without any, `auth.method` is for all.
     #[serde(default)]
-    pub hba: Vec<hba::Line>,
+    pub hba: Vec<hba::RuleEntry>,
     /// Maps for those rules.
     #[serde(default, rename = "ident")]
     pub idents: Vec<hba::ident::Entry>,
@@ -135,7 +143,7 @@ pub struct Config {
     pub metrics: Option<Metrics>,
     /// Limits of databases and users that have none of their own.
     #[serde(default)]
-    pub limits: limits::Limits,
+    pub limits: database::Limits,
     /// Databases with names or limits of their own.
     #[serde(default, rename = "database")]
     pub databases: Vec<Database>,
@@ -170,7 +178,7 @@ pub struct Admin {
 
 impl Default for Admin {
     fn default() -> Admin {
-        Admin { users: Vec::new(), stats_users: Vec::new(), pause_timeout: crate::admin::PAUSE_LIMIT }
+        Admin { users: Vec::new(), stats_users: Vec::new(), pause_timeout: PAUSE_LIMIT }
     }
 }
 
@@ -237,7 +245,7 @@ pub struct FixedServer {
 ///
 /// # Errors
 /// What is no time.
-pub fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+pub(crate) fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     let seconds = f64::deserialize(from)?;
     let duration = Duration::try_from_secs_f64(seconds).map_err(serde::de::Error::custom)?;
     Ok((!duration.is_zero()).then_some(duration))
@@ -247,7 +255,7 @@ pub fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Durat
 ///
 /// # Errors
 /// What is no such time.
-pub fn needed_seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+pub(crate) fn needed_seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     seconds(from)?.ok_or_else(|| serde::de::Error::custom("it must be more than 0"))
 }
 
@@ -284,7 +292,7 @@ impl Config {
         } else {
             Config::parse(&text_file::read_at_most(path, FILE_BYTES_MAX).map_err(unreadable)?, path)?
         };
-        forced::check_file(&config, &File::open(path).map_err(unreadable)?).map_err(wrong)?;
+        forced_user::check_file(&config, &File::open(path).map_err(unreadable)?).map_err(wrong)?;
         Ok(Config { path: Some(path.to_owned()), ..config })
     }
 
@@ -313,7 +321,7 @@ impl Config {
                 required: false,
                 client_ca: None,
                 verify: Verify::default(),
-                policy: crate::tls_policy::TlsPolicy::default(),
+                policy: TlsPolicy::default(),
             }),
             (None, None) => None,
             _ => return Err(wrong("proxy.cert and proxy.key belong together")),
@@ -357,7 +365,7 @@ impl Config {
             timeouts: timeouts::Common::default(),
             admin: Admin::default(),
             metrics: None,
-            limits: limits::Limits::default(),
+            limits: database::Limits::default(),
             databases: Vec::new(),
             users: Vec::new(),
         };
@@ -383,17 +391,17 @@ impl Config {
             api::host_config::check_address(address)
                 .map_err(|why| format!("{key} = \"{address}\": {why}"))?;
         }
-        self.check_doors()?;
+        self.check_listeners()?;
         self.server_tls.check(self)?;
-        peering::check(self.peer_id, &self.peers)?;
-        lookup::check(self)?;
-        forced::check(self)?;
-        over_rds::check(self)?;
-        strict::check(self)?;
-        limits::check(self)
+        peers::check(self.peer_id, &self.peers)?;
+        auth_query::check(self)?;
+        forced_user::check(self)?;
+        servers::check_rds(self)?;
+        servers::check_strict_reads(self)?;
+        database::check(self)
     }
 
-    fn check_doors(&self) -> Result<(), String> {
+    fn check_listeners(&self) -> Result<(), String> {
         for listener in &self.listeners {
             match (listener.proxy_protocol, listener.balancers.is_empty()) {
                 (true, true) => {
@@ -425,4 +433,16 @@ impl Config {
             ident_file: self.auth.ident_file.as_ref(),
         }
     }
+}
+
+/// What the console is called, as a database.
+pub(crate) const CONSOLE_NAMES: [&str; 2] = ["tanist", "pgbouncer"];
+
+/// How long PAUSE and WAIT_CLOSE wait unless the configuration says otherwise.
+pub(crate) const PAUSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Whether a database of that name is the console.
+#[must_use]
+pub(crate) fn is_console(database: &[u8]) -> bool {
+    CONSOLE_NAMES.iter().any(|name| name.as_bytes() == database)
 }

@@ -1,77 +1,68 @@
-//! The front door: PostgreSQL's clients on one side, whoever leads on the other.
+//! A connection pooler for PostgreSQL that follows failovers.
 //!
-//! It learns who leads from the agents, which tell it; it asks nobody. What a
-//! client may do, and what becomes of it when a server is lost, `route` decides;
-//! here are sockets, TLS, logins, queues.
+//! [`run`] starts a proxy from a [`Config`]. The agents push the cluster's topology to it. The `route` crate decides
+//! what a session may do and what happens when its server is lost; this crate does the I/O.
+//!
+//! # Layers
+//!
+//! Each layer imports only those above it in this table.
+//!
+//! | layer | job | main types |
+//! |---|---|---|
+//! | `base` | job queues, counters, orders to a client's task | `Mailboxes`, `Totals`, `Control` |
+//! | `net` | sockets, buffers, certificates, cancel keys | `Stream`, `BufferedSocket`, `Origin` |
+//! | `config` | the configuration file, HBA rules, the PgBouncer import | [`Config`], `LiveConfig` |
+//! | `topology` | where the servers are | `Follower`, `Routing` |
+//! | `server` | connecting and logging in to a server | `Dialer`, `Connection` |
+//! | `pool` | pools, their queues and limits | `PoolContext`, `Pool`, `PooledServer` |
+//! | `auth` | authenticating clients | `Authenticator` |
+//! | `client` | a client from its login to its end | `ClientContext`, `Login`, `Client` |
+//! | `reactor` | one thread: its parts and its event loop | `Reactor` |
+//! | `reload` | applying a changed configuration | |
+//! | `admin` | the console and the metrics | `Command` |
+//! | `listener` | accepting connections | `Acceptor` |
+//! | `runtime` | startup, threads, signals | [`run`] |
+//!
+//! # Data flow
+//!
+//! The first thread accepts a connection and gives it to the thread with the fewest clients, where it stays. An
+//! `Acceptor` reads the startup message, a `Login` authenticates the client and selects its `Pool`, and a `Client` task
+//! takes over. For each transaction the task borrows a `PooledServer`, relays bytes in both directions and returns it.
+//!
+//! The `Follower` merges the agents' reports. Each `Reactor` derives its `Routing` from them, and on a change tells
+//! its pools to drop connections and its clients to leave servers that are no longer eligible.
+//!
+//! Threads share only `GlobalPools`, `GlobalClients` and the `Follower`. Everything else crosses threads as a job.
 #![forbid(unsafe_code)]
 
-pub mod accept;
 pub mod admin;
-pub mod after;
-pub mod age;
-pub mod auth;
-pub mod balance;
-pub mod balancer;
-pub mod cancel;
-pub mod cancel_key;
-pub mod certificate;
-pub mod client;
-pub mod client_tls;
-pub mod cluster_hba;
+mod auth;
+mod base;
+mod client;
 pub mod config;
-pub mod connect_query;
-pub mod control;
-pub mod facts;
-pub mod file_mode;
-pub mod follow;
-pub mod forced;
-pub mod fresh;
-pub mod gates;
-pub mod hand_over;
-pub mod hba;
-pub mod idle;
-pub mod leases;
-pub mod limits;
-pub mod line;
-pub mod links;
-pub mod live;
-mod liveness;
-pub mod login;
-pub mod logins;
-pub mod lookup;
-pub mod metrics;
-pub mod network;
-pub mod origin;
-pub mod over_rds;
-pub mod patience;
-pub mod peering;
-pub mod pgbouncer;
-pub mod pool;
-pub mod presence;
-pub mod reactor;
-pub mod replication;
-pub mod reserve;
-pub mod retry;
-pub mod routing;
-pub mod run;
-pub mod secrets;
-pub mod server;
-pub mod settle;
-pub mod share;
-pub mod signals;
-pub mod stream;
-pub mod strict;
-pub mod target;
-pub mod threads;
-pub mod timeouts;
-pub mod tls_policy;
-mod trouble;
-pub mod unix_door;
-pub mod verifiers;
-pub mod waiter;
-pub mod warm;
-pub mod welcomes;
+mod listener;
+mod net;
+mod pool;
+mod reactor;
+mod reload;
+mod runtime;
+mod server;
+mod topology;
 
-pub use config::{Config, ConfigError};
+pub use base::RunError;
+pub use config::{Config, ConfigError, file_mode, hba, pgbouncer};
+pub use net::cancel_key::Owner as CancelKeyOwner;
+pub use net::certificate::verify::{ClientVerifier, Roots, ServerVerifier};
 pub use route::merge;
-pub use run::run;
+pub use runtime::run;
+pub use runtime::signals::DRAIN_LIMIT;
+
+/// The subscription to a cluster's agents.
+pub mod follow {
+    pub use crate::topology::subscription::Follower;
+}
+
+/// The configuration of a cluster member's own proxy.
+pub mod live {
+    pub use crate::reload::member;
+}

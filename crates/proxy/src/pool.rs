@@ -5,8 +5,27 @@
 //! (`share`). Connections that lead to a server which does not lead any more are
 //! closed and not given out.
 
+pub(crate) mod access;
+pub(crate) mod backoff;
+mod balance;
+pub(crate) mod context;
 mod database_locks;
+pub(crate) mod gates;
+pub(crate) mod global;
+pub(crate) mod idle;
+mod lifetime;
+mod limits;
 mod login_check;
+pub(crate) mod open;
+pub(crate) mod outage;
+pub(crate) mod parameter_cache;
+pub(crate) mod pooled;
+mod reserve;
+pub(crate) mod shared;
+mod transfer;
+pub(crate) mod wait_timeout;
+pub(crate) mod waiter;
+mod warm;
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -17,33 +36,31 @@ use std::time::{Duration, Instant};
 
 use route::Session;
 
-use crate::age::Age;
-use crate::balance::Use;
+use self::backoff::Backoff;
+use self::balance::LoadGuard;
+use self::context::PoolContext;
+use self::database_locks::LockWatch;
+use self::idle::Idle;
+use self::pooled::{PoolSlot, PooledServer};
+use self::shared::SharedPool;
+use self::waiter::{WaitGuard, Waiter};
+use self::warm::Warm;
+use crate::base::control::{Control, Order};
+use crate::base::stats::{Totals, micros};
 use crate::config::Config;
-use crate::connect_query;
-use crate::control::{Control, Order};
-use crate::facts::{Totals, micros};
-use crate::idle::Idle;
-use crate::login;
-use crate::reactor::Reactor;
-use crate::reserve::Reserve;
-use crate::retry::Retries;
-use crate::routing::{Target, Wants, is_same};
-use crate::secrets::Proof;
-use crate::server::{Place, Server};
-use crate::share::Share;
-use crate::timeouts::Timeouts;
-use crate::trouble;
-use crate::waiter::{Leaves, Refusal, Waiter};
-use crate::warm::Warm;
-use database_locks::LockWatch;
+use crate::config::database::{Reserve, Retention};
+use crate::config::target::Target;
+use crate::config::timeouts::Timeouts;
+use crate::server::credential::ServerCredential;
+use crate::server::{Refusal, connect_query};
+use crate::topology::routing::{RouteRequest, is_same};
 
 /// Longest that DISCARD ALL may take.
-const WASH_LIMIT: Duration = Duration::from_secs(5);
+const RESET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whose connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Key {
+pub struct PoolKey {
     /// Database.
     pub database: String,
     /// User.
@@ -55,16 +72,16 @@ pub struct Key {
 /// One pool.
 pub struct Pool {
     /// Whose.
-    pub key: Key,
+    pub key: PoolKey,
     /// Where they lead.
-    pub wants: Cell<Wants>,
+    pub wants: Cell<RouteRequest>,
     /// The database's name at its servers.
     pub dbname: RefCell<String>,
     /// What it has in common with the same pool on other threads.
-    pub share: Arc<Share>,
+    pub share: Arc<SharedPool>,
     /// What was done here.
     pub totals: Totals,
-    reactor: Weak<Reactor>,
+    ctx: Weak<PoolContext>,
     pub(crate) idle: Idle,
     pub(crate) waiters: RefCell<VecDeque<Rc<Waiter>>>,
     /// Connections that exist or are being opened.
@@ -82,34 +99,34 @@ pub struct Pool {
     /// When it was last looked whether it must make room for other pools.
     pub(crate) yielded: Cell<Instant>,
     /// How old its connections may become, and how few they may be.
-    pub age: Cell<Age>,
+    pub age: Cell<Retention>,
     /// Connections on top of its size, for those who have waited for long.
     pub reserve: Cell<Reserve>,
     /// What its clients may take.
     pub timeouts: Cell<Timeouts>,
     /// Addresses that have just refused it.
-    pub retries: Retries,
+    pub backoff: Backoff,
     /// How to log in to a server as this user.
-    pub credential: RefCell<Option<Proof>>,
+    pub credential: RefCell<Option<ServerCredential>>,
 }
 
 impl Pool {
     /// An empty one.
     #[must_use]
-    pub fn new(reactor: &Rc<Reactor>, key: Key) -> Rc<Pool> {
-        let config: &Config = &reactor.config;
-        let place = config.database(&key.database);
-        let dbname = place.dbname(&key.database).to_string();
-        let share = reactor.threads.share(&key, config.pool_size(&key.database, &key.user));
-        let idle = Idle::new(share.clone(), reactor.index);
+    pub fn new(ctx: &Rc<PoolContext>, key: PoolKey) -> Rc<Pool> {
+        let config: &Config = &ctx.config;
+        let entry = config.database(&key.database);
+        let dbname = entry.dbname(&key.database).to_string();
+        let share = ctx.global.share(&key, config.pool_size(&key.database, &key.user));
+        let idle = Idle::new(share.clone(), ctx.index);
         Rc::new(Pool {
-            strict: Cell::new(place.is_strict(config)),
-            wants: Cell::new(config.wants(&key.database, key.target)),
+            strict: Cell::new(entry.is_strict(config)),
+            wants: Cell::new(RouteRequest::of(config, &key.database, key.target)),
             key,
             dbname: RefCell::new(dbname),
             share,
             totals: Totals::default(),
-            reactor: Rc::downgrade(reactor),
+            ctx: Rc::downgrade(ctx),
             idle,
             waiters: RefCell::default(),
             total: Cell::new(0),
@@ -122,15 +139,15 @@ impl Pool {
             age: Cell::default(),
             reserve: Cell::default(),
             timeouts: Cell::default(),
-            retries: Retries::default(),
+            backoff: Backoff::default(),
             credential: RefCell::default(),
         })
     }
 
-    /// The reactor that it belongs to, unless that is gone.
+    /// The context that it belongs to, unless that is gone.
     #[must_use]
-    pub fn owner(&self) -> Option<Rc<Reactor>> {
-        self.reactor.upgrade()
+    pub fn context(&self) -> Option<Rc<PoolContext>> {
+        self.ctx.upgrade()
     }
 
     /// Connections that exist, that are idle, and clients that wait.
@@ -153,23 +170,23 @@ impl Pool {
     }
 
     /// A connection, if one is there for whoever comes now.
-    pub fn try_get(&self, session: Option<&Session>) -> Option<Box<Server>> {
+    pub fn try_get(&self, session: Option<&Session>) -> Option<Box<PooledServer>> {
         if !self.waiters.borrow().is_empty() {
             return None;
         }
         self.take_idle(session)
     }
 
-    fn take_idle(&self, session: Option<&Session>) -> Option<Box<Server>> {
-        let reactor = self.reactor.upgrade()?;
-        let routing = reactor.routing.borrow();
+    fn take_idle(&self, session: Option<&Session>) -> Option<Box<PooledServer>> {
+        let ctx = self.ctx.upgrade()?;
+        let routing = ctx.routing.borrow();
         if routing.holds(self.wants.get()) || self.paused.get() {
             return None;
         }
         let choose = routing.candidates(self.wants.get()).len() > 1;
         loop {
             let mut server = match session {
-                _ if choose => self.idle.least(&reactor.loads),
+                _ if choose => self.idle.least(&ctx.loads),
                 Some(session) => self.idle.best_for(session),
                 None => self.idle.pop(),
             }?;
@@ -180,9 +197,9 @@ impl Pool {
                 server.led = routing
                     .primary_for(self.wants.get())
                     .is_some_and(|primary| is_same(primary, &server.address));
-                server.in_use = Some(Use::of(&server.load));
+                server.in_use = Some(LoadGuard::of(&server.load));
                 if choose {
-                    reactor.loads.took(&server.load);
+                    ctx.loads.took(&server.load);
                 }
                 return Some(server);
             }
@@ -201,14 +218,14 @@ impl Pool {
     ///
     /// # Errors
     /// Why there is none.
-    pub async fn get(self: &Rc<Pool>) -> Result<Box<Server>, Refusal> {
+    pub async fn get(self: &Rc<Pool>) -> Result<Box<PooledServer>, Refusal> {
         if let Some(server) = self.try_get(None) {
             return Ok(server);
         }
         let control = Rc::new(Control::default());
         let waiter = self.wait(&control);
         // Whoever stops waiting must not be given a connection that nobody takes.
-        let _leaves = Leaves(&waiter);
+        let _leaves = WaitGuard(&waiter);
         std::future::poll_fn(|cx| {
             control.wakes(cx.waker());
             let _ = control.take(Order::Look);
@@ -218,15 +235,15 @@ impl Pool {
     }
 
     /// Gives a connection back. It goes to the next in the queue, or rests.
-    pub fn give_back(self: &Rc<Pool>, mut server: Box<Server>) {
-        let Some(reactor) = self.reactor.upgrade() else { return };
+    pub fn give_back(self: &Rc<Pool>, mut server: Box<PooledServer>) {
+        let Some(ctx) = self.ctx.upgrade() else { return };
         let admitted = {
-            let routing = reactor.routing.borrow();
+            let routing = ctx.routing.borrow();
             routing.admits(self.wants.get(), &server.address)
         };
         server.in_use = None;
-        let old = self.age.get().is_old(server.opened, reactor.now.get());
-        server.facts.client.set(0);
+        let old = self.age.get().is_old(server.opened, ctx.now.get());
+        server.info.client.set(0);
         let too_many = self.share.taken() > self.most();
         let unwanted = self.is_unwanted(&server) || self.paused.get() || too_many || self.is_shed(&server);
         if !server.backend.clean || !admitted || old || unwanted {
@@ -234,32 +251,32 @@ impl Pool {
             return;
         }
         if self.share.access.claim() {
-            return self.check_on(reactor, server);
+            return self.check_on(ctx, server);
         }
-        if reactor.must_yield(self) {
+        if ctx.must_yield(self) {
             drop(server);
-            return reactor.threads.post_others(reactor.index, |reactor| reactor.pump_all());
+            return ctx.global.threads.post_others(ctx.index, |ctx| ctx.pump_all());
         }
-        if let Some(thread) = self.share.next_elsewhere(reactor.index, || self.oldest(&reactor)) {
-            return self.hand_over(&reactor, server, thread);
+        if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
+            return self.hand_over(&ctx, server, thread);
         }
         if self.has_waiters() {
             self.idle.push(server);
             return self.pump();
         }
-        server.used = reactor.now.get();
+        server.used = ctx.now.get();
         self.rest(server);
     }
 
     /// A connection rests until somebody needs it; none does where an administrator has stopped the pool.
-    pub(crate) fn rest(&self, server: Box<Server>) {
+    pub(crate) fn rest(&self, server: Box<PooledServer>) {
         if !self.paused.get() {
             self.idle.push(server);
         }
     }
 
     /// Takes one that rests.
-    pub(crate) fn pop_idle(&self) -> Option<Box<Server>> {
+    pub(crate) fn pop_idle(&self) -> Option<Box<PooledServer>> {
         self.idle.pop()
     }
 
@@ -269,20 +286,22 @@ impl Pool {
     }
 
     /// Since when the first waits, in microseconds since the start.
-    pub(crate) fn oldest(&self, reactor: &Reactor) -> Option<u64> {
+    pub(crate) fn oldest(&self, ctx: &PoolContext) -> Option<u64> {
         let waiters = self.waiters.borrow();
         let first = waiters.iter().find(|w| !w.gone.get())?;
-        Some(micros(first.since.saturating_duration_since(reactor.threads.started)))
+        Some(micros(first.since.saturating_duration_since(ctx.global.started)))
     }
 
     /// Gives a connection back that one client had for all its life: what only it could know goes.
-    pub async fn wash(self: Rc<Pool>, mut server: Box<Server>) {
-        let Some(reactor) = self.owner() else { return };
-        let washed = async {
-            server.wash().await?;
-            connect_query::run(&reactor.config, &mut server).await.map_err(|r| io::Error::other(r.message))
+    pub async fn reset(self: Rc<Pool>, mut server: Box<PooledServer>) {
+        let Some(ctx) = self.context() else { return };
+        let reset = async {
+            server.reset().await?;
+            connect_query::run(&ctx.config, &self.key.database, &mut server)
+                .await
+                .map_err(|r| io::Error::other(r.message))
         };
-        match tokio::time::timeout(WASH_LIMIT, washed).await {
+        match tokio::time::timeout(RESET_TIMEOUT, reset).await {
             Ok(Ok(())) => self.give_back(server),
             Ok(Err(why)) => tracing::debug!(%why, "could not clean a connection"),
             Err(_) => tracing::debug!("cleaning a connection took too long"),
@@ -296,11 +315,11 @@ impl Pool {
 
     /// Serves the queue; unless it `asks` other threads, what is missing is opened at once.
     pub(crate) fn serve(self: &Rc<Pool>, asks: bool) {
-        let Some(reactor) = self.reactor.upgrade() else { return };
+        let Some(ctx) = self.ctx.upgrade() else { return };
         loop {
             self.drop_gone();
             if self.waiters.borrow().is_empty() {
-                return self.tell_others(&reactor, false);
+                return self.tell_others(&ctx, false);
             }
             let Some(server) = self.take_idle(None) else { break };
             let first = self.waiters.borrow_mut().pop_front();
@@ -310,11 +329,11 @@ impl Pool {
             }
         }
         // One that is there is sooner here than one that is to be opened.
-        let asks = asks && self.share.idle_elsewhere(reactor.index);
+        let asks = asks && self.share.idle_elsewhere(ctx.index);
         if !asks {
-            self.open_missing(&reactor);
+            self.open_missing(&ctx);
         }
-        self.tell_others(&reactor, asks);
+        self.tell_others(&ctx, asks);
     }
 
     /// Those who have left go from the head of the queue; the rest of it, which may be long, is swept on the tick.
@@ -330,84 +349,84 @@ impl Pool {
         self.waiters.borrow_mut().retain(|w| !w.gone.get());
     }
 
-    fn open_missing(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+    fn open_missing(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         loop {
             let full = self.share.taken() >= self.most();
             let missing = !full && self.wanting() > self.opening.get();
-            if !missing || !self.open_one(reactor) {
+            if !missing || !self.open_one(ctx) {
                 return;
             }
         }
     }
 
     /// Begins to open one connection more, if that may be now.
-    pub(crate) fn open_one(self: &Rc<Pool>, reactor: &Rc<Reactor>) -> bool {
-        if self.paused.get() || !reactor.may_log_in() {
+    pub(crate) fn open_one(self: &Rc<Pool>, ctx: &Rc<PoolContext>) -> bool {
+        if self.paused.get() || !ctx.may_log_in() {
             return false;
         }
         let least = {
-            let routing = reactor.routing.borrow();
+            let routing = ctx.routing.borrow();
             if routing.holds(self.wants.get()) {
                 return false;
             }
             let (now, under_way) = (Instant::now(), self.opening.get());
             let candidates = routing.candidates(self.wants.get()).iter();
-            reactor.loads.least(candidates.filter(|a| self.retries.may_try(a, now, under_way)))
+            ctx.loads.least(candidates.filter(|a| self.backoff.may_try(a, now, under_way)))
         };
         // When the pause of the last of them is over, it is looked again.
         let Some((address, load)) = least else { return false };
-        let Some(place) = reactor.take_place(self) else { return false };
-        reactor.loads.took(&load);
-        self.open(reactor, &address, Place::of(self, &address, place));
+        let Some(slot) = ctx.take_slot(self) else { return false };
+        ctx.loads.took(&load);
+        self.open(ctx, &address, PoolSlot::of(self, &address, slot));
         true
     }
 
-    pub(crate) fn open(self: &Rc<Pool>, reactor: &Rc<Reactor>, address: &Rc<str>, place: Place) {
+    pub(crate) fn open(self: &Rc<Pool>, ctx: &Rc<PoolContext>, address: &Rc<str>, slot: PoolSlot) {
         self.opening.set(self.opening.get() + 1);
-        let (login, opening) = (reactor.log_in(), Use::login(&reactor.loads.of(address)));
-        let (pool, reactor, address) = (self.clone(), reactor.clone(), address.clone());
+        let (login, opening) = (ctx.log_in(), LoadGuard::login(&ctx.loads.of(address)));
+        let (pool, ctx, address) = (self.clone(), ctx.clone(), address.clone());
         tokio::task::spawn_local(async move {
             let begun = Instant::now();
             let opened = tokio::select! {
-                opened = login::open(&reactor, &pool, address.clone(), place) => opened,
-                refusal = pool.given_up(&reactor, &address) => Err(refusal),
+                opened = open::open(&ctx, &pool, address.clone(), slot) => opened,
+                refusal = pool.given_up(&ctx, &address) => Err(refusal),
             };
             drop((login, opening));
             pool.opening.set(pool.opening.get() - 1);
             let pause = match opened {
                 Ok(server) => {
-                    pool.retries.succeeded(&address);
-                    trouble::connected(&reactor, &address);
+                    pool.backoff.succeeded(&address);
+                    outage::connected(&ctx, &address);
                     pool.opened(server);
                     None
                 }
                 Err(refusal) => {
                     tracing::debug!(database = %pool.key.database, why = %refusal.message, "no connection to a server");
                     if !refusal.ends || refusal.is_connection_failure() {
-                        reactor.missed(&address);
-                        trouble::failed(&reactor, &pool, &address, begun, &refusal);
+                        (ctx.on_login_failure)(&address);
+                        outage::failed(&ctx, &pool, &address, begun, &refusal);
                     }
                     // The waiting clients may have been routed elsewhere meanwhile.
-                    if refusal.ends && reactor.routing.borrow().admits(pool.wants.get(), &address) {
+                    if refusal.ends && ctx.routing.borrow().admits(pool.wants.get(), &address) {
                         pool.login_refused(&refusal);
                     }
-                    Some(pool.retries.failed(&address, begun, Instant::now()))
+                    Some(pool.backoff.failed(&address, begun, Instant::now()))
                 }
             };
             // A new connection has read the catalogs, and a pool without connections cannot read them.
             if pause.is_none() || pool.share.taken() == 0 {
                 pool.share.access.finish(Instant::now());
             }
-            reactor.pump_all();
+            ctx.pump_all();
             if let Some(pause) = pause {
                 tokio::time::sleep(pause).await;
-                reactor.pump_soon();
+                ctx.pump_soon();
             }
         });
     }
 
-    pub(crate) fn opened(self: &Rc<Pool>, server: Box<Server>) {
-        self.share.welcomes.opened(&server.backend.reported);
+    pub(crate) fn opened(self: &Rc<Pool>, server: Box<PooledServer>) {
+        self.share.parameters.opened(&server.backend.reported);
         if self.is_retired(&server) {
             return;
         }
@@ -417,36 +436,36 @@ impl Pool {
     }
 
     /// A place for a connection to `address` that is for one client only, if there is room; an idle one makes room.
-    pub(crate) fn take_place(self: &Rc<Pool>, address: &Rc<str>) -> Option<Place> {
-        let reactor = self.reactor.upgrade()?;
+    pub(crate) fn take_slot(self: &Rc<Pool>, address: &Rc<str>) -> Option<PoolSlot> {
+        let ctx = self.ctx.upgrade()?;
         if self.paused.get() {
             return None;
         }
         if self.share.taken() >= self.share.size() && !self.close_oldest() {
             let key = self.key.clone();
-            reactor.threads.post_others(reactor.index, move |reactor| {
-                let _ = reactor.pool_there(&key).map(|pool| pool.close_oldest());
+            ctx.global.threads.post_others(ctx.index, move |ctx| {
+                let _ = ctx.pool_there(&key).map(|pool| pool.close_oldest());
             });
         }
-        reactor.take_place(self).map(|place| Place::of(self, address, place))
+        ctx.take_slot(self).map(|slot| PoolSlot::of(self, address, slot))
     }
 
     /// There is one connection more, or it is about to be opened, to a server at `address`.
-    pub(crate) fn place_taken(&self, address: &Rc<str>) {
+    pub(crate) fn slot_taken(&self, address: &Rc<str>) {
         self.total.set(self.total.get() + 1);
         self.share.spread.taken(address);
     }
 
     /// A connection is gone, or went to another thread.
-    pub(crate) fn place_free(&self, address: &Rc<str>) {
+    pub(crate) fn slot_freed(&self, address: &Rc<str>) {
         self.total.set(self.total.get() - 1);
         self.share.spread.free(address);
-        let Some(reactor) = self.reactor.upgrade() else { return };
-        reactor.threads.emptied.notify_waiters();
-        reactor.pump_soon();
-        if let Some(thread) = self.share.next_elsewhere(reactor.index, || self.oldest(&reactor)) {
+        let Some(ctx) = self.ctx.upgrade() else { return };
+        ctx.global.emptied.notify_waiters();
+        ctx.pump_soon();
+        if let Some(thread) = self.share.next_elsewhere(ctx.index, || self.oldest(&ctx)) {
             let key = self.key.clone();
-            reactor.threads.post(thread, move |reactor| reactor.pool(&key).pump());
+            ctx.global.threads.post(thread, move |ctx| ctx.pool(&key).pump());
         }
     }
 
@@ -464,5 +483,18 @@ impl Pool {
     pub fn close_idle(&self) {
         self.warm.close();
         drop(self.idle.take());
+    }
+}
+
+impl Pool {
+    /// The pool of the same user and database for another kind of work.
+    #[must_use]
+    pub fn sibling(self: &Rc<Pool>, ctx: &Rc<PoolContext>, target: Target) -> Rc<Pool> {
+        if self.key.target == target {
+            return self.clone();
+        }
+        let other = ctx.pool(&PoolKey { target, ..self.key.clone() });
+        other.credential.borrow_mut().clone_from(&self.credential.borrow());
+        other
     }
 }

@@ -1,59 +1,47 @@
-//! The configuration that counts now, and what follows when another comes.
-//!
-//! It is read everywhere and on every path, and changes a few times in the life of a
-//! process, by RELOAD, SIGHUP or SET. So each one lives as long as the process, nobody counts who
-//! reads it, and how many there may be has a limit.
+//! Reloads the configuration, passwords and certificates, on RELOAD, SIGHUP or a change of the cluster's settings.
 //!
 //! ```text
-//!   file ▶ read and checked ▶ what only a start can change is kept ▶ pools, servers, timeouts follow
+//!   file ▶ read and checked ▶ settings that need a restart are kept ▶ pools, servers and timeouts follow
 //! ```
-
-use std::cell::Cell;
-use std::fmt::Debug;
-use std::ops::Deref;
-use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use crate::config::{AuthKind, Config};
-use crate::reactor::Reactor;
-use crate::routing::Wants;
 
 pub mod member;
 
-/// Configurations that one process may have, one after the other: each is kept, a few kB.
-pub const CONFIGS_MAX: usize = 10_000;
+use std::fmt::Debug;
+use std::rc::Rc;
 
-static CONFIGS: AtomicUsize = AtomicUsize::new(0);
+use crate::auth::secrets::SharedSecrets;
+use crate::client::tls::TlsTerminator;
+use crate::config::Config;
+use crate::config::auth::AuthKind;
+use crate::config::live::keep;
+use crate::reactor::Reactor;
+use crate::server::tls::Connector;
 
-/// One thread's view of it.
-#[derive(Debug)]
-pub struct Live(Cell<&'static Config>);
-
-impl Deref for Live {
-    type Target = Config;
-
-    fn deref(&self) -> &Config {
-        self.0.get()
-    }
-}
-
-impl Live {
-    /// The first.
-    #[must_use]
-    pub fn new(config: Config) -> Live {
-        Live(Cell::new(Box::leak(Box::new(config))))
-    }
-}
-
-/// Keeps a configuration for the rest of the process.
+/// Reads the configuration, passwords and certificates anew: all of them, or, if one can't be used, none. As a
+/// signal may ask, too.
 ///
 /// # Errors
-/// There have been too many.
-pub fn keep(config: Config) -> Result<&'static Config, String> {
-    if CONFIGS.fetch_add(1, Ordering::Relaxed) >= CONFIGS_MAX {
-        return Err(format!("its configuration has changed {CONFIGS_MAX} times: restart the proxy"));
-    }
-    Ok(Box::leak(Box::new(config)))
+/// What can't be used.
+pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
+    apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD was refused, nothing has changed"))
+}
+
+fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {
+    let config = read_again(&reactor.config)?;
+    let common = SharedSecrets::load(&config)?;
+    let tls = config.tls.as_ref().map(TlsTerminator::load).transpose().map_err(|e| e.to_string())?;
+    let connector = Connector::load(&config.server_tls)?;
+    let config = keep(config)?;
+    let here = move |reactor: &Rc<Reactor>| {
+        let secrets = reactor.auth.secrets.borrow().with(config.auth.kind, common.clone());
+        *reactor.auth.secrets.borrow_mut() = Rc::new(secrets);
+        reactor.client_tls.borrow_mut().clone_from(&tls);
+        reactor.pooler.set_fixed_tls(connector.clone());
+        reactor.reconfigure(config);
+    };
+    here(reactor);
+    reactor.threads.post_others(reactor.pooler.index, here);
+    Ok(())
 }
 
 /// Reads the file anew. What only a start can change stays as it was, and is named in the log.
@@ -97,42 +85,5 @@ fn keep_old<T: Clone + Debug>(name: &'static str, old: &T, new: &mut T, stays: &
     if format!("{old:?}") != format!("{new:?}") {
         stays.push(name);
         new.clone_from(old);
-    }
-}
-
-impl Reactor {
-    /// From now on this counts. Connections that lead elsewhere now are closed as soon as they are free.
-    pub fn reconfigure(self: &Rc<Reactor>, new: &'static Config) {
-        let old = self.config.0.replace(new);
-        for pool in self.pools() {
-            let (database, user) = (&pool.key.database, &pool.key.user);
-            let entry = new.database(database);
-            pool.share.set_size(new.pool_size(database, user));
-            pool.timeouts.set(new.timeouts(database, user));
-            pool.wants.set(Wants { lag_ms_max: entry.lag_ms_max(new), ..pool.wants.get() });
-            pool.strict.set(entry.is_strict(new));
-            pool.reserve.set(new.reserve(database, user));
-            pool.age.set(new.age(database));
-            let dbname = entry.dbname(database).to_string();
-            let other_query = old.connect_query(database) != new.connect_query(database);
-            if pool.dbname.replace(dbname.clone()) != dbname || other_query {
-                self.close_when_free(|server| Rc::ptr_eq(&server.pool, &pool));
-            }
-        }
-        if let Some(follower) = self.threads.follower() {
-            follower.leases().want(new.needs_leases());
-        }
-        if new.cluster.is_none() {
-            self.reroute_fixed();
-        } else if let Some(merged) = self.merged() {
-            self.follow(&merged);
-        }
-        self.pump_all();
-    }
-
-    /// Connections to servers that are closed as soon as nobody uses them.
-    pub fn close_when_free(&self, which: impl Fn(&crate::facts::ServerFacts) -> bool) {
-        self.servers().iter().filter(|server| which(server)).for_each(|server| server.close_needed.set(true));
-        self.pools().iter().for_each(|pool| pool.close_unwanted());
     }
 }

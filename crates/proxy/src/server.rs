@@ -1,4 +1,11 @@
-//! One connection to a server, in its pool or lent to a client.
+//! Connections to PostgreSQL servers: dialling, TLS, login, and the queries that the proxy runs itself.
+
+pub(crate) mod connect_query;
+pub(crate) mod credential;
+pub(crate) mod dialer;
+pub(crate) mod login;
+pub(crate) mod rds_iam;
+pub(crate) mod tls;
 
 use std::io;
 use std::rc::Rc;
@@ -10,13 +17,8 @@ use route::{Backend, Settings};
 use tokio::time::timeout;
 use wire::frame::Header;
 
-use crate::balance::{Load, Use};
-use crate::facts::ServerFacts;
-use crate::line::Line;
-use crate::liveness::CHECK_INTERVAL;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::share;
+use crate::net::buffered::BufferedSocket;
+use crate::net::liveness::CHECK_INTERVAL;
 
 /// A client's good-bye.
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
@@ -27,17 +29,42 @@ const TIMELINE: &str = "SELECT CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN
 /// What a server says against a query of ours.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct Refused {
+pub struct QueryError {
     /// SQLSTATE.
     pub code: String,
     /// In its words.
     pub message: String,
 }
 
-/// One connection.
-pub struct Server {
+/// Why there is no connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// SQLSTATE.
+    pub code: String,
+    /// One sentence.
+    pub message: String,
+    /// The client must go: it could never be served.
+    pub ends: bool,
+}
+
+impl Refusal {
+    /// Whether the network or TLS failed, as opposed to the server rejecting the login.
+    #[must_use]
+    pub fn is_connection_failure(&self) -> bool {
+        self.code == "08006"
+    }
+
+    /// One after which the client may try again.
+    #[must_use]
+    pub fn for_now(code: &str, message: impl Into<String>) -> Refusal {
+        Refusal { code: code.to_string(), message: message.into(), ends: false }
+    }
+}
+
+/// A connection that has logged in.
+pub struct Connection {
     /// Its socket.
-    pub line: Line,
+    pub socket: BufferedSocket,
     /// What is known of it.
     pub backend: Backend,
     /// Where it leads, `host:port`.
@@ -48,111 +75,31 @@ pub struct Server {
     pub key: (u32, Vec<u8>),
     /// When it was opened.
     pub opened: Instant,
-    /// When it was last given back.
-    pub used: Instant,
-    /// A cancel for it is under way: until that is over nobody else may get it.
-    pub cancels: Rc<std::cell::Cell<u32>>,
-    /// What is told of it.
-    pub facts: Rc<ServerFacts>,
-    /// What its server has to do.
-    pub load: Rc<Load>,
-    /// Counts it there while somebody has it.
-    pub in_use: Option<Use>,
-    /// Its server was the leader when it was last given to somebody.
-    pub led: bool,
-    /// So much of the WAL its server has replayed at least; 0 if nobody has asked.
-    pub replayed: u64,
-    /// Counts it in its pool, for as long as it lives.
-    pub place: Place,
 }
 
-impl Server {
-    /// One that nobody has, on the thread of `reactor` from now on. It was opened at `opened`.
+impl Connection {
+    /// Wraps a socket whose login ended at `opened`.
     #[must_use]
     pub fn new(
-        reactor: &Rc<Reactor>,
-        line: Line,
+        socket: BufferedSocket,
         backend: Backend,
         address: Rc<str>,
         key: (u32, Vec<u8>),
         opened: Instant,
-        place: Place,
-    ) -> Box<Server> {
-        let facts = reactor.register(&place.pool, address.clone(), line.stream(), key.0);
-        // In one place from its login to its end: it changes hands twice for each transaction.
-        Box::new(Server {
-            is_local: line.stream().is_local(),
-            load: reactor.loads.of(&address),
-            cancels: facts.cancels.clone(),
-            used: reactor.now.get(),
-            in_use: None,
-            led: false,
-            replayed: 0,
-            line,
-            backend,
-            address,
-            key,
-            opened,
-            facts,
-            place,
-        })
-    }
-}
-
-/// A place among the connections of a pool; free again when it is dropped.
-pub struct Place {
-    /// Whose.
-    pub pool: Rc<Pool>,
-    address: Rc<str>,
-    /// The place that all threads count; nothing once the connection went to another.
-    pub(crate) shared: Option<share::Place>,
-    counts: bool,
-}
-
-impl Place {
-    /// One in `pool`, for a connection to `address`.
-    #[must_use]
-    pub fn of(pool: &Rc<Pool>, address: &Rc<str>, shared: share::Place) -> Place {
-        let mut place = Place::beside(pool, address);
-        place.count(shared);
-        place
+    ) -> Connection {
+        Connection { is_local: socket.stream().is_local(), socket, backend, address, key, opened }
     }
 
-    /// One on top of the pool's size, for now.
-    #[must_use]
-    pub fn beside(pool: &Rc<Pool>, address: &Rc<str>) -> Place {
-        Place { pool: pool.clone(), address: address.clone(), shared: None, counts: false }
-    }
-
-    /// It counts from now on.
-    pub fn count(&mut self, shared: share::Place) {
-        self.shared = Some(shared);
-        if !std::mem::replace(&mut self.counts, true) {
-            self.pool.place_taken(&self.address);
-        }
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.shared = None;
-        if self.counts {
-            self.pool.place_free(&self.address);
-        }
-    }
-}
-
-impl Server {
     /// Whether an idle one is still good: nothing has come but notices and settings, and it has not ended.
     /// Costs nothing while nothing came.
     pub fn is_alive(&mut self) -> bool {
-        if self.line.is_quiet() {
+        if self.socket.is_quiet() {
             return true;
         }
         let mut cx = Context::from_waker(Waker::noop());
         loop {
-            match self.line.poll_fill(&mut cx) {
-                Poll::Pending => return self.line.input.filled().is_empty(),
+            match self.socket.poll_fill(&mut cx) {
+                Poll::Pending => return self.socket.input.filled().is_empty(),
                 Poll::Ready(Ok(0) | Err(_)) => return false,
                 Poll::Ready(Ok(_)) => {
                     if !self.takes_idle_words() {
@@ -167,7 +114,7 @@ impl Server {
     #[cold]
     fn takes_idle_words(&mut self) -> bool {
         loop {
-            let there = self.line.input.filled();
+            let there = self.socket.input.filled();
             let Ok(header) = Header::read(there) else { return false };
             let Some((header, body)) = header.and_then(|h| Some((h, h.body(there)?))) else { return true };
             match header.tag {
@@ -180,20 +127,20 @@ impl Server {
                 _ => return false,
             }
             let bytes = wire::frame::HEADER_BYTES + body.len();
-            self.line.input.consume(bytes);
+            self.socket.input.consume(bytes);
         }
     }
 
     /// Sets it up for a client with these settings, or leaves it as it was.
     ///
     /// # Errors
-    /// As `ask`.
+    /// As `query`.
     pub async fn set_up(&mut self, settings: &Arc<Settings>) -> io::Result<()> {
         if self.backend.settings != *settings || self.backend.has_residue() {
             let base = self.backend.base.as_deref();
             let first = route::settings::before_encoding(settings, base, false);
             for query in first.into_iter().chain([route::settings::replace(settings, base, false)]) {
-                self.ask(&String::from_utf8_lossy(&query)).await?;
+                self.query(&String::from_utf8_lossy(&query)).await?;
             }
             self.backend.settings = settings.clone();
         }
@@ -205,9 +152,9 @@ impl Server {
     /// # Errors
     /// What the socket says.
     pub async fn timeline(&mut self) -> io::Result<Option<u32>> {
-        let rows = match self.ask(TIMELINE).await {
+        let rows = match self.query(TIMELINE).await {
             Ok(rows) => rows,
-            Err(why) if why.get_ref().is_some_and(|e| e.is::<Refused>()) => {
+            Err(why) if why.get_ref().is_some_and(|e| e.is::<QueryError>()) => {
                 tracing::debug!(%why, "a server does not tell its timeline");
                 let standby = self.backend.on_standby();
                 return Ok((!standby).then_some(0));
@@ -221,30 +168,31 @@ impl Server {
     /// Takes everything out of it that a client may have left, also what nobody can see from outside.
     ///
     /// # Errors
-    /// As `ask`.
-    pub async fn wash(&mut self) -> io::Result<()> {
-        self.ask("DISCARD ALL").await?;
+    /// As `query`.
+    pub async fn reset(&mut self) -> io::Result<()> {
+        self.query("DISCARD ALL").await?;
         self.backend.discarded();
         Ok(())
     }
 
     /// Lets it finish what its client asked for before it said good-bye, and closes it; nobody takes the answers.
-    pub async fn finish(mut self) {
+    pub async fn finish(&mut self) {
         let mut said = false;
-        let mut poll = |line: &mut Line, cx: &mut Context<'_>| {
-            let told = if std::mem::replace(&mut said, true) { Ok(()) } else { line.say(cx, TERMINATE) };
-            let drained = line.poll_drain(cx);
+        let mut poll = |socket: &mut BufferedSocket, cx: &mut Context<'_>| {
+            let told =
+                if std::mem::replace(&mut said, true) { Ok(()) } else { socket.send_bytes(cx, TERMINATE) };
+            let drained = socket.poll_drain(cx);
             if told.is_err() || matches!(drained, Poll::Ready(Err(_))) {
                 return Poll::Ready(());
             }
-            while let Ok(1..) = ready!(line.poll_fill(cx)) {
-                let bytes = line.input.filled().len();
-                line.input.consume(bytes);
+            while let Ok(1..) = ready!(socket.poll_fill(cx)) {
+                let bytes = socket.input.filled().len();
+                socket.input.consume(bytes);
             }
             Poll::Ready(())
         };
-        while !self.line.stream().is_dead() {
-            if timeout(CHECK_INTERVAL, std::future::poll_fn(|cx| poll(&mut self.line, cx))).await.is_ok() {
+        while !self.socket.stream().is_dead() {
+            if timeout(CHECK_INTERVAL, std::future::poll_fn(|cx| poll(&mut self.socket, cx))).await.is_ok() {
                 return;
             }
         }
@@ -253,26 +201,26 @@ impl Server {
     /// Runs one of our own queries and gives its rows; nobody else may use the connection meanwhile.
     ///
     /// # Errors
-    /// What the socket says; in it `Refused`, if the server gave an error.
-    pub async fn ask(&mut self, text: &str) -> io::Result<Vec<Vec<Option<String>>>> {
+    /// What the socket says; in it `QueryError`, if the server gave an error.
+    pub async fn query(&mut self, text: &str) -> io::Result<Vec<Vec<Option<String>>>> {
         let mut bytes = Vec::new();
         wire::front::query(&mut bytes, text.as_bytes());
-        self.line.tell(&bytes).await?;
+        self.socket.write_all(&bytes).await?;
         self.rows().await
     }
 
     /// The rows of what was asked, up to the end of the answer.
     ///
     /// # Errors
-    /// As `ask`.
+    /// As `query`.
     pub async fn rows(&mut self) -> io::Result<Vec<Vec<Option<String>>>> {
         const ROW_BYTES_MAX: u64 = 1 << 20;
         let mut rows = Vec::new();
         let mut error = None;
         loop {
-            let (tag, body) = match timeout(CHECK_INTERVAL, self.line.message(ROW_BYTES_MAX)).await {
+            let (tag, body) = match timeout(CHECK_INTERVAL, self.socket.message(ROW_BYTES_MAX)).await {
                 Ok(message) => message?,
-                Err(_) if self.line.stream().is_dead() => return Err(io::ErrorKind::TimedOut.into()),
+                Err(_) if self.socket.stream().is_dead() => return Err(io::ErrorKind::TimedOut.into()),
                 Err(_) => continue,
             };
             match tag {
@@ -283,8 +231,10 @@ impl Server {
                 wire::back::ERROR => {
                     let field =
                         |key| wire::back::field(&body, key).map(String::from_utf8_lossy).unwrap_or_default();
-                    error =
-                        Some(Refused { code: field(b'C').into_owned(), message: field(b'M').into_owned() });
+                    error = Some(QueryError {
+                        code: field(b'C').into_owned(),
+                        message: field(b'M').into_owned(),
+                    });
                     if wire::back::is_fatal(&body) {
                         break;
                     }
@@ -296,7 +246,7 @@ impl Server {
                 }
                 // Its own commit did not wait for the standbys.
                 wire::back::NOTICE if wire::back::field(&body, b'R') == Some(b"SyncRepWaitForLSN") => {
-                    error = Some(Refused {
+                    error = Some(QueryError {
                         code: "57014".to_string(),
                         message: "the wait was cut short".to_string(),
                     });

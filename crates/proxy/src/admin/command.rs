@@ -1,9 +1,9 @@
 //! The words of the console: what PgBouncer takes, and ours.
 
-use crate::gates::Stop;
 use wire::back::Words;
 
 use super::set;
+use crate::pool::gates::ShutdownMode;
 
 /// What can be looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +117,7 @@ pub enum Command {
     /// Read passwords and certificates anew.
     Reload,
     /// Shut down in this mode.
-    Shutdown(Stop),
+    Shutdown(ShutdownMode),
 }
 
 /// Why a command is not done: SQLSTATE, words and a hint.
@@ -204,12 +204,12 @@ pub fn read(text: &str) -> Result<Command, Refused> {
             }
         },
         ("reload", []) => Ok(Command::Reload),
-        ("shutdown", []) => Ok(Command::Shutdown(Stop::Now)),
+        ("shutdown", []) => Ok(Command::Shutdown(ShutdownMode::Now)),
         ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_clients") => {
-            Ok(Command::Shutdown(Stop::WithLastClient))
+            Ok(Command::Shutdown(ShutdownMode::WithLastClient))
         }
         ("shutdown", [how]) if how.eq_ignore_ascii_case("wait_for_servers") => {
-            Ok(Command::Shutdown(Stop::WithLastServer))
+            Ok(Command::Shutdown(ShutdownMode::WithLastServer))
         }
         ("suspend", []) => {
             Err(Refused::new("0A000", "SUSPEND is not done here: PAUSE stops work between transactions"))
@@ -307,9 +307,9 @@ mod tests {
             ("kill shop", Command::Kill("shop".to_string())),
             ("KILL_CLIENT 17", Command::KillClient(17)),
             ("reload", Command::Reload),
-            ("shutdown", Command::Shutdown(Stop::Now)),
-            ("shutdown wait_for_servers", Command::Shutdown(Stop::WithLastServer)),
-            ("SHUTDOWN Wait_For_Clients;", Command::Shutdown(Stop::WithLastClient)),
+            ("shutdown", Command::Shutdown(ShutdownMode::Now)),
+            ("shutdown wait_for_servers", Command::Shutdown(ShutdownMode::WithLastServer)),
+            ("SHUTDOWN Wait_For_Clients;", Command::Shutdown(ShutdownMode::WithLastClient)),
         ] {
             assert_eq!(read(text), Ok(command), "{text}");
         }

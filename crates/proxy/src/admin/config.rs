@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use super::set::is_changeable;
 use super::table::{Column, Kind, Row};
-use crate::client_tls::Verify;
-use crate::config::{AuthKind, Config, PoolMode, PoolRules};
-use crate::hba::Method;
+use crate::base::stats::STATS_PERIOD;
+use crate::config::auth::AuthKind;
+use crate::config::auth_query::DEFAULT_AUTH_QUERY;
+use crate::config::client_tls::Verify;
+use crate::config::hba::Method;
+use crate::config::pool::{Hold, PoolMode, PoolRules};
+use crate::config::{Config, PAUSE_LIMIT};
 
 /// Its columns.
 pub const COLUMNS: [Column; 4] =
@@ -54,9 +58,9 @@ type Setting = (&'static str, String, String);
 
 fn theirs(config: &Config) -> Vec<Setting> {
     let rules = PoolRules::default();
-    let hold = crate::config::Hold::default();
+    let hold = Hold::default();
     let (hosts, port) = listens(&config.listen);
-    let query = config.auth.query.clone().unwrap_or_else(|| crate::lookup::QUERY.to_string());
+    let query = config.auth.query.clone().unwrap_or_else(|| DEFAULT_AUTH_QUERY.to_string());
     vec![
         ("listen_addr", hosts, "127.0.0.1".to_string()),
         ("listen_port", port, "6432".to_string()),
@@ -66,7 +70,7 @@ fn theirs(config: &Config) -> Vec<Setting> {
         ("auth_ident_file", file(config.auth.ident_file.as_deref()), String::new()),
         ("auth_user", config.auth.query_user.clone().unwrap_or_default(), String::new()),
         ("auth_dbname", config.auth.query_database.clone().unwrap_or_default(), String::new()),
-        ("auth_query", query, crate::lookup::QUERY.to_string()),
+        ("auth_query", query, DEFAULT_AUTH_QUERY.to_string()),
         ("unix_socket_dir", file(config.unix_socket.as_ref().map(|u| u.dir.as_path())), String::new()),
         ("peer_id", config.peer_id.to_string(), "0".to_string()),
         ("admin_users", config.admin.users.join(","), String::new()),
@@ -101,13 +105,13 @@ fn theirs(config: &Config) -> Vec<Setting> {
         ("server_tls_ca_file", file(config.server_tls.ca.as_deref()), String::new()),
         ("server_tls_cert_file", file(config.server_tls.cert.as_deref()), String::new()),
         ("server_tls_key_file", file(config.server_tls.key.as_deref()), String::new()),
-        ("stats_period", crate::reactor::STATS_PERIOD.as_secs().to_string(), "60".to_string()),
+        ("stats_period", STATS_PERIOD.as_secs().to_string(), "60".to_string()),
     ]
 }
 
 fn ours(config: &Config) -> Vec<Setting> {
     let rules = PoolRules::default();
-    let hold = crate::config::Hold::default();
+    let hold = Hold::default();
     let agents = config.cluster.as_ref().map(|c| c.agents.join(",")).unwrap_or_default();
     let servers: Vec<&str> = config.servers.iter().map(|s| s.address.as_str()).collect();
     let metrics = config.metrics.as_ref().map(|m| m.listen.clone()).unwrap_or_default();
@@ -126,7 +130,7 @@ fn ours(config: &Config) -> Vec<Setting> {
         ),
         ("pool.lag_ms_max", config.pool.lag_ms_max.to_string(), rules.lag_ms_max.to_string()),
         ("pool.read_consistency", config.pool.read_consistency.word().to_string(), "relaxed".to_string()),
-        ("admin.pause_timeout_s", pause(config.admin.pause_timeout), pause(super::PAUSE_LIMIT)),
+        ("admin.pause_timeout_s", pause(config.admin.pause_timeout), pause(PAUSE_LIMIT)),
         ("metrics.listen", metrics, String::new()),
     ]
 }

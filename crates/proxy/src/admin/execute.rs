@@ -1,31 +1,31 @@
-//! What the console changes: who stands still, who is ended, what is read anew.
+//! Executes the console commands that change something, such as PAUSE, KILL, RELOAD and SET.
 
 use std::rc::Rc;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
+use super::ConsoleRole;
 use super::command::{Command, Refused, Show};
 use super::show::pin_words;
-use super::{Interrupt, May};
-use crate::client_tls::FrontTls;
-use crate::control::{Control, Order};
-use crate::gates::Stop;
-use crate::live::{keep, read_again};
-use crate::login::tls::{self, Connector};
+use crate::base::control::Order;
+use crate::client::context::ClientEntry;
+use crate::config::is_console;
+use crate::config::live::keep;
 use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::secrets::Common;
+use crate::pool::pooled::ServerInfo;
+use crate::reactor::shutdown::shutdown;
+use crate::reactor::{Interrupt, Reactor};
+use crate::reload::reload;
+use crate::server::tls::Connector;
 
 /// Clients that an error names.
 const NAMED_MAX: usize = 5;
-/// Longest that clients may take to leave once the proxy ends.
-const LEAVE_LIMIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Whether a user may give this command.
 ///
 /// # Errors
 /// 42501 if not.
-pub fn allowed(may: May, command: &Command) -> Result<(), Refused> {
+pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), Refused> {
     let looks = match command {
         // The texts of statements may tell more than figures do.
         Command::Show(show) => *show != Show::Prepared,
@@ -42,7 +42,7 @@ pub fn allowed(may: May, command: &Command) -> Result<(), Refused> {
         | Command::Set(..)
         | Command::Shutdown(_) => false,
     };
-    if looks || may == May::All {
+    if looks || may == ConsoleRole::All {
         return Ok(());
     }
     Err(Refused::new("42501", "admin access needed: this user is in admin.stats_users only"))
@@ -76,12 +76,12 @@ pub async fn run(
         Command::Resume(database) => resume(reactor, database.as_deref()).await.map(|()| "RESUME"),
         Command::Disable(database) => {
             exists(reactor, Some(database))?;
-            reactor.threads.gates.set_disabled(database, true);
+            reactor.pooler.global.gates.set_disabled(database, true);
             Ok("DISABLE")
         }
         Command::Enable(database) => {
             exists(reactor, Some(database))?;
-            reactor.threads.gates.set_disabled(database, false);
+            reactor.pooler.global.gates.set_disabled(database, false);
             Ok("ENABLE")
         }
         Command::Kill(database) => kill(reactor, database).await.map(|()| "KILL"),
@@ -91,7 +91,8 @@ pub async fn run(
             wait_close(reactor, database.as_deref(), interrupt).await.map(|()| "WAIT_CLOSE")
         }
         Command::Reload => {
-            reload(reactor)?;
+            let message = "RELOAD failed, see logs for additional details: nothing was changed";
+            reload(reactor).map_err(|detail| Refused { detail, ..Refused::new("F0000", message) })?;
             wait_until_applied(reactor).await;
             Ok("RELOAD")
         }
@@ -117,7 +118,7 @@ async fn wait_until_applied(reactor: &Reactor) {
 
 fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
     let Some(name) = database else { return Ok(()) };
-    if super::is_console(name.as_bytes()) {
+    if is_console(name.as_bytes()) {
         return Err(Refused::new("22023", format!("'{name}' is the console itself")));
     }
     if reactor.config.has_database(name) {
@@ -128,31 +129,27 @@ fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
 
 /// The pools of a database, or all.
 fn pools(reactor: &Reactor, database: Option<&str>) -> Vec<Rc<Pool>> {
-    let all = reactor.pools().into_iter();
+    let all = reactor.pooler.pools().into_iter();
     all.filter(|p| database.is_none_or(|name| p.key.database == name)).collect()
 }
 
 /// Pools of all threads stand still or go on, as the gates say; clients that stood still look again.
 async fn apply(reactor: &Reactor) {
     let here = |reactor: &Rc<Reactor>| {
-        for pool in reactor.pools() {
-            pool.paused.set(reactor.threads.gates.is_paused(&pool.key.database));
+        for pool in reactor.pooler.pools() {
+            pool.paused.set(reactor.pooler.global.gates.is_paused(&pool.key.database));
         }
-        controls(reactor, |_| true).iter().for_each(|control| control.give(Order::Look));
-        reactor.pump_all();
+        reactor.frontend.order(Order::Look, |_| true);
+        reactor.pooler.pump_all();
     };
     reactor.threads.ask(here).await;
-}
-
-fn controls(reactor: &Reactor, which: impl Fn(&crate::reactor::Listed) -> bool) -> Vec<Rc<Control>> {
-    reactor.clients.borrow().values().filter(|c| which(c)).map(|c| c.control.clone()).collect()
 }
 
 /// No new transaction begins, and it is over when no connection to a server is left.
 /// What does not come to rest in time goes on as if nothing had been said.
 async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interrupt) -> Result<(), Refused> {
     exists(reactor, database)?;
-    let gates = &reactor.threads.gates;
+    let gates = &reactor.pooler.global.gates;
     if gates.all_paused() {
         return Err(Refused::new("55000", "already suspended/paused"));
     }
@@ -182,36 +179,36 @@ async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interr
 
 /// Pauses or resumes all databases for a signal. Unlike PAUSE, it neither waits nor times out.
 pub async fn set_paused(reactor: &Reactor, paused: bool) {
-    if !reactor.threads.gates.set_all_paused(paused) {
+    if !reactor.pooler.global.gates.set_all_paused(paused) {
         return;
     }
     tracing::info!("{} all databases on a signal", if paused { "pausing" } else { "resuming" });
     apply(reactor).await;
     if paused {
-        reactor.threads.post_all(|reactor| reactor.pools().iter().for_each(|pool| pool.close_idle()));
+        reactor.threads.post_all(|reactor| reactor.pooler.pools().iter().for_each(|pool| pool.close_idle()));
     }
 }
 
 /// Why waiting ended in vain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Vain {
+enum WaitError {
     Late,
     Cancelled,
 }
 
-impl Vain {
+impl WaitError {
     fn code(self) -> &'static str {
         match self {
-            Vain::Late => "55006",
-            Vain::Cancelled => "57014",
+            WaitError::Late => "55006",
+            WaitError::Cancelled => "57014",
         }
     }
 
     fn words(self, reactor: &Reactor) -> String {
         let seconds = reactor.config.admin.pause_timeout.as_secs_f64();
         match self {
-            Vain::Late => format!("connections to servers were still in use after {seconds} s"),
-            Vain::Cancelled => "canceling statement due to user request".to_string(),
+            WaitError::Late => format!("connections to servers were still in use after {seconds} s"),
+            WaitError::Cancelled => "canceling statement due to user request".to_string(),
         }
     }
 }
@@ -221,10 +218,10 @@ async fn wait_until(
     reactor: &Rc<Reactor>,
     interrupt: &Interrupt,
     holds: impl Fn(&Rc<Reactor>) -> bool + Clone + Send + 'static,
-) -> Result<(), Vain> {
+) -> Result<(), WaitError> {
     let end = Instant::now() + reactor.config.admin.pause_timeout;
     loop {
-        let changed = reactor.threads.emptied.notified();
+        let changed = reactor.pooler.global.emptied.notified();
         let answers = reactor.threads.ask(holds.clone()).await;
         // A thread that does not answer in time may hold anything.
         if answers.len() == reactor.threads.count() && answers.into_iter().all(|holds| holds) {
@@ -232,8 +229,8 @@ async fn wait_until(
         }
         tokio::select! {
             () = changed => {}
-            () = interrupt.notified() => return Err(Vain::Cancelled),
-            () = sleep_until(end) => return Err(Vain::Late),
+            () = interrupt.notified() => return Err(WaitError::Cancelled),
+            () = sleep_until(end) => return Err(WaitError::Late),
         }
     }
 }
@@ -248,29 +245,28 @@ async fn holders(reactor: &Reactor, database: Option<&str>) -> String {
 }
 
 fn holders_here(reactor: &Reactor, database: Option<&str>) -> Vec<String> {
-    let clients = reactor.clients.borrow();
-    let ours = |c: &&crate::reactor::Listed| {
-        c.facts.server.get() != 0 && database.is_none_or(|name| c.key.database == name)
-    };
-    let words = |c: &crate::reactor::Listed| {
-        let pins = pin_words(c.facts.pins.get());
+    let clients = reactor.frontend.clients.borrow();
+    let ours =
+        |c: &&ClientEntry| c.info.server.get() != 0 && database.is_none_or(|name| c.key.database == name);
+    let words = |c: &ClientEntry| {
+        let pins = pin_words(c.info.pins.get());
         let why = if pins.is_empty() { "is in a transaction or a session".to_string() } else { pins };
-        let address = super::sockets::host(c.facts.addresses.0);
-        format!("client {} ({}@{} from {address}) {why}", c.facts.id, c.key.user, c.key.database)
+        let address = super::sockets::host(c.info.addresses.0);
+        format!("client {} ({}@{} from {address}) {why}", c.info.id, c.key.user, c.key.database)
     };
     clients.values().filter(ours).map(words).collect()
 }
 
 async fn open_gate(reactor: &Reactor, database: Option<&str>) {
     match database {
-        None => drop(reactor.threads.gates.set_all_paused(false)),
-        Some(name) => reactor.threads.gates.resume(name),
+        None => drop(reactor.pooler.global.gates.set_all_paused(false)),
+        Some(name) => reactor.pooler.global.gates.resume(name),
     }
     apply(reactor).await;
 }
 
 async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
-    let gates = &reactor.threads.gates;
+    let gates = &reactor.pooler.global.gates;
     match database {
         None if !gates.all_paused() => {
             return Err(Refused::new("55000", "pooler is not paused/suspended"));
@@ -288,11 +284,11 @@ async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused
 /// Ends all clients of a database; whoever comes waits until RESUME.
 async fn kill(reactor: &Reactor, database: &str) -> Result<(), Refused> {
     exists(reactor, Some(database))?;
-    reactor.threads.gates.pause(database);
+    reactor.pooler.global.gates.pause(database);
     apply(reactor).await;
     let name = database.to_string();
     let here = move |reactor: &Rc<Reactor>| {
-        controls(reactor, |c| c.key.database == name).iter().for_each(|control| control.give(Order::End));
+        reactor.frontend.order(Order::End, |c| c.key.database == name);
         pools(reactor, Some(&name)).iter().for_each(|pool| pool.close_idle());
     };
     reactor.threads.ask(here).await;
@@ -301,7 +297,7 @@ async fn kill(reactor: &Reactor, database: &str) -> Result<(), Refused> {
 
 async fn kill_client(reactor: &Reactor, id: u32) -> Result<(), Refused> {
     let here = move |reactor: &Rc<Reactor>| {
-        let control = reactor.clients.borrow().get(&id).map(|c| c.control.clone());
+        let control = reactor.frontend.clients.borrow().get(&id).map(|c| c.control.clone());
         control.map(|control| control.give(Order::End)).is_some()
     };
     if reactor.threads.ask(here).await.contains(&true) {
@@ -316,7 +312,7 @@ async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), Refu
     let name = database.map(str::to_string);
     let here = move |reactor: &Rc<Reactor>| {
         let name = name.as_deref();
-        let servers = reactor.servers().into_iter();
+        let servers = reactor.pooler.servers().into_iter();
         let ours = servers.filter(|s| name.is_none_or(|name| s.key().database == name));
         ours.for_each(|s| s.close_needed.set(true));
         pools(reactor, name).iter().for_each(|pool| pool.close_idle());
@@ -333,10 +329,10 @@ async fn wait_close(
     exists(reactor, database)?;
     let name = database.map(str::to_string);
     let closed = move |reactor: &Rc<Reactor>| {
-        let old = |s: &Rc<crate::facts::ServerFacts>| {
+        let old = |s: &Rc<ServerInfo>| {
             s.close_needed.get() && name.as_ref().is_none_or(|name| s.key().database == *name)
         };
-        !reactor.servers().iter().any(old)
+        !reactor.pooler.servers().iter().any(old)
     };
     match wait_until(reactor, interrupt, closed).await {
         Ok(()) => Ok(()),
@@ -354,86 +350,17 @@ fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), Refused> {
         return Ok(());
     }
     let connector = if config.server_tls == reactor.config.server_tls {
-        reactor.fixed_tls.borrow().clone()
+        reactor.pooler.dialer.fixed_tls.borrow().clone()
     } else {
         let loaded = config.server_tls.check(&config).and_then(|()| Connector::load(&config.server_tls));
         loaded.map_err(|why| Refused::new("22023", why))?
     };
     let config = keep(config).map_err(|why| Refused::new("53400", why))?;
     let here = move |reactor: &Rc<Reactor>| {
-        tls::replace(reactor, connector.clone());
+        reactor.pooler.set_fixed_tls(connector.clone());
         reactor.reconfigure(config);
     };
     here(reactor);
-    reactor.threads.post_others(reactor.index, here);
+    reactor.threads.post_others(reactor.pooler.index, here);
     Ok(())
-}
-
-/// Reads the configuration, passwords and certificates anew: all of them, or, if one can't be used, none. As a
-/// signal may ask, too.
-///
-/// # Errors
-/// F0000 with what can't be used.
-pub fn reload(reactor: &Rc<Reactor>) -> Result<(), Refused> {
-    let refused = |why: String| {
-        tracing::warn!(%why, "RELOAD was refused, nothing has changed");
-        Refused {
-            detail: why,
-            ..Refused::new("F0000", "RELOAD failed, see logs for additional details: nothing was changed")
-        }
-    };
-    let config = read_again(&reactor.config).map_err(refused)?;
-    let common = Common::load(&config).map_err(refused)?;
-    let tls = config.tls.as_ref().map(FrontTls::load).transpose().map_err(|e| refused(e.to_string()))?;
-    let connector = Connector::load(&config.server_tls).map_err(refused)?;
-    let config = keep(config).map_err(refused)?;
-    let here = move |reactor: &Rc<Reactor>| {
-        let secrets = reactor.secrets.borrow().with(config.auth.kind, common.clone());
-        *reactor.secrets.borrow_mut() = Rc::new(secrets);
-        reactor.client_tls.borrow_mut().clone_from(&tls);
-        tls::replace(reactor, connector.clone());
-        reactor.reconfigure(config);
-    };
-    here(reactor);
-    reactor.threads.post_others(reactor.index, here);
-    Ok(())
-}
-
-/// Stops accepting clients and begins a shutdown in this mode.
-pub fn shutdown(reactor: &Reactor, mode: Stop) {
-    let threads = &reactor.threads;
-    match mode {
-        Stop::WithLastClient => tracing::info!("shutting down: waiting for clients to disconnect"),
-        Stop::WithLastServer => {
-            tracing::info!("shutting down: waiting for server connections to be released")
-        }
-        Stop::No | Stop::Now => {}
-    }
-    threads.gates.set_stop(mode);
-    let here = move |reactor: &Rc<Reactor>| {
-        std::mem::take(&mut *reactor.doors.borrow_mut()).iter().for_each(tokio::task::AbortHandle::abort);
-        if mode == Stop::WithLastServer {
-            crate::signals::dismiss_clients(reactor);
-        }
-        if mode == Stop::Now {
-            // `Reactor::ended` is told by the console, once it has answered.
-            controls(reactor, |_| true).iter().for_each(|control| control.give(Order::End));
-        }
-    };
-    threads.post_all(here);
-}
-
-impl Reactor {
-    /// Waits until an administrator has ended it, and its clients have gone.
-    pub async fn ended(self: &Rc<Reactor>) {
-        self.threads.stops.notified().await;
-        let end = Instant::now() + LEAVE_LIMIT;
-        while self.threads.clients() > 0 {
-            let changed = self.threads.emptied.notified();
-            if timeout_at(end, changed).await.is_err() {
-                break;
-            }
-        }
-        tracing::info!("shutdown complete");
-    }
 }

@@ -22,17 +22,16 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::admin::show::{self, Held};
-use crate::admin::sockets::target;
-use crate::admin::stats;
-use crate::admin::tally::{self, Tally};
+use super::show::{self, ObjectCounts};
+use super::stats;
+use super::tally::{self, Tally};
+use crate::base::RunError;
+use crate::base::stats::{Count, Sample};
 use crate::config::Config;
-use crate::facts::{Count, Sample};
-use crate::pool::Key;
-use crate::reactor::Reactor;
-use crate::routing::{Target, Wants};
-use crate::run::RunError;
-use crate::threads::Threads;
+use crate::config::target::Target;
+use crate::pool::PoolKey;
+use crate::reactor::{Reactor, Threads};
+use crate::topology::routing::RouteRequest;
 
 /// Those who may ask at a time; whoever comes then is closed at once.
 const ASKING_MAX: usize = 16;
@@ -51,7 +50,7 @@ pub async fn serve(config: &Config, reactor: &Rc<Reactor>) -> Result<(), RunErro
     let listener = TcpListener::bind(&metrics.listen).await.map_err(failed)?;
     let asking = Rc::new(Cell::new(0));
     let reactor = reactor.clone();
-    let doors = reactor.clone();
+    let owner = reactor.clone();
     let task = tokio::task::spawn_local(async move {
         loop {
             let Ok((socket, _)) = listener.accept().await else {
@@ -75,7 +74,7 @@ pub async fn serve(config: &Config, reactor: &Rc<Reactor>) -> Result<(), RunErro
         }
     });
     // Closed with the others: the next proxy begins while this one drains.
-    doors.doors.borrow_mut().push(task.abort_handle());
+    owner.lifecycle.add_listener(task.abort_handle());
     Ok(())
 }
 
@@ -113,11 +112,11 @@ struct Sums {
 
 async fn sums(threads: &Threads) -> Sums {
     let here = |reactor: &Rc<Reactor>| Sums {
-        cancels: reactor.counters.cancels.get(),
-        logins_failed: reactor.counters.logins_failed.get(),
-        settled: std::array::from_fn(|i| reactor.counters.settled[i].get()),
-        lease_waits: reactor.strict.waits.get(),
-        busy: reactor.busy.get(),
+        cancels: reactor.frontend.counters.cancels.get(),
+        logins_failed: reactor.frontend.counters.logins_failed.get(),
+        settled: std::array::from_fn(|i| reactor.frontend.counters.settled[i].get()),
+        lease_waits: reactor.frontend.lease.waits.get(),
+        busy: reactor.frontend.busy.get(),
     };
     threads.ask(here).await.into_iter().fold(Sums::default(), |sum, one| Sums {
         cancels: sum.cancels + one.cancels,
@@ -131,25 +130,30 @@ async fn sums(threads: &Threads) -> Sums {
 /// The whole page.
 pub async fn text(reactor: &Rc<Reactor>) -> String {
     let threads = &reactor.threads;
-    let (sums, held) = (sums(threads).await, show::held(threads).await);
+    let (sums, object_counts) = (sums(threads).await, show::object_counts(threads).await);
     let (tallies, done) = (tally::by_key(threads).await, stats::by_database(threads).await);
     let mut page = Page::new("tanist_proxy_", Form::Text, &[]);
-    whole(&mut page, reactor, &sums, held);
+    whole(&mut page, reactor, &sums, object_counts);
     cluster(&mut page, reactor, &sums);
     pools(&mut page, &tallies);
     databases(&mut page, reactor, &tallies, &done);
     page.end()
 }
 
-fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, held: Held) {
+fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, object_counts: ObjectCounts) {
     page.family("build_info", "gauge", "Always 1; its labels say what runs.");
     page.value("build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     let started = reactor.started.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_secs();
     page.one("start_time_seconds", "gauge", "When it started, in Unix seconds.", started);
     page.one("clients_max", "gauge", "Clients that may be connected.", reactor.config.clients_max);
     page.one("threads", "gauge", "Threads that serve clients.", reactor.threads.count());
-    page.one("consoles", "gauge", "Administrators at the console.", held.consoles);
-    page.one("prepared_statements", "gauge", "Texts kept to be prepared where needed.", held.prepared);
+    page.one("consoles", "gauge", "Administrators at the console.", object_counts.consoles);
+    page.one(
+        "prepared_statements",
+        "gauge",
+        "Texts kept to be prepared where needed.",
+        object_counts.prepared,
+    );
     page.one("cancels_total", "counter", "Cancels that named a client.", sums.cancels);
     page.one("logins_failed_total", "counter", "Logins refused.", sums.logins_failed);
     page.family("commits_settled_total", "counter", "Commits whose answer was lost, by what became of them.");
@@ -159,26 +163,26 @@ fn whole(page: &mut Page, reactor: &Reactor, sums: &Sums, held: Held) {
 }
 
 fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
-    let routing = reactor.routing.borrow();
+    let routing = reactor.pooler.routing.borrow();
     page.one("term", "gauge", "The term that is followed; 0 without a cluster.", routing.term);
     page.one(
         "failovers_total",
         "counter",
         "Changes of the term since the start.",
-        reactor.counters.terms.get(),
+        reactor.frontend.counters.terms.get(),
     );
     page.one("has_primary", "gauge", "1 while somebody takes writes.", u8::from(routing.primary.is_some()));
     page.one("replicas", "gauge", "Replicas that may be read from.", routing.replicas().len());
     page.family("holding", "gauge", "1 while new transactions of this kind are held back.");
     let lag_ms_max = reactor.config.pool.lag_ms_max;
     for kind in [Target::Primary, Target::Replica, Target::Any] {
-        let holds = routing.holds(Wants::new(kind, lag_ms_max));
-        page.value("holding", &[("target", target(kind))], u8::from(holds));
+        let holds = routing.holds(RouteRequest::new(kind, lag_ms_max));
+        page.value("holding", &[("target", kind.name())], u8::from(holds));
     }
-    let held = reactor.threads.held.load(Ordering::Relaxed);
+    let held = reactor.pooler.global.held.load(Ordering::Relaxed);
     page.one("held_bytes", "gauge", "Bytes of statements that wait for a server.", held);
     if reactor.config.needs_leases() {
-        let valid = u8::from(reactor.strict.covers(routing.term));
+        let valid = u8::from(reactor.frontend.lease.covers(routing.term));
         page.one("lease_valid", "gauge", "1 while strict reads may be given.", valid);
         let waits = "Statements that waited for a lease.";
         page.one("lease_waits_total", "counter", waits, sums.lease_waits);
@@ -187,7 +191,7 @@ fn cluster(page: &mut Page, reactor: &Reactor, sums: &Sums) {
 }
 
 /// Figures of each pool: a database, a user, and what for.
-fn pools(page: &mut Page, all: &BTreeMap<Key, Tally>) {
+fn pools(page: &mut Page, all: &BTreeMap<PoolKey, Tally>) {
     let mut each = |name: &str, help: &str, of: &dyn Fn(&Tally) -> String| {
         page.family(name, "gauge", help);
         all.iter().for_each(|(key, tally)| page.value(name, &labels(key), of(tally)));
@@ -216,15 +220,15 @@ fn pools(page: &mut Page, all: &BTreeMap<Key, Tally>) {
     }
 }
 
-fn labels(key: &Key) -> [(&'static str, &str); 3] {
-    [("database", &key.database), ("user", &key.user), ("target", target(key.target))]
+fn labels(key: &PoolKey) -> [(&'static str, &str); 3] {
+    [("database", &key.database), ("user", &key.user), ("target", key.target.name())]
 }
 
 /// What was done in each database since the start.
 fn databases(
     page: &mut Page,
     reactor: &Reactor,
-    tallies: &BTreeMap<Key, Tally>,
+    tallies: &BTreeMap<PoolKey, Tally>,
     all: &BTreeMap<String, (Sample, Sample)>,
 ) {
     let plain = |what: Count| move |s: &Sample| s[what as usize].to_string();
@@ -247,7 +251,7 @@ fn databases(
     each("servers_closed_total", "Connections to servers that ended.", &plain(Count::Closed));
     page.family("database_disabled", "gauge", "1 while an administrator lets nobody in.");
     for name in show::database_names(reactor, tallies) {
-        let disabled = reactor.threads.gates.is_disabled(&name);
+        let disabled = reactor.pooler.global.gates.is_disabled(&name);
         page.value("database_disabled", &[("database", &name)], u8::from(disabled));
     }
 }

@@ -11,17 +11,17 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-
 use wire::back::{self, Transaction, Words};
 use wire::frame::{cstr, int16};
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::command::{Command, Refused, read};
 use super::table::{self, Formats};
-use super::{Interrupt, May, change, show};
-use crate::gates::Stop;
-use crate::line::Line;
-use crate::reactor::Reactor;
+use super::{ConsoleRole, execute, show};
+use crate::config::pgbouncer::settings;
+use crate::net::buffered::BufferedSocket;
+use crate::pool::gates::ShutdownMode;
+use crate::reactor::{Interrupt, Reactor};
 
 /// Longest message of an administrator.
 const MESSAGE_BYTES_MAX: u64 = 64 << 10;
@@ -33,10 +33,10 @@ const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// Longest that an administrator may take to take an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
-struct Talk<'a> {
+struct ConsoleSession<'a> {
     reactor: &'a Rc<Reactor>,
     interrupt: &'a Interrupt,
-    may: May,
+    may: ConsoleRole,
     statements: BTreeMap<Vec<u8>, Command>,
     portals: BTreeMap<Vec<u8>, (Command, Formats)>,
     /// Messages are dropped until Sync.
@@ -45,8 +45,13 @@ struct Talk<'a> {
 }
 
 /// Serves a console until it leaves, or until the proxy ends.
-pub async fn talk(reactor: &Rc<Reactor>, line: &mut Line, may: May, interrupt: &Interrupt) {
-    let mut talk = Talk {
+pub async fn run(
+    reactor: &Rc<Reactor>,
+    socket: &mut BufferedSocket,
+    may: ConsoleRole,
+    interrupt: &Interrupt,
+) {
+    let mut session = ConsoleSession {
         reactor,
         interrupt,
         may,
@@ -55,41 +60,45 @@ pub async fn talk(reactor: &Rc<Reactor>, line: &mut Line, may: May, interrupt: &
         skips: false,
         out: Vec::new(),
     };
-    while reactor.threads.gates.stop() != Stop::Now {
-        let Ok((tag, body)) = line.message(MESSAGE_BYTES_MAX).await else { return };
-        let goes = while_there(line, interrupt, talk.hear(tag, &body)).await;
-        let said = timeout(ANSWER_LIMIT, line.tell(&std::mem::take(&mut talk.out))).await;
+    while reactor.pooler.global.gates.stop() != ShutdownMode::Now {
+        let Ok((tag, body)) = socket.message(MESSAGE_BYTES_MAX).await else { return };
+        let goes = while_there(socket, interrupt, session.handle(tag, &body)).await;
+        let said = timeout(ANSWER_LIMIT, socket.write_all(&std::mem::take(&mut session.out))).await;
         if !goes || !matches!(said, Ok(Ok(()))) {
             break;
         }
     }
-    if reactor.threads.gates.stop() == Stop::Now {
-        reactor.threads.stops.notify_one();
+    if reactor.pooler.global.gates.stop() == ShutdownMode::Now {
+        reactor.lifecycle.stops.notify_one();
     }
 }
 
 /// Does something, and stops what it waits for if the administrator leaves.
-async fn while_there<T>(line: &mut Line, interrupt: &Interrupt, done: impl Future<Output = T>) -> T {
+async fn while_there<T>(
+    socket: &mut BufferedSocket,
+    interrupt: &Interrupt,
+    done: impl Future<Output = T>,
+) -> T {
     let mut done = pin!(done);
     let mut listens = true;
     loop {
         tokio::select! {
             biased;
             done = &mut done => return done,
-            read = poll_fn(|cx| line.poll_fill(cx)), if listens => {
+            read = poll_fn(|cx| socket.poll_fill(cx)), if listens => {
                 let gone = !matches!(read, Ok(n) if n > 0);
                 if gone {
                     interrupt.notify_one();
                 }
-                listens = !gone && line.input.filled().len() < AHEAD_BYTES_MAX;
+                listens = !gone && socket.input.filled().len() < AHEAD_BYTES_MAX;
             }
         }
     }
 }
 
-impl Talk<'_> {
+impl ConsoleSession<'_> {
     /// Answers one message; whether another may come.
-    async fn hear(&mut self, tag: u8, body: &[u8]) -> bool {
+    async fn handle(&mut self, tag: u8, body: &[u8]) -> bool {
         if tag == front::TERMINATE {
             return false;
         }
@@ -204,7 +213,7 @@ impl Talk<'_> {
 
     /// Does one command and appends what it answers.
     async fn run(&mut self, command: &Command, formats: &Formats, described: bool) -> Result<(), Refused> {
-        change::allowed(self.may, command)?;
+        execute::allowed(self.may, command)?;
         if let Command::Show(super::command::Show::Help) = command {
             Words { severity: back::Severity::Notice, ..Words::error("00000", "Console usage") }
                 .detail(show::HELP)
@@ -219,7 +228,7 @@ impl Talk<'_> {
             }
         }
         if let Command::Set(key, _) = command
-            && let Some(why) = crate::pgbouncer::settings::idle(key)
+            && let Some(why) = settings::idle(key)
         {
             let words = format!("{key} means nothing here: {why}");
             Words { severity: back::Severity::Notice, ..Words::error("00000", &words) }.put(&mut self.out);
@@ -228,7 +237,7 @@ impl Talk<'_> {
             back::bare(&mut self.out, back::EMPTY_QUERY);
             return Ok(());
         }
-        let tag = change::run(self.reactor, command, self.interrupt).await?;
+        let tag = execute::run(self.reactor, command, self.interrupt).await?;
         back::command_complete(&mut self.out, tag.as_bytes());
         Ok(())
     }

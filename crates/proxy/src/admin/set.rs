@@ -5,8 +5,10 @@
 use std::time::Duration;
 
 use super::command::Refused;
-use crate::config::{Config, PoolMode, SslMode};
-use crate::pgbouncer::settings::idle;
+use crate::config::Config;
+use crate::config::pgbouncer::settings::idle;
+use crate::config::pool::PoolMode;
+use crate::config::server_tls::SslMode;
 
 /// How long what has an end lasts for whoever says 0, which with PgBouncer is without one.
 const LONGEST: Duration = Duration::from_secs(86_400);

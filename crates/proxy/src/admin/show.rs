@@ -7,16 +7,21 @@ use super::command::{Command, Show};
 use super::table::{Column, Kind, Row, Value};
 use super::tally::{self, Tally};
 use super::{VERSION, config, sockets, stats};
-use crate::limits::ANY;
-use crate::pool::Key;
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::threads::Threads;
+use crate::client::Client;
+use crate::client::context::ClientEntry;
+use crate::config::CONSOLE_NAMES;
+use crate::config::database::ANY;
+use crate::config::target::Target;
+use crate::net::buffered::{BUFFER_BYTES, buffers_spare};
+use crate::pool::pooled::PooledServer;
+use crate::pool::{Pool, PoolKey};
+use crate::reactor::{Reactor, Threads};
+use crate::topology::routing::RouteRequest;
 
 use Kind::{Big, Int, Text};
 
 /// The database and the user under which the console lists itself.
-const CONSOLE: &str = super::NAMES[1];
+const CONSOLE: &str = CONSOLE_NAMES[1];
 
 /// The detail of SHOW HELP.
 pub const HELP: &str = "
@@ -157,10 +162,12 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
         Show::Pins => threads.ask(|r| pins(r)).await.concat(),
         Show::Prepared => threads.ask(|r| prepared(r)).await.concat(),
         Show::Pools => pools(reactor, &tally::by_key(threads).await),
-        Show::Databases => databases(reactor, &tally::by_key(threads).await, held(threads).await.consoles),
+        Show::Databases => {
+            databases(reactor, &tally::by_key(threads).await, object_counts(threads).await.consoles)
+        }
         Show::Users => users(reactor, &tally::by_key(threads).await, &console_users(threads).await),
-        Show::Lists => lists(reactor, &tally::by_key(threads).await, held(threads).await),
-        Show::Mem => memory(held(threads).await),
+        Show::Lists => lists(reactor, &tally::by_key(threads).await, object_counts(threads).await),
+        Show::Mem => memory(object_counts(threads).await),
         Show::Config => config::rows(&reactor.config),
         Show::State => state(reactor),
         Show::Stats | Show::StatsTotals | Show::StatsAverages | Show::Totals => {
@@ -171,7 +178,7 @@ pub async fn rows(reactor: &Rc<Reactor>, command: &Command) -> Vec<Row> {
     }
 }
 
-type Tallies = BTreeMap<Key, Tally>;
+type Tallies = BTreeMap<PoolKey, Tally>;
 
 /// One row for each database and user, as exporters expect; those who only read are in it.
 fn pools(reactor: &Rc<Reactor>, tallies: &Tallies) -> Vec<Row> {
@@ -257,8 +264,8 @@ async fn console_users(threads: &Threads) -> Vec<String> {
 
 fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
     let entry = reactor.config.database(name);
-    let wants = reactor.config.wants(name, Target::Primary);
-    let primary = reactor.routing.borrow().primary_for(wants).cloned();
+    let wants = RouteRequest::of(&reactor.config, name, Target::Primary);
+    let primary = reactor.pooler.routing.borrow().primary_for(wants).cloned();
     let primary = primary.filter(|_| reactor.config.has_database(name));
     let (host, port) = primary.as_deref().map_or((None, None), |address| {
         let (host, port) = sockets::split(address);
@@ -280,14 +287,14 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
         tally.servers().into(),
         reactor.config.clients_of_database(name).into(),
         tally.clients.into(),
-        reactor.threads.gates.is_paused(name).into(),
-        reactor.threads.gates.is_disabled(name).into(),
+        reactor.pooler.global.gates.is_paused(name).into(),
+        reactor.pooler.global.gates.is_disabled(name).into(),
     ]
 }
 
 fn user_names(reactor: &Reactor, tallies: &Tallies) -> BTreeSet<String> {
     let configured = reactor.config.users.iter().map(|u| u.name.clone()).filter(|n| n != ANY);
-    let (admin, secrets) = (&reactor.config.admin, reactor.secrets.borrow());
+    let (admin, secrets) = (&reactor.config.admin, reactor.auth.secrets.borrow());
     let listed = secrets.common.names.iter().chain(&admin.users).chain(&admin.stats_users).cloned();
     let seen = tallies.keys().map(|key| key.user.clone());
     configured.chain(listed).chain(seen).chain([CONSOLE.to_string()]).collect()
@@ -316,7 +323,7 @@ fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<R
 
 /// What there is of each thing on all threads.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Held {
+pub struct ObjectCounts {
     clients: usize,
     servers: usize,
     pools: usize,
@@ -328,17 +335,17 @@ pub struct Held {
 }
 
 /// Counts them.
-pub async fn held(threads: &Threads) -> Held {
-    let here = |reactor: &Rc<Reactor>| Held {
-        clients: reactor.clients.borrow().len(),
-        servers: reactor.servers().len(),
-        pools: reactor.pools().len(),
+pub async fn object_counts(threads: &Threads) -> ObjectCounts {
+    let here = |reactor: &Rc<Reactor>| ObjectCounts {
+        clients: reactor.frontend.clients.borrow().len(),
+        servers: reactor.pooler.servers().len(),
+        pools: reactor.pooler.pools().len(),
         consoles: reactor.consoles.borrow().len(),
-        prepared: reactor.shelf.borrow().len(),
-        buffers: crate::line::buffers_spare(),
+        prepared: reactor.frontend.shelf.borrow().len(),
+        buffers: buffers_spare(),
     };
     let all = threads.ask(here).await.into_iter();
-    all.fold(Held::default(), |sum, one| Held {
+    all.fold(ObjectCounts::default(), |sum, one| ObjectCounts {
         clients: sum.clients + one.clients,
         servers: sum.servers + one.servers,
         pools: sum.pools + one.pools,
@@ -348,7 +355,7 @@ pub async fn held(threads: &Threads) -> Held {
     })
 }
 
-fn lists(reactor: &Reactor, tallies: &Tallies, held: Held) -> Vec<Row> {
+fn lists(reactor: &Reactor, tallies: &Tallies, object_counts: ObjectCounts) -> Vec<Row> {
     let rows = [
         ("databases", database_names(reactor, tallies).len() + 1),
         ("users", user_names(reactor, tallies).len()),
@@ -356,27 +363,27 @@ fn lists(reactor: &Reactor, tallies: &Tallies, held: Held) -> Vec<Row> {
         ("pools", tallies.len()),
         ("peer_pools", 0),
         ("free_clients", 0),
-        ("used_clients", held.clients),
+        ("used_clients", object_counts.clients),
         ("login_clients", 0),
         ("free_servers", 0),
-        ("used_servers", held.servers),
+        ("used_servers", object_counts.servers),
         ("dns_names", 0),
         ("dns_zones", 0),
         ("dns_queries", 0),
         ("dns_pending", 0),
-        ("consoles", held.consoles),
-        ("prepared", held.prepared),
+        ("consoles", object_counts.consoles),
+        ("prepared", object_counts.prepared),
     ];
     rows.into_iter().map(|(name, n)| vec![name.into(), n.into()]).collect()
 }
 
 /// What each of many things takes at least, by its own size; buffers come on top while they are in use.
-fn memory(held: Held) -> Vec<Row> {
+fn memory(object_counts: ObjectCounts) -> Vec<Row> {
     let rows = [
-        ("client_cache", size_of::<crate::client::Client>(), held.clients),
-        ("server_cache", size_of::<crate::server::Server>(), held.servers),
-        ("pool_cache", size_of::<crate::pool::Pool>(), held.pools),
-        ("iobuf_cache", crate::line::BUFFER_BYTES, held.buffers),
+        ("client_cache", size_of::<Client>(), object_counts.clients),
+        ("server_cache", size_of::<PooledServer>(), object_counts.servers),
+        ("pool_cache", size_of::<Pool>(), object_counts.pools),
+        ("iobuf_cache", BUFFER_BYTES, object_counts.buffers),
     ];
     let row = |(name, size, count): (&str, usize, usize)| {
         let spare = if name == "iobuf_cache" { count } else { 0 };
@@ -386,14 +393,14 @@ fn memory(held: Held) -> Vec<Row> {
 }
 
 fn state(reactor: &Reactor) -> Vec<Row> {
-    let paused = reactor.threads.gates.all_paused();
+    let paused = reactor.pooler.global.gates.all_paused();
     let word = |is| if is { "yes" } else { "no" };
     let rows = [("active", word(!paused)), ("paused", word(paused)), ("suspended", "no")];
     rows.map(|(key, value)| vec![key.into(), value.into()]).to_vec()
 }
 
 fn routes(reactor: &Reactor) -> Row {
-    let routing = reactor.routing.borrow();
+    let routing = reactor.pooler.routing.borrow();
     let opening = |o: &api::routes::Opening| {
         let from = o.next_xid.map_or("unknown".to_string(), |xid| xid.to_string());
         format!("{}: from {from}{}", o.term, if o.survives { "" } else { ", lost" })
@@ -409,19 +416,19 @@ fn routes(reactor: &Reactor) -> Row {
 }
 
 fn pins(reactor: &Reactor) -> Vec<Row> {
-    let servers = reactor.servers();
-    let clients = reactor.clients.borrow();
-    let pinned = clients.iter().filter(|(_, c)| c.facts.server.get() != 0 && !c.facts.pins.get().is_empty());
-    let row = |(id, c): (&u32, &crate::reactor::Listed)| {
-        let server = servers.iter().find(|s| s.id == c.facts.server.get());
+    let servers = reactor.pooler.servers();
+    let clients = reactor.frontend.clients.borrow();
+    let pinned = clients.iter().filter(|(_, c)| c.info.server.get() != 0 && !c.info.pins.get().is_empty());
+    let row = |(id, c): (&u32, &ClientEntry)| {
+        let server = servers.iter().find(|s| s.id == c.info.server.get());
         vec![
             (*id).into(),
             c.key.user.clone().into(),
             c.key.database.clone().into(),
-            c.facts.application_name.clone().into(),
-            sockets::host(c.facts.addresses.0).into(),
+            c.info.application_name.clone().into(),
+            sockets::host(c.info.addresses.0).into(),
             server.map(|s| s.address.to_string()).into(),
-            pin_words(c.facts.pins.get()).into(),
+            pin_words(c.info.pins.get()).into(),
         ]
     };
     pinned.map(row).collect()
@@ -434,7 +441,7 @@ pub fn pin_words(pins: route::Pins) -> String {
 }
 
 fn prepared(reactor: &Reactor) -> Vec<Row> {
-    let shelf = reactor.shelf.borrow();
+    let shelf = reactor.frontend.shelf.borrow();
     let row = |shared: &route::prepared::Shared| {
         let s = &shared.statement;
         vec![

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use super::Console;
 use super::show::pin_words;
 use super::table::{Column, Kind, Row, Value};
-use crate::facts::{ClientFacts, ServerFacts, micros};
-use crate::reactor::{Listed, Reactor};
-use crate::replication::word;
-use crate::routing::Target;
+use crate::base::stats::micros;
+use crate::client::context::ClientEntry;
+use crate::client::info::ClientInfo;
+use crate::client::replication::word;
+use crate::pool::pooled::ServerInfo;
+use crate::reactor::{Console, Reactor};
 
 use Kind::{Big, Int, Text};
 
@@ -45,48 +46,48 @@ pub const COLUMNS: [Column; 24] = [
 /// Rows of clients, and of administrators at the console, whoever asks among them.
 #[must_use]
 pub fn clients(reactor: &Rc<Reactor>) -> Vec<Row> {
-    let clients = reactor.clients.borrow();
+    let clients = reactor.frontend.clients.borrow();
     let consoles = reactor.consoles.borrow();
     clients.values().map(client).chain(consoles.values().map(console)).collect()
 }
 
-fn client(listed: &Listed) -> Row {
-    let key = &listed.key;
-    row(&listed.facts, &key.user, &key.database, listed.facts.state(), target(key.target))
+fn client(entry: &ClientEntry) -> Row {
+    let key = &entry.key;
+    row(&entry.info, &key.user, &key.database, entry.info.state(), key.target.name())
 }
 
 /// As PgBouncer has them: clients of a database of that name, which are always at work.
 fn console(console: &Console) -> Row {
-    row(&console.facts, &console.user, "pgbouncer", "active", "")
+    row(&console.info, &console.user, "pgbouncer", "active", "")
 }
 
-fn row(facts: &ClientFacts, user: &str, database: &str, state: &str, target: &str) -> Row {
-    let waited = facts.waits.get().map_or(0, |since| micros(since.elapsed()));
-    let linked = facts.server.get();
+fn row(info: &ClientInfo, user: &str, database: &str, state: &str, target: &str) -> Row {
+    let waited = info.waits.get().map_or(0, |since| micros(since.elapsed()));
+    let linked = info.server.get();
     vec![
         "C".into(),
         user.into(),
         database.into(),
-        word(facts.replication.get()).into(),
+        word(info.replication.get()).into(),
         state.into(),
-        host(facts.addresses.0).into(),
-        port(facts.addresses.0),
-        host(facts.addresses.1).into(),
-        port(facts.addresses.1),
-        moment(facts.connected).into(),
-        moment(at(facts.requested.get())).into(),
+        host(info.addresses.0).into(),
+        port(info.addresses.0),
+        host(info.addresses.1).into(),
+        port(info.addresses.1),
+        moment(info.connected).into(),
+        moment(at(info.requested.get())).into(),
         (waited / 1_000_000).into(),
         (waited % 1_000_000).into(),
         0_u64.into(),
-        format!("c{}", facts.id).into(),
+        format!("c{}", info.id).into(),
         if linked == 0 { String::new() } else { format!("s{linked}") }.into(),
         0_u64.into(),
-        facts.tls.clone().into(),
-        facts.application_name.clone().into(),
-        facts.prepared.get().into(),
-        u64::from(facts.id).into(),
+        info.tls.clone().into(),
+        info.application_name.clone().into(),
+        info.prepared.get().into(),
+        u64::from(info.id).into(),
         target.into(),
-        if linked == 0 { String::new() } else { pin_words(facts.pins.get()) }.into(),
+        if linked == 0 { String::new() } else { pin_words(info.pins.get()) }.into(),
         "".into(),
     ]
 }
@@ -94,52 +95,46 @@ fn row(facts: &ClientFacts, user: &str, database: &str, state: &str, target: &st
 /// Rows of connections to servers.
 #[must_use]
 pub fn servers(reactor: &Rc<Reactor>) -> Vec<Row> {
-    reactor.servers().iter().map(|s| server(reactor, s)).collect()
+    reactor.pooler.servers().iter().map(|s| server(reactor, s)).collect()
 }
 
-fn server(reactor: &Reactor, facts: &Rc<ServerFacts>) -> Row {
-    let (remote, remote_port) = split(&facts.address);
-    let linked = facts.client.get();
-    let clients = reactor.clients.borrow();
+fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
+    let (remote, remote_port) = split(&info.address);
+    let linked = info.client.get();
+    let clients = reactor.frontend.clients.borrow();
     let client = clients.get(&linked);
-    let routing = reactor.routing.borrow();
-    let role = match routing.primary_for(facts.pool.wants.get()) == Some(&facts.address) {
+    let routing = reactor.pooler.routing.borrow();
+    let role = match routing.primary_for(info.pool.wants.get()) == Some(&info.address) {
         true => "primary",
-        false if routing.replicas().contains(&facts.address) => "replica",
+        false if routing.replicas().contains(&info.address) => "replica",
         false => "none",
     };
     vec![
         "S".into(),
-        facts.key().user.clone().into(),
-        facts.key().database.clone().into(),
-        word(facts.replication.get()).into(),
-        facts.state().into(),
+        info.key().user.clone().into(),
+        info.key().database.clone().into(),
+        word(info.replication.get()).into(),
+        info.state().into(),
         remote.into(),
         remote_port.into(),
-        host(facts.local).into(),
-        port(facts.local),
-        moment(facts.connected).into(),
-        moment(at(facts.requested.get())).into(),
+        host(info.local).into(),
+        port(info.local),
+        moment(info.connected).into(),
+        moment(at(info.requested.get())).into(),
         0_u64.into(),
         0_u64.into(),
-        facts.close_needed.get().into(),
-        format!("s{}", facts.id).into(),
+        info.close_needed.get().into(),
+        format!("s{}", info.id).into(),
         if linked == 0 { String::new() } else { format!("c{linked}") }.into(),
-        facts.pid.into(),
-        facts.tls.clone().into(),
-        client.map_or(String::new(), |c| c.facts.application_name.clone()).into(),
-        facts.prepared.get().into(),
-        facts.id.into(),
-        target(facts.key().target).into(),
-        client.map_or(String::new(), |c| pin_words(c.facts.pins.get())).into(),
+        info.pid.into(),
+        info.tls.clone().into(),
+        client.map_or(String::new(), |c| c.info.application_name.clone()).into(),
+        info.prepared.get().into(),
+        info.id.into(),
+        info.key().target.name().into(),
+        client.map_or(String::new(), |c| pin_words(c.info.pins.get())).into(),
         role.into(),
     ]
-}
-
-/// What a connection is for, in a word.
-#[must_use]
-pub fn target(target: Target) -> &'static str {
-    crate::target::word(target)
 }
 
 /// An address without its port; `unix` without an address, as PgBouncer has it.

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use super::command::Show;
 use super::table::{Column, Kind, Row, Value};
-use crate::facts::{COUNTS, Count, Sample, micros};
+use crate::base::stats::{COUNTS, Count, Sample, micros};
 use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::threads::Threads;
+use crate::reactor::{Reactor, Threads};
 
 /// One count: what it is called as a total and as an average, and what its average is over: a second, or
 /// each of something else.
@@ -81,7 +80,7 @@ pub fn columns(show: Show) -> Vec<Column> {
 /// Their rows.
 pub async fn rows(show: Show, reactor: &Reactor) -> Vec<Row> {
     let all = by_database(&reactor.threads).await;
-    let period = reactor.now.get().saturating_duration_since(reactor.periods.get().1);
+    let period = reactor.pooler.now.get().saturating_duration_since(reactor.pooler.periods.get().1);
     if show == Show::Totals {
         let mut sum = (Sample::default(), Sample::default());
         all.values().for_each(|(now, then)| add(&mut sum, now, then));
@@ -109,7 +108,7 @@ pub async fn by_database(threads: &Threads) -> BTreeMap<String, (Sample, Sample)
 
 fn here(reactor: &Rc<Reactor>) -> Vec<(String, Sample, Sample)> {
     let of = |pool: &Rc<Pool>| (pool.key.database.clone(), pool.totals.now(), pool.totals.before());
-    reactor.pools().iter().map(of).collect()
+    reactor.pooler.pools().iter().map(of).collect()
 }
 
 fn add(sum: &mut (Sample, Sample), now: &Sample, then: &Sample) {

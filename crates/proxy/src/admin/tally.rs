@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::pool::Key;
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::threads::Threads;
+use crate::config::target::Target;
+use crate::pool::PoolKey;
+use crate::reactor::{Reactor, Threads};
 
 /// Of one pool, or of several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,8 +60,8 @@ impl Tally {
 }
 
 /// Pool by pool, of all threads together.
-pub async fn by_key(threads: &Threads) -> BTreeMap<Key, Tally> {
-    let mut all: BTreeMap<Key, Tally> = BTreeMap::new();
+pub async fn by_key(threads: &Threads) -> BTreeMap<PoolKey, Tally> {
+    let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
     for (key, tally) in threads.ask(|reactor| here(reactor)).await.into_iter().flatten() {
         let sum = all.entry(key).or_default();
         // A pool has its size once, on however many threads it is.
@@ -74,21 +73,21 @@ pub async fn by_key(threads: &Threads) -> BTreeMap<Key, Tally> {
 }
 
 /// Pool by pool, on this thread.
-fn here(reactor: &Reactor) -> BTreeMap<Key, Tally> {
-    let mut all: BTreeMap<Key, Tally> = BTreeMap::new();
-    for pool in reactor.pools() {
+fn here(reactor: &Reactor) -> BTreeMap<PoolKey, Tally> {
+    let mut all: BTreeMap<PoolKey, Tally> = BTreeMap::new();
+    for pool in reactor.pooler.pools() {
         let tally = all.entry(pool.key.clone()).or_default();
         tally.logins = pool.logins();
         tally.size = pool.share.size();
         tally.longest_wait_ms = pool.longest_wait_ms();
         tally.paused = pool.paused.get();
     }
-    for listed in reactor.clients.borrow().values() {
-        let Some(tally) = all.get_mut(&listed.key) else { continue };
+    for entry in reactor.frontend.clients.borrow().values() {
+        let Some(tally) = all.get_mut(&entry.key) else { continue };
         tally.clients += 1;
-        tally.waiting += usize::from(listed.facts.waits.get().is_some());
+        tally.waiting += usize::from(entry.info.waits.get().is_some());
     }
-    for server in reactor.servers() {
+    for server in reactor.pooler.servers() {
         let Some(tally) = all.get_mut(server.key()) else { continue };
         let place = match (server.client.get(), server.cancels.get()) {
             (0, 0) if server.warm.get() => &mut tally.warm,
@@ -105,7 +104,7 @@ fn here(reactor: &Reactor) -> BTreeMap<Key, Tally> {
 
 /// Those together whose keys have the same part.
 #[must_use]
-pub fn by<K: Ord>(tallies: &BTreeMap<Key, Tally>, part: impl Fn(&Key) -> K) -> BTreeMap<K, Tally> {
+pub fn by<K: Ord>(tallies: &BTreeMap<PoolKey, Tally>, part: impl Fn(&PoolKey) -> K) -> BTreeMap<K, Tally> {
     let mut all: BTreeMap<K, Tally> = BTreeMap::new();
     tallies.iter().for_each(|(key, tally)| all.entry(part(key)).or_default().add(tally));
     all

@@ -24,15 +24,17 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use wire::front;
 
-use crate::auth::Denied;
-use crate::config::{AuthKind, Config};
-use crate::pool::Key;
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::secrets::Secret;
-use crate::server::Server;
-use crate::threads::lock;
-use crate::verifiers::KEPT;
+use super::Denied;
+use super::secrets::Secret;
+use super::verifiers::KEPT;
+use crate::base::lock;
+use crate::config::auth_query::AuthQuery;
+use crate::config::is_console;
+use crate::config::target::Target;
+use crate::pool::PoolKey;
+use crate::pool::context::PoolContext;
+use crate::pool::pooled::PooledServer;
+use crate::server::credential::ServerCredential;
 
 /// Longest that one question may take, the wait for a connection included.
 pub const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
@@ -40,90 +42,30 @@ pub const LOOKUP_LIMIT: Duration = Duration::from_secs(5);
 pub const LOOKUPS_MAX: usize = 1_000;
 /// Answers that are kept at a time.
 pub const ANSWERS_MAX: usize = 10_000;
-/// The query, unless the configuration has another.
-pub const QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid \
-    WHERE rolname = $1 AND rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())";
 /// What the query is called while it runs. Clients' statements are called otherwise, and theirs stay as they are.
 const STATEMENT: &[u8] = b"tanist_auth_query";
 
 /// Who is asked for.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct LookupRequest<'a> {
     /// The user.
     pub user: &'a str,
     /// What it wants, in the words of clients.
     pub database: &'a str,
-    /// What its door leads to.
+    /// Whether it wants to write or to read.
     pub target: Target,
 }
 
-/// Whom to ask, and how.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Plan<'a> {
-    /// As which user.
-    pub user: &'a str,
-    /// In which database, in the words of clients.
-    pub database: &'a str,
-    /// By which query.
-    pub query: &'a str,
-}
-
-impl Config {
-    /// How users of a database are looked up; `None` if they are not.
-    #[must_use]
-    pub fn lookup<'a>(&'a self, database: &'a str) -> Option<Plan<'a>> {
-        let entry = self.database(database).0;
-        let own = |of: fn(&crate::limits::Database) -> &Option<String>| entry.and_then(|d| of(d).as_deref());
-        Some(Plan {
-            user: own(|d| &d.query_user).or(self.auth.query_user.as_deref())?,
-            database: own(|d| &d.query_database).or(self.auth.query_database.as_deref()).unwrap_or(database),
-            query: own(|d| &d.query).or(self.auth.query.as_deref()).unwrap_or(QUERY),
-        })
-    }
-}
-
-/// What can't be of looking users up.
-///
-/// # Errors
-/// The first, in words.
-pub fn check(config: &Config) -> Result<(), String> {
-    let auth = &config.auth;
-    let by_database = || config.databases.iter().any(|d| d.query_user.is_some());
-    if auth.kind != AuthKind::Query {
-        let said = auth.query_user.is_some() || auth.query_database.is_some() || auth.query.is_some();
-        return match said || by_database() {
-            true => Err("it says how to look users up, and auth.kind is not \"query\"".to_string()),
-            false => Ok(()),
-        };
-    }
-    if auth.query_user.is_none() && !by_database() {
-        return Err("auth.kind is \"query\" and auth.query_user is missing".to_string());
-    }
-    let queries = config.databases.iter().filter_map(|d| d.query.as_ref()).chain(&auth.query);
-    for query in queries {
-        if !query.contains("$1") || query.contains('\0') {
-            return Err(format!("the query \"{query}\" asks for no $1, which is the user"));
-        }
-    }
-    let databases = config.databases.iter().filter_map(|d| d.query_database.as_ref());
-    for database in databases.chain(&auth.query_database) {
-        if crate::admin::is_console(database.as_bytes()) || !config.has_database(database) {
-            return Err(format!("users are looked up in \"{database}\", which is no [[database]]"));
-        }
-    }
-    Ok(())
-}
-
 /// In which database a user was looked up, and its name.
-type Place = (String, String);
+type CacheKey = (String, String);
 
 /// The result of a lookup: `None` if the user does not exist, `Some(None)` if it has no password.
 pub type Found = Option<Option<Secret>>;
 
 /// What was asked for, on any thread: a password that was changed counts everywhere.
 #[derive(Default)]
-pub struct Answers {
-    kept: Mutex<BTreeMap<Place, (Instant, Found)>>,
+pub struct LookupCache {
+    kept: Mutex<BTreeMap<CacheKey, (Instant, Found)>>,
     open: AtomicUsize,
 }
 
@@ -136,24 +78,24 @@ impl Drop for Open<'_> {
     }
 }
 
-impl Answers {
+impl LookupCache {
     /// Looks a user up. `listed` may know how to log in as who asks.
     ///
     /// # Errors
     /// 57P03 when nobody could be asked, 53300 when too many ask.
     pub async fn get(
         &self,
-        reactor: &Rc<Reactor>,
+        ctx: &Rc<PoolContext>,
         listed: &BTreeMap<String, Secret>,
-        asked: Asked<'_>,
+        request: LookupRequest<'_>,
     ) -> Result<Found, Denied> {
-        let Some(plan) = reactor.config.lookup(asked.database) else { return Ok(None) };
-        if crate::admin::is_console(plan.database.as_bytes()) {
+        let Some(plan) = ctx.config.lookup(request.database) else { return Ok(None) };
+        if is_console(plan.database.as_bytes()) {
             tracing::warn!(database = plan.database, "the console has no users: set auth.query_database");
             return Ok(None);
         }
-        let place = (plan.database.to_string(), asked.user.to_string());
-        if let Some((at, secret)) = lock(&self.kept).get(&place)
+        let key = (plan.database.to_string(), request.user.to_string());
+        if let Some((at, secret)) = lock(&self.kept).get(&key)
             && at.elapsed() < KEPT
         {
             return Ok(secret.clone());
@@ -161,16 +103,16 @@ impl Answers {
         let before = self.open.fetch_add(1, Ordering::Relaxed);
         let _open = Open(&self.open);
         if before >= LOOKUPS_MAX {
-            return Err(Denied::Told("53300", "too many users are being looked up".to_string()));
+            return Err(Denied::Rejected("53300", "too many users are being looked up".to_string()));
         }
         let proof = listed.get(plan.user).and_then(Secret::proof);
-        let answer = timeout(LOOKUP_LIMIT, ask(reactor, plan, proof, asked)).await;
+        let answer = timeout(LOOKUP_LIMIT, ask(ctx, plan, proof, request)).await;
         let answer = answer.unwrap_or_else(|_| Err("it took too long".to_string()));
         let secret = answer.map_err(|why| {
-            tracing::warn!(user = asked.user, database = plan.database, %why, "a user could not be looked up");
-            Denied::Told("57P03", format!("user \"{}\" can't be looked up now", asked.user))
+            tracing::warn!(user = request.user, database = plan.database, %why, "a user could not be looked up");
+            Denied::Rejected("57P03", format!("user \"{}\" can't be looked up now", request.user))
         })?;
-        self.keep(place, secret.clone());
+        self.keep(key, secret.clone());
         Ok(secret)
     }
 
@@ -179,43 +121,48 @@ impl Answers {
         lock(&self.kept).retain(|(_, kept), _| kept != user);
     }
 
-    fn keep(&self, place: Place, secret: Found) {
+    fn keep(&self, key: CacheKey, secret: Found) {
         let mut kept = lock(&self.kept);
         if kept.len() >= ANSWERS_MAX {
             kept.clear();
         }
-        kept.insert(place, (Instant::now(), secret));
+        kept.insert(key, (Instant::now(), secret));
     }
 }
 
 async fn ask(
-    reactor: &Rc<Reactor>,
-    plan: Plan<'_>,
-    proof: Option<crate::secrets::Proof>,
-    asked: Asked<'_>,
+    ctx: &Rc<PoolContext>,
+    plan: AuthQuery<'_>,
+    proof: Option<ServerCredential>,
+    request: LookupRequest<'_>,
 ) -> Result<Found, String> {
-    if !reactor.config.has_database(plan.database) {
+    if !ctx.config.has_database(plan.database) {
         return Err(format!("database \"{}\" does not exist in this proxy", plan.database));
     }
-    if reactor.threads.gates.is_disabled(plan.database) {
+    if ctx.global.gates.is_disabled(plan.database) {
         return Err(format!("database \"{}\" was disabled by an administrator", plan.database));
     }
-    let key = Key { database: plan.database.to_string(), user: plan.user.to_string(), target: asked.target };
-    let pool = reactor.pool(&key);
+    let key =
+        PoolKey { database: plan.database.to_string(), user: plan.user.to_string(), target: request.target };
+    let pool = ctx.pool(&key);
     if proof.is_some() {
         *pool.credential.borrow_mut() = proof;
     }
     let mut server = pool.get().await.map_err(|refusal| refusal.message)?;
     // Dropped, and so closed, if anything goes wrong: nobody else gets it in the middle of an answer.
-    let rows = in_server(&mut server, plan.query, asked.user).await.map_err(|e| e.to_string())?;
+    let rows = in_server(&mut server, plan.query, request.user).await.map_err(|e| e.to_string())?;
     pool.give_back(server);
-    let secret = secret_in(&rows, asked.user)?;
+    let secret = secret_in(&rows, request.user)?;
     Ok((!rows.is_empty()).then_some(secret))
 }
 
-async fn in_server(server: &mut Server, query: &str, user: &str) -> io::Result<Vec<Vec<Option<String>>>> {
+async fn in_server(
+    server: &mut PooledServer,
+    query: &str,
+    user: &str,
+) -> io::Result<Vec<Vec<Option<String>>>> {
     server.set_up(&Arc::default()).await?;
-    server.line.tell(&messages(query, user)).await?;
+    server.socket.write_all(&messages(query, user)).await?;
     server.rows().await
 }
 
@@ -275,16 +222,5 @@ mod tests {
             let said = secret_in(&rows, "clerk").err().expect(why);
             assert!(said.contains(why), "{said}");
         }
-    }
-
-    #[test]
-    fn databases_may_be_looked_up_in_their_own_way() {
-        let text = "[auth]\nkind = \"query\"\nquery_user = \"asker\"\n[[server]]\naddress = \"db:5432\"\n\
-            [[database]]\nname = \"shop\"\nquery_database = \"till\"\nquery = \"select $1\"\n\
-            [[database]]\nname = \"till\"\nquery_user = \"other\"\n";
-        let config = Config::parse(text, std::path::Path::new("proxy.toml")).expect("it is right");
-        let shop = Plan { user: "asker", database: "till", query: "select $1" };
-        assert_eq!(config.lookup("shop"), Some(shop));
-        assert_eq!(config.lookup("till"), Some(Plan { user: "other", database: "till", query: QUERY }));
     }
 }

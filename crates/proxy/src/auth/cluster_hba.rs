@@ -9,15 +9,13 @@ use std::net::IpAddr;
 use api::hba::{Commas, Rule, Rules, fields};
 use tokio::time::{Instant, timeout_at};
 
-use crate::origin::Origin;
+use self::matching::{Client, Endpoint, Facts, Undecided, first_match};
+use crate::net::origin::Origin;
+use crate::topology::hba_source::HbaSource;
 
 mod matching;
-mod source;
 #[cfg(test)]
 mod tests;
-
-use matching::{Client, Endpoint, Facts, Undecided, first_match};
-pub use source::Source;
 
 /// PostgreSQL truncates user and database names to this length before it reads its rules.
 const NAME_BYTES_MAX: usize = 63;
@@ -35,7 +33,7 @@ pub type Refusal = (&'static str, String);
 /// # Errors
 /// 28000 if the rules refuse it; 57P03 if they could not be evaluated in time.
 pub async fn check(
-    source: &Source,
+    source: &HbaSource,
     deadline: Instant,
     server_tls: bool,
     origin: &Origin,
@@ -49,7 +47,7 @@ pub async fn check(
 
 /// As [`check`], once the rules are known. `own` is the proxy as its servers see it.
 async fn apply(
-    source: &Source,
+    source: &HbaSource,
     deadline: Instant,
     rules: &Rules,
     own: Endpoint,
@@ -78,7 +76,7 @@ fn unavailable(what: &str) -> Refusal {
 
 /// The first rule that matches, after looking up what that depends on.
 async fn find<'a>(
-    source: &Source,
+    source: &HbaSource,
     deadline: Instant,
     rules: &'a Rules,
     client: &Client<'_>,

@@ -6,14 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use subtle::ConstantTimeEq as _;
-use wire::scram::client::Credential;
-use wire::scram::{ITERATIONS_DEFAULT, Keys, SALT_BYTES_DEFAULT, Verifier};
+use wire::scram::{ITERATIONS_DEFAULT, SALT_BYTES_DEFAULT, Verifier};
 
-use crate::config::{AuthKind, Config, userlist};
-use crate::file_mode::{OTHERS, open_to};
-use crate::hba::{Hba, Method};
-use crate::lookup::Answers;
-use crate::verifiers::Verifiers;
+use super::auth_query::LookupCache;
+use super::verifiers::Verifiers;
+use crate::config::Config;
+use crate::config::auth::{AuthKind, userlist};
+use crate::config::file_mode::{OTHERS, open_to};
+use crate::config::hba::{Hba, Method};
+use crate::server::credential::{ServerCredential, prepared};
 
 /// The largest `auth.file`: about 400,000 users with verifiers.
 const LIST_BYTES_MAX: u64 = 64 << 20;
@@ -27,17 +28,6 @@ pub enum Secret {
     Md5(String),
     /// The password, and a verifier made of it.
     Password(Vec<u8>, Verifier),
-}
-
-/// What the proxy can log in to a server with, as one of its clients.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Proof {
-    /// A password.
-    Password(Vec<u8>),
-    /// What a client's proof by SCRAM has shown.
-    Keys(Keys),
-    /// What PostgreSQL stores for MD5.
-    Md5(String),
 }
 
 impl Secret {
@@ -96,47 +86,18 @@ impl Secret {
 
     /// What it is good for at a server, without a client's help.
     #[must_use]
-    pub fn proof(&self) -> Option<Proof> {
+    pub fn proof(&self) -> Option<ServerCredential> {
         match self {
             Secret::Scram(_) => None,
-            Secret::Md5(stored) => Some(Proof::Md5(stored.clone())),
-            Secret::Password(password, _) => Some(Proof::Password(password.clone())),
+            Secret::Md5(stored) => Some(ServerCredential::Md5(stored.clone())),
+            Secret::Password(password, _) => Some(ServerCredential::Password(password.clone())),
         }
     }
-}
-
-impl Proof {
-    /// For a server that asks for SCRAM.
-    #[must_use]
-    pub fn for_scram(&self) -> Option<Credential> {
-        match self {
-            Proof::Password(password) => Some(Credential::Password(prepared(password))),
-            Proof::Keys(keys) => Some(Credential::Keys(keys.clone())),
-            Proof::Md5(_) => None,
-        }
-    }
-
-    /// For a server that asks for MD5.
-    #[must_use]
-    pub fn for_md5(&self, user: &[u8], salt: [u8; wire::md5::SALT_BYTES]) -> Option<String> {
-        match self {
-            Proof::Password(password) => Some(wire::md5::response(user, password, salt)),
-            Proof::Md5(stored) => wire::md5::response_from_stored(stored, salt),
-            Proof::Keys(_) => None,
-        }
-    }
-}
-
-/// As libpq: what SASLprep can't take is used as it is.
-fn prepared(password: &[u8]) -> Vec<u8> {
-    let text = std::str::from_utf8(password).ok();
-    let prepared = text.and_then(|text| stringprep::saslprep(text).ok());
-    prepared.map_or_else(|| password.to_vec(), |p| p.into_owned().into_bytes())
 }
 
 /// What all threads have in common: read from files, or asked for since.
 #[derive(Clone)]
-pub struct Common {
+pub struct SharedSecrets {
     /// Users that are listed.
     pub list: Arc<BTreeMap<String, Secret>>,
     /// Every name in `auth.file`, including those without a password.
@@ -146,12 +107,12 @@ pub struct Common {
     /// How, where no rules are.
     pub method: Method,
     /// What a server was asked for.
-    pub answers: Arc<Answers>,
+    pub answers: Arc<LookupCache>,
 }
 
 /// Who is asked for the secrets of users that are not listed.
 #[derive(Clone)]
-pub enum Asks {
+pub enum SecretSource {
     /// Nobody: they have none.
     Nobody,
     /// The cluster's agents; answers are kept for a while.
@@ -163,23 +124,23 @@ pub enum Asks {
 /// How users prove themselves.
 pub struct Secrets {
     /// What all threads have in common.
-    pub common: Common,
+    pub common: SharedSecrets,
     /// Who is asked for more.
-    pub asks: Asks,
+    pub asks: SecretSource,
     /// What users that do not exist are asked to prove.
     pub mock: [u8; 32],
 }
 
-impl Asks {
+impl SecretSource {
     /// As configured, for a cluster that is asked by `cluster`.
     ///
     /// # Errors
     /// What is missing.
-    pub fn of(kind: AuthKind, cluster: Option<Verifiers>) -> Result<Asks, String> {
+    pub fn of(kind: AuthKind, cluster: Option<Verifiers>) -> Result<SecretSource, String> {
         match (kind, cluster) {
-            (AuthKind::Trust | AuthKind::File, _) => Ok(Asks::Nobody),
-            (AuthKind::Query, _) => Ok(Asks::Query),
-            (AuthKind::Cluster, Some(cluster)) => Ok(Asks::Cluster(cluster)),
+            (AuthKind::Trust | AuthKind::File, _) => Ok(SecretSource::Nobody),
+            (AuthKind::Query, _) => Ok(SecretSource::Query),
+            (AuthKind::Cluster, Some(cluster)) => Ok(SecretSource::Cluster(cluster)),
             (AuthKind::Cluster, None) => {
                 Err("auth.kind is \"cluster\" and there is no [cluster]".to_string())
             }
@@ -190,24 +151,25 @@ impl Asks {
 impl Secrets {
     /// The same with what was read anew. A cluster is asked if that was so from the start, and else never.
     #[must_use]
-    pub fn with(&self, kind: AuthKind, common: Common) -> Secrets {
+    pub fn with(&self, kind: AuthKind, common: SharedSecrets) -> Secrets {
         let asks = match (&self.asks, kind) {
-            (Asks::Cluster(cluster), _) => Asks::Cluster(cluster.clone()),
-            (Asks::Nobody | Asks::Query, AuthKind::Query) => Asks::Query,
-            (Asks::Nobody | Asks::Query, AuthKind::Cluster | AuthKind::File | AuthKind::Trust) => {
-                Asks::Nobody
-            }
+            (SecretSource::Cluster(cluster), _) => SecretSource::Cluster(cluster.clone()),
+            (SecretSource::Nobody | SecretSource::Query, AuthKind::Query) => SecretSource::Query,
+            (
+                SecretSource::Nobody | SecretSource::Query,
+                AuthKind::Cluster | AuthKind::File | AuthKind::Trust,
+            ) => SecretSource::Nobody,
         };
         Secrets { common, asks, mock: self.mock }
     }
 }
 
-impl Common {
+impl SharedSecrets {
     /// Reads them.
     ///
     /// # Errors
     /// What is wrong with one, in words.
-    pub fn load(config: &Config) -> Result<Common, String> {
+    pub fn load(config: &Config) -> Result<SharedSecrets, String> {
         let auth = &config.auth;
         let (hba, method) = (Hba::load(config.hba_sources())?, auth.method());
         let asks = hba
@@ -221,7 +183,7 @@ impl Common {
         let users = path.map_or(Ok(BTreeMap::new()), list)?;
         let names = Arc::new(users.keys().cloned().collect());
         let list = Arc::new(users.into_iter().filter_map(|(name, secret)| Some((name, secret?))).collect());
-        let common = Common { list, names, hba: hba.map(Arc::new), method, answers: Arc::default() };
+        let common = SharedSecrets { list, names, hba: hba.map(Arc::new), method, answers: Arc::default() };
         common.warn_of_useless();
         Ok(common)
     }

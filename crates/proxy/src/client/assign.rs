@@ -2,14 +2,15 @@
 
 use std::task::Context;
 
+use route::read_after::READ_AFTER;
 use wire::back::Words;
 
+use super::read_after::{self, Verdict};
 use super::{Client, End};
-use crate::after::{self, Verdict};
-use crate::facts::Count;
-use crate::routing::Target;
-use crate::server::Server;
-use crate::waiter::Refusal;
+use crate::base::stats::Count;
+use crate::config::target::Target;
+use crate::pool::pooled::PooledServer;
+use crate::server::Refusal;
 
 impl Client {
     /// What came of waiting for a server.
@@ -38,7 +39,7 @@ impl Client {
 
     /// Takes a server, as soon as it shows what this client must see. The client may be left with neither a server
     /// nor a place in the queue, and then asks again.
-    pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<Server>) -> Result<(), End> {
+    pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), End> {
         // A statement has only one more try. Older connections to the server that was just lost may be about to
         // end as well, so they are closed: only a later login shows that the server still works.
         if self
@@ -51,13 +52,13 @@ impl Client {
         self.lost = None;
         let after = match self.pool.key.target {
             Target::Primary => None,
-            Target::Replica | Target::Any => self.session.settings().get(after::READ_AFTER),
+            Target::Replica | Target::Any => self.session.settings().get(READ_AFTER),
         };
-        let verdict = after.map_or(Verdict::Go, |text| after::check(&server, text));
+        let verdict = after.map_or(Verdict::Go, |text| read_after::check(&server, text));
         match verdict {
             Verdict::Go => self.attach(cx, server),
             Verdict::Wait(lsn) => {
-                self.waiting = Some(after::begin(&self.reactor, server, lsn, &self.control));
+                self.waiting = Some(read_after::begin(&self.ctx.pooler, server, lsn, &self.control));
                 Ok(())
             }
         }
@@ -65,7 +66,7 @@ impl Client {
 
     /// Whether its server led a term that is over: nothing more may reach it.
     pub(super) fn is_outlived(&self) -> bool {
-        let term = || self.reactor.routing.borrow().term;
+        let term = || self.ctx.pooler.routing.borrow().term;
         self.server.as_ref().is_some_and(|s| s.led && s.backend.term != term())
     }
 }

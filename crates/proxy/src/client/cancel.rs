@@ -9,17 +9,16 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::control::{Control, Order};
-use crate::login::tls;
-use crate::reactor::Reactor;
-use crate::server::Server;
-use crate::stream;
+use crate::base::control::{Control, Order};
+use crate::net::cancel_key;
+use crate::pool::context::PoolContext;
+use crate::pool::pooled::PooledServer;
 
 /// Cancels that may be under way for one server.
 const CANCELS_MAX: u32 = 3;
 
 /// Carries a cancel to the server that this client has.
-pub fn forward(server: &Server, control: &Rc<Control>) {
+pub fn forward(server: &PooledServer, control: &Rc<Control>) {
     if server.cancels.get() >= CANCELS_MAX {
         return;
     }
@@ -37,7 +36,7 @@ pub fn forward(server: &Server, control: &Rc<Control>) {
 }
 
 /// Stops what runs on a server whose client has left, and closes it.
-pub fn send(server: Box<Server>) {
+pub fn send(server: Box<PooledServer>) {
     tokio::task::spawn_local(async move {
         let _ = timeout(limit(&server), say(tls_of(&server), &server.address, &server.key)).await;
         drop(server);
@@ -45,22 +44,22 @@ pub fn send(server: Box<Server>) {
 }
 
 /// Longest that it may take.
-fn limit(server: &Server) -> Duration {
-    server.place.pool.owner().map_or(Duration::ZERO, |reactor| reactor.config.timeouts.cancel)
+fn limit(server: &PooledServer) -> Duration {
+    server.slot.pool.context().map_or(Duration::ZERO, |ctx| ctx.config.timeouts.cancel)
 }
 
-/// The reactor whose `[server_tls]` settings a cancel uses, if the connection that it cancels uses them.
-fn tls_of(server: &Server) -> Option<Rc<Reactor>> {
-    let reactor = server.place.pool.owner()?;
-    (server.line.stream().is_tls() && reactor.fixed_tls.borrow().is_some()).then_some(reactor)
+/// The context whose `[server_tls]` settings a cancel uses, if the connection that it cancels uses them.
+fn tls_of(server: &PooledServer) -> Option<Rc<PoolContext>> {
+    let ctx = server.slot.pool.context()?;
+    (server.socket.stream().is_tls() && ctx.dialer.has_fixed_tls()).then_some(ctx)
 }
 
-async fn say(tls: Option<Rc<Reactor>>, address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
+async fn say(tls: Option<Rc<PoolContext>>, address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
     if secret.len() < wire::start::CANCEL_KEY_BYTES_MIN {
         return Ok(());
     }
     match tls {
-        Some(reactor) => stream::cancel_on(tls::connect(&reactor, address, true).await?, *pid, secret).await,
-        None => stream::say_cancel(address, *pid, secret).await,
+        Some(ctx) => cancel_key::cancel_on(ctx.dialer.connect(address, true).await?, *pid, secret).await,
+        None => cancel_key::send_cancel(address, *pid, secret).await,
     }
 }

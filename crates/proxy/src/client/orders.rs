@@ -5,11 +5,10 @@ use std::task::Context;
 use route::session::Loss;
 use wire::back::Words;
 
-use super::{Client, End, TOLD_TO_END};
-use crate::cancel;
-use crate::control::Order;
-use crate::patience;
-use crate::server::Server;
+use super::{Client, End, TOLD_TO_END, cancel, timeouts};
+use crate::base::control::Order;
+use crate::pool::pooled::PooledServer;
+use crate::pool::wait_timeout;
 
 impl Client {
     #[cold]
@@ -22,11 +21,12 @@ impl Client {
         }
         self.leaving |= self.control.take(Order::Leave);
         if self.control.take(Order::Cut) {
-            let kept =
-                |s: &Server| self.reactor.routing.borrow().keeps(s.place.pool.wants.get(), &s.address, s.led);
+            let kept = |s: &PooledServer| {
+                self.ctx.pooler.routing.borrow().keeps(s.slot.pool.wants.get(), &s.address, s.led)
+            };
             if self.server.as_ref().is_some_and(|s| !kept(s)) {
                 // What it has said before it went counts.
-                let heard = self.hear_server(cx)?;
+                let heard = self.poll_server(cx)?;
                 if self.server.is_some() && !heard {
                     self.lose(cx, Loss::Silent, None)?;
                 } else {
@@ -34,10 +34,11 @@ impl Client {
                 }
             }
         }
-        if self.control.take(Order::Check) && self.server.as_ref().is_some_and(|s| s.line.stream().is_dead())
+        if self.control.take(Order::Check)
+            && self.server.as_ref().is_some_and(|s| s.socket.stream().is_dead())
         {
             // Answers that arrived before the silence count.
-            while self.hear_server(cx)? {}
+            while self.poll_server(cx)? {}
             self.lose(cx, Loss::Silent, None)?;
         }
         if self.control.take(Order::Cancel) {
@@ -47,18 +48,18 @@ impl Client {
             self.end_if_late(cx)?;
         }
         if self.control.take(Order::Wait) && self.waiting.is_some() {
-            self.last_words(cx, &patience::words(&self.reactor, &self.pool));
+            self.last_words(cx, &wait_timeout::words(&self.ctx.pooler, &self.pool));
         }
         Ok(true)
     }
 
     /// Ends it if it has really taken too long: what it waited for may have come since it was looked at.
     fn end_if_late(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
-        let _ = self.hear_server(cx)?;
+        let _ = self.poll_server(cx)?;
         self.account();
-        let late = self.pool.timeouts.get().overdue(self.reactor.now.get(), &self.facts);
+        let late = timeouts::overdue(&self.pool.timeouts.get(), self.ctx.pooler.now.get(), &self.info);
         let Some(late) = late else { return Ok(()) };
-        self.last_words(cx, &late.words(self.facts.id, &self.pool.key));
+        self.last_words(cx, &late.words(self.info.id, &self.pool.key));
         Err(End)
     }
 

@@ -14,21 +14,21 @@ const LIMIT_MIN: usize = 1000;
 
 /// The logins in progress on all threads.
 #[derive(Debug)]
-pub struct Logins {
+pub struct PendingLogins {
     /// Leaves a quarter of the file descriptors for connections that are established.
     descriptors: usize,
     /// The last identifier, and how to end each login, oldest first.
     pending: Mutex<(u64, BTreeMap<u64, oneshot::Sender<()>>)>,
 }
 
-impl Default for Logins {
-    fn default() -> Logins {
+impl Default for PendingLogins {
+    fn default() -> PendingLogins {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).ok().and_then(|(soft, _)| usize::try_from(soft).ok());
-        Logins { descriptors: limit.unwrap_or(usize::MAX) / 4 * 3, pending: Mutex::default() }
+        PendingLogins { descriptors: limit.unwrap_or(usize::MAX) / 4 * 3, pending: Mutex::default() }
     }
 }
 
-impl Logins {
+impl PendingLogins {
     /// Registers a login. The receiver gets a message if the connection has to be closed.
     pub fn begin(&self, clients_max: usize) -> (u64, oneshot::Receiver<()>) {
         let (last, pending) = &mut *self.lock();
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_oldest_unfinished_login_makes_room() {
-        let logins = Logins { descriptors: 2, ..Logins::default() };
+        let logins = PendingLogins { descriptors: 2, ..PendingLogins::default() };
         let (finished, mut first) = logins.begin(10);
         logins.end(finished);
         let [mut second, mut third, _fourth] = [(); 3].map(|()| logins.begin(10).1);

@@ -14,17 +14,16 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use route::read_after::{READ_AFTER, position as parse};
 use tokio::time::{Instant, sleep, timeout};
 
-pub use route::read_after::{READ_AFTER, position as parse};
-
-use crate::config::Late;
-use crate::control::Control;
-use crate::pool::{Key, Pool};
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::server::Server;
-use crate::waiter::{Refusal, Waiter};
+use crate::base::control::Control;
+use crate::config::pool::Late;
+use crate::config::target::Target;
+use crate::pool::context::PoolContext;
+use crate::pool::pooled::PooledServer;
+use crate::pool::waiter::Waiter;
+use crate::server::Refusal;
 
 /// Shortest and longest time between two questions.
 const ASK_AGAIN: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(20));
@@ -42,7 +41,7 @@ pub enum Verdict {
 
 /// Whether `server` shows all that was written up to the position that its reader has set to `text`.
 #[must_use]
-pub fn check(server: &Server, text: &str) -> Verdict {
+pub fn check(server: &PooledServer, text: &str) -> Verdict {
     if text.is_empty() || server.led {
         return Verdict::Go;
     }
@@ -55,15 +54,20 @@ pub fn check(server: &Server, text: &str) -> Verdict {
 }
 
 /// Waits until a server has replayed so far; `control` is told when that, or another one, is there.
-pub fn begin(reactor: &Rc<Reactor>, server: Box<Server>, lsn: u64, control: &Rc<Control>) -> Rc<Waiter> {
+pub fn begin(
+    ctx: &Rc<PoolContext>,
+    server: Box<PooledServer>,
+    lsn: u64,
+    control: &Rc<Control>,
+) -> Rc<Waiter> {
     let waiter = Waiter::new(control);
-    let (reactor, later) = (reactor.clone(), waiter.clone());
+    let (ctx, later) = (ctx.clone(), waiter.clone());
     tokio::task::spawn_local(async move {
-        let got = wait(&reactor, server, lsn, &later).await;
+        let got = wait(&ctx, server, lsn, &later).await;
         if !later.gone.get() {
             later.give(got);
         } else if let Ok(server) = got {
-            Rc::clone(&server.place.pool).give_back(server);
+            Rc::clone(&server.slot.pool).give_back(server);
         }
     });
     waiter
@@ -71,14 +75,14 @@ pub fn begin(reactor: &Rc<Reactor>, server: Box<Server>, lsn: u64, control: &Rc<
 
 /// Waits until a server has replayed so far, or one that leads is there instead.
 async fn wait(
-    reactor: &Rc<Reactor>,
-    mut server: Box<Server>,
+    ctx: &Rc<PoolContext>,
+    mut server: Box<PooledServer>,
     lsn: u64,
     waiter: &Waiter,
-) -> Result<Box<Server>, Refusal> {
-    let limit = reactor.config.pool.read_after_timeout;
+) -> Result<Box<PooledServer>, Refusal> {
+    let limit = ctx.config.pool.read_after_timeout;
     let (end, mut pause) = (Instant::now() + limit, ASK_AGAIN.0);
-    let pool = server.place.pool.clone();
+    let pool = server.slot.pool.clone();
     while Instant::now() < end && !waiter.gone.get() {
         match timeout(ANSWER_LIMIT, replayed(&mut server)).await {
             Ok(Ok(now)) => server.replayed = now,
@@ -102,10 +106,10 @@ async fn wait(
         return Ok(server);
     }
     let so_far = server.replayed;
-    match reactor.config.pool.read_after_late {
+    match ctx.config.pool.read_after_late {
         Late::Leader => {
             pool.give_back(server);
-            pool.sibling(reactor, Target::Primary).get().await
+            pool.sibling(ctx, Target::Primary).get().await
         }
         Late::Fail => {
             pool.give_back(server);
@@ -120,19 +124,6 @@ async fn wait(
     }
 }
 
-impl Pool {
-    /// The pool of the same user and database for another kind of work.
-    #[must_use]
-    pub fn sibling(self: &Rc<Pool>, reactor: &Rc<Reactor>, target: Target) -> Rc<Pool> {
-        if self.key.target == target {
-            return self.clone();
-        }
-        let other = reactor.pool(&Key { target, ..self.key.clone() });
-        other.credential.borrow_mut().clone_from(&self.credential.borrow());
-        other
-    }
-}
-
 fn shown(lsn: u64) -> String {
     format!("{:X}/{:X}", lsn >> 32, lsn & 0xFFFF_FFFF)
 }
@@ -142,8 +133,8 @@ const QUESTION: &str = "SELECT pg_catalog.pg_last_wal_replay_lsn(), \
     pg_catalog.current_setting('wal_block_size'), \
     pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size'))";
 
-async fn replayed(server: &mut Server) -> io::Result<u64> {
-    let row: Vec<_> = server.ask(QUESTION).await?.into_iter().flatten().collect();
+async fn replayed(server: &mut PooledServer) -> io::Result<u64> {
+    let row: Vec<_> = server.query(QUESTION).await?.into_iter().flatten().collect();
     let [Some(lsn), Some(page), Some(segment)] = row.as_slice() else {
         return Err(io::Error::other("it is no standby"));
     };

@@ -23,18 +23,21 @@ use wire::back::Words;
 use wire::frame::{HEADER_BYTES, Header};
 use wire::start::{Replication, Startup};
 
-use crate::accept::{Door, Seat, begin, known_code, names};
-use crate::auth::{self, Asker, Denied};
-use crate::control::{Control, Order};
-use crate::facts::{ClientFacts, Count, ServerFacts, count};
-use crate::line::Line;
-use crate::origin::Origin;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::routing::{Routing, Target, Wants};
-use crate::server::{Place, Server};
-use crate::waiter::Refusal;
-use crate::{cancel, login};
+use super::cancel;
+use super::context::ClientContext;
+use super::info::ClientInfo;
+use super::login::{ClientSlot, Login, begin, known_code, names};
+use crate::auth::{self, AuthRequest, Denied};
+use crate::base::control::{Control, Order};
+use crate::base::stats::{Count, count};
+use crate::config::target::Target;
+use crate::net::buffered::BufferedSocket;
+use crate::net::origin::Origin;
+use crate::pool::backoff::PAUSE_MAX;
+use crate::pool::pooled::{PoolSlot, PooledServer, ServerInfo};
+use crate::pool::{Pool, open};
+use crate::server::Refusal;
+use crate::topology::routing::{RouteRequest, Routing};
 
 /// Longest that last words may take to be sent.
 const LAST_WORDS_LIMIT: Duration = Duration::from_secs(5);
@@ -44,86 +47,94 @@ const OURS: [&[u8]; 2] = [b"user", b"database"];
 const PROTOCOL_OPTION: &[u8] = b"_pq_.";
 
 /// Serves one client from its startup message on.
-pub async fn serve(door: &Door, mut line: Line, startup: &Startup, origin: &Origin) {
-    let limit = door.reactor.config.timeouts.client_login;
+pub async fn serve(login: &Login<'_>, mut socket: BufferedSocket, startup: &Startup, origin: &Origin) {
+    let limit = login.ctx.config.timeouts.client_login;
     let mut words = Vec::new();
-    match timeout(limit, enter(door, &mut line, startup, origin)).await {
-        Ok(Ok((server, control, facts, seat))) => {
-            let reactor = door.reactor.clone();
-            let relay = Relay { reactor, client: line, server, control, facts, hops: Hops::default() };
+    match timeout(limit, enter(login, &mut socket, startup, origin)).await {
+        Ok(Ok((server, control, info, slot))) => {
+            let ctx = login.ctx.clone();
+            let relay = Relay { ctx, client: socket, server, control, info, frames: FrameTracker::default() };
             relay.run().await;
-            drop(seat);
+            drop(slot);
             return;
         }
         Ok(Err(denied)) => {
-            count(&door.reactor.counters.logins_failed);
+            count(&login.ctx.counters.logins_failed);
             denied.log(startup, origin);
             denied.put(&mut words);
         }
-        Err(_) => Denied::Told("08006", "authentication took too long".to_string()).put(&mut words),
+        Err(_) => Denied::Rejected("08006", "authentication took too long".to_string()).put(&mut words),
     }
-    let _ = timeout(LAST_WORDS_LIMIT, line.tell(&words)).await;
-    let _ = timeout(LAST_WORDS_LIMIT, poll_fn(|cx| line.poll_close(cx))).await;
+    let _ = timeout(LAST_WORDS_LIMIT, socket.write_all(&words)).await;
+    let _ = timeout(LAST_WORDS_LIMIT, poll_fn(|cx| socket.poll_close(cx))).await;
 }
 
 async fn enter(
-    door: &Door,
-    line: &mut Line,
+    login: &Login<'_>,
+    socket: &mut BufferedSocket,
     startup: &Startup,
     origin: &Origin,
-) -> Result<(Box<Server>, Rc<Control>, Rc<ClientFacts>, Seat), Denied> {
-    let reactor = &door.reactor;
-    let version = begin(line, startup, door.tls_required()).await?;
+) -> Result<(Box<PooledServer>, Rc<Control>, Rc<ClientInfo>, ClientSlot), Denied> {
+    let ctx = login.ctx;
+    let version = begin(socket, startup, login.tls_required()).await?;
     let (user, database) = names(startup)?;
-    reactor.has_seat(false)?;
-    let asker = Asker { origin, user: &user, database: &database, target: door.way.target };
-    let pool = door.believe(line, asker).await?;
-    let server = open(reactor, &pool, startup).await?;
+    ctx.has_slot(false)?;
+    let request = AuthRequest { origin, user: &user, database: &database, target: login.target };
+    let pool = login.authenticate(socket, request).await?;
+    let server = connect(ctx, &pool, startup).await?;
     let name = startup.parameter(b"application_name").unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
-    let ((control, facts), secret, seat) = door.seat(&pool, version, origin, name)?;
-    facts.replication.set(startup.replication());
-    server.facts.replication.set(startup.replication());
-    facts.server.set(server.facts.id);
-    server.facts.client.set(facts.id);
+    let ((control, info), secret, slot) = login.register(&pool, version, origin, name)?;
+    info.replication.set(startup.replication());
+    server.info.replication.set(startup.replication());
+    info.server.set(server.info.id);
+    server.info.client.set(info.id);
     let mut out = Vec::new();
-    auth::greeting(&mut out, server.backend.reported.iter(), facts.id, &secret);
-    line.tell(&out).await?;
+    auth::greeting(&mut out, server.backend.reported.iter(), info.id, &secret);
+    socket.write_all(&out).await?;
     pool.totals.add(Count::Assignments, 1);
-    Ok((server, control, facts, seat))
+    Ok((server, control, info, slot))
 }
 
 /// A place among the connections of its pool, as soon as one is free.
-async fn wait_for_place(reactor: &Rc<Reactor>, pool: &Rc<Pool>, address: &Rc<str>) -> Result<Place, Denied> {
-    let limit = reactor.config.hold.timeout;
+async fn wait_for_slot(
+    ctx: &Rc<ClientContext>,
+    pool: &Rc<Pool>,
+    address: &Rc<str>,
+) -> Result<PoolSlot, Denied> {
+    let limit = ctx.config.hold.timeout;
     let end = tokio::time::Instant::now() + limit;
     loop {
-        let changed = reactor.threads.emptied.notified();
-        if let Some(place) = pool.take_place(address) {
-            return Ok(place);
+        let changed = ctx.pooler.global.emptied.notified();
+        if let Some(slot) = pool.take_slot(address) {
+            return Ok(slot);
         }
         if timeout_at(end, changed).await.is_err() {
             let words = format!("no connection to a server became free within {} s", limit.as_secs_f64());
-            return Err(Denied::Told("57P03", words));
+            return Err(Denied::Rejected("57P03", words));
         }
     }
 }
 
 /// Logs in at a server that may be had for this; waits for one while nobody leads.
-async fn open(reactor: &Rc<Reactor>, pool: &Rc<Pool>, startup: &Startup) -> Result<Box<Server>, Denied> {
+async fn connect(
+    ctx: &Rc<ClientContext>,
+    pool: &Rc<Pool>,
+    startup: &Startup,
+) -> Result<Box<PooledServer>, Denied> {
     let ours = |name: &[u8]| OURS.contains(&name) || name.starts_with(PROTOCOL_OPTION);
     // Who it is there is the pool's to say.
     let own = |(name, value)| (name, if name == b"user" { pool.key.user.as_bytes() } else { value });
     let pairs: Vec<(&[u8], &[u8])> = startup.pairs().filter(|(name, _)| !ours(name)).map(own).collect();
-    let end = Instant::now() + reactor.config.hold.timeout;
+    let end = Instant::now() + ctx.config.hold.timeout;
     loop {
-        let refusal = match next(reactor, pool) {
-            None => Refusal::for_now("57P03", reactor.why_waiting(pool.wants.get())),
+        let refusal = match next(ctx, pool) {
+            None => Refusal::for_now("57P03", ctx.pooler.why_waiting(pool.wants.get())),
             // If the login fails, its place goes with it.
             Some(address) => {
-                let place = wait_for_place(reactor, pool, &address).await?;
-                let login = reactor.log_in();
-                let opened = login::open_with(reactor, pool, address, place, &pairs).await;
+                let slot = wait_for_slot(ctx, pool, &address).await?;
+                let login = ctx.pooler.log_in();
+                let opened = open::open_with(&ctx.pooler, pool, address, slot, &pairs).await;
                 drop(login);
                 // One that takes SQL as well shows that it leads, as for any client (C-20).
                 let proves =
@@ -131,7 +142,7 @@ async fn open(reactor: &Rc<Reactor>, pool: &Rc<Pool>, startup: &Startup) -> Resu
                 let opened = match opened {
                     Ok(server) if proves => {
                         let address = server.address.clone();
-                        login::prove_leader(server, &address).await
+                        open::prove_leader(server, &address).await
                     }
                     opened => opened,
                 };
@@ -142,35 +153,35 @@ async fn open(reactor: &Rc<Reactor>, pool: &Rc<Pool>, startup: &Startup) -> Resu
             }
         };
         if refusal.ends || Instant::now() >= end {
-            return Err(Denied::Told(known_code(&refusal.code), refusal.message));
+            return Err(Denied::Rejected(known_code(&refusal.code), refusal.message));
         }
-        sleep(crate::retry::PAUSE_MAX).await;
+        sleep(PAUSE_MAX).await;
     }
 }
 
-fn next(reactor: &Reactor, pool: &Pool) -> Option<Rc<str>> {
-    let routing = reactor.routing.borrow();
-    let free = !routing.holds(pool.wants.get()) && reactor.may_log_in() && !pool.paused.get();
+fn next(ctx: &ClientContext, pool: &Pool) -> Option<Rc<str>> {
+    let routing = ctx.pooler.routing.borrow();
+    let free = !routing.holds(pool.wants.get()) && ctx.pooler.may_log_in() && !pool.paused.get();
     let (address, load) =
-        reactor.loads.least(routing.candidates(pool.wants.get()).iter()).filter(|_| free)?;
-    reactor.loads.took(&load);
+        ctx.pooler.loads.least(routing.candidates(pool.wants.get()).iter()).filter(|_| free)?;
+    ctx.pooler.loads.took(&load);
     Some(address)
 }
 
 /// Whether whoever streams from `address` must go: another one leads.
-fn leads_elsewhere(routing: &Routing, wants: Wants, address: &Rc<str>) -> bool {
+fn leads_elsewhere(routing: &Routing, wants: RouteRequest, address: &Rc<str>) -> bool {
     wants.target == Target::Primary && routing.primary_for(wants).is_some_and(|primary| primary != address)
 }
 
 /// Where the messages of a stream end.
 #[derive(Debug, Default)]
-struct Hops {
+struct FrameTracker {
     header: [u8; HEADER_BYTES],
     there: usize,
     left: u64,
 }
 
-impl Hops {
+impl FrameTracker {
     /// These bytes pass; `false` if they are no messages.
     fn pass(&mut self, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() {
@@ -201,13 +212,13 @@ impl Hops {
 
 /// Both ends of one connection for replication.
 struct Relay {
-    reactor: Rc<Reactor>,
-    client: Line,
-    server: Box<Server>,
+    ctx: Rc<ClientContext>,
+    client: BufferedSocket,
+    server: Box<PooledServer>,
     control: Rc<Control>,
-    facts: Rc<ClientFacts>,
+    info: Rc<ClientInfo>,
     /// What goes to the client.
-    hops: Hops,
+    frames: FrameTracker,
 }
 
 /// It is over.
@@ -216,10 +227,10 @@ struct End;
 impl Relay {
     async fn run(mut self) {
         let words = poll_fn(|cx| self.poll(cx)).await;
-        if let Some(words) = words.filter(|_| self.hops.is_between()) {
+        if let Some(words) = words.filter(|_| self.frames.is_between()) {
             let mut bytes = Vec::new();
             words.put(&mut bytes);
-            let _ = timeout(LAST_WORDS_LIMIT, self.client.tell(&bytes)).await;
+            let _ = timeout(LAST_WORDS_LIMIT, self.client.write_all(&bytes)).await;
         }
         drop(self.server);
         let closed = poll_fn(|cx| self.client.poll_close(cx));
@@ -234,8 +245,8 @@ impl Relay {
         {
             return Poll::Ready(Some(words));
         }
-        let (server, client) = (&mut self.server.line, &mut self.client);
-        let totals = &self.server.place.pool.totals;
+        let (server, client) = (&mut self.server.conn.socket, &mut self.client);
+        let totals = &self.server.slot.pool.totals;
         let to_client = carry(
             cx,
             server,
@@ -243,13 +254,13 @@ impl Relay {
             || true,
             |bytes| {
                 totals.add(Count::Sent, bytes.len() as u64);
-                self.hops.pass(bytes)
+                self.frames.pass(bytes)
             },
         );
-        let may = || may_pass(&self.reactor, &self.facts, &self.control, &self.server.facts);
+        let may = || may_pass(&self.ctx, &self.info, &self.control, &self.server.info);
         let to_server = carry(cx, client, server, may, |bytes| {
             totals.add(Count::Received, bytes.len() as u64);
-            self.facts.requested.set(self.reactor.now.get());
+            self.info.requested.set(self.ctx.pooler.now.get());
             true
         });
         match (to_client, to_server) {
@@ -262,7 +273,7 @@ impl Relay {
         let _ = self.control.take(Order::Look);
         let _ = self.control.take(Order::Late);
         let _ = self.control.take(Order::Cut);
-        if self.control.take(Order::Check) && self.server.line.stream().is_dead() {
+        if self.control.take(Order::Check) && self.server.socket.stream().is_dead() {
             return Some(Words::fatal("08006", "the server's host does not answer"));
         }
         if self.control.take(Order::Cancel) {
@@ -272,7 +283,7 @@ impl Relay {
         if self.control.take(Order::End) | self.control.take(Order::Leave) {
             return Some(Words::fatal("57P01", "terminating connection due to administrator command"));
         }
-        let (routing, wants) = (self.reactor.routing.borrow(), self.server.facts.pool.wants.get());
+        let (routing, wants) = (self.ctx.pooler.routing.borrow(), self.server.info.pool.wants.get());
         leads_elsewhere(&routing, wants, &self.server.address).then(|| {
             let words = Words::fatal("57P01", "terminating connection: another server leads");
             words.hint("connect again, and you reach it")
@@ -282,12 +293,12 @@ impl Relay {
 
 /// Whether what a client has said may go to its server: strictly, only while that surely leads. Else the client looks
 /// again when it does.
-fn may_pass(reactor: &Reactor, facts: &ClientFacts, control: &Rc<Control>, server: &ServerFacts) -> bool {
-    let routing = reactor.routing.borrow();
+fn may_pass(ctx: &ClientContext, info: &ClientInfo, control: &Rc<Control>, server: &ServerInfo) -> bool {
+    let routing = ctx.pooler.routing.borrow();
     let needs = server.pool.strict.get() && routing.primary.as_ref() == Some(&server.address);
-    let may = !needs || reactor.strict.covers(routing.term);
+    let may = !needs || ctx.lease.covers(routing.term);
     if !may {
-        reactor.strict.wait(facts.id, control, Some(std::time::Instant::now()));
+        ctx.lease.wait(info.id, control, Some(std::time::Instant::now()));
     }
     may
 }
@@ -295,8 +306,8 @@ fn may_pass(reactor: &Reactor, facts: &ClientFacts, control: &Rc<Control>, serve
 /// Carries what comes from one side to the other, until nothing comes, or nothing can be taken or may pass.
 fn carry(
     cx: &mut Context<'_>,
-    from: &mut Line,
-    to: &mut Line,
+    from: &mut BufferedSocket,
+    to: &mut BufferedSocket,
     may: impl Fn() -> bool,
     mut look: impl FnMut(&[u8]) -> bool,
 ) -> Poll<End> {
@@ -341,12 +352,12 @@ mod tests {
         let stream = b"d\0\0\0\x06abZ\0\0\0\x05Ic\0\0\0\x04";
         let ends = [7, 13, 18];
         for split in 0..=stream.len() {
-            let mut hops = Hops::default();
-            assert!(hops.pass(&stream[..split]));
-            assert_eq!(hops.is_between(), split == 0 || ends.contains(&split), "{split}");
-            assert!(hops.pass(&stream[split..]) && hops.is_between());
+            let mut frames = FrameTracker::default();
+            assert!(frames.pass(&stream[..split]));
+            assert_eq!(frames.is_between(), split == 0 || ends.contains(&split), "{split}");
+            assert!(frames.pass(&stream[split..]) && frames.is_between());
         }
-        assert!(!Hops::default().pass(b"d\0\0\0\x01"));
+        assert!(!FrameTracker::default().pass(b"d\0\0\0\x01"));
     }
 
     #[test]
@@ -360,7 +371,7 @@ mod tests {
             (Some(&b), Target::Replica, false),
         ] {
             assert_eq!(
-                leads_elsewhere(&leads(primary), Wants::new(target, 0), &a),
+                leads_elsewhere(&leads(primary), RouteRequest::new(target, 0), &a),
                 ends,
                 "{primary:?} {target:?}"
             );

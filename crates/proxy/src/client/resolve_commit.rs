@@ -12,20 +12,28 @@ use api::routes::{self, RanIn};
 use route::session::Fate;
 use tokio::time::{Instant, sleep};
 
-use crate::control::{Control, Order};
+use super::context::ClientContext;
+use crate::base::control::{Control, Order};
+use crate::base::stats::count;
+use crate::config::target::Target;
 use crate::pool::Pool;
-use crate::routing::Target;
-use crate::server::Server;
+use crate::pool::pooled::PooledServer;
 
 /// Between two looks, while the transaction is still under way.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// Begins to ask; the answer is put where it is looked for, and `control` is told.
-pub fn begin(pool: &Rc<Pool>, ran_in: RanIn, xid: u64, control: &Rc<Control>) -> Rc<RefCell<Option<Fate>>> {
-    let place = Rc::new(RefCell::new(None));
-    let (pool, control, found) = (pool.clone(), control.clone(), place.clone());
+pub fn begin(
+    ctx: &Rc<ClientContext>,
+    pool: &Rc<Pool>,
+    ran_in: RanIn,
+    xid: u64,
+    control: &Rc<Control>,
+) -> Rc<RefCell<Option<Fate>>> {
+    let result = Rc::new(RefCell::new(None));
+    let (ctx, pool, control, found) = (ctx.clone(), pool.clone(), control.clone(), result.clone());
     tokio::task::spawn_local(async move {
-        let fate = ask(&pool, ran_in, xid).await;
+        let fate = ask(&ctx, &pool, ran_in, xid).await;
         tracing::info!(
             term = ran_in.term,
             timeline = ran_in.timeline,
@@ -33,28 +41,25 @@ pub fn begin(pool: &Rc<Pool>, ran_in: RanIn, xid: u64, control: &Rc<Control>) ->
             ?fate,
             "settled a commit whose answer was lost"
         );
-        if let Some(reactor) = pool.owner() {
-            let [committed, not_committed, unknown] = &reactor.counters.settled;
-            crate::facts::count(match fate {
-                Fate::Committed => committed,
-                Fate::NotCommitted => not_committed,
-                Fate::Unknown => unknown,
-            });
-        }
+        let [committed, not_committed, unknown] = &ctx.counters.settled;
+        count(match fate {
+            Fate::Committed => committed,
+            Fate::NotCommitted => not_committed,
+            Fate::Unknown => unknown,
+        });
         *found.borrow_mut() = Some(fate);
         control.give(Order::Look);
     });
-    place
+    result
 }
 
-async fn ask(pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> Fate {
-    let Some(reactor) = pool.owner() else { return Fate::Unknown };
+async fn ask(ctx: &ClientContext, pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> Fate {
     // Only the leader knows; a reader may have written there while no replica would do.
-    let pool = &pool.sibling(&reactor, Target::Primary);
-    let end = Instant::now() + reactor.config.hold.timeout;
+    let pool = &pool.sibling(&ctx.pooler, Target::Primary);
+    let end = Instant::now() + ctx.config.hold.timeout;
     while Instant::now() < end {
         let Ok(mut server) = pool.get().await else { return Fate::Unknown };
-        let openings = reactor.routing.borrow().openings.clone();
+        let openings = ctx.pooler.routing.borrow().openings.clone();
         // Nobody's while no term is open, or while this is not the server that leads it.
         if let Some(fate) = routes::fate_of(&openings, ran_in, xid, server.backend.timeline) {
             match fate {
@@ -85,9 +90,9 @@ async fn ask(pool: &Rc<Pool>, ran_in: RanIn, xid: u64) -> Fate {
     Fate::Unknown
 }
 
-async fn status(server: &mut Server, xid: u64) -> io::Result<Option<Fate>> {
-    server.ask(route::session::BARRIER).await?;
-    let rows = server.ask(&format!("SELECT pg_catalog.txid_status({xid})")).await?;
+async fn status(server: &mut PooledServer, xid: u64) -> io::Result<Option<Fate>> {
+    server.query(route::session::BARRIER).await?;
+    let rows = server.query(&format!("SELECT pg_catalog.txid_status({xid})")).await?;
     let said = rows.into_iter().flatten().flatten().next();
     Ok(match said.as_deref() {
         Some("committed") => Some(Fate::Committed),

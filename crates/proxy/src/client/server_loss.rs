@@ -6,19 +6,18 @@ use std::time::Instant;
 use route::routes::RanIn;
 use route::session::{Loss, Outcome};
 
-use super::{Client, End};
-use crate::settle;
+use super::{Client, End, resolve_commit};
 
 impl Client {
     /// What came of asking for the fate of a commit.
     pub(super) fn settled(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
         let Some(fate) = self.settling.as_ref().and_then(|s| s.borrow_mut().take()) else { return Ok(false) };
         self.settling = None;
-        let reactor = self.reactor.clone();
-        let mut out = reactor.out.borrow_mut();
+        let ctx = self.ctx.clone();
+        let mut out = ctx.out.borrow_mut();
         out.clear();
         let outcome = self.session.settled(fate, &mut out);
-        self.line.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
         drop(out);
         self.after_loss(outcome, RanIn::default(), cx)?;
         Ok(true)
@@ -41,11 +40,11 @@ impl Client {
         let ran_in = server.backend.ran_in();
         self.lost = Some(Box::new((server.address.clone(), Instant::now())));
         drop(server);
-        let reactor = self.reactor.clone();
-        let mut out = reactor.out.borrow_mut();
+        let ctx = self.ctx.clone();
+        let mut out = ctx.out.borrow_mut();
         out.clear();
         let outcome = self.session.lost(loss, last_words, &mut out);
-        self.line.send(cx, &out.to_client, &[]).map_err(|_| End)?;
+        self.socket.send(cx, &out.to_client, &[]).map_err(|_| End)?;
         drop(out);
         self.after_loss(outcome, ran_in, cx)
     }
@@ -58,16 +57,17 @@ impl Client {
                 Ok(())
             }
             Outcome::End => {
-                let _ = self.line.poll_drain(cx);
+                let _ = self.socket.poll_drain(cx);
                 Err(End)
             }
             Outcome::Again => {
                 let again = self.session.take_again();
-                self.line.input.prepend(&again);
+                self.socket.input.prepend(&again);
                 Ok(())
             }
             Outcome::Settle(xid) => {
-                self.settling = Some(settle::begin(&self.pool, ran_in, xid, &self.control));
+                self.settling =
+                    Some(resolve_commit::begin(&self.ctx, &self.pool, ran_in, xid, &self.control));
                 Ok(())
             }
         }

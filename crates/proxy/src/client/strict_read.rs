@@ -6,7 +6,7 @@ use route::session::Loss;
 use wire::back::Words;
 
 use super::{Client, End};
-use crate::routing::Target;
+use crate::config::target::Target;
 
 impl Client {
     /// Whether what it has said may go on now; else it waits for a lease.
@@ -28,7 +28,7 @@ impl Client {
             Some(_) => return false,
             None if self.pool.key.target != Target::Primary => return false,
             None => {
-                let routing = self.reactor.routing.borrow();
+                let routing = self.ctx.pooler.routing.borrow();
                 // Where nobody leads it stands in the queue, like everybody.
                 if routing.holds(self.pool.wants.get()) {
                     return false;
@@ -36,18 +36,18 @@ impl Client {
                 routing.term
             }
         };
-        !self.reactor.strict.covers(term)
+        !self.ctx.lease.covers(term)
     }
 
     /// What it has said stays where it is until there is a lease, for as long as anything may be held.
     #[cold]
     fn wait_until_sure(&mut self, cx: &mut Context<'_>) -> Result<(), End> {
-        let (limit, most) = (self.reactor.config.hold.timeout, self.reactor.config.hold.clients_max);
-        if self.unsure.is_none() && self.server.is_none() && self.reactor.strict.count() >= most {
+        let (limit, most) = (self.ctx.config.hold.timeout, self.ctx.config.hold.clients_max);
+        if self.unsure.is_none() && self.server.is_none() && self.ctx.lease.count() >= most {
             self.refuse("53300", "too many clients wait until somebody confirms that the leader leads");
             return Ok(());
         }
-        let since = self.reactor.strict.wait(self.facts.id, &self.control, self.unsure);
+        let since = self.ctx.lease.wait(self.info.id, &self.control, self.unsure);
         self.unread = true;
         self.unsure = Some(since);
         // What it has sent before is answered first: that is not given up for what follows.

@@ -9,27 +9,27 @@ use std::task::{Context, Poll, ready};
 
 use tokio::time::{Sleep, sleep};
 
+use super::login::ClientSlot;
 use super::{Client, LAST_WORDS_LIMIT};
-use crate::accept::Seat;
 
 /// Serves a client until it leaves.
-pub(crate) struct Serving {
+pub(crate) struct ClientTask {
     client: Client,
     /// Until when its last words must be sent, once it is over.
     ends: Option<Pin<Box<Sleep>>>,
     /// Free again when all the rest is gone.
-    _seat: Seat,
+    _slot: ClientSlot,
 }
 
-impl Serving {
-    /// One that has a seat.
+impl ClientTask {
+    /// One that has a slot.
     #[must_use]
-    pub(crate) fn new(client: Client, seat: Seat) -> Serving {
-        Serving { client, ends: None, _seat: seat }
+    pub(crate) fn new(client: Client, client_slot: ClientSlot) -> ClientTask {
+        ClientTask { client, ends: None, _slot: client_slot }
     }
 }
 
-impl Future for Serving {
+impl Future for ClientTask {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -40,7 +40,7 @@ impl Future for Serving {
         }
         // Whoever does not take its last words in time has them not.
         let ends = this.ends.get_or_insert_with(|| Box::pin(sleep(LAST_WORDS_LIMIT)));
-        match this.client.line.poll_close(cx) {
+        match this.client.socket.poll_close(cx) {
             Poll::Ready(_) => Poll::Ready(()),
             Poll::Pending => ends.as_mut().poll(cx),
         }

@@ -12,10 +12,9 @@ use route::session::Loss;
 use tokio::time::timeout;
 
 use super::{Client, End};
-use crate::login;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::server::Place;
+use crate::pool::context::PoolContext;
+use crate::pool::pooled::PoolSlot;
+use crate::pool::{Pool, open};
 
 /// How long the login may take. Without an answer the client gets the error, as it would without a proxy.
 const LOGIN_LIMIT: Duration = Duration::from_secs(3);
@@ -34,7 +33,7 @@ impl Client {
         else {
             return self.lose(cx, Loss::Ended, Some(&last_words));
         };
-        let check = keeps_running(self.reactor.clone(), server.place.pool.clone(), server.address.clone());
+        let check = keeps_running(self.ctx.pooler.clone(), server.slot.pool.clone(), server.address.clone());
         self.termination = Some(Box::new(Termination { last_words, is_deliberate: Box::pin(check) }));
         Ok(())
     }
@@ -51,7 +50,7 @@ impl Client {
         }
         let mut error = Vec::new();
         wire::put::message(&mut error, wire::back::ERROR, |to| to.extend_from_slice(&termination.last_words));
-        let _ = self.line.say(cx, &error);
+        let _ = self.socket.send_bytes(cx, &error);
         self.server = None;
         Err(End)
     }
@@ -59,16 +58,16 @@ impl Client {
 
 /// Whether the server at `address` still accepts logins, and no change of the primary is under way. During such a
 /// change the agents themselves terminate sessions that block replay.
-async fn keeps_running(reactor: Rc<Reactor>, pool: Rc<Pool>, address: Rc<str>) -> bool {
-    let term = reactor.routing.borrow().term;
+async fn keeps_running(ctx: Rc<PoolContext>, pool: Rc<Pool>, address: Rc<str>) -> bool {
+    let term = ctx.routing.borrow().term;
     let is_steady = || {
-        let routing = reactor.routing.borrow();
+        let routing = ctx.routing.borrow();
         routing.term == term && routing.primary.is_some() && !routing.holding
     };
     if !is_steady() {
         return false;
     }
-    let login = login::open_with(&reactor, &pool, address.clone(), Place::beside(&pool, &address), &[]);
+    let login = open::open_with(&ctx, &pool, address.clone(), PoolSlot::beside(&pool, &address), &[]);
     let is_down = match timeout(LOGIN_LIMIT, login).await {
         Ok(Err(refusal)) => refusal.code == "08006" || refusal.code.starts_with("57P0"),
         Ok(Ok(_)) | Err(_) => false,

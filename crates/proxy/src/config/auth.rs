@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::config::Config;
-use crate::hba::{Hba, Method};
+use super::Config;
+use super::hba::{Hba, Method};
 
 /// Where the secrets are that clients are asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -149,7 +149,7 @@ pub fn userlist(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::Config;
+    use crate::config::Config;
 
     #[test]
     fn what_nobody_could_come_in_by_is_refused() {

@@ -1,16 +1,10 @@
-//! TLS towards clients: our certificate, and whose of theirs we believe.
+//! The section `[tls]`: TLS towards clients.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use rustls::sign::SingleCertAndKey;
 use serde::Deserialize;
-use tokio_rustls::TlsAcceptor;
 
-use crate::certificate::verify::ClientVerifier;
-use crate::certificate::{self, in_file};
-use crate::run::RunError;
-use crate::tls_policy::TlsPolicy;
+use crate::net::tls_policy::TlsPolicy;
 
 /// Certificates for clients, PEM.
 #[derive(Clone, Debug, Deserialize)]
@@ -64,39 +58,5 @@ impl ClientTls {
     #[must_use]
     pub fn is_required(&self) -> bool {
         self.required || self.verify == Verify::Required
-    }
-}
-
-/// TLS towards clients, ready for use.
-#[derive(Clone)]
-pub struct FrontTls {
-    /// Takes connections.
-    pub acceptor: TlsAcceptor,
-    /// What SCRAM-SHA-256-PLUS binds to; `None` if our certificate can't be bound to.
-    pub end_point: Option<Arc<[u8]>>,
-}
-
-impl FrontTls {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// What is wrong with them.
-    pub fn load(tls: &ClientTls) -> Result<FrontTls, RunError> {
-        let provider = Arc::new(tls.policy.provider().map_err(RunError::File)?);
-        let own = certificate::read_with_key(&tls.cert, &tls.key, &provider).map_err(RunError::File)?;
-        let end_point = own.cert.first().and_then(certificate::end_point).map(Arc::from);
-        let builder = rustls::ServerConfig::builder_with_provider(provider.clone())
-            .with_safe_default_protocol_versions();
-        let builder = builder.map_err(|e| RunError::File(in_file(&tls.cert, &e)))?;
-        let builder = match &tls.client_ca {
-            Some(ca) => {
-                let verifier = ClientVerifier::new(ca, tls.verify == Verify::Required, provider);
-                builder.with_client_cert_verifier(Arc::new(verifier.map_err(RunError::File)?))
-            }
-            None => builder.with_no_client_auth(),
-        };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-        config.alpn_protocols = vec![b"postgresql".to_vec()];
-        Ok(FrontTls { acceptor: TlsAcceptor::from(Arc::new(config)), end_point })
     }
 }

@@ -3,21 +3,15 @@
 //! Once one database is configured, those that are not are refused, as PgBouncer
 //! does; one named `*` stands for them.
 
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
 use serde::Deserialize;
 
-use crate::auth::Denied;
-use crate::config::{Config, PoolMode};
-use crate::forced::Password;
-use crate::gates::Stop;
-use crate::pool::{Key, Pool};
-use crate::reactor::Reactor;
-use crate::routing::Choice;
-use crate::share::{self, Share};
-use crate::strict::ReadConsistency;
-use crate::threads::Limit;
-use crate::timeouts::{Own, Timeouts};
-use std::collections::BTreeSet;
-use std::rc::Rc;
+use super::forced_user::Password;
+use super::pool::{PoolMode, ReadConsistency};
+use super::timeouts::{Own, Timeouts};
+use super::{Config, is_console};
 
 /// The name that stands for every database, or user, that has no entry.
 pub const ANY: &str = "*";
@@ -67,7 +61,7 @@ pub struct Database {
     #[serde(default)]
     pub min_pool_size: Option<usize>,
     /// Instead of `pool.lifetime_s`; 0: connections are never closed for their age.
-    #[serde(default, rename = "lifetime_s", deserialize_with = "crate::timeouts::own")]
+    #[serde(default, rename = "lifetime_s", deserialize_with = "super::timeouts::own")]
     pub lifetime: Option<Option<std::time::Duration>>,
     /// Instead of `pool.mode`.
     #[serde(default)]
@@ -126,9 +120,9 @@ pub struct UserLimits {
 
 /// The entry of one database, or none.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a>(pub Option<&'a Database>);
+pub struct DatabaseEntry<'a>(pub Option<&'a Database>);
 
-impl<'a> Entry<'a> {
+impl<'a> DatabaseEntry<'a> {
     /// The database's name at the servers.
     #[must_use]
     pub fn dbname(self, name: &'a str) -> &'a str {
@@ -157,9 +151,9 @@ impl<'a> Entry<'a> {
 impl Config {
     /// What is configured for a database.
     #[must_use]
-    pub fn database(&self, name: &str) -> Entry<'_> {
+    pub fn database(&self, name: &str) -> DatabaseEntry<'_> {
         let by = |name: &str| self.databases.iter().find(|d| d.name == name);
-        Entry(by(name).or_else(|| by(ANY)))
+        DatabaseEntry(by(name).or_else(|| by(ANY)))
     }
 
     /// Whether a database may be asked for.
@@ -215,14 +209,6 @@ impl Config {
         own.unwrap_or_else(|| self.database(database).mode(self))
     }
 
-    /// How readers choose.
-    #[must_use]
-    pub fn choice(&self) -> Choice<'_> {
-        let own = self.databases.iter().filter_map(|d| d.lag_ms_max);
-        let limits = own.chain([self.pool.lag_ms_max]).collect();
-        Choice { limits, zone: &self.zone, ..Choice::default() }
-    }
-
     /// What is configured for a user.
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&UserLimits> {
@@ -241,7 +227,7 @@ pub fn check(config: &Config) -> Result<(), String> {
     }
     let mut seen = BTreeSet::new();
     for database in &config.databases {
-        if crate::admin::is_console(database.name.as_bytes()) {
+        if is_console(database.name.as_bytes()) {
             return Err(format!("a database can't be named \"{}\": that is the console", database.name));
         }
         if database.name == ANY && database.dbname.is_some() {
@@ -258,122 +244,90 @@ pub fn check(config: &Config) -> Result<(), String> {
     }
 }
 
-/// Whether `count` is as many as there may be; 0: no limit.
-pub(crate) fn is_full(max: usize, count: usize) -> bool {
-    max != 0 && count >= max
+impl DatabaseEntry<'_> {
+    /// What clients of this database may be shown by a leader.
+    #[must_use]
+    pub fn read_consistency(self, config: &Config) -> ReadConsistency {
+        self.0.and_then(|d| d.read_consistency).unwrap_or(config.pool.read_consistency)
+    }
+
+    /// Whether its writers' pools need a lease.
+    #[must_use]
+    pub fn is_strict(self, config: &Config) -> bool {
+        self.read_consistency(config) == ReadConsistency::Strict
+    }
 }
 
-impl Reactor {
-    /// What sessions of a user of a database follow.
+impl Config {
+    /// Whether any database needs a lease.
     #[must_use]
-    pub fn rules_of(&self, database: &str, user: &str) -> route::Rules {
-        let mode = self.config.mode(database, user);
-        let mut rules = route::Rules { mode: mode.into(), ..self.rules };
-        // A reload changes these for new sessions. Commits are never settled over RDS.
-        if rules.rides && self.config.rds.is_none() {
-            rules.settle_commits = self.config.pool.settle_commits;
-            rules.settle_autocommit = self.config.pool.resolve_autocommit;
-        }
-        rules
+    pub fn needs_leases(&self) -> bool {
+        let strict = |c: ReadConsistency| c == ReadConsistency::Strict;
+        strict(self.pool.read_consistency)
+            || self.databases.iter().filter_map(|d| d.read_consistency).any(strict)
     }
+}
 
-    /// Whether a client that has proven itself may come in, or, if it is `seated`, stay.
-    ///
-    /// # Errors
-    /// Why not.
-    pub fn may_enter(&self, database: &str, user: &str, seated: bool) -> Result<(), Denied> {
-        if self.threads.gates.stop() != Stop::No {
-            return Err(Denied::Told("57P03", "this proxy is shutting down".to_string()));
-        }
-        if !self.config.has_database(database) {
-            return Err(Denied::Told(
-                "3D000",
-                format!("database \"{database}\" does not exist in this proxy"),
-            ));
-        }
-        if self.threads.gates.is_disabled(database) {
-            let words = format!("database \"{database}\" was disabled by an administrator");
-            return Err(Denied::Told("55000", words));
-        }
-        let clients =
-            |ours: &dyn Fn(&Key) -> bool| self.threads.sum(ours, Share::clients) - usize::from(seated);
-        let most = self.config.clients_of_database(database);
-        if is_full(most, clients(&|key| key.database == database)) {
-            let words =
-                format!("too many clients for database \"{database}\" already (max_db_client_connections)");
-            return Err(Denied::Told("53300", words));
-        }
-        let most = self.config.clients_of_user(user);
-        if is_full(most, clients(&|key| key.user == user)) {
-            return Err(Denied::Told(
-                "53300",
-                format!("too many clients of user \"{user}\" already (max_user_client_connections)"),
-            ));
-        }
-        self.has_seat(seated)
-    }
+/// How old the connections of a pool may become, and how few they may be.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    /// Those that are older are closed, once they are free; `None`: never.
+    pub lifetime: Option<Duration>,
+    /// So many are kept while a client is there.
+    pub least: usize,
+}
 
-    /// The same, as far as all clients together go.
-    ///
-    /// # Errors
-    /// 53300 if not.
-    pub fn has_seat(&self, seated: bool) -> Result<(), Denied> {
-        if self.threads.clients() - usize::from(seated) >= self.config.clients_max {
-            return Err(Denied::Told(
-                "53300",
-                "sorry, too many clients already (max_client_conn)".to_string(),
-            ));
-        }
-        Ok(())
-    }
-
-    /// A place for one more connection of a pool, as far as its size, its database and its user go. Where one of
-    /// those has as many as it may, a connection that is idle in another of its pools makes room.
+impl Retention {
+    /// Whether a connection that was opened then is too old now.
     #[must_use]
-    pub fn take_place(&self, pool: &Rc<Pool>) -> Option<share::Place> {
-        let limited = self.within(pool, |limits| {
-            for (_, ours) in self.threads.full(limits) {
-                let mut pools = self.pools().into_iter().filter(|p| ours(&p.key) && !Rc::ptr_eq(p, pool));
-                if !pools.any(|p| p.close_oldest()) {
-                    self.ask_for_room(pool);
-                }
-            }
-            self.threads.take_within(&pool.share, pool.places(), limits, pool.oldest(self))
-        });
-        limited.unwrap_or_else(|| pool.share.take(pool.places()))
+    pub fn is_old(self, opened: Instant, now: Instant) -> bool {
+        self.lifetime.is_some_and(|limit| opened.checked_add(limit).is_some_and(|end| now > end))
     }
+}
 
-    /// Whether a connection of this pool that has just become free must make room for somebody who has waited
-    /// longer in another pool of its database or its user. Looked at once in a tick.
+impl Config {
+    /// Of the pools of a database.
     #[must_use]
-    pub fn must_yield(&self, pool: &Pool) -> bool {
-        if pool.yielded.replace(self.now.get()) == self.now.get() {
-            return false;
+    pub fn age(&self, database: &str) -> Retention {
+        let own = self.database(database).0;
+        Retention {
+            lifetime: own.and_then(|d| d.lifetime).unwrap_or(self.pool.lifetime),
+            least: own.and_then(|d| d.min_pool_size).unwrap_or(self.pool.min_size),
         }
-        let yields = |limits: &[Limit<'_>]| self.threads.must_yield(&pool.share, limits, pool.oldest(self));
-        self.within(pool, yields).unwrap_or(false)
+    }
+}
+
+/// The reserve of one pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reserve {
+    /// Connections on top of the pool's size; 0: none.
+    pub size: usize,
+    /// They are for those who have waited for so long; `None`: for nobody.
+    pub after: Option<Duration>,
+}
+
+impl Config {
+    /// Of the pools of a user of a database: the user's own before the database's.
+    #[must_use]
+    pub fn reserve(&self, database: &str, user: &str) -> Reserve {
+        let own = self.user(user).and_then(|u| u.reserve_pool_size);
+        let size = own.unwrap_or_else(|| self.reserve_of_database(database));
+        Reserve { size, after: self.pool.reserve_timeout }
     }
 
-    /// Does something with the limits that a pool is under; nothing if there are none.
-    fn within<T>(&self, pool: &Pool, what: impl FnOnce(&[Limit<'_>]) -> T) -> Option<T> {
-        let (database, user) = (&pool.key.database, &pool.key.user);
-        let same_database = |key: &Key| key.database == *database;
-        let same_user = |key: &Key| key.user == *user;
-        let of_database = self.config.connections_of_database(database);
-        let of_user = self.config.connections_of_user(user);
-        let limits: [Limit<'_>; 2] = [(of_database, &same_database), (of_user, &same_user)];
-        limits.iter().any(|(most, _)| *most > 0).then(|| what(&limits))
+    /// Connections in reserve for each pool of a database.
+    #[must_use]
+    pub fn reserve_of_database(&self, database: &str) -> usize {
+        let own = self.database(database).0.and_then(|d| d.reserve_pool_size);
+        own.unwrap_or(self.pool.reserve_size)
     }
+}
 
-    /// Other threads close an idle connection of the same database, and one of the same user.
-    fn ask_for_room(&self, pool: &Rc<Pool>) {
-        let key = pool.key.clone();
-        self.threads.post_others(self.index, move |reactor| {
-            let pools = reactor.pools();
-            let others = || pools.iter().filter(|p| p.key != key);
-            let _ = others().filter(|p| p.key.database == key.database).any(|p| p.close_oldest());
-            let _ = others().filter(|p| p.key.user == key.user).any(|p| p.close_oldest());
-        });
+impl Config {
+    /// What is run on a new connection for a database.
+    #[must_use]
+    pub fn connect_query(&self, database: &str) -> Option<&str> {
+        self.database(database).0.and_then(|d| d.connect_query.as_deref()).filter(|text| !text.is_empty())
     }
 }
 

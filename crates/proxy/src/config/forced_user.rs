@@ -8,33 +8,17 @@ use std::fs::File;
 
 use serde::Deserialize;
 
-use crate::config::Config;
-use crate::file_mode::{NOT_OWNER, open_to};
-use crate::reactor::Reactor;
-use crate::secrets::Proof;
+use super::Config;
+use super::file_mode::{NOT_OWNER, open_to};
 
 /// A password; it is never shown.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
-pub struct Password(String);
+pub struct Password(pub(crate) String);
 
 impl fmt::Debug for Password {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(a password)")
-    }
-}
-
-impl Reactor {
-    /// Who a client is at the servers, and what proves it there, if that is not what it has shown itself.
-    #[must_use]
-    pub fn at_servers(&self, database: &str, user: &str) -> (String, Option<Proof>) {
-        let entry = self.config.database(database).0;
-        let Some((entry, forced)) = entry.and_then(|d| Some((d, d.user.as_ref()?))) else {
-            return (user.to_string(), None);
-        };
-        let own = entry.password.as_ref().map(|password| Proof::Password(password.0.clone().into_bytes()));
-        let listed = || self.secrets.borrow().common.list.get(forced).and_then(|secret| secret.proof());
-        (forced.clone(), own.or_else(listed))
     }
 }
 

@@ -12,14 +12,12 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use crate::auth::Denied;
-use crate::network::Network;
-use crate::origin::Origin;
+use self::ident::Maps;
+use crate::net::cidr::Network;
+use crate::net::origin::Origin;
 
 pub mod ident;
 pub mod read;
-
-use ident::Maps;
 
 /// The largest file of rules or maps.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -136,8 +134,8 @@ pub struct Hba {
 
 /// One rule of our own configuration. Its words are those of pg_hba.conf, quotes and commas as well.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Line {
+#[serde(deny_unknown_fields, expecting = "struct Line")]
+pub struct RuleEntry {
     /// `local`, `host`, `hostssl` or `hostnossl`.
     #[serde(rename = "type")]
     pub kind: String,
@@ -165,7 +163,7 @@ fn all() -> String {
 #[derive(Clone, Copy, Debug)]
 pub struct Sources<'a> {
     /// Rules of our own configuration.
-    pub lines: &'a [Line],
+    pub lines: &'a [RuleEntry],
     /// Maps of our own configuration.
     pub idents: &'a [ident::Entry],
     /// A file like pg_hba.conf, instead.
@@ -218,14 +216,12 @@ impl Hba {
     ///
     /// # Errors
     /// What PostgreSQL says when no rule fits, or one that rejects.
-    pub fn find(&self, origin: &Origin, database: &str, user: &str) -> Result<&Rule, Denied> {
+    pub fn find(&self, origin: &Origin, database: &str, user: &str) -> Result<&Rule, String> {
         let found = self.rules.iter().find(|rule| rule.fits(origin, database, user));
         let words = |begin: &str| {
             let host = origin.host_words();
             let secrecy = if origin.is_tls { "SSL encryption" } else { "no encryption" };
-            let words =
-                format!("{begin} for host \"{host}\", user \"{user}\", database \"{database}\", {secrecy}");
-            Denied::Told("28000", words)
+            format!("{begin} for host \"{host}\", user \"{user}\", database \"{database}\", {secrecy}")
         };
         match found {
             None => Err(words("no pg_hba.conf entry")),
@@ -270,6 +266,7 @@ impl Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
 
     fn origin(host: &str, is_tls: bool) -> Origin {
         let address = |ip: &str| ip.parse().ok().map(|ip| std::net::SocketAddr::new(ip, 1));
@@ -363,7 +360,7 @@ mod tests {
     fn our_own_rules_are_the_same() {
         let with = |lines: &str| -> Result<Option<Hba>, String> {
             let text = format!("auth.kind = \"trust\"\n[[server]]\naddress = \"db:5432\"\n{lines}");
-            let config = crate::Config::parse(&text, std::path::Path::new("proxy.toml"));
+            let config = Config::parse(&text, std::path::Path::new("proxy.toml"));
             Hba::load(config.map_err(|e| e.to_string())?.hba_sources())
         };
         assert!(with("").expect("it is right").is_none());

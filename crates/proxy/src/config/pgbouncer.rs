@@ -11,14 +11,14 @@ use std::path::Path;
 use api::host_config::ConfigError as FileError;
 use toml::{Table, Value};
 
-use crate::config::ConfigError;
+use super::{Config, ConfigError};
 
-pub mod auth;
-pub mod database;
-pub mod doors;
-pub mod ini;
-pub mod peers;
-pub mod settings;
+mod auth;
+mod database;
+mod ini;
+mod listen;
+mod peers;
+pub(crate) mod settings;
 mod tls;
 mod value;
 
@@ -118,7 +118,7 @@ pub fn import(path: &Path) -> Result<Import, ConfigError> {
     let left_out: String = draft.warnings.iter().map(|w| format!("# Left out: {w}\n")).collect();
     let toml = format!("# Made from {}.\n{left_out}\n{body}", path.to_string_lossy().escape_debug());
     // What comes out must be taken in again: a slip here is told now and not at the start.
-    crate::config::Config::parse(&toml, path)?;
+    Config::parse(&toml, path)?;
     Ok(Import { toml, warnings: draft.warnings })
 }
 
@@ -128,8 +128,10 @@ mod input_tests;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{AuthKind, Config, PoolMode};
-    use crate::hba::Method;
+    use crate::config::auth::AuthKind;
+    use crate::config::database::{Reserve, Retention};
+    use crate::config::hba::Method;
+    use crate::config::pool::PoolMode;
     use std::time::Duration;
 
     pub(super) fn imported(text: &str) -> Result<(Config, Vec<String>), String> {
@@ -194,11 +196,11 @@ mod tests {
             (PoolMode::Statement, 2)
         );
         assert_eq!((config.mode("shop", "x"), config.pool_size("shop", "x")), (PoolMode::Session, 5));
-        let nine = crate::age::Age { lifetime: Some(Duration::from_secs(9)), least: 2 };
+        let nine = Retention { lifetime: Some(Duration::from_secs(9)), least: 2 };
         assert_eq!((config.age("shop"), config.age("else").lifetime), (nine, None));
         let half = Some(Duration::from_millis(500));
         for (database, user, size) in [("shop", "x", 4), ("shop", "clerk", 1), ("else", "x", 6)] {
-            assert_eq!(config.reserve(database, user), crate::reserve::Reserve { size, after: half });
+            assert_eq!(config.reserve(database, user), Reserve { size, after: half });
         }
         let of_clerk = config.timeouts("shop", "clerk");
         assert_eq!(of_clerk.query, Some(Duration::from_millis(2500)));

@@ -6,7 +6,6 @@ use route::Mode;
 use serde::Deserialize;
 
 use super::{needed_seconds, seconds};
-use crate::strict::ReadConsistency;
 
 /// Connections to servers.
 #[derive(Clone, Debug, Deserialize)]
@@ -127,6 +126,28 @@ impl Default for Hold {
             notify: Some(Duration::from_secs(5)),
             clients_max: 10_000,
             bytes_max: 256 << 20,
+        }
+    }
+}
+
+/// What may be read from a leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReadConsistency {
+    /// What it has. One that is cut off with this proxy, and was replaced, may show old data for some seconds.
+    #[default]
+    Relaxed,
+    /// What was acknowledged before the statement came in, always; it waits while nobody can say so.
+    Strict,
+}
+
+impl ReadConsistency {
+    /// As it is written.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            ReadConsistency::Relaxed => "relaxed",
+            ReadConsistency::Strict => "strict",
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use super::Config;
-use crate::tls_policy::TlsPolicy;
+use crate::net::tls_policy::TlsPolicy;
 
 /// TLS to servers outside a cluster. Unix sockets never use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

@@ -1,20 +1,17 @@
-//! Which server each database is on, outside a cluster.
+//! Where the servers are: a cluster, RDS, `[[server]]` entries or one server per database.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rds::tls::trusting;
+use serde::Deserialize;
+use tokio_rustls::TlsConnector;
 
 use super::Config;
-use crate::routing::{Location, Target, Wants};
-use crate::stream;
+use super::auth::AuthKind;
+use crate::net::stream;
 
 impl Config {
-    /// The servers that a pool of this database may use.
-    #[must_use]
-    pub fn wants(&self, database: &str, target: Target) -> Wants {
-        let entry = self.database(database);
-        let own = entry.0.filter(|own| own.server.is_some());
-        let index = own.and_then(|own| self.databases.iter().position(|other| std::ptr::eq(other, own)));
-        let location = index.map_or(Location::Common, Location::Own);
-        Wants { target, lag_ms_max: entry.lag_ms_max(self), location }
-    }
-
     /// Checks that every database has a server, and only one kind of them.
     pub(super) fn check_locations(&self) -> Result<(), String> {
         for database in &self.databases {
@@ -47,6 +44,49 @@ impl Config {
         for database in self.databases.iter_mut().filter(|d| d.server.is_none()) {
             database.server = only.cloned();
         }
+    }
+}
+
+/// The section `[rds]`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rds {
+    /// RDS's root certificates, PEM. Servers are reached by TLS only, and their names are checked.
+    pub ca: PathBuf,
+    /// Users for whom the proxy logs in with a token of its own AWS identity.
+    #[serde(default)]
+    pub iam_users: Vec<String>,
+}
+
+impl Rds {
+    pub(crate) fn connector(&self) -> Result<TlsConnector, String> {
+        trusting(&self.ca).map(|config| Arc::new(config).into())
+    }
+}
+
+/// What can't be over RDS, in words.
+pub(crate) fn check_rds(config: &Config) -> Result<(), String> {
+    match config.rds {
+        Some(_) if config.auth.kind == AuthKind::Cluster => {
+            Err("RDS shows nobody its users' verifiers: say auth.kind = \"file\", and list them in auth.file"
+                .into())
+        }
+        Some(_) if config.needs_leases() => Err("read_consistency = \"strict\" can't be had over RDS".into()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Without agents nobody can say who leads.
+///
+/// # Errors
+/// That it is asked for.
+pub fn check_strict_reads(config: &Config) -> Result<(), String> {
+    match (&config.cluster, config.needs_leases()) {
+        (None, true) => Err(
+            "read_consistency = \"strict\" needs a [cluster]: a [[server]] can't say whether it still leads"
+                .to_string(),
+        ),
+        (_, _) => Ok(()),
     }
 }
 

@@ -1,24 +1,10 @@
-//! How long clients may take over what they do, and who takes longer.
-//!
-//! Nobody has a timer: on each tick the times that are kept for the console anyway are
-//! compared, and only where a timeout is set at all. So a timeout is late by up to
-//! two ticks, and costs a client nothing for each of its messages.
-//!
-//! ```text
-//!   tick ▶ overdue? ▶ Order::Late ▶ the client's own task looks again ▶ FATAL, and it ends
-//! ```
-//! SQLSTATEs and words are PostgreSQL's own, for those it has.
+//! The section `[timeouts]`, and its overrides for databases and users.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Deserialize;
-use wire::back::Words;
 
-use crate::config::{needed_seconds, seconds};
-use crate::control::Order;
-use crate::facts::ClientFacts;
-use crate::pool::Key;
-use crate::reactor::Reactor;
+use super::{needed_seconds, seconds};
 
 /// What a client may take; `None`: as long as it likes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,84 +110,6 @@ impl Timeouts {
     pub fn is_none(&self) -> bool {
         *self == Timeouts::default()
     }
-
-    /// Whether a client has taken longer, and over what.
-    #[must_use]
-    pub fn overdue(&self, now: Instant, facts: &ClientFacts) -> Option<Late> {
-        let over = |limit: Option<Duration>, since: Option<Instant>| match (limit, since) {
-            (Some(limit), Some(since)) => now.saturating_duration_since(since) > limit,
-            _ => false,
-        };
-        let (busy, open, rests) = (facts.busy_since(), facts.open_since(), Some(facts.rests_since()));
-        if over(self.transaction, open) {
-            return Some(Late::Transaction);
-        }
-        // One that waits at its server for a lease has asked for something.
-        let busy = busy.or(open.and(facts.waits.get()));
-        match (busy, open) {
-            (Some(_), _) => over(self.query, busy).then_some(Late::Query),
-            // It waits for a server: that is not its own doing, and its queue has a limit.
-            (None, _) if facts.waits.get().is_some() => None,
-            (None, Some(_)) => over(self.idle_transaction, rests).then_some(Late::IdleTransaction),
-            (None, None) => over(self.client_idle, rests).then_some(Late::ClientIdle),
-        }
-    }
-}
-
-/// What a client has taken too long over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Late {
-    /// One request.
-    Query,
-    /// A transaction in which it asks for nothing.
-    IdleTransaction,
-    /// A transaction.
-    Transaction,
-    /// The time between two transactions.
-    ClientIdle,
-}
-
-impl Late {
-    /// What this client is told at its end, which is logged, too: PostgreSQL's own words (`ProcessInterrupts` in
-    /// tcop/postgres.c), but for the first, which has none there, and the name by which PgBouncer knows the limit, so
-    /// that nobody looks for it in PostgreSQL.
-    #[must_use]
-    pub fn words(self, client: u32, key: &Key) -> Words<'static> {
-        tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
-        match self {
-            Late::Query => Words::fatal("57014", QUERY),
-            Late::IdleTransaction => Words::fatal(
-                "25P03",
-                "terminating connection due to idle-in-transaction timeout (idle_transaction_timeout)",
-            ),
-            Late::Transaction => Words::fatal(
-                "25P04",
-                "terminating connection due to transaction timeout (transaction_timeout)",
-            ),
-            Late::ClientIdle => Words::fatal(
-                "57P05",
-                "terminating connection due to idle-session timeout (client_idle_timeout)",
-            ),
-        }
-    }
-}
-
-/// The words for a request that took too long, also while it waited for a server.
-pub const QUERY: &str = "terminating connection due to query timeout (query_timeout)";
-
-impl Reactor {
-    /// Tells those that have taken too long.
-    pub fn end_overdue(&self) {
-        if self.pools().iter().all(|pool| pool.timeouts.get().is_none()) {
-            return;
-        }
-        let now = self.now.get();
-        for listed in self.clients.borrow().values() {
-            if listed.pool.timeouts.get().overdue(now, &listed.facts).is_some() {
-                listed.control.give(Order::Late);
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -220,30 +128,5 @@ mod tests {
             Timeouts { query: s(3), transaction: s(2), idle_transaction: None, client_idle: None }
         );
         assert!(!all.is_none() && Timeouts::default().is_none());
-    }
-
-    #[test]
-    fn each_time_is_held_against_its_own_limit() {
-        let s = |n| Some(Duration::from_secs(n));
-        let limits =
-            Timeouts { query: s(10), idle_transaction: s(5), transaction: s(30), client_idle: s(60) };
-        let start = Instant::now();
-        let at = |n: u64| start + Duration::from_secs(n);
-        for (busy, open, rests, now, late) in [
-            (None, None, 0, 60, None),
-            (None, None, 0, 61, Some(Late::ClientIdle)),
-            (Some(0), Some(0), 0, 10, None),
-            (Some(0), Some(0), 0, 11, Some(Late::Query)),
-            (None, Some(0), 20, 25, None),
-            (None, Some(0), 20, 26, Some(Late::IdleTransaction)),
-            (Some(29), Some(0), 0, 31, Some(Late::Transaction)),
-        ] {
-            let facts = ClientFacts::at(start, busy.map(at), open.map(at), at(rests));
-            assert_eq!(limits.overdue(at(now), &facts), late, "{busy:?} {open:?} {rests} {now}");
-            assert_eq!(Timeouts::default().overdue(at(now), &facts), None);
-            facts.waits.set(Some(at(0)));
-            let waits = limits.overdue(at(now), &facts);
-            assert!(matches!(waits, None | Some(Late::Query | Late::Transaction)), "{waits:?}");
-        }
     }
 }

@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use tokio::io::AsyncReadExt as _;
 use wire::proxy_header::{self, Look, V1_BYTES_MAX, V2_BYTES_MAX};
 
-use crate::network::Network;
-use crate::stream::Stream;
+use crate::net::cidr::Network;
+use crate::net::stream::Stream;
 
 /// Longest header of either version.
 const HEADER_BYTES_MAX: usize = if V1_BYTES_MAX > V2_BYTES_MAX { V1_BYTES_MAX } else { V2_BYTES_MAX };
@@ -25,7 +25,7 @@ const HEADER_BYTES_MAX: usize = if V1_BYTES_MAX > V2_BYTES_MAX { V1_BYTES_MAX } 
 ///
 /// # Errors
 /// A header that is missing or is not understood, or what the socket says.
-pub async fn told(socket: &mut Stream, balancers: &[Network]) -> io::Result<Option<SocketAddr>> {
+pub async fn source_address(socket: &mut Stream, balancers: &[Network]) -> io::Result<Option<SocketAddr>> {
     let Stream::Tcp(socket) = socket else { return Ok(None) };
     if balancers.is_empty() {
         return Ok(None);

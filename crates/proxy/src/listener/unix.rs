@@ -18,99 +18,25 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::FileTypeExt as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::net as std_net;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
 use tokio::net::UnixListener;
 
-use crate::accept::Door;
+use super::{Acceptor, BACKLOG, deal};
+use crate::base::RunError;
 use crate::config::Config;
-use crate::routing::Target;
-use crate::run::{BACKLOG, RunError, deal};
-use crate::stream::{SOCKET_PATH_BYTES_MAX, Stream};
+use crate::config::target::Target;
+use crate::config::unix_socket::UnixSocket;
+use crate::net::stream::Stream;
 
 /// Times that the lock file may be exchanged under our hands before we give up.
 const LOCK_TRIES_MAX: usize = 10;
-/// The port in the socket's name if nothing else says one.
-const PORT_DEFAULT: u16 = 6432;
-
-/// Unix sockets for clients.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UnixSocket {
-    /// The folder.
-    pub dir: PathBuf,
-    /// Who may connect, as the file system understands it, in octal: `0777` for everybody.
-    #[serde(default = "mode")]
-    pub mode: String,
-    /// The sockets' group; without it the proxy's own.
-    #[serde(default)]
-    pub group: Option<String>,
-    /// The port in the name of the socket for those who write; without it that of the first `listen`.
-    #[serde(default)]
-    pub port: Option<u16>,
-    /// The same for those who read; without it that of the first `listen_read`, and none if there is none.
-    #[serde(default)]
-    pub read_port: Option<u16>,
-}
-
-fn mode() -> String {
-    "0777".to_string()
-}
-
-impl UnixSocket {
-    fn mode(&self) -> Option<u32> {
-        u32::from_str_radix(&self.mode, 8).ok().filter(|mode| *mode <= 0o777)
-    }
-
-    /// The sockets' paths.
-    #[must_use]
-    pub fn paths(&self, config: &Config) -> Vec<(PathBuf, Target)> {
-        let port_of =
-            |all: &[String]| all.first().and_then(|a| a.rsplit_once(':')).and_then(|(_, p)| p.parse().ok());
-        let write = self.port.or(port_of(&config.listen)).or(Some(PORT_DEFAULT));
-        let read = self.read_port.or(port_of(&config.listen_read));
-        let ports = [(write, Target::Primary), (read, Target::Replica)];
-        let path = |port: u16| self.dir.join(format!(".s.PGSQL.{port}"));
-        ports.into_iter().filter_map(|(port, target)| Some((path(port?), target))).collect()
-    }
-
-    /// What can't be.
-    ///
-    /// # Errors
-    /// The first, in words.
-    pub fn check(&self, config: &Config) -> Result<(), String> {
-        if !self.dir.is_absolute() {
-            return Err(format!("unix_socket.dir = \"{}\": it must begin with /", self.dir.display()));
-        }
-        if self.mode().is_none() {
-            return Err(format!(
-                "unix_socket.mode = \"{}\": it is no mode in octal, such as 0777",
-                self.mode
-            ));
-        }
-        let paths = self.paths(config);
-        if let Some((long, _)) = paths.iter().find(|(p, _)| p.as_os_str().len() > SOCKET_PATH_BYTES_MAX) {
-            return Err(format!(
-                "unix_socket.dir: the path '{}' is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a socket's may have",
-                long.display()
-            ));
-        }
-        match paths.as_slice() {
-            [(write, _), (read, _)] if write == read => {
-                Err("unix_socket: readers and writers have the same port, so the same socket".to_string())
-            }
-            _ => Ok(()),
-        }
-    }
-}
 
 /// A socket that listens; gone from the file system when it is dropped.
-pub struct UnixDoor {
+pub struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
     /// Which file it was, as another may have taken its name.
@@ -118,7 +44,7 @@ pub struct UnixDoor {
     _lock: File,
 }
 
-impl Drop for UnixDoor {
+impl Drop for UnixSocketListener {
     fn drop(&mut self) {
         if fs::symlink_metadata(&self.path).is_ok_and(|m| (m.dev(), m.ino()) == self.file) {
             let _ = fs::remove_file(&self.path);
@@ -132,7 +58,7 @@ impl Drop for UnixDoor {
 ///
 /// # Errors
 /// The first that can't be.
-pub fn open_all(config: &Config) -> Result<Vec<(UnixDoor, Target)>, RunError> {
+pub fn open_all(config: &Config) -> Result<Vec<(UnixSocketListener, Target)>, RunError> {
     let Some(sockets) = &config.unix_socket else { return Ok(Vec::new()) };
     let opened = sockets.paths(config).into_iter().map(|(path, target)| {
         let failed = |why: String| RunError::Listen { address: path.display().to_string(), why };
@@ -141,7 +67,7 @@ pub fn open_all(config: &Config) -> Result<Vec<(UnixDoor, Target)>, RunError> {
     opened.collect()
 }
 
-fn open(path: &Path, sockets: &UnixSocket) -> io::Result<UnixDoor> {
+fn open(path: &Path, sockets: &UnixSocket) -> io::Result<UnixSocketListener> {
     let mut lock = lock(&lock_path(path))?;
     clear(path)?;
     let socket = socket2::Socket::new(socket2::Domain::UNIX, socket2::Type::STREAM, None)?;
@@ -159,7 +85,7 @@ fn open(path: &Path, sockets: &UnixSocket) -> io::Result<UnixDoor> {
     writeln!(lock, "{}", std::process::id())?;
     let made = fs::symlink_metadata(path)?;
     let listener = UnixListener::from_std(std_net::UnixListener::from(socket))?;
-    Ok(UnixDoor { listener, path: path.to_owned(), file: (made.dev(), made.ino()), _lock: lock })
+    Ok(UnixSocketListener { listener, path: path.to_owned(), file: (made.dev(), made.ino()), _lock: lock })
 }
 
 fn lock_path(path: &Path) -> PathBuf {
@@ -208,12 +134,12 @@ fn in_use(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::AddrInUse, why.to_string())
 }
 
-impl UnixDoor {
+impl UnixSocketListener {
     /// Lets clients in until it is dropped.
-    pub async fn accept(self, door: Door) {
+    pub async fn accept(self, acceptor: Acceptor) {
         loop {
             match self.listener.accept().await {
-                Ok((socket, _)) => deal(&door, Stream::Unix(socket)),
+                Ok((socket, _)) => deal(&acceptor, Stream::Unix(socket)),
                 Err(why) => {
                     tracing::warn!(%why, "can't accept a connection");
                     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -231,11 +157,11 @@ mod tests {
         UnixSocket { dir: dir.to_owned(), mode: "0770".into(), group: None, port: None, read_port: None }
     }
 
-    fn in_runtime(story: impl FnOnce(&Path)) {
+    fn in_runtime(test: impl FnOnce(&Path)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let dir = tempfile::tempdir().expect("a folder");
         let _guard = runtime.enter();
-        story(dir.path());
+        test(dir.path());
     }
 
     #[test]
@@ -274,27 +200,5 @@ mod tests {
             assert!(std_net::UnixStream::connect(&path).is_ok());
             drop(next);
         });
-    }
-
-    #[test]
-    fn a_configuration_that_can_not_be_is_refused() {
-        let with = |lines: &str| {
-            let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
-            Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
-        };
-        for (bad, why) in [
-            ("unix_socket.dir = \"run\"", "must begin with /"),
-            ("unix_socket = { dir = \"/run\", mode = \"rw\" }", "no mode"),
-            ("unix_socket = { dir = \"/run\", mode = \"4777\" }", "no mode"),
-            ("unix_socket = { dir = \"/run\", read_port = 6432 }", "same port"),
-            (&format!("unix_socket.dir = \"/{}\"", "a".repeat(100)), "longer than"),
-        ] {
-            let said = with(bad).expect_err(bad);
-            assert!(said.contains(why), "{bad}: {said}");
-        }
-        let good = with("listen_read = [\"h:7\"]\nunix_socket.dir = \"/run\"").expect("it is right");
-        let paths = good.unix_socket.as_ref().expect("it has one").paths(&good);
-        let paths: Vec<String> = paths.iter().map(|(p, _)| p.display().to_string()).collect();
-        assert_eq!(paths, ["/run/.s.PGSQL.6432", "/run/.s.PGSQL.7"]);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use route::Plan;
 
-use crate::stream::Stream;
+use super::stream::Stream;
 
 /// Bytes of a lent buffer: what one read takes at most.
 pub const BUFFER_BYTES: usize = 32 << 10;
@@ -107,7 +107,7 @@ impl Input {
 }
 
 /// One side.
-pub struct Line {
+pub struct BufferedSocket {
     stream: Stream,
     /// What it said.
     pub input: Input,
@@ -122,11 +122,11 @@ pub struct Line {
     emptied: bool,
 }
 
-impl Line {
+impl BufferedSocket {
     /// Of a socket.
     #[must_use]
-    pub fn new(stream: Stream) -> Line {
-        Line {
+    pub fn new(stream: Stream) -> BufferedSocket {
+        BufferedSocket {
             stream,
             input: Input::default(),
             whole: 0,
@@ -295,7 +295,7 @@ impl Line {
     ///
     /// # Errors
     /// As `send`.
-    pub fn say(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<()> {
+    pub fn send_bytes(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> io::Result<()> {
         let mut plan = Plan::default();
         plan.make(|to| to.extend_from_slice(bytes));
         self.send(cx, &plan, &[])
@@ -363,11 +363,11 @@ impl Line {
     ///
     /// # Errors
     /// What the socket says.
-    pub async fn tell(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut said = false;
         std::future::poll_fn(|cx| {
             if !std::mem::replace(&mut said, true) {
-                self.say(cx, bytes)?;
+                self.send_bytes(cx, bytes)?;
             }
             self.poll_drain(cx)
         })
@@ -403,17 +403,17 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let (ours, theirs) = UnixStream::pair().expect("a pair");
-            let mut line = Line::new(Stream::Unix(ours));
+            let mut socket = BufferedSocket::new(Stream::Unix(ours));
             let rows = vec![0; BUFFER_BYTES / 2];
             for read in 0..LONG_BYTES / rows.len() {
-                assert!(!line.is_long(), "after {read} reads");
+                assert!(!socket.is_long(), "after {read} reads");
                 assert_eq!(theirs.try_write(&rows).expect("room"), rows.len());
-                let n = poll_fn(|cx| line.poll_gather(cx, true)).await.expect("bytes");
-                line.input.consume(n);
+                let n = poll_fn(|cx| socket.poll_gather(cx, true)).await.expect("bytes");
+                socket.input.consume(n);
             }
-            assert!(line.is_long());
-            line.tell(b"next").await.expect("room");
-            assert!(!line.is_long(), "what comes now answers something else");
+            assert!(socket.is_long());
+            socket.write_all(b"next").await.expect("room");
+            assert!(!socket.is_long(), "what comes now answers something else");
         });
     }
 
@@ -422,14 +422,14 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let heard = LocalSet::new().block_on(&runtime, async {
             let (ours, theirs) = UnixStream::pair().expect("a pair");
-            let mut line = Line::new(Stream::Unix(ours));
+            let mut socket = BufferedSocket::new(Stream::Unix(ours));
             let (mut listens, mut polls) = (false, 0);
             let task = tokio::task::spawn_local(poll_fn(move |cx| {
                 polls += 1;
                 while polls == 1 && coop::has_budget_remaining() {
                     let _ = pin!(coop::consume_budget()).poll(cx);
                 }
-                let polled = line.poll_news(cx, &mut listens);
+                let polled = socket.poll_news(cx, &mut listens);
                 if polls == 2 {
                     assert!(polled.is_pending());
                     assert_eq!(theirs.try_write(b"x").expect("room"), 1);

@@ -16,9 +16,14 @@
 //! behind a known address; with 10,000 clients and 10,000 tries a second that is
 //! one cancelled statement in two months. In 3.2 it is 2^256.
 
+use std::future::poll_fn;
+use std::io;
+
 use wire::start::Version;
 
-use crate::threads::THREADS_MAX;
+use super::buffered::BufferedSocket;
+use super::stream::{self, Stream};
+use crate::base::mailbox::THREADS_MAX;
 
 /// The highest number of a proxy in its set; 0 is a proxy without one.
 pub const PEER_MAX: u8 = u8::MAX;
@@ -124,6 +129,30 @@ pub fn read(secret: &[u8]) -> (&[u8], Option<u8>) {
         Some((secret, hops)) if is_whole(secret) => (secret, Some(hops)),
         Some(_) | None => (secret, None),
     }
+}
+
+/// Says to whoever listens there what to cancel, and waits until it has closed: PostgreSQL does once its signal is
+/// sent.
+///
+/// # Errors
+/// What the socket says.
+///
+/// # Panics
+/// With a secret that is no cancel key.
+pub async fn send_cancel(address: &str, pid: u32, secret: &[u8]) -> io::Result<()> {
+    cancel_on(stream::dial(address).await?, pid, secret).await
+}
+
+/// As `send_cancel`, on a stream that is already connected.
+///
+/// # Errors
+/// What the socket says.
+pub async fn cancel_on(stream: Stream, pid: u32, secret: &[u8]) -> io::Result<()> {
+    let mut socket = BufferedSocket::new(stream);
+    let mut bytes = Vec::new();
+    wire::start::ask::cancel(pid, secret, &mut bytes);
+    socket.write_all(&bytes).await?;
+    poll_fn(|cx| socket.poll_fill(cx)).await.map(drop)
 }
 
 #[cfg(test)]

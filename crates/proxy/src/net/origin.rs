@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::stream::Stream;
+use super::stream::Stream;
 
 /// Where one comes from.
 #[derive(Clone, Debug, Default)]

@@ -1,6 +1,5 @@
 //! A socket to a client or a server: TCP or unix, in clear or in TLS.
 
-use std::future::poll_fn;
 use std::io::{self, IoSlice, Read};
 use std::net::{self, SocketAddr};
 use std::os::unix;
@@ -13,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::{client, server};
 
-use crate::line::Line;
+use super::{certificate, liveness};
 
 /// The longest path of a unix socket (`sun_path` without its final zero).
 pub const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -56,30 +55,6 @@ pub fn tune(socket: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Says to whoever listens there what to cancel, and waits until it has closed: PostgreSQL does once its signal is
-/// sent.
-///
-/// # Errors
-/// What the socket says.
-///
-/// # Panics
-/// With a secret that is no cancel key.
-pub async fn say_cancel(address: &str, pid: u32, secret: &[u8]) -> io::Result<()> {
-    cancel_on(dial(address).await?, pid, secret).await
-}
-
-/// As `say_cancel`, on a stream that is already connected.
-///
-/// # Errors
-/// What the socket says.
-pub async fn cancel_on(stream: Stream, pid: u32, secret: &[u8]) -> io::Result<()> {
-    let mut line = Line::new(stream);
-    let mut bytes = Vec::new();
-    wire::start::ask::cancel(pid, secret, &mut bytes);
-    line.tell(&bytes).await?;
-    poll_fn(|cx| line.poll_fill(cx)).await.map(drop)
-}
-
 /// The socket that `/folder:port` means, as PostgreSQL names it.
 #[must_use]
 pub fn unix_path(address: &str) -> Option<PathBuf> {
@@ -105,20 +80,20 @@ pub fn check_address(address: &str) -> Result<(), &'static str> {
 }
 
 /// A socket that belongs to no thread.
-pub enum Bare {
+pub enum DetachedStream {
     /// TCP in clear.
     Tcp(net::TcpStream),
     /// A unix socket.
     Unix(unix::net::UnixStream),
 }
 
-impl Bare {
+impl DetachedStream {
     /// Takes a socket out of this thread's poll; `None` for one in TLS, and for one that is broken.
     #[must_use]
-    pub fn of(stream: Stream) -> Option<Bare> {
+    pub fn of(stream: Stream) -> Option<DetachedStream> {
         match stream {
-            Stream::Tcp(s) => s.into_std().ok().map(Bare::Tcp),
-            Stream::Unix(s) => s.into_std().ok().map(Bare::Unix),
+            Stream::Tcp(s) => s.into_std().ok().map(DetachedStream::Tcp),
+            Stream::Unix(s) => s.into_std().ok().map(DetachedStream::Unix),
             Stream::Accepted(_) | Stream::Connected(_) => None,
         }
     }
@@ -129,8 +104,8 @@ impl Bare {
     /// What the system says.
     pub fn into_stream(self) -> io::Result<Stream> {
         match self {
-            Bare::Tcp(s) => TcpStream::from_std(s).map(Stream::Tcp),
-            Bare::Unix(s) => UnixStream::from_std(s).map(Stream::Unix),
+            DetachedStream::Tcp(s) => TcpStream::from_std(s).map(Stream::Tcp),
+            DetachedStream::Unix(s) => UnixStream::from_std(s).map(Stream::Unix),
         }
     }
 }
@@ -152,7 +127,7 @@ impl Stream {
     #[must_use]
     pub fn client_name(&self) -> Option<String> {
         let Stream::Accepted(tls) = self else { return None };
-        tls.get_ref().1.peer_certificates()?.first().and_then(crate::certificate::common_name)
+        tls.get_ref().1.peer_certificates()?.first().and_then(certificate::common_name)
     }
 
     /// The user as which a client's process runs; unix sockets only.
@@ -173,7 +148,7 @@ impl Stream {
     /// Whether the other host has stopped acknowledging what is sent to it.
     #[must_use]
     pub fn is_dead(&self) -> bool {
-        self.tcp().is_some_and(crate::liveness::is_dead)
+        self.tcp().is_some_and(liveness::is_dead)
     }
 
     fn tcp(&self) -> Option<&TcpStream> {

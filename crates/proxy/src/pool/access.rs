@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use crate::threads::lock;
-use crate::waiter::Refusal;
+use crate::base::lock;
+use crate::server::Refusal;
 
 /// How long a reading of the catalogs is trusted.
 const VALID_FOR: Duration = Duration::from_secs(1);

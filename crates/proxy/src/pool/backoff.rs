@@ -8,7 +8,7 @@
 //!   refused ▶ 20 ms ▶ refused ▶ 40 ms ▶ … ▶ 250 ms ▶ 250 ms ▶ …
 //! ```
 //! PgBouncer waits 15 s (`server_login_retry`). Here a failover must be over within
-//! milliseconds, so a new picture of the cluster ends all pauses at once, and
+//! milliseconds, so a new view of the cluster ends all pauses at once, and
 //! another address has none.
 
 use std::cell::RefCell;
@@ -23,7 +23,7 @@ pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The failures of one pool, by address: as many at most as it has servers.
 #[derive(Debug, Default)]
-pub struct Retries(RefCell<BTreeMap<Rc<str>, Failure>>);
+pub struct Backoff(RefCell<BTreeMap<Rc<str>, Failure>>);
 
 #[derive(Clone, Copy, Debug)]
 struct Failure {
@@ -31,7 +31,7 @@ struct Failure {
     pause: Duration,
 }
 
-impl Retries {
+impl Backoff {
     /// Whether a login may begin there, while so many of this pool are under way: after a failure one at a time.
     #[must_use]
     pub fn may_try(&self, address: &str, now: Instant, under_way: usize) -> bool {
@@ -68,30 +68,30 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest_and_end_with_a_success() {
-        let (retries, start) = (Retries::default(), Instant::now());
+        let (backoff, start) = (Backoff::default(), Instant::now());
         let (a, b): (Rc<str>, Rc<str>) = ("a:1".into(), "b:1".into());
         let mut now = start;
         for ms in [20, 40, 80, 160, 250, 250] {
-            assert!(retries.may_try(&a, now, 0));
-            assert_eq!(retries.may_try(&a, now, 1), ms == 20, "one at a time after the first failure");
-            let pause = retries.failed(&a, now, now);
+            assert!(backoff.may_try(&a, now, 0));
+            assert_eq!(backoff.may_try(&a, now, 1), ms == 20, "one at a time after the first failure");
+            let pause = backoff.failed(&a, now, now);
             assert_eq!(pause, Duration::from_millis(ms));
-            assert!(!retries.may_try(&a, now, 0) && retries.may_try(&b, now, 1));
+            assert!(!backoff.may_try(&a, now, 0) && backoff.may_try(&b, now, 1));
             now += pause;
         }
-        retries.succeeded(&a);
-        assert_eq!(retries.failed(&a, now, now), PAUSE_FIRST);
-        retries.forget();
-        assert!(retries.may_try(&a, now, 1));
+        backoff.succeeded(&a);
+        assert_eq!(backoff.failed(&a, now, now), PAUSE_FIRST);
+        backoff.forget();
+        assert!(backoff.may_try(&a, now, 1));
     }
 
     #[test]
     fn those_that_fail_together_count_once() {
-        let (retries, start) = (Retries::default(), Instant::now());
+        let (backoff, start) = (Backoff::default(), Instant::now());
         let a: Rc<str> = "a:1".into();
         for ms in 1..=16 {
             let now = start + Duration::from_millis(ms);
-            assert_eq!(retries.failed(&a, start, now), PAUSE_FIRST);
+            assert_eq!(backoff.failed(&a, start, now), PAUSE_FIRST);
         }
     }
 }

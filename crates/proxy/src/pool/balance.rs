@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::facts::micros;
-use crate::pool::Pool;
-use crate::reactor::{Reactor, TICK};
-use crate::routing::Target;
-use crate::server::{Place, Server};
-use crate::waiter::Refusal;
+use super::Pool;
+use super::context::PoolContext;
+use super::pooled::{PoolSlot, PooledServer};
+use crate::base::stats::{TICK, micros};
+use crate::config::target::Target;
+use crate::server::Refusal;
 
 /// Connections of a pool that may be moved to another replica per tick.
 pub const MOVES_MAX: usize = 1;
@@ -33,33 +33,33 @@ pub struct Load {
 }
 
 /// Counts one connection in use, or one login that is under way, until it is dropped.
-pub struct Use {
+pub struct LoadGuard {
     load: Rc<Load>,
     counter: Counter,
 }
 
 type Counter = fn(&Load) -> &Cell<u32>;
 
-impl Use {
+impl LoadGuard {
     /// A connection is in use from now on.
     #[must_use]
-    pub fn of(load: &Rc<Load>) -> Use {
-        Use::counted(load, |load| &load.in_use)
+    pub fn of(load: &Rc<Load>) -> LoadGuard {
+        LoadGuard::counted(load, |load| &load.in_use)
     }
 
     /// A login is under way from now on.
     #[must_use]
-    pub fn login(load: &Rc<Load>) -> Use {
-        Use::counted(load, |load| &load.opening)
+    pub fn login(load: &Rc<Load>) -> LoadGuard {
+        LoadGuard::counted(load, |load| &load.opening)
     }
 
-    fn counted(load: &Rc<Load>, counter: Counter) -> Use {
+    fn counted(load: &Rc<Load>, counter: Counter) -> LoadGuard {
         counter(load).update(|n| n + 1);
-        Use { load: load.clone(), counter }
+        LoadGuard { load: load.clone(), counter }
     }
 }
 
-impl Drop for Use {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         (self.counter)(&self.load).update(|n| n - 1);
     }
@@ -69,12 +69,6 @@ impl Load {
     /// What is compared, the least first.
     fn rank(&self) -> (u32, u64) {
         (self.in_use.get() + self.opening.get(), self.turn.get())
-    }
-
-    /// Connections in use.
-    #[must_use]
-    pub fn in_use(&self) -> u32 {
-        self.in_use.get()
     }
 }
 
@@ -177,10 +171,10 @@ pub fn uneven(candidates: &[Rc<str>], count: impl Fn(&Rc<str>) -> usize) -> Opti
 
 impl Pool {
     /// Ends when a login at `address` is of no use any more: nothing new may go there.
-    pub(crate) async fn given_up(&self, reactor: &Reactor, address: &Rc<str>) -> Refusal {
+    pub(crate) async fn given_up(&self, ctx: &PoolContext, address: &Rc<str>) -> Refusal {
         loop {
-            reactor.threads.emptied.notified().await;
-            if !reactor.routing.borrow().admits(self.wants.get(), address) {
+            ctx.global.emptied.notified().await;
+            if !ctx.routing.borrow().admits(self.wants.get(), address) {
                 return Refusal::for_now(
                     "08006",
                     format!("the server at {address} takes no such work any more"),
@@ -190,41 +184,41 @@ impl Pool {
     }
 
     /// Whether this one is not to be kept, for its server has more than its share.
-    pub(crate) fn is_shed(&self, server: &Server) -> bool {
+    pub(crate) fn is_shed(&self, server: &PooledServer) -> bool {
         let sheds = self.shed.borrow().as_ref() == Some(&server.address) && !self.has_waiters();
         sheds && self.shed.replace(None).is_some()
     }
 
-    fn may_open(&self, reactor: &Reactor) -> bool {
-        !self.paused.get() && reactor.may_log_in()
+    fn may_open(&self, ctx: &PoolContext) -> bool {
+        !self.paused.get() && ctx.may_log_in()
     }
 
     /// Moves a few connections to replicas that have fewer than their share. Nobody waits for that: one is opened
     /// there, and closed elsewhere only while nobody uses it.
-    pub fn rebalance(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+    pub fn rebalance(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         if self.key.target == Target::Primary {
             return;
         }
         for _ in 0..MOVES_MAX {
             let moves = {
-                let routing = reactor.routing.borrow();
+                let routing = ctx.routing.borrow();
                 let now = Instant::now();
                 let open = |a: &Rc<str>| self.share.spread.count(a);
                 let candidates: Vec<Rc<str>> = routing.candidates(self.wants.get()).to_vec();
                 let up: Vec<Rc<str>> =
-                    candidates.into_iter().filter(|a| self.retries.may_try(a, now, 0)).collect();
+                    candidates.into_iter().filter(|a| self.backoff.may_try(a, now, 0)).collect();
                 uneven(&up, open).map(|(from, to)| (from.clone(), to.clone()))
             };
             let Some((from, to)) = moves else {
                 self.shed.replace(None);
                 return;
             };
-            if !self.share.spread.may_move(micros(reactor.threads.started.elapsed())) {
+            if !self.share.spread.may_move(micros(ctx.global.started.elapsed())) {
                 return;
             }
-            let place = if self.may_open(reactor) { reactor.take_place(self) } else { None };
-            if let Some(place) = place {
-                self.open(reactor, &to, Place::of(self, &to, place));
+            let slot = if self.may_open(ctx) { ctx.take_slot(self) } else { None };
+            if let Some(slot) = slot {
+                self.open(ctx, &to, PoolSlot::of(self, &to, slot));
             }
             if !self.has_waiters() && !self.close_one_at(&from) {
                 // All are in use: the next that comes back is not kept.
@@ -251,14 +245,14 @@ mod tests {
         for _ in 0..6 {
             let (address, load) = loads.least(all.iter()).expect("one is there");
             loads.took(&load);
-            uses.push(Use::of(&load));
+            uses.push(LoadGuard::of(&load));
             order.push_str(&address);
         }
         assert_eq!(order, "abcabc");
         // Two of b's come back.
         uses.retain(|u| !Rc::ptr_eq(&u.load, &loads.of(&all[1])));
         assert_eq!(loads.least(all.iter()).expect("one is there").0, all[1]);
-        let logins = [Use::login(&loads.of(&all[1])), Use::login(&loads.of(&all[1]))];
+        let logins = [LoadGuard::login(&loads.of(&all[1])), LoadGuard::login(&loads.of(&all[1]))];
         assert_eq!(loads.least(all.iter()).expect("one is there").0, all[0], "logins count");
         drop(logins);
         let idle = [loads.of(&all[0]), loads.of(&all[1]), loads.of(&all[1]), loads.of(&all[2])];

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use route::sql::Administration;
 
 use super::Pool;
-use crate::reactor::Reactor;
-use crate::server::Server;
+use super::context::PoolContext;
+use super::pooled::PooledServer;
 
 /// The shortest time between two regular polls. `Pool::tidy` runs once a second, and this allows for its jitter.
 const POLL_INTERVAL: Duration = Duration::from_millis(900);
@@ -62,7 +62,7 @@ impl Pool {
     /// For a short time all threads poll for locks more often and do not rely on earlier login checks.
     #[cold]
     pub fn expect_administration(&self, statement: Administration) {
-        let Some(reactor) = self.owner() else { return };
+        let Some(ctx) = self.context() else { return };
         // A script of many such statements must not flood the other threads with jobs.
         let last = match statement {
             Administration::CreateDatabase => &self.lock_watch.created,
@@ -74,17 +74,17 @@ impl Pool {
         }
         last.set(Some(Instant::now()));
         let key = self.key.clone();
-        reactor.threads.post_all(move |reactor| {
+        ctx.global.threads.post_all(move |ctx| {
             if statement == Administration::CreateDatabase {
-                reactor.pool(&key).lock_watch.created.set(Some(Instant::now()));
+                ctx.pool(&key).lock_watch.created.set(Some(Instant::now()));
             }
-            tokio::task::spawn_local(poll_fast(reactor.clone(), statement));
+            tokio::task::spawn_local(poll_fast(ctx.clone(), statement));
         });
     }
 
     /// Starts a regular poll if the pool has had no clients since the last one.
-    pub(crate) fn watch_locks(&self, reactor: &Rc<Reactor>) {
-        self.poll_locks(reactor, POLL_INTERVAL);
+    pub(crate) fn watch_locks(&self, ctx: &Rc<PoolContext>) {
+        self.poll_locks(ctx, POLL_INTERVAL);
     }
 
     /// A client may use its own database as a template, so the sender of CREATE DATABASE does not count.
@@ -92,7 +92,7 @@ impl Pool {
         self.share.clients() <= usize::from(is_within(&self.lock_watch.created, STATEMENT_PERIOD))
     }
 
-    fn poll_locks(&self, reactor: &Rc<Reactor>, interval: Duration) {
+    fn poll_locks(&self, ctx: &Rc<PoolContext>, interval: Duration) {
         if !self.is_unused() {
             return self.lock_watch.polled.set(Instant::now());
         }
@@ -103,11 +103,11 @@ impl Pool {
         }
         // A standby ends the sessions of a dropped database by itself.
         let Some(server) = self.idle.oldest_on_primary() else { return };
-        for pool in reactor.pools().iter().filter(|pool| pool.idle.has_one_at(&server.address)) {
+        for pool in ctx.pools().iter().filter(|pool| pool.idle.has_one_at(&server.address)) {
             pool.lock_watch.polled.set(Instant::now());
         }
         self.lock_watch.polled.set(Instant::now());
-        tokio::task::spawn_local(poll(reactor.clone(), server));
+        tokio::task::spawn_local(poll(ctx.clone(), server));
     }
 }
 
@@ -115,30 +115,30 @@ fn is_within(time: &Cell<Option<Instant>>, period: Duration) -> bool {
     time.get().is_some_and(|time| time.elapsed() < period)
 }
 
-async fn poll_fast(reactor: Rc<Reactor>, statement: Administration) {
+async fn poll_fast(ctx: Rc<PoolContext>, statement: Administration) {
     let end = Instant::now() + FAST_POLL_PERIOD;
     while Instant::now() < end {
-        reactor.pools().iter().for_each(|pool| pool.share.access.expire());
+        ctx.pools().iter().for_each(|pool| pool.share.access.expire());
         tokio::time::sleep(FAST_POLL_INTERVAL).await;
         if statement != Administration::ChangeAccess {
-            reactor.pools().iter().for_each(|pool| pool.poll_locks(&reactor, FAST_POLL_INTERVAL / 2));
+            ctx.pools().iter().for_each(|pool| pool.poll_locks(&ctx, FAST_POLL_INTERVAL / 2));
         }
     }
 }
 
-async fn poll(reactor: Rc<Reactor>, mut server: Box<Server>) {
-    let (owner, address) = (server.place.pool.clone(), server.address.clone());
-    let Ok(rows) = owner.query_idle(&reactor, &mut server, LOCKED_DATABASES).await else { return };
+async fn poll(ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
+    let (owner, address) = (server.slot.pool.clone(), server.address.clone());
+    let Ok(rows) = owner.query_idle(&ctx, &mut server, LOCKED_DATABASES).await else { return };
     owner.lock_watch.rejected.set(rows.is_none().then(Instant::now));
     let locked: Vec<u32> =
         rows.into_iter().flatten().flatten().flatten().flat_map(|oid| oid.parse()).collect();
-    for pool in reactor.pools().iter().filter(|pool| !locked.is_empty() && pool.is_unused()) {
+    for pool in ctx.pools().iter().filter(|pool| !locked.is_empty() && pool.is_unused()) {
         if pool.share.access.database_at(&address).is_some_and(|oid| locked.contains(&oid)) {
             let (database, user) = (&pool.key.database, &pool.key.user);
             tracing::info!(%database, %user, "closing idle server connections that block a database operation");
             pool.share.access.retire();
             // The database may be about to disappear, so the next client has to wait for a server login.
-            pool.share.welcomes.clear();
+            pool.share.parameters.clear();
             pool.close_retired();
         }
     }

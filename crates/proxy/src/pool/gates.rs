@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use crate::threads::lock;
+use crate::base::lock;
 
 /// How far the proxy's end is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Stop {
+pub enum ShutdownMode {
     /// It goes on.
     #[default]
     No,
@@ -81,17 +81,17 @@ impl Gates {
 
     /// How far its end is (SHUTDOWN).
     #[must_use]
-    pub fn stop(&self) -> Stop {
+    pub fn stop(&self) -> ShutdownMode {
         match self.stop.load(Ordering::Relaxed) {
-            0 => Stop::No,
-            1 => Stop::WithLastClient,
-            2 => Stop::WithLastServer,
-            _ => Stop::Now,
+            0 => ShutdownMode::No,
+            1 => ShutdownMode::WithLastClient,
+            2 => ShutdownMode::WithLastServer,
+            _ => ShutdownMode::Now,
         }
     }
 
     /// Begins a shutdown. A slower mode never replaces a faster one.
-    pub fn set_stop(&self, stop: Stop) {
+    pub fn set_stop(&self, stop: ShutdownMode) {
         self.stop.fetch_max(stop as u8, Ordering::Relaxed);
     }
 }

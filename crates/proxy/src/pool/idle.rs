@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use route::Session;
 
-use crate::balance::Loads;
-use crate::server::Server;
-use crate::share::Share;
+use super::balance::Loads;
+use super::pooled::PooledServer;
+use super::shared::SharedPool;
 
 /// Each stays where it is in memory while it changes hands.
-pub(crate) type Servers = Vec<Box<Server>>;
+pub(crate) type Servers = Vec<Box<PooledServer>>;
 
 /// How many of the most recently used connections are searched for one that needs no reset.
 const SEARCH_MAX: usize = 64;
@@ -19,14 +19,14 @@ const SEARCH_MAX: usize = 64;
 /// On one thread.
 pub struct Idle {
     servers: RefCell<Servers>,
-    share: Arc<Share>,
+    share: Arc<SharedPool>,
     thread: usize,
 }
 
 impl Idle {
     /// None yet.
     #[must_use]
-    pub fn new(share: Arc<Share>, thread: usize) -> Idle {
+    pub fn new(share: Arc<SharedPool>, thread: usize) -> Idle {
         Idle { servers: RefCell::default(), share, thread }
     }
 
@@ -37,14 +37,14 @@ impl Idle {
     }
 
     /// One more.
-    pub fn push(&self, server: Box<Server>) {
+    pub fn push(&self, server: Box<PooledServer>) {
         self.servers.borrow_mut().push(server);
         self.tell();
     }
 
     /// The one used last.
     #[must_use]
-    pub fn pop(&self) -> Option<Box<Server>> {
+    pub fn pop(&self) -> Option<Box<PooledServer>> {
         let server = self.servers.borrow_mut().pop();
         self.tell();
         server
@@ -52,7 +52,7 @@ impl Idle {
 
     /// The connection that `session` can use without a reset; failing that, the one used last.
     #[must_use]
-    pub fn best_for(&self, session: &Session) -> Option<Box<Server>> {
+    pub fn best_for(&self, session: &Session) -> Option<Box<PooledServer>> {
         self.remove(|servers| {
             let recent = || servers.iter().map(|s| &s.backend).rev().take(SEARCH_MAX);
             let own = recent().position(|backend| session.is_own(backend));
@@ -63,25 +63,25 @@ impl Idle {
 
     /// One whose server has least to do.
     #[must_use]
-    pub fn least(&self, loads: &Loads) -> Option<Box<Server>> {
+    pub fn least(&self, loads: &Loads) -> Option<Box<PooledServer>> {
         self.remove(|servers| loads.pick(servers.iter().map(|s| &s.load)))
     }
 
     /// One that leads to `address`.
     #[must_use]
-    pub fn one_at(&self, address: &Rc<str>) -> Option<Box<Server>> {
+    pub fn one_at(&self, address: &Rc<str>) -> Option<Box<PooledServer>> {
         self.remove(|servers| servers.iter().position(|s| s.address == *address))
     }
 
     /// The one unused longest.
     #[must_use]
-    pub fn oldest(&self) -> Option<Box<Server>> {
+    pub fn oldest(&self) -> Option<Box<PooledServer>> {
         self.remove(|servers| (!servers.is_empty()).then_some(0))
     }
 
     /// The longest unused connection to a server that is not a standby.
     #[must_use]
-    pub fn oldest_on_primary(&self) -> Option<Box<Server>> {
+    pub fn oldest_on_primary(&self) -> Option<Box<PooledServer>> {
         self.remove(|servers| servers.iter().position(|s| !s.backend.on_standby()))
     }
 
@@ -91,7 +91,7 @@ impl Idle {
         self.servers.borrow().iter().any(|s| s.address == *address)
     }
 
-    fn remove(&self, which: impl FnOnce(&[Box<Server>]) -> Option<usize>) -> Option<Box<Server>> {
+    fn remove(&self, which: impl FnOnce(&[Box<PooledServer>]) -> Option<usize>) -> Option<Box<PooledServer>> {
         let mut servers = self.servers.borrow_mut();
         let found = which(&servers).map(|at| servers.remove(at));
         drop(servers);

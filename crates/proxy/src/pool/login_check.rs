@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use tokio::time::{timeout, timeout_at};
 
 use super::Pool;
-use crate::reactor::Reactor;
-use crate::server::{Refused, Server};
-use crate::share::access::{Fingerprint, Reading};
-use crate::waiter::Refusal;
+use super::access::{Fingerprint, Reading};
+use super::context::PoolContext;
+use super::pooled::PooledServer;
+use crate::server::{QueryError, Refusal};
 
 /// How long one of the pool's own queries may take before its connection is closed.
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
@@ -48,12 +48,12 @@ impl Pool {
     pub(crate) async fn check_login(self: &Rc<Pool>) -> Result<(), Refusal> {
         let access = &self.share.access;
         let serves =
-            |reactor: &Rc<Reactor>| !self.paused.get() && !reactor.routing.borrow().holds(self.wants.get());
-        if let Some(reactor) = self.owner().filter(serves) {
+            |ctx: &Rc<PoolContext>| !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
+        if let Some(ctx) = self.context().filter(serves) {
             let finished = access.finished.notified();
             let check = access.begin(Instant::now());
             if check.start {
-                self.start_check(&reactor);
+                self.start_check(&ctx);
             }
             if let Some(deadline) = check.wait_until {
                 let _ = timeout_at(deadline.into(), finished).await;
@@ -63,22 +63,22 @@ impl Pool {
     }
 
     /// Finds a connection for the check. If all are in use, `give_back` runs it on the first that becomes free.
-    fn start_check(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+    fn start_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         if self.check_on_idle() {
             return;
         }
-        if self.share.idle_elsewhere(reactor.index) {
+        if self.share.idle_elsewhere(ctx.index) {
             let key = self.key.clone();
-            reactor.threads.post_others(reactor.index, move |reactor| {
-                if let Some(pool) = reactor.pool_there(&key).filter(|pool| pool.idle.count() > 0) {
+            ctx.global.threads.post_others(ctx.index, move |ctx| {
+                if let Some(pool) = ctx.pool_there(&key).filter(|pool| pool.idle.count() > 0) {
                     // Its idle connections may all turn out to be closed.
                     if !pool.check_on_idle() {
-                        pool.open_for_check(reactor);
+                        pool.open_for_check(ctx);
                     }
                 }
             });
         } else {
-            self.open_for_check(reactor);
+            self.open_for_check(ctx);
         }
     }
 
@@ -89,26 +89,26 @@ impl Pool {
         true
     }
 
-    fn open_for_check(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
+    fn open_for_check(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
         if self.share.access.is_requested() && self.logins() == 0 && self.share.taken() < self.most() {
-            self.open_one(reactor);
+            self.open_one(ctx);
         }
     }
 
     /// Runs the check that the caller has claimed, then returns the connection to the pool.
     #[cold]
-    pub(super) fn check_on(self: &Rc<Pool>, reactor: Rc<Reactor>, mut server: Box<Server>) {
+    pub(super) fn check_on(self: &Rc<Pool>, ctx: Rc<PoolContext>, mut server: Box<PooledServer>) {
         let pool = self.clone();
         tokio::task::spawn_local(async move {
-            let generation = server.place.shared.as_ref().map_or(0, |place| place.generation());
-            let answer = pool.query_idle(&reactor, &mut server, CATALOGS).await;
+            let generation = server.slot.shared.as_ref().map_or(0, |slot| slot.generation());
+            let answer = pool.query_idle(&ctx, &mut server, CATALOGS).await;
             let changed = matches!(&answer, Ok(Some(rows)) if pool.record(generation, &server.address, rows));
             if changed {
                 // The greeting for new clients has to come from a new connection, whose login ends the check.
                 drop(server);
                 pool.close_unwanted();
                 pool.share.access.request();
-                return pool.open_for_check(&reactor);
+                return pool.open_for_check(&ctx);
             }
             pool.share.access.finish(Instant::now());
             if answer.is_ok() {
@@ -124,11 +124,11 @@ impl Pool {
     /// The connection was lost.
     pub(crate) async fn read_catalogs(
         &self,
-        reactor: &Reactor,
+        ctx: &PoolContext,
         generation: u64,
-        server: &mut Server,
+        server: &mut PooledServer,
     ) -> Result<(), Refusal> {
-        let answer = timeout(reactor.config.timeouts.server_connect, query(server, CATALOGS)).await;
+        let answer = timeout(ctx.config.timeouts.server_connect, query(server, CATALOGS)).await;
         let rows = answer.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|why| {
             Refusal::for_now("08006", format!("no connection to the server at {}: {why}", server.address))
         })?;
@@ -155,7 +155,7 @@ impl Pool {
             return;
         }
         // Without a stored greeting, each new client waits for a server login and gets the server's own error.
-        self.share.welcomes.clear();
+        self.share.parameters.clear();
         access.set_denial(None);
         self.refuse_all(refusal);
     }
@@ -166,14 +166,14 @@ impl Pool {
     /// The connection must be closed.
     pub(super) async fn query_idle(
         &self,
-        reactor: &Reactor,
-        server: &mut Server,
+        ctx: &PoolContext,
+        server: &mut PooledServer,
         text: &str,
     ) -> io::Result<Option<Rows>> {
         let address = server.address.clone();
         tokio::select! {
             answer = timeout(QUERY_LIMIT, query(server, text)) => answer?,
-            refusal = self.given_up(reactor, &address) => Err(io::Error::other(refusal.message)),
+            refusal = self.given_up(ctx, &address) => Err(io::Error::other(refusal.message)),
         }
     }
 
@@ -210,10 +210,10 @@ impl Pool {
 
     /// Closes the idle connections of earlier generations on all threads. The others are closed when they are free.
     pub(super) fn close_retired(&self) {
-        let Some(reactor) = self.owner() else { return };
+        let Some(ctx) = self.context() else { return };
         let key = self.key.clone();
-        reactor.threads.post_all(move |reactor| {
-            if let Some(pool) = reactor.pool_there(&key) {
+        ctx.global.threads.post_all(move |ctx| {
+            if let Some(pool) = ctx.pool_there(&key) {
                 pool.close_unwanted();
             }
         });
@@ -225,10 +225,10 @@ fn is_disallowed(refusal: &Refusal) -> bool {
     matches!(refusal.code.as_str(), "42501" | "55000") || refusal.message.ends_with(NO_LOGIN)
 }
 
-async fn query(server: &mut Server, text: &str) -> io::Result<Option<Rows>> {
+async fn query(server: &mut PooledServer, text: &str) -> io::Result<Option<Rows>> {
     // A simple query destroys the unnamed prepared statement.
     server.backend.moved();
-    match server.ask(text).await {
+    match server.query(text).await {
         Ok(rows) => Ok(Some(rows)),
         Err(why) if is_rejection(&why) && server.is_alive() => {
             tracing::debug!(%why, "the server rejected a catalog query");
@@ -240,6 +240,6 @@ async fn query(server: &mut Server, text: &str) -> io::Result<Option<Rows>> {
 
 /// Whether the server rejected the query and keeps the session. Errors of the classes 57P and 08 end it.
 fn is_rejection(why: &io::Error) -> bool {
-    let refused = why.get_ref().and_then(|e| e.downcast_ref::<Refused>());
+    let refused = why.get_ref().and_then(|e| e.downcast_ref::<QueryError>());
     refused.is_some_and(|refused| !["57P", "08"].iter().any(|class| refused.code.starts_with(class)))
 }

@@ -5,10 +5,10 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::threads::lock;
-use crate::waiter::Refusal;
+use super::Pool;
+use super::context::PoolContext;
+use crate::base::lock;
+use crate::server::Refusal;
 
 /// Shorter runs of failures are part of any failover, and are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// The current run of failed connections to the primary, shared by all threads.
 #[derive(Debug, Default)]
-pub struct Trouble(Option<Failures>);
+pub struct Outage(Option<Failures>);
 
 #[derive(Debug)]
 struct Failures {
@@ -33,16 +33,16 @@ struct Failures {
 }
 
 /// A login at `address` that began at `begun` has failed.
-pub fn failed(reactor: &Reactor, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
+pub fn failed(ctx: &PoolContext, pool: &Pool, address: &Rc<str>, begun: Instant, refusal: &Refusal) {
     // A server that only refuses one more connection still serves this pool's clients on the others.
     let serves = !refusal.is_connection_failure() && pool.counts().0 > pool.logins();
-    if serves || reactor.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
+    if serves || ctx.routing.borrow().primary_for(pool.wants.get()) != Some(address) {
         return;
     }
-    let (now, timeout) = (Instant::now(), reactor.config.timeouts.server_connect);
+    let (now, timeout) = (Instant::now(), ctx.config.timeouts.server_connect);
     // A final refusal is not retried, so it is reported at once.
     let begun = begun.checked_sub(REPORT_AFTER).filter(|_| refusal.ends).unwrap_or(begun);
-    if lock(&reactor.threads.trouble).failed(address, &refusal.message, begun..now, timeout) {
+    if lock(&ctx.global.outage).failed(address, &refusal.message, begun..now, timeout) {
         tracing::warn!(
             "TAN0817: cannot connect to the primary, and clients are waiting: {}",
             refusal.message
@@ -51,19 +51,19 @@ pub fn failed(reactor: &Reactor, pool: &Pool, address: &Rc<str>, begun: Instant,
 }
 
 /// A login at `address` has succeeded.
-pub fn connected(reactor: &Reactor, address: &str) {
-    if lock(&reactor.threads.trouble).connected(address) {
+pub fn connected(ctx: &PoolContext, address: &str) {
+    if lock(&ctx.global.outage).connected(address) {
         tracing::info!(%address, "connections to the primary succeed again");
     }
 }
 
 /// Why the current primary can't be reached, if it can't.
-pub fn current(reactor: &Reactor) -> Option<String> {
-    let primary = reactor.routing.borrow().primary.clone()?;
-    lock(&reactor.threads.trouble).at(&primary, Instant::now()).map(ToString::to_string)
+pub fn current(ctx: &PoolContext) -> Option<String> {
+    let primary = ctx.routing.borrow().primary.clone()?;
+    lock(&ctx.global.outage).at(&primary, Instant::now()).map(ToString::to_string)
 }
 
-impl Trouble {
+impl Outage {
     /// Records a failed attempt; returns whether it is time to log it.
     fn failed(
         &mut self,
@@ -107,25 +107,25 @@ mod tests {
 
     #[test]
     fn lasting_failures_are_reported_and_logged_at_intervals() {
-        let (mut trouble, start) = (Trouble::default(), Instant::now());
+        let (mut outage, start) = (Outage::default(), Instant::now());
         let at = |s| start + Duration::from_secs(s);
         let logged: Vec<u64> =
-            (0..70).filter(|s| trouble.failed("a", "why", at(*s)..at(*s), TIMEOUT)).collect();
+            (0..70).filter(|s| outage.failed("a", "why", at(*s)..at(*s), TIMEOUT)).collect();
         assert_eq!(logged, [2, 32, 62]);
-        assert_eq!(trouble.at("a", at(70)), Some("why"));
-        assert_eq!(trouble.at("b", at(70)), None, "another server is the primary now");
-        assert_eq!(trouble.at("a", at(80)), None, "nobody has tried since");
-        assert!(!trouble.connected("b") && trouble.connected("a"));
-        assert_eq!(trouble.at("a", at(70)), None);
+        assert_eq!(outage.at("a", at(70)), Some("why"));
+        assert_eq!(outage.at("b", at(70)), None, "another server is the primary now");
+        assert_eq!(outage.at("a", at(80)), None, "nobody has tried since");
+        assert!(!outage.connected("b") && outage.connected("a"));
+        assert_eq!(outage.at("a", at(70)), None);
     }
 
     #[test]
     fn separate_short_failures_do_not_add_up() {
-        let (mut trouble, start) = (Trouble::default(), Instant::now());
+        let (mut outage, start) = (Outage::default(), Instant::now());
         for (address, s) in [("a", 0), ("a", 1), ("a", 60), ("b", 63)] {
             let now = start + Duration::from_secs(s);
-            assert!(!trouble.failed(address, "why", now..now, TIMEOUT));
-            assert_eq!(trouble.at(address, now), None);
+            assert!(!outage.failed(address, "why", now..now, TIMEOUT));
+            assert_eq!(outage.at(address, now), None);
         }
     }
 }

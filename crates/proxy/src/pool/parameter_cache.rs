@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use route::Settings;
 
-use crate::threads::lock;
+use crate::base::lock;
 
 /// Settings of clients for which it is remembered how a server reports them.
 const SETTINGS_MAX: usize = 64;
@@ -15,9 +15,9 @@ pub type Reported = Arc<BTreeMap<String, String>>;
 
 /// Of one pool.
 #[derive(Debug, Default)]
-pub struct Welcomes(Mutex<BTreeMap<Settings, Reported>>);
+pub struct ParameterCache(Mutex<BTreeMap<Settings, Reported>>);
 
-impl Welcomes {
+impl ParameterCache {
     /// What clients with these settings are told, if one was in before.
     #[must_use]
     pub fn get(&self, settings: &Settings) -> Option<Reported> {

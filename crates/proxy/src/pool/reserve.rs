@@ -6,36 +6,8 @@
 //! As PgBouncer means it: a connection of the reserve is one like any other then, until it has been idle for long or
 //! has become old. Costs nothing while the pool is not full.
 
-use std::time::Duration;
-
-use crate::config::Config;
-use crate::pool::Pool;
-
-/// The reserve of one pool.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reserve {
-    /// Connections on top of the pool's size; 0: none.
-    pub size: usize,
-    /// They are for those who have waited for so long; `None`: for nobody.
-    pub after: Option<Duration>,
-}
-
-impl Config {
-    /// Of the pools of a user of a database: the user's own before the database's.
-    #[must_use]
-    pub fn reserve(&self, database: &str, user: &str) -> Reserve {
-        let own = self.user(user).and_then(|u| u.reserve_pool_size);
-        let size = own.unwrap_or_else(|| self.reserve_of_database(database));
-        Reserve { size, after: self.pool.reserve_timeout }
-    }
-
-    /// Connections in reserve for each pool of a database.
-    #[must_use]
-    pub fn reserve_of_database(&self, database: &str) -> usize {
-        let own = self.database(database).0.and_then(|d| d.reserve_pool_size);
-        own.unwrap_or(self.pool.reserve_size)
-    }
-}
+use super::Pool;
+use crate::config::database::Reserve;
 
 impl Pool {
     /// Connections that it may have at most, with all of its reserve.
@@ -46,7 +18,7 @@ impl Pool {
 
     /// Connections that it may have now.
     #[must_use]
-    pub fn places(&self) -> usize {
+    pub fn slots(&self) -> usize {
         if self.late() > 0 { self.most() } else { self.share.size() }
     }
 

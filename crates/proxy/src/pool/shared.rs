@@ -6,15 +6,13 @@
 //! whose client has waited longest. So the pool is one queue, but for a few
 //! milliseconds which save moving connections to and fro.
 
-pub(crate) mod access;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::balance::Spread;
-use crate::welcomes::Welcomes;
-use access::Access;
+use super::access::Access;
+use super::balance::Spread;
+use super::parameter_cache::ParameterCache;
 
 /// How much longer than any of its own somebody on another thread must wait to be served first.
 pub const FAIR_WITHIN: Duration = Duration::from_millis(5);
@@ -24,9 +22,9 @@ const NOBODY: u64 = 0;
 
 /// Of one pool.
 #[derive(Debug)]
-pub struct Share {
+pub struct SharedPool {
     /// How its clients are welcomed.
-    pub welcomes: Welcomes,
+    pub parameters: ParameterCache,
     /// Whether new clients may log in, and which connections are still current.
     pub(crate) access: Access,
     /// Where its connections lead.
@@ -51,12 +49,12 @@ struct Thread {
 
 /// A place for one connection; free again when it is dropped.
 #[derive(Debug)]
-pub struct Place {
-    share: Arc<Share>,
+pub struct Permit {
+    share: Arc<SharedPool>,
     generation: u64,
 }
 
-impl Place {
+impl Permit {
     /// The pool's generation when the login of the connection began.
     #[must_use]
     pub fn generation(&self) -> u64 {
@@ -64,18 +62,18 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.share.taken.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Share {
+impl SharedPool {
     /// For so many connections and threads.
     #[must_use]
-    pub fn new(size: usize, threads: usize) -> Share {
-        Share {
-            welcomes: Welcomes::default(),
+    pub fn new(size: usize, threads: usize) -> SharedPool {
+        SharedPool {
+            parameters: ParameterCache::default(),
             access: Access::default(),
             spread: Spread::default(),
             size: AtomicUsize::new(size.max(1)),
@@ -121,10 +119,10 @@ impl Share {
 
     /// Takes one of so many places for one more connection, if it is there.
     #[must_use]
-    pub fn take(self: &Arc<Share>, places: usize) -> Option<Place> {
-        let more = |taken| (taken < places).then_some(taken + 1);
+    pub fn take(self: &Arc<SharedPool>, slots: usize) -> Option<Permit> {
+        let more = |taken| (taken < slots).then_some(taken + 1);
         self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
-        Some(Place { share: self.clone(), generation: self.access.generation() })
+        Some(Permit { share: self.clone(), generation: self.access.generation() })
     }
 
     /// Tells since when the first on a thread waits.
@@ -195,7 +193,7 @@ mod tests {
 
     #[test]
     fn there_are_as_many_places_as_the_pool_is_large() {
-        let share = Arc::new(Share::new(2, 2));
+        let share = Arc::new(SharedPool::new(2, 2));
         let take = || share.take(share.size());
         let (one, two) = (take(), take());
         assert!(one.is_some() && two.is_some() && take().is_none());
@@ -205,7 +203,7 @@ mod tests {
 
     #[test]
     fn whoever_waits_longest_is_served_within_a_few_milliseconds() {
-        let share = Share::new(1, 3);
+        let share = SharedPool::new(1, 3);
         assert_eq!(share.next_elsewhere(0, || None), None);
         share.waits(1, Some(20_000));
         share.waits(2, Some(10_000));
@@ -219,7 +217,7 @@ mod tests {
 
     #[test]
     fn whoever_does_not_wait_any_more_is_given_nothing() {
-        let share = Share::new(1, 2);
+        let share = SharedPool::new(1, 2);
         share.waits(1, Some(7));
         share.waits(1, Some(9));
         share.waits(1, None);
@@ -228,7 +226,7 @@ mod tests {
 
     #[test]
     fn idle_connections_are_known_everywhere() {
-        let share = Share::new(3, 2);
+        let share = SharedPool::new(3, 2);
         share.idle_is(0, 2);
         assert!(share.idle_elsewhere(1) && !share.idle_elsewhere(0));
     }

@@ -11,51 +11,56 @@ use std::time::Instant;
 
 use route::Backend;
 
-use crate::line::Line;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::server::{Place, Server};
-use crate::share;
-use crate::stream::Bare;
+use super::Pool;
+use super::context::PoolContext;
+use super::pooled::{PoolSlot, PooledServer};
+use super::shared::Permit;
+use crate::net::buffered::BufferedSocket;
+use crate::net::stream::DetachedStream;
+use crate::server::Connection;
 
 /// A connection on its way.
-pub struct Parcel {
-    socket: Bare,
+pub struct Transfer {
+    socket: DetachedStream,
     backend: Backend,
     address: String,
     key: (u32, Vec<u8>),
     opened: Instant,
     replayed: u64,
-    place: share::Place,
+    slot: Permit,
 }
 
-impl Server {
+impl PooledServer {
     /// Takes it out of this thread; nothing if it can't be moved, and is closed.
-    fn pack(mut self: Box<Self>) -> Option<Parcel> {
-        let place = self.place.shared.take()?;
+    fn pack(mut self: Box<Self>) -> Option<Transfer> {
+        let slot = self.slot.shared.take()?;
         let address = self.address.to_string();
-        self.facts.moved.set(true);
-        let socket = Bare::of(self.line.into_stream())?;
-        let mut backend = self.backend;
+        self.info.moved.set(true);
+        let socket = DetachedStream::of(self.conn.socket.into_stream())?;
+        let mut backend = self.conn.backend;
         backend.moved();
-        Some(Parcel {
+        Some(Transfer {
             socket,
             backend,
             address,
-            key: self.key,
-            opened: self.opened,
+            key: self.conn.key,
+            opened: self.conn.opened,
             replayed: self.replayed,
-            place,
+            slot,
         })
     }
 }
 
-impl Parcel {
-    fn unpack(self, reactor: &Rc<Reactor>, pool: &Rc<Pool>) -> io::Result<Box<Server>> {
+impl Transfer {
+    fn unpack(self, ctx: &Rc<PoolContext>, pool: &Rc<Pool>) -> io::Result<Box<PooledServer>> {
         let address: Rc<str> = self.address.into();
-        let place = Place::of(pool, &address, self.place);
-        let line = Line::new(self.socket.into_stream()?);
-        let mut server = Server::new(reactor, line, self.backend, address, self.key, self.opened, place);
+        let slot = PoolSlot::of(pool, &address, self.slot);
+        let socket = BufferedSocket::new(self.socket.into_stream()?);
+        let mut server = PooledServer::new(
+            ctx,
+            Connection::new(socket, self.backend, address, self.key, self.opened),
+            slot,
+        );
         server.replayed = self.replayed;
         Ok(server)
     }
@@ -63,13 +68,13 @@ impl Parcel {
 
 impl Pool {
     /// Gives an idle connection to the same pool on another thread.
-    pub(crate) fn hand_over(&self, reactor: &Rc<Reactor>, server: Box<Server>, thread: usize) {
+    pub(crate) fn hand_over(&self, ctx: &Rc<PoolContext>, server: Box<PooledServer>, thread: usize) {
         let key = self.key.clone();
-        let parcel = server.pack();
-        // Without a parcel a place has become free there.
-        reactor.threads.post(thread, move |reactor| {
-            let pool = reactor.pool(&key);
-            match parcel.map(|parcel| parcel.unpack(reactor, &pool)).transpose() {
+        let transfer = server.pack();
+        // Without a transfer a slot has become free there.
+        ctx.global.threads.post(thread, move |ctx| {
+            let pool = ctx.pool(&key);
+            match transfer.map(|transfer| transfer.unpack(ctx, &pool)).transpose() {
                 Ok(Some(server)) => pool.give_back(server),
                 Ok(None) => {}
                 Err(why) => tracing::debug!(%why, "a connection was lost between two threads"),
@@ -79,13 +84,13 @@ impl Pool {
     }
 
     /// Gives idle connections to other threads where somebody waits. Whoever `asks` and is given none opens one.
-    fn lend(self: &Rc<Pool>, reactor: &Rc<Reactor>, asks: usize) {
+    fn lend(self: &Rc<Pool>, ctx: &Rc<PoolContext>, asks: usize) {
         let mut served = false;
         while !self.has_waiters() {
             let Some(server) = self.pop_idle() else { break };
-            match self.share.next_elsewhere(reactor.index, || None) {
+            match self.share.next_elsewhere(ctx.index, || None) {
                 Some(thread) => {
-                    self.hand_over(reactor, server, thread);
+                    self.hand_over(ctx, server, thread);
                     served |= thread == asks;
                 }
                 None => {
@@ -96,20 +101,20 @@ impl Pool {
         }
         if !served {
             let key = self.key.clone();
-            reactor.threads.post(asks, move |reactor| reactor.pool(&key).serve(false));
+            ctx.global.threads.post(asks, move |ctx| ctx.pool(&key).serve(false));
         }
     }
 
     /// Tells the other threads since when somebody waits here; if it `asks`, whoever has an idle connection gives it.
-    pub(crate) fn tell_others(&self, reactor: &Rc<Reactor>, asks: bool) {
+    pub(crate) fn tell_others(&self, ctx: &Rc<PoolContext>, asks: bool) {
         // Pools that share a limit want to know, on one thread as well.
-        let served = !self.paused.get() && !reactor.routing.borrow().holds(self.wants.get());
-        self.share.waits(reactor.index, self.oldest(reactor).filter(|_| served));
-        if asks && reactor.threads.count() > 1 {
-            let (key, here) = (self.key.clone(), reactor.index);
-            reactor.threads.post_others(here, move |reactor| {
-                if let Some(pool) = reactor.pool_there(&key) {
-                    pool.lend(reactor, here);
+        let served = !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
+        self.share.waits(ctx.index, self.oldest(ctx).filter(|_| served));
+        if asks && ctx.global.threads.count() > 1 {
+            let (key, here) = (self.key.clone(), ctx.index);
+            ctx.global.threads.post_others(here, move |ctx| {
+                if let Some(pool) = ctx.pool_there(&key) {
+                    pool.lend(ctx, here);
                 }
             });
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use wire::back::{Severity, Words};
 
-use crate::control::Order;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::waiter::Refusal;
+use super::Pool;
+use super::context::PoolContext;
+use crate::base::control::Order;
+use crate::server::Refusal;
 
 impl Pool {
     /// Nobody here can be served.
@@ -51,10 +51,13 @@ impl Pool {
 
 /// The words, by what it waits for.
 #[must_use]
-pub fn words(reactor: &Reactor, pool: &Pool) -> Words<'static> {
-    let text = match reactor.routing.borrow().holds(pool.wants.get()) {
+pub fn words(ctx: &PoolContext, pool: &Pool) -> Words<'static> {
+    let text = match ctx.routing.borrow().holds(pool.wants.get()) {
         true => "waiting for a server that takes this statement",
         false => "waiting for a connection to a server: all are in use",
     };
     Words { severity: Severity::Notice, ..Words::error("00000", text) }
 }
+
+/// The words for a request that took too long, also while it waited for a server.
+pub const QUERY_TIMEOUT: &str = "terminating connection due to query timeout (query_timeout)";

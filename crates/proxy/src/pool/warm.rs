@@ -18,14 +18,12 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use crate::connect_query;
-use crate::idle::Servers;
-use crate::login;
-use crate::pool::Pool;
-use crate::reactor::Reactor;
-use crate::routing::Target;
-use crate::server::{Place, Server};
-use crate::waiter::Refusal;
+use super::context::PoolContext;
+use super::idle::Servers;
+use super::pooled::{PoolSlot, PooledServer};
+use super::{Pool, open};
+use crate::config::target::Target;
+use crate::server::{Refusal, connect_query};
 
 /// Warm connections of one thread at most.
 pub const WARM_MAX: usize = 128;
@@ -80,82 +78,79 @@ impl Warm {
 
 impl Pool {
     /// Opens what is missing and closes what is of no use. One login at a time, and none while others log in.
-    pub fn warm_up(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
-        let most = reactor.config.pool.warm;
+    pub fn warm_up(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+        let most = ctx.config.pool.warm;
         let wanted = self.key.target == Target::Primary && self.share.clients() > 0 && !self.paused.get();
         if !wanted || most == 0 {
             self.warm.close();
             return;
         }
         self.warm.retire(self.share.access.generation());
-        let standbys = reactor.routing.borrow().standbys.clone();
-        let lifetime = reactor.config.pool.lifetime;
-        let good = |server: &mut Server| {
+        let standbys = ctx.routing.borrow().standbys.clone();
+        let lifetime = ctx.config.pool.lifetime;
+        let good = |server: &mut PooledServer| {
             let old = lifetime.is_some_and(|limit| server.opened.elapsed() > limit);
-            standbys.contains(&server.address)
-                && !old
-                && !server.facts.close_needed.get()
-                && server.is_alive()
+            standbys.contains(&server.address) && !old && !server.info.close_needed.get() && server.is_alive()
         };
         let mut kept = std::mem::take(&mut *self.warm.kept.borrow_mut());
         kept.retain_mut(|server| good(server));
         self.warm.kept.borrow_mut().append(&mut kept);
         self.warm.refused.borrow_mut().retain(|_, at| at.elapsed() < RETRY);
-        if self.warm.opening.get() > 0 || reactor.logs_in() || reactor.warm() >= WARM_MAX {
+        if self.warm.opening.get() > 0 || ctx.logs_in() || ctx.warm() >= WARM_MAX {
             return;
         }
         let lacking = |s: &&Rc<str>| self.warm.at(s) < most && !self.warm.refused.borrow().contains_key(*s);
         let lacks = standbys.iter().find(lacking).cloned();
         if let Some(address) = lacks {
-            self.open_warm(reactor, address);
+            self.open_warm(ctx, address);
         }
     }
 
-    fn open_warm(self: &Rc<Pool>, reactor: &Rc<Reactor>, address: Rc<str>) {
+    fn open_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>, address: Rc<str>) {
         self.warm.opening.set(self.warm.opening.get() + 1);
-        let (pool, reactor, login) = (self.clone(), reactor.clone(), reactor.log_in());
+        let (pool, ctx, login) = (self.clone(), ctx.clone(), ctx.log_in());
         tokio::task::spawn_local(async move {
             let generation = pool.warm.generation.get();
-            let opened = open_beside(&reactor, &pool, &address, generation).await;
+            let opened = open_beside(&ctx, &pool, &address, generation).await;
             drop(login);
             pool.warm.opening.set(pool.warm.opening.get() - 1);
             match opened {
                 Ok(_) if generation != pool.share.access.generation() => {}
                 Ok(server) => {
-                    server.facts.warm.set(true);
+                    server.info.warm.set(true);
                     pool.warm.kept.borrow_mut().push(server);
                     // It may have been elected meanwhile.
-                    pool.use_warm(&reactor);
+                    pool.use_warm(&ctx);
                 }
                 Err(refusal) => {
                     tracing::debug!(%address, why = %refusal.message, "no warm connection to a standby");
                     pool.warm.refused.borrow_mut().insert(address, Instant::now());
                 }
             }
-            reactor.pump_soon();
+            ctx.pump_soon();
         });
     }
 
     /// Takes those into use that lead to whoever leads now.
-    pub fn use_warm(self: &Rc<Pool>, reactor: &Rc<Reactor>) {
-        let Some(primary) = reactor.routing.borrow().primary.clone() else { return };
+    pub fn use_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+        let Some(primary) = ctx.routing.borrow().primary.clone() else { return };
         let generation = self.share.access.generation();
         self.warm.retire(generation);
         for mut server in self.warm.take(&primary) {
             // Whoever waits need not log in for as long as this may be for it.
             self.opening.set(self.opening.get() + 1);
-            let (pool, reactor) = (self.clone(), reactor.clone());
+            let (pool, ctx) = (self.clone(), ctx.clone());
             tokio::task::spawn_local(async move {
                 let leads = timeout(CHECK_LIMIT, leads(&mut server)).await;
                 pool.opening.set(pool.opening.get() - 1);
                 let current = generation == pool.share.access.generation();
                 let leads = matches!(leads, Ok(Ok(()))) && current && !pool.paused.get();
-                if let Some(place) = if leads { reactor.take_place(&pool) } else { None } {
-                    server.facts.warm.set(false);
-                    server.place.count(place);
+                if let Some(slot) = if leads { ctx.take_slot(&pool) } else { None } {
+                    server.info.warm.set(false);
+                    server.slot.count(slot);
                     pool.opened(server);
                 }
-                reactor.pump_all();
+                ctx.pump_all();
             });
         }
     }
@@ -163,7 +158,7 @@ impl Pool {
 
 /// Waits until a server's recovery is over. With the answer it reports, from PostgreSQL 14 on, that
 /// `in_hot_standby` is off.
-async fn leads(server: &mut Server) -> io::Result<()> {
+async fn leads(server: &mut PooledServer) -> io::Result<()> {
     loop {
         if let Some(timeline) = server.timeline().await? {
             server.backend.timeline = timeline;
@@ -174,16 +169,19 @@ async fn leads(server: &mut Server) -> io::Result<()> {
 }
 
 async fn open_beside(
-    reactor: &Rc<Reactor>,
+    ctx: &Rc<PoolContext>,
     pool: &Rc<Pool>,
     address: &Rc<str>,
     generation: u64,
-) -> Result<Box<Server>, Refusal> {
-    let place = Place::beside(pool, address);
-    let mut server = login::open_with(reactor, pool, address.clone(), place, &[]).await?;
-    pool.read_catalogs(reactor, generation, &mut server).await?;
-    timeout(reactor.config.timeouts.server_connect, connect_query::run(&reactor.config, &mut server))
-        .await
-        .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
+) -> Result<Box<PooledServer>, Refusal> {
+    let slot = PoolSlot::beside(pool, address);
+    let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
+    pool.read_catalogs(ctx, generation, &mut server).await?;
+    timeout(
+        ctx.config.timeouts.server_connect,
+        connect_query::run(&ctx.config, &pool.key.database, &mut server),
+    )
+    .await
+    .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
     Ok(server)
 }

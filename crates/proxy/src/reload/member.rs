@@ -16,11 +16,11 @@ use api::host_config::ConfigError as FileError;
 use api::settings::proxy::{self as settings, Lines};
 use toml::{Table, Value};
 
-use crate::admin::change::reload;
-use crate::client_tls::FrontTls;
+use super::reload;
+use crate::auth::secrets::SharedSecrets;
+use crate::client::tls::TlsTerminator;
 use crate::config::Config;
 use crate::reactor::Reactor;
-use crate::secrets::Common;
 
 /// The parts of a configuration that can be set cluster-wide. The others describe one host.
 const SHARED: [&str; 15] = [
@@ -111,7 +111,7 @@ pub(crate) async fn follow(reactor: Rc<Reactor>) {
         let outcome = read.and_then(|changed| {
             let Some(lines) = changed else { return Ok(()) };
             update(|member| member.lines.clone_from(&lines));
-            let reloaded = reload(&reactor).map_err(|refused| refused.detail);
+            let reloaded = reload(&reactor);
             if reloaded.is_ok() {
                 tracing::info!("applied the cluster's proxy settings");
                 (applied, restart) = (lines, restart_required(&reactor.config));
@@ -252,8 +252,8 @@ fn check_files(config: &Config) -> Result<(), String> {
     if let Some(path) = files(config).find(|path| !path.is_file()) {
         return Err(format!("'{}' does not exist or is not a regular file", path.display()));
     }
-    Common::load(config)?;
-    config.tls.as_ref().map(FrontTls::load).transpose().map(drop).map_err(|e| e.to_string())
+    SharedSecrets::load(config)?;
+    config.tls.as_ref().map(TlsTerminator::load).transpose().map(drop).map_err(|e| e.to_string())
 }
 
 fn reason(error: FileError) -> String {

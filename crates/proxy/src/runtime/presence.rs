@@ -10,10 +10,11 @@ use api::proxies::ProxyStatus;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::admin::tally;
-use crate::live::member;
+use crate::config::target::Target;
+use crate::pool::outage;
 use crate::reactor::Reactor;
-use crate::routing::{Target, Wants};
-use crate::trouble;
+use crate::reload::member;
+use crate::topology::routing::RouteRequest;
 
 /// Between two looks at whether clients are held.
 const LOOK: Duration = Duration::from_millis(200);
@@ -23,7 +24,7 @@ const LOOKS_A_SECOND: u32 = 5;
 /// Tells it until the proxy ends, if there is a cluster to tell. The proxy also begins to follow the
 /// cluster's access rules here, and a member's proxy the cluster's settings.
 pub async fn tell(reactor: Rc<Reactor>) {
-    let Some(follower) = reactor.threads.follower() else { return };
+    let Some(follower) = &reactor.follower else { return };
     tokio::task::spawn_local(member::follow(reactor.clone()));
     tokio::task::spawn_local(follower.hba().clone().follow());
     let mut looks = interval(LOOK);
@@ -42,10 +43,10 @@ pub async fn tell(reactor: Rc<Reactor>) {
 
 async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
     let config = &reactor.config;
-    let doors = config.listen.iter().chain(&config.listen_read);
-    let mut all = ProxyStatus { listens: doors.take(1).cloned().collect(), ..ProxyStatus::default() };
+    let addresses = config.listen.iter().chain(&config.listen_read);
+    let mut all = ProxyStatus { listens: addresses.take(1).cloned().collect(), ..ProxyStatus::default() };
     all.enforces_hba = !config.auth.ignore_cluster_hba;
-    all.trouble = trouble::current(reactor);
+    all.trouble = outage::current(&reactor.pooler);
     (all.follows_settings, all.settings_pending) = (member::is_member(), member::pending());
     let number = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     for (key, tally) in tally::by_key(&reactor.threads).await {
@@ -60,5 +61,5 @@ async fn presence(reactor: &Rc<Reactor>) -> ProxyStatus {
 }
 
 fn holds(reactor: &Reactor, target: Target, lag_ms_max: u64) -> bool {
-    reactor.routing.borrow().holds(Wants::new(target, lag_ms_max))
+    reactor.pooler.routing.borrow().holds(RouteRequest::new(target, lag_ms_max))
 }

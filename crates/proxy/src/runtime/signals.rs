@@ -16,13 +16,15 @@ use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout_at};
-use wire::start::Replication;
 
-use crate::admin::change::{reload, set_paused, shutdown};
-use crate::config::{PoolMode, Sigterm};
-use crate::control::Order;
-use crate::gates::Stop;
-use crate::reactor::{Listed, Reactor, TICK};
+use crate::admin::execute::set_paused;
+use crate::base::control::Order;
+use crate::base::stats::TICK;
+use crate::config::Sigterm;
+use crate::pool::gates::ShutdownMode;
+use crate::reactor::Reactor;
+use crate::reactor::shutdown::shutdown;
+use crate::reload::reload;
 
 /// How long a drain waits for open transactions.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(30);
@@ -55,25 +57,25 @@ impl Signals {
 
     /// Acts on signals until the proxy exits.
     pub async fn obey(mut self, reactor: Rc<Reactor>) {
-        let gates = &reactor.threads.gates;
+        let gates = &reactor.pooler.global.gates;
         let mut draining = false;
         loop {
             tokio::select! {
                 _ = self.term.recv() => match (reactor.config.sigterm, gates.stop()) {
                     // A service manager and the guard may both send SIGTERM to a member's proxy.
                     (Sigterm::Drain, _) if draining => {}
-                    (Sigterm::Drain, Stop::No | Stop::WithLastClient) => {
+                    (Sigterm::Drain, ShutdownMode::No | ShutdownMode::WithLastClient) => {
                         draining = true;
                         tokio::task::spawn_local(drain(reactor.clone()));
                     }
-                    (Sigterm::WaitForClients, Stop::No) if !draining => shutdown(&reactor, Stop::WithLastClient),
+                    (Sigterm::WaitForClients, ShutdownMode::No) if !draining => shutdown(&reactor, ShutdownMode::WithLastClient),
                     (Sigterm::Drain | Sigterm::WaitForClients, _) => break,
                 },
                 _ = self.int.recv() => {
-                    if draining || gates.stop() != Stop::No {
+                    if draining || gates.stop() != ShutdownMode::No {
                         break;
                     }
-                    shutdown(&reactor, Stop::WithLastServer);
+                    shutdown(&reactor, ShutdownMode::WithLastServer);
                 }
                 _ = self.quit.recv() => break,
                 // A failed reload is logged and changes nothing.
@@ -86,51 +88,22 @@ impl Signals {
     }
 }
 
-/// Advances a shutdown that waits for clients or servers. Every thread calls this on each tick.
-pub fn advance_shutdown(reactor: &Reactor) {
-    match reactor.threads.gates.stop() {
-        Stop::No | Stop::Now => return,
-        Stop::WithLastClient => {}
-        Stop::WithLastServer => dismiss_clients(reactor),
-    }
-    if reactor.threads.clients() == 0 {
-        reactor.threads.stops.notify_one();
-    }
-}
-
-/// Disconnects this thread's clients for `WAIT_FOR_SERVERS`, each as soon as it has released its server.
-pub fn dismiss_clients(reactor: &Reactor) {
-    for client in reactor.clients.borrow().values() {
-        dismissal(reactor, client).into_iter().for_each(|order| client.control.give(order));
-    }
-}
-
-/// How a client is disconnected during `WAIT_FOR_SERVERS`; `None` if the proxy waits for it to leave.
-fn dismissal(reactor: &Reactor, client: &Listed) -> Option<Order> {
-    let has_server = client.facts.server.get() != 0;
-    let is_session = reactor.config.mode(&client.key.database, &client.key.user) == PoolMode::Session;
-    if client.facts.replication.get() != Replication::Off || has_server && is_session {
-        return None;
-    }
-    // A queued client has begun nothing, and in a paused pool it would wait forever.
-    let is_queued = !has_server && client.facts.waits.get().is_some();
-    Some(if is_queued { Order::End } else { Order::Leave })
-}
-
 async fn drain(reactor: Rc<Reactor>) {
     let threads = &reactor.threads;
-    tracing::info!(clients = threads.clients(), "told to end: clients leave between transactions");
-    std::mem::take(&mut *reactor.doors.borrow_mut()).iter().for_each(tokio::task::AbortHandle::abort);
+    tracing::info!(
+        clients = reactor.frontend.global.clients(),
+        "told to end: clients leave between transactions"
+    );
+    reactor.lifecycle.close_listeners();
     let limit = Instant::now() + DRAIN_LIMIT;
     let mut told = None;
-    while threads.clients() > 0 {
-        let changed = threads.emptied.notified();
+    while reactor.frontend.global.clients() > 0 {
+        let changed = reactor.pooler.global.emptied.notified();
         // Repeated for clients that were still logging in.
         if told.is_none_or(|told: Instant| told.elapsed() >= TICK) {
             told = Some(Instant::now());
             threads.post_all(|reactor| {
-                let controls: Vec<_> = reactor.clients.borrow().values().map(|c| c.control.clone()).collect();
-                controls.iter().for_each(|control| control.give(Order::Leave));
+                reactor.frontend.order(Order::Leave, |_| true);
             });
         }
         if timeout_at(limit, changed).await.is_err() {
@@ -141,6 +114,6 @@ async fn drain(reactor: Rc<Reactor>) {
 }
 
 fn end(reactor: &Reactor) {
-    shutdown(reactor, Stop::Now);
-    reactor.threads.stops.notify_one();
+    shutdown(reactor, ShutdownMode::Now);
+    reactor.lifecycle.stops.notify_one();
 }

@@ -8,36 +8,27 @@ use std::sync::Arc;
 
 use route::Settings;
 
+use super::{Connection, QueryError, Refusal};
 use crate::config::Config;
-use crate::server::{Refused, Server};
-use crate::waiter::Refusal;
-
-impl Config {
-    /// What is run on a new connection for a database.
-    #[must_use]
-    pub fn connect_query(&self, database: &str) -> Option<&str> {
-        self.database(database).0.and_then(|d| d.connect_query.as_deref()).filter(|text| !text.is_empty())
-    }
-}
 
 /// Runs it, if there is one.
 ///
 /// # Errors
 /// What the server says against it, or that it is lost.
-pub async fn run(config: &Config, server: &mut Server) -> Result<(), Refusal> {
-    let Some(text) = config.connect_query(&server.facts.key().database) else { return Ok(()) };
+pub async fn run(config: &Config, database: &str, server: &mut Connection) -> Result<(), Refusal> {
+    let Some(text) = config.connect_query(database) else { return Ok(()) };
     let base = set_by(text, server).await.map_err(|why| refusal(server, &why))?;
     server.backend.base = (!base.is_empty()).then(|| Arc::new(base));
     Ok(())
 }
 
-async fn set_by(text: &str, server: &mut Server) -> io::Result<Settings> {
-    server.ask(text).await?;
-    let temporary = server.ask("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
+async fn set_by(text: &str, server: &mut Connection) -> io::Result<Settings> {
+    server.query(text).await?;
+    let temporary = server.query("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
     server.backend.has_own_temporary = !temporary.is_empty();
     let own = route::sql::own_settings(text.as_bytes());
     let question = route::settings::question(own.iter(), server.backend.default_role.is_some());
-    let rows = server.ask(&String::from_utf8_lossy(&question)).await?;
+    let rows = server.query(&String::from_utf8_lossy(&question)).await?;
     let pairs = rows.into_iter().filter_map(|row| {
         let mut values = row.into_iter();
         Some((values.next()??, route::settings::decode(values.next()??.as_bytes())?))
@@ -45,8 +36,8 @@ async fn set_by(text: &str, server: &mut Server) -> io::Result<Settings> {
     Ok(pairs.collect())
 }
 
-fn refusal(server: &Server, why: &io::Error) -> Refusal {
-    match why.get_ref().and_then(|e| e.downcast_ref::<Refused>()) {
+fn refusal(server: &Connection, why: &io::Error) -> Refusal {
+    match why.get_ref().and_then(|e| e.downcast_ref::<QueryError>()) {
         // Starting up, shutting down, no memory: it passes by itself.
         Some(said) => Refusal {
             code: said.code.clone(),

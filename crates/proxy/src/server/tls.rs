@@ -1,4 +1,4 @@
-//! Opens sockets to servers, with TLS where it is configured.
+//! TLS towards servers outside a cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -12,19 +12,17 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use wire::start::ask::{self, SslAnswer};
 
-use crate::certificate::read_with_key;
-use crate::certificate::verify::{Roots, ServerVerifier};
-use crate::config::{ServerTls, SslMode};
-use crate::liveness;
-use crate::reactor::Reactor;
-use crate::stream::{self, Stream};
-use crate::tls_policy::TlsPolicy;
+use crate::config::server_tls::{ServerTls, SslMode};
+use crate::net::certificate::read_with_key;
+use crate::net::certificate::verify::{Roots, ServerVerifier};
+use crate::net::stream::Stream;
+use crate::net::tls_policy::TlsPolicy;
 
 /// `[server_tls]` with its files loaded.
 #[derive(Clone)]
 pub struct Connector {
     tls: TlsConnector,
-    mode: SslMode,
+    pub mode: SslMode,
     policy: TlsPolicy,
     /// The roots and the client's chain, to notice whether a reload changed them.
     certificates: Arc<[CertificateDer<'static>]>,
@@ -78,7 +76,8 @@ impl Connector {
         Ok(Some(Connector { tls: Arc::new(client).into(), mode, policy, certificates: certificates.into() }))
     }
 
-    async fn secure(&self, mut socket: TcpStream, address: &str) -> io::Result<Stream> {
+    /// Negotiates TLS on a connected socket.
+    pub async fn secure(&self, mut socket: TcpStream, address: &str) -> io::Result<Stream> {
         let rejected = |why: String| io::Error::other(Rejected { address: address.to_string(), why });
         if !request_tls(&mut socket).await? {
             return match self.mode {
@@ -105,39 +104,6 @@ impl Connector {
     }
 }
 
-/// Makes `new` the connector of this thread. If it differs, existing connections are closed when they are released.
-pub fn replace(reactor: &Reactor, new: Option<Connector>) {
-    let old = reactor.fixed_tls.replace(new);
-    if old != *reactor.fixed_tls.borrow() {
-        reactor.close_when_free(|_| true);
-    }
-}
-
-/// Connects to a server. Outside a cluster, TLS is requested only if `with_tls` is set.
-///
-/// # Errors
-/// The socket's error, or one that wraps `Rejected`.
-pub async fn connect(reactor: &Reactor, address: &str, with_tls: bool) -> io::Result<Stream> {
-    let mut socket = match stream::dial(address).await? {
-        Stream::Tcp(socket) => socket,
-        // PostgreSQL offers no TLS on Unix sockets.
-        other => return Ok(other),
-    };
-    liveness::keep_alive(&socket)?;
-    let fixed = reactor.fixed_tls.borrow().clone();
-    if let Some(connector) = fixed.filter(|c| with_tls || !matches!(c.mode, SslMode::Allow | SslMode::Prefer))
-    {
-        return connector.secure(socket, address).await;
-    }
-    let Some(tls) = &reactor.server_tls else { return Ok(Stream::Tcp(socket)) };
-    if !request_tls(&mut socket).await? {
-        return Err(io::Error::other("the server does not support TLS"));
-    }
-    let name = reactor.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
-    let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
-    Ok(Stream::Connected(Box::new(tls.connect(name, socket).await?)))
-}
-
 /// Describes an error of the TLS protocol; `None` for an error of the network.
 pub fn rejection(address: &str, error: &io::Error) -> Option<Rejected> {
     let why = match error.get_ref()?.downcast_ref::<rustls::Error>()? {
@@ -153,7 +119,7 @@ pub fn rejection(address: &str, error: &io::Error) -> Option<Rejected> {
 }
 
 /// Sends an SSLRequest, and returns whether the server accepts it.
-async fn request_tls(socket: &mut TcpStream) -> io::Result<bool> {
+pub async fn request_tls(socket: &mut TcpStream) -> io::Result<bool> {
     socket.write_all(&ask::SSL_REQUEST_PACKET).await?;
     // Read exactly one byte: anything behind it is unencrypted and may have been injected.
     let mut answer = [0];

@@ -23,7 +23,7 @@ const AGENTS_MAX: usize = 32;
 
 /// The rules in force.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(crate) struct Known {
     pub rules: Rules,
     /// The address from which this host reaches the cluster.
     pub own_address: IpAddr,
@@ -39,7 +39,7 @@ struct State {
 }
 
 /// The rules of one cluster, shared by all threads.
-pub struct Source {
+pub struct HbaSource {
     identity: Identity,
     state: watch::Sender<State>,
     /// The agent that last announced a newer revision than the known one.
@@ -50,17 +50,17 @@ pub struct Source {
     host_names: Cache<IpAddr, Option<String>>,
 }
 
-impl std::fmt::Debug for Source {
+impl std::fmt::Debug for HbaSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Source").field("revision", &self.revision()).finish_non_exhaustive()
     }
 }
 
-impl Source {
+impl HbaSource {
     /// A source that knows no rules yet.
     #[must_use]
-    pub fn new(identity: Identity) -> Source {
-        Source {
+    pub fn new(identity: Identity) -> HbaSource {
+        HbaSource {
             identity,
             state: watch::Sender::default(),
             newer_at: watch::Sender::default(),
@@ -114,14 +114,14 @@ impl Source {
     }
 
     /// Waits for the rules. `None` if the agents that have been heard are too old to send any.
-    pub(super) async fn current(&self) -> Option<Arc<Known>> {
+    pub(crate) async fn current(&self) -> Option<Arc<Known>> {
         let mut state = self.state.subscribe();
         let state = state.wait_for(|state| state.known.is_some() || state.heard && !state.offered).await;
         state.ok()?.known.clone()
     }
 
     /// Those of `conditions` that hold. Waits until a server answers; the caller sets the deadline.
-    pub(super) async fn evaluate(&self, conditions: BTreeSet<Condition>) -> BTreeSet<Condition> {
+    pub(crate) async fn evaluate(&self, conditions: BTreeSet<Condition>) -> BTreeSet<Condition> {
         let ask = async |_permit| {
             let request = Request::Evaluate(conditions.iter().cloned().collect());
             loop {
@@ -139,7 +139,7 @@ impl Source {
     }
 
     /// The name of `address` by reverse lookup, if a forward lookup confirms it.
-    pub(super) async fn host_name(&self, address: IpAddr) -> Option<String> {
+    pub(crate) async fn host_name(&self, address: IpAddr) -> Option<String> {
         let resolve = async |permit| {
             let blocking = move || {
                 // The lookup cannot be cancelled, so it keeps the permit after the client has left.

@@ -13,24 +13,15 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use api::routes::{Opening, Role, RouteMember};
-
-use crate::fresh::Fresh;
 use route::merge::Merged;
 
-/// What clients of a listener want, unless they ask for something else when they log in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Target {
-    /// To write: the leader, and nobody else.
-    Primary,
-    /// To read: a replica, and the leader only while no replica will do.
-    Replica,
-    /// To read, from whoever has least to do, the leader as well.
-    Any,
-}
+use super::staleness::Staleness;
+use crate::config::target::Target;
+use crate::config::{Config, FixedServer};
 
 /// What a pool wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wants {
+pub struct RouteRequest {
     /// What for.
     pub target: Target,
     /// It puts up with data that are so old, in milliseconds.
@@ -39,11 +30,21 @@ pub struct Wants {
     pub location: Location,
 }
 
-impl Wants {
+impl RouteRequest {
     /// For a database on the proxy's common servers.
     #[must_use]
-    pub fn new(target: Target, lag_ms_max: u64) -> Wants {
-        Wants { target, lag_ms_max, location: Location::Common }
+    pub fn new(target: Target, lag_ms_max: u64) -> RouteRequest {
+        RouteRequest { target, lag_ms_max, location: Location::Common }
+    }
+
+    /// The servers that a pool of this database may use.
+    #[must_use]
+    pub fn of(config: &Config, database: &str, target: Target) -> RouteRequest {
+        let entry = config.database(database);
+        let own = entry.0.filter(|own| own.server.is_some());
+        let index = own.and_then(|own| config.databases.iter().position(|other| std::ptr::eq(other, own)));
+        let location = index.map_or(Location::Common, Location::Own);
+        RouteRequest { target, lag_ms_max: entry.lag_ms_max(config), location }
     }
 }
 
@@ -90,7 +91,7 @@ pub struct Routing {
 
 /// How readers choose.
 #[derive(Clone, Debug, Default)]
-pub struct Choice<'a> {
+pub struct ReadPolicy<'a> {
     /// Limits of lag, in milliseconds.
     pub limits: BTreeSet<u64>,
     /// Where the proxy stands; empty: nowhere in particular.
@@ -98,7 +99,17 @@ pub struct Choice<'a> {
     /// Servers that the proxy has found that it can't reach.
     pub cut_off: BTreeSet<Rc<str>>,
     /// Who streamed when.
-    pub fresh: Fresh,
+    pub staleness: Staleness,
+}
+
+impl ReadPolicy<'_> {
+    /// The configured lag limits and zone.
+    #[must_use]
+    pub fn of(config: &Config) -> ReadPolicy<'_> {
+        let own = config.databases.iter().filter_map(|d| d.lag_ms_max);
+        let limits = own.chain([config.pool.lag_ms_max]).collect();
+        ReadPolicy { limits, zone: &config.zone, ..ReadPolicy::default() }
+    }
 }
 
 /// One server that may be read from.
@@ -112,21 +123,21 @@ struct Readable<'a> {
 impl Routing {
     /// What the agents say, for readers that choose so, at this moment.
     #[must_use]
-    pub fn of(merged: &Merged, choice: &Choice<'_>, now: Instant) -> Routing {
+    pub fn of(merged: &Merged, policy: &ReadPolicy<'_>, now: Instant) -> Routing {
         let leader = merged.leader.as_ref().map(|l| (&l.name, Rc::<str>::from(l.postgres.as_str())));
         let reached: Vec<(&RouteMember, Rc<str>)> = merged
             .members
             .iter()
             .filter(|m| !m.postgres.is_empty())
             .map(|m| (m, Rc::from(m.postgres.as_str())))
-            .filter(|(_, address)| !choice.cut_off.contains(address))
+            .filter(|(_, address)| !policy.cut_off.contains(address))
             .collect();
         let standby = |m: &RouteMember| m.role == Role::Standby;
         let serves = |m: &RouteMember| standby(m) && !m.maintenance && !m.unreachable;
         let mut readable = Vec::new();
         for (m, address) in &reached {
             let leads = leader.as_ref().is_some_and(|(name, _)| **name == m.name);
-            let own = || choice.fresh.lag_ms(m, now).filter(|_| serves(m));
+            let own = || policy.staleness.lag_ms(m, now).filter(|_| serves(m));
             let lag = if leads { Some(0) } else { own() };
             let Some(lag_ms) = lag else { continue };
             readable.push(Readable { address: address.clone(), lag_ms, zone: &m.zone, leads });
@@ -137,7 +148,7 @@ impl Routing {
             term: merged.term,
             primary: leader.map(|(_, address)| address),
             holding: merged.handing_over,
-            readers: readers(&readable, choice, merged.handing_over),
+            readers: readers(&readable, policy, merged.handing_over),
             standbys: reached
                 .iter()
                 .filter(|(m, _)| m.streaming && serves(m))
@@ -151,29 +162,52 @@ impl Routing {
 
     /// Servers that no cluster manages, with their zones: the leader, if there is one, and replicas.
     #[must_use]
-    pub fn fixed(leader: Option<(&str, &str)>, replicas: &[(&str, &str)], choice: &Choice<'_>) -> Routing {
+    pub fn fixed(
+        leader: Option<(&str, &str)>,
+        replicas: &[(&str, &str)],
+        policy: &ReadPolicy<'_>,
+    ) -> Routing {
         let one = |(address, zone), leads| Readable { address: Rc::from(address), lag_ms: 0, zone, leads };
         let all = leader.into_iter().map(|l| one(l, true));
         let mut readable: Vec<_> = all.chain(replicas.iter().map(|r| one(*r, false))).collect();
         let standing = readable.iter().map(|r| r.address.clone()).collect();
-        readable.retain(|r| !choice.cut_off.contains(&r.address));
+        readable.retain(|r| !policy.cut_off.contains(&r.address));
         Routing {
             primary: leader.map(|(address, _)| Rc::from(address)),
-            readers: readers(&readable, choice, false),
+            readers: readers(&readable, policy, false),
             standing,
             ..Routing::default()
         }
     }
 
+    /// Where servers are that no cluster manages, without those standbys that can't be reached.
+    #[must_use]
+    pub fn configured(config: &Config, cut_off: BTreeSet<Rc<str>>) -> Routing {
+        fn of(server: &FixedServer) -> (&str, &str) {
+            (&server.address, &server.zone)
+        }
+        let own: Vec<_> = config.databases.iter().map(|d| d.server.as_deref().map(Rc::from)).collect();
+        // Without a [[server]], metrics and SHOW ROUTES report the first database's server.
+        let first =
+            config.databases.first().and_then(|d| d.server.as_deref()).filter(|_| config.servers.is_empty());
+        let leader =
+            config.servers.iter().find(|s| !s.replica).map(of).or(first.map(|address| (address, "")));
+        let replicas: Vec<_> = config.servers.iter().filter(|s| s.replica).map(of).collect();
+        Routing {
+            own,
+            ..Routing::fixed(leader, &replicas, &ReadPolicy { cut_off, ..ReadPolicy::of(config) })
+        }
+    }
+
     /// Whether a server at `address` may get new work of this kind.
     #[must_use]
-    pub fn admits(&self, wants: Wants, address: &Rc<str>) -> bool {
+    pub fn admits(&self, wants: RouteRequest, address: &Rc<str>) -> bool {
         self.candidates(wants).iter().any(|one| is_same(one, address))
     }
 
     /// The servers that may get new work of this kind.
     #[must_use]
-    pub fn candidates(&self, wants: Wants) -> &[Rc<str>] {
+    pub fn candidates(&self, wants: RouteRequest) -> &[Rc<str>] {
         let readers = || self.readers.get(&wants.lag_ms_max);
         let list = match wants.target {
             _ if wants.location != Location::Common => None,
@@ -190,7 +224,7 @@ impl Routing {
 
     /// The server that takes the writes of a pool's database.
     #[must_use]
-    pub fn primary_for(&self, wants: Wants) -> Option<&Rc<str>> {
+    pub fn primary_for(&self, wants: RouteRequest) -> Option<&Rc<str>> {
         match wants.location {
             Location::Common => self.primary.as_ref(),
             Location::Own(index) => self.own.get(index)?.as_ref(),
@@ -200,7 +234,7 @@ impl Routing {
 
     /// Whether new transactions of this kind wait now.
     #[must_use]
-    pub fn holds(&self, wants: Wants) -> bool {
+    pub fn holds(&self, wants: RouteRequest) -> bool {
         match (self.candidates(wants), &self.primary) {
             ([], _) => true,
             ([one], Some(primary)) => self.holding && one == primary,
@@ -210,7 +244,7 @@ impl Routing {
 
     /// Whether what runs on a server at `address` may go on there. It `led` when the work was given to it.
     #[must_use]
-    pub fn keeps(&self, wants: Wants, address: &Rc<str>, led: bool) -> bool {
+    pub fn keeps(&self, wants: RouteRequest, address: &Rc<str>, led: bool) -> bool {
         // As in PgBouncer, work on a database's previous server may finish after a reload.
         if wants.location != Location::Common {
             return true;
@@ -236,8 +270,8 @@ pub fn is_same(a: &Rc<str>, b: &Rc<str>) -> bool {
     Rc::ptr_eq(a, b) || a == b
 }
 
-fn readers(all: &[Readable<'_>], choice: &Choice<'_>, handing_over: bool) -> BTreeMap<u64, Readers> {
-    let near = |r: &&&Readable<'_>| !choice.zone.is_empty() && r.zone == choice.zone;
+fn readers(all: &[Readable<'_>], policy: &ReadPolicy<'_>, handing_over: bool) -> BTreeMap<u64, Readers> {
+    let near = |r: &&&Readable<'_>| !policy.zone.is_empty() && r.zone == policy.zone;
     // Those of our own zone, and all of them only where it has none.
     let chosen = |list: Vec<&Readable<'_>>| -> Vec<Rc<str>> {
         let ours: Vec<_> = list.iter().filter(near).map(|r| r.address.clone()).collect();
@@ -249,7 +283,7 @@ fn readers(all: &[Readable<'_>], choice: &Choice<'_>, handing_over: bool) -> BTr
         let any = chosen(fresh().filter(|r| !(r.leads && handing_over)).collect());
         Readers { replicas, any }
     };
-    choice.limits.iter().map(|limit| (*limit, with(*limit))).collect()
+    policy.limits.iter().map(|limit| (*limit, with(*limit))).collect()
 }
 
 #[cfg(test)]
@@ -292,17 +326,17 @@ mod tests {
         merged
     }
 
-    fn choice(zone: &str) -> Choice<'_> {
-        Choice { limits: [100, LIMIT].into(), zone, ..Choice::default() }
+    fn policy(zone: &str) -> ReadPolicy<'_> {
+        ReadPolicy { limits: [100, LIMIT].into(), zone, ..ReadPolicy::default() }
     }
 
     fn shown(routing: &Routing, target: Target, lag_ms_max: u64) -> String {
-        routing.candidates(Wants::new(target, lag_ms_max)).join(" ")
+        routing.candidates(RouteRequest::new(target, lag_ms_max)).join(" ")
     }
 
     #[track_caller]
     fn check(merged: &Merged, zone: &str, expect: [&str; 4]) {
-        let routing = Routing::of(merged, &choice(zone), Instant::now());
+        let routing = Routing::of(merged, &policy(zone), Instant::now());
         let got = [
             shown(&routing, Target::Primary, LIMIT),
             shown(&routing, Target::Replica, LIMIT),
@@ -326,16 +360,16 @@ mod tests {
 
     #[test]
     fn readers_stay_while_nobody_streams_in_a_new_term() {
-        let (mut choice, start) = (choice(""), Instant::now());
-        choice.fresh.note(&shop(|_| {}).members, start);
+        let (mut policy, start) = (policy(""), Instant::now());
+        policy.staleness.note(&shop(|_| {}).members, start);
         let elected = shop(|m| {
             m.leader = None;
             m.members.iter_mut().for_each(|m| m.streaming = false);
             m.members[0].role = Role::Standby;
             m.members[1].role = Role::Leader;
         });
-        let read = Wants::new(Target::Replica, LIMIT);
-        let after = |ms| Routing::of(&elected, &choice, start + std::time::Duration::from_millis(ms));
+        let read = RouteRequest::new(Target::Replica, LIMIT);
+        let after = |ms| Routing::of(&elected, &policy, start + std::time::Duration::from_millis(ms));
         assert_eq!(after(300).candidates(read).join(" "), "n3 n4");
         assert_eq!(after(600).candidates(read).join(" "), "n3", "n4 was behind already");
         assert!(after(1_001).holds(read));
@@ -359,25 +393,25 @@ mod tests {
     fn whoever_hands_over_takes_no_reader_either() {
         let merged = shop(|m| m.handing_over = true);
         check(&merged, "", ["n1", "n2 n3 n4", "n2 n3", "n2 n3 n4"]);
-        let routing = Routing::of(&merged, &choice(""), Instant::now());
-        let holds = |target| routing.holds(Wants::new(target, LIMIT));
+        let routing = Routing::of(&merged, &policy(""), Instant::now());
+        let holds = |target| routing.holds(RouteRequest::new(target, LIMIT));
         assert!(holds(Target::Primary) && !holds(Target::Replica) && !holds(Target::Any));
         let alone = shop(|m| {
             m.handing_over = true;
             m.members.truncate(1);
         });
-        let routing = Routing::of(&alone, &choice(""), Instant::now());
+        let routing = Routing::of(&alone, &policy(""), Instant::now());
         for target in [Target::Primary, Target::Replica, Target::Any] {
-            assert!(routing.holds(Wants::new(target, LIMIT)), "{target:?}");
+            assert!(routing.holds(RouteRequest::new(target, LIMIT)), "{target:?}");
         }
     }
 
     #[test]
     fn what_runs_may_end_where_nobody_new_may_come() {
-        let read = Wants::new(Target::Replica, LIMIT);
-        let write = Wants::new(Target::Primary, LIMIT);
+        let read = RouteRequest::new(Target::Replica, LIMIT);
+        let write = RouteRequest::new(Target::Primary, LIMIT);
         let at = |n: &str| Rc::from(n);
-        let drained = Routing::of(&shop(|m| m.members[1].maintenance = true), &choice(""), Instant::now());
+        let drained = Routing::of(&shop(|m| m.members[1].maintenance = true), &policy(""), Instant::now());
         assert!(!drained.admits(read, &at("n2")) && drained.keeps(read, &at("n2"), false));
         assert!(!drained.keeps(write, &at("n2"), false));
         // n2 leads now: readers that were there before end there, and what n1 led ends.
@@ -389,22 +423,22 @@ mod tests {
                 m.members[0].role = Role::Standby;
                 m.members[1].role = Role::Leader;
             }),
-            &choice(""),
+            &policy(""),
             Instant::now(),
         );
         assert!(after.keeps(read, &at("n2"), false) && after.keeps(read, &at("n1"), false));
         assert!(!after.keeps(read, &at("n1"), true) && !after.keeps(write, &at("n1"), true));
-        let cut = Choice { cut_off: [at("n3")].into(), ..choice("") };
+        let cut = ReadPolicy { cut_off: [at("n3")].into(), ..policy("") };
         let cut = Routing::of(&shop(|_| {}), &cut, Instant::now());
         assert!(!cut.admits(read, &at("n3")) && !cut.keeps(read, &at("n3"), false));
     }
 
     #[test]
     fn servers_without_a_cluster_have_zones_too() {
-        let routing = Routing::fixed(Some(("m", "a")), &[("r1", "a"), ("r2", "b")], &choice("b"));
+        let routing = Routing::fixed(Some(("m", "a")), &[("r1", "a"), ("r2", "b")], &policy("b"));
         assert_eq!(shown(&routing, Target::Replica, LIMIT), "r2");
         assert_eq!(shown(&routing, Target::Primary, LIMIT), "m");
-        let alone = Routing::fixed(Some(("m", "")), &[], &choice(""));
+        let alone = Routing::fixed(Some(("m", "")), &[], &policy(""));
         assert_eq!(shown(&alone, Target::Replica, LIMIT), "m");
     }
 }

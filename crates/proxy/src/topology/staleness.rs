@@ -15,10 +15,10 @@ use cluster::NodeId;
 
 /// When each standby was last seen to stream.
 #[derive(Clone, Debug, Default)]
-pub struct Fresh(BTreeMap<NodeId, Instant>);
+pub struct Staleness(BTreeMap<NodeId, Instant>);
 
-impl Fresh {
-    /// Takes note of who streams, and forgets who has no seat any more or leads.
+impl Staleness {
+    /// Takes note of who streams, and forgets removed members and the leader.
     pub fn note(&mut self, members: &[RouteMember], now: Instant) {
         self.0.retain(|name, _| members.iter().any(|m| m.name == *name && m.role == Role::Standby));
         for m in members.iter().filter(|m| m.streaming && m.role == Role::Standby) {
@@ -60,18 +60,18 @@ mod tests {
 
     #[test]
     fn what_was_fresh_grows_old_from_when_it_streamed_last() {
-        let (mut fresh, start) = (Fresh::default(), Instant::now());
+        let (mut staleness, start) = (Staleness::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        assert_eq!(fresh.lag_ms(&standby(false, Some(0)), at(0)), None, "it never streamed");
-        assert_eq!(fresh.lag_ms(&standby(true, Some(70)), at(0)), Some(70));
-        fresh.note(&[standby(true, Some(70))], at(0));
-        fresh.note(&[standby(false, Some(70))], at(400));
-        assert_eq!(fresh.lag_ms(&standby(false, Some(70)), at(500)), Some(570));
-        assert_eq!(fresh.lag_ms(&standby(false, None), at(500)), None, "its server is not there");
-        fresh.note(&[standby(true, Some(0))], at(600));
-        assert_eq!(fresh.lag_ms(&standby(false, Some(0)), at(700)), Some(100));
+        assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(0)), None, "it never streamed");
+        assert_eq!(staleness.lag_ms(&standby(true, Some(70)), at(0)), Some(70));
+        staleness.note(&[standby(true, Some(70))], at(0));
+        staleness.note(&[standby(false, Some(70))], at(400));
+        assert_eq!(staleness.lag_ms(&standby(false, Some(70)), at(500)), Some(570));
+        assert_eq!(staleness.lag_ms(&standby(false, None), at(500)), None, "its server is not there");
+        staleness.note(&[standby(true, Some(0))], at(600));
+        assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(700)), Some(100));
         let leads = RouteMember { role: Role::Leader, streaming: false, ..standby(false, None) };
-        fresh.note(&[leads], at(800));
-        assert_eq!(fresh.lag_ms(&standby(false, Some(0)), at(900)), None, "it led meanwhile");
+        staleness.note(&[leads], at(800));
+        assert_eq!(staleness.lag_ms(&standby(false, Some(0)), at(900)), None, "it led meanwhile");
     }
 }

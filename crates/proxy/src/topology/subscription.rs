@@ -1,9 +1,9 @@
-//! Watches every agent, and keeps one picture of where clients may go.
+//! Watches every agent, and keeps one merged view of where clients may go.
 //!
 //! ```text
 //!   agents we were given ─┐ connect ▶ hear ▶ lost ▶ wait ▶ connect …
 //!   agents we learnt of ──┘              │
-//!                                        └▶ newest word of each ▶ merge ▶ the picture
+//!                                        └▶ newest word of each ▶ merge ▶ the view
 //! ```
 //! Agents push; an agent that says nothing for `SILENCE` is lost and tried anew. Those
 //! that members name are watched too, so one address is enough to begin with.
@@ -20,26 +20,25 @@ use bytes::Bytes;
 use cluster::NodeId;
 use peers::subscription::{Hearing, Said, Saying};
 use peers::{Identity, PeersError, subscribe};
+use route::lease::RENEW;
+use route::merge::{Merged, Word, merge, went_back};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use route::lease::RENEW;
-use route::merge::{Merged, Word, merge, went_back};
-
-use crate::cluster_hba::Source;
-use crate::leases::Leases;
+use super::hba_source::HbaSource;
+use super::leases::Leases;
 
 /// First and longest wait between two tries to connect to an agent.
 pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
 /// Agents that are watched at a time.
 pub const AGENTS_MAX: usize = 32;
 /// Agents that have just started need a moment to read what they agreed to.
-const BACK_PATIENCE: Duration = Duration::from_secs(5);
+const TERM_REGRESSION_DELAY: Duration = Duration::from_secs(5);
 /// Words that may wait to be merged; whoever says more waits.
-pub const WORDS_MAX: usize = 64;
-/// The picture is made anew on every word, and else this often: words grow old.
-pub const RECKON: Duration = Duration::from_millis(250);
+pub const REPORTS_MAX: usize = 64;
+/// The view is merged again on every report, and otherwise this often, because reports age.
+pub const MERGE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Watches until it is dropped.
 #[derive(Debug)]
@@ -48,7 +47,7 @@ pub struct Follower {
     drained: watch::Sender<Option<u64>>,
     presence: watch::Sender<Bytes>,
     leases: Arc<Leases>,
-    hba: Arc<Source>,
+    hba: Arc<HbaSource>,
     task: JoinHandle<()>,
 }
 
@@ -65,16 +64,16 @@ impl Follower {
         let (drained, drained_rx) = watch::channel(None);
         let (presence, presence_rx) = watch::channel(Bytes::new());
         let (merged_tx, merged) = watch::channel(Arc::default());
-        let (words_tx, words_rx) = mpsc::channel(WORDS_MAX);
+        let (words_tx, words_rx) = mpsc::channel(REPORTS_MAX);
         let given = agents.iter().cloned().collect();
         let leases = Arc::<Leases>::default();
-        let hba = Arc::new(Source::new(identity.clone()));
-        let desk = Desk {
+        let hba = Arc::new(HbaSource::new(identity.clone()));
+        let merger = Merger {
             hba: hba.clone(),
             leases: leases.clone(),
             identity,
             given,
-            lines: BTreeMap::new(),
+            connections: BTreeMap::new(),
             heard: BTreeMap::new(),
             words: words_tx,
             drained: drained_rx,
@@ -82,10 +81,10 @@ impl Follower {
             merged: merged_tx,
             back: None,
         };
-        Follower { merged, drained, presence, leases, hba, task: tokio::spawn(desk.run(words_rx)) }
+        Follower { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(words_rx)) }
     }
 
-    /// The picture. Wakes its reader on what routes anybody otherwise; ages and lags
+    /// The merged view. Wakes its reader on what routes anybody otherwise; ages and lags
     /// are there when it is read.
     #[must_use]
     pub fn routes(&self) -> watch::Receiver<Arc<Merged>> {
@@ -100,7 +99,7 @@ impl Follower {
 
     /// The cluster's access rules.
     #[must_use]
-    pub fn hba(&self) -> &Arc<Source> {
+    pub fn hba(&self) -> &Arc<HbaSource> {
         &self.hba
     }
 
@@ -118,40 +117,40 @@ impl Follower {
 }
 
 /// One agent's word, as it comes in.
-struct Heard {
+struct AgentReport {
     address: String,
     routes: Routes,
     at: Instant,
 }
 
 /// A connection that is kept.
-struct Line {
+struct AgentConnection {
     who: Option<NodeId>,
     task: JoinHandle<()>,
 }
 
-impl Drop for Line {
+impl Drop for AgentConnection {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-struct Desk {
+struct Merger {
     leases: Arc<Leases>,
-    hba: Arc<Source>,
+    hba: Arc<HbaSource>,
     identity: Identity,
     given: BTreeSet<String>,
-    lines: BTreeMap<String, Line>,
+    connections: BTreeMap<String, AgentConnection>,
     heard: BTreeMap<NodeId, (Routes, Instant)>,
-    words: mpsc::Sender<Heard>,
+    words: mpsc::Sender<AgentReport>,
     drained: watch::Receiver<Option<u64>>,
     presence: watch::Receiver<Bytes>,
     merged: watch::Sender<Arc<Merged>>,
     back: Option<Instant>,
 }
 
-impl Desk {
-    async fn run(mut self, mut words: mpsc::Receiver<Heard>) {
+impl Merger {
+    async fn run(mut self, mut words: mpsc::Receiver<AgentReport>) {
         loop {
             self.watch_all();
             tokio::select! {
@@ -159,20 +158,20 @@ impl Desk {
                     let Some(heard) = heard else { return };
                     self.take(heard);
                 }
-                () = sleep(RECKON) => {}
+                () = sleep(MERGE_INTERVAL) => {}
             }
-            for _ in 0..WORDS_MAX {
+            for _ in 0..REPORTS_MAX {
                 let Ok(heard) = words.try_recv() else { break };
                 self.take(heard);
             }
-            self.reckon();
+            self.publish();
         }
     }
 
-    fn take(&mut self, heard: Heard) {
+    fn take(&mut self, heard: AgentReport) {
         let who = heard.routes.from.clone();
-        if let Some(line) = self.lines.get_mut(&heard.address) {
-            line.who = Some(who.clone());
+        if let Some(connection) = self.connections.get_mut(&heard.address) {
+            connection.who = Some(who.clone());
         }
         let older = self.heard.get(&who).is_some_and(|(_, at)| *at > heard.at);
         if !older {
@@ -188,7 +187,9 @@ impl Desk {
             return;
         };
         let since = *self.back.get_or_insert_with(Instant::now);
-        if since.elapsed() >= BACK_PATIENCE && since.elapsed() < BACK_PATIENCE + RECKON {
+        if since.elapsed() >= TERM_REGRESSION_DELAY
+            && since.elapsed() < TERM_REGRESSION_DELAY + MERGE_INTERVAL
+        {
             tracing::error!(
                 "TAN0803: every agent speaks of term {term}, and this proxy has heard of term {}: if the whole cluster was put back to an older copy, restart this proxy",
                 known.term
@@ -196,7 +197,7 @@ impl Desk {
         }
     }
 
-    fn reckon(&mut self) {
+    fn publish(&mut self) {
         let word = |(routes, at): &(Routes, Instant)| Word { routes: routes.clone(), age: at.elapsed() };
         let words = self.heard.iter().map(|(name, heard)| (name.clone(), word(heard))).collect();
         self.look_back(&words);
@@ -208,11 +209,11 @@ impl Desk {
         });
     }
 
-    /// Lines to those that were given, and to members that are reached by none of these.
+    /// Connections to those that were given, and to members that are reached by none of these.
     fn watch_all(&mut self) {
         let merged = self.merged.borrow().clone();
         let reached: BTreeSet<NodeId> = self
-            .lines
+            .connections
             .iter()
             .filter(|(a, _)| self.given.contains(*a))
             .filter_map(|(_, l)| l.who.clone())
@@ -220,14 +221,14 @@ impl Desk {
         let others = merged.members.iter().filter(|m| !m.agent.is_empty() && !reached.contains(&m.name));
         let wanted: BTreeSet<String> =
             self.given.iter().cloned().chain(others.map(|m| m.agent.clone())).collect();
-        self.lines.retain(|address, _| wanted.contains(address));
+        self.connections.retain(|address, _| wanted.contains(address));
         // Whoever was taken out is no longer believed, whatever it said.
         if !merged.members.is_empty() {
             self.heard.retain(|name, _| merged.members.iter().any(|m| m.name == *name));
         }
         for address in wanted {
-            if self.lines.len() < AGENTS_MAX && !self.lines.contains_key(&address) {
-                let line = Watcher {
+            if self.connections.len() < AGENTS_MAX && !self.connections.contains_key(&address) {
+                let connection = Watcher {
                     leases: self.leases.clone(),
                     hba: self.hba.clone(),
                     merged: self.merged.subscribe(),
@@ -237,7 +238,8 @@ impl Desk {
                     drained: self.drained.clone(),
                     presence: self.presence.clone(),
                 };
-                self.lines.insert(address, Line { who: None, task: tokio::spawn(line.keep()) });
+                self.connections
+                    .insert(address, AgentConnection { who: None, task: tokio::spawn(connection.keep()) });
             }
         }
     }
@@ -246,11 +248,11 @@ impl Desk {
 /// What keeps one connection.
 struct Watcher {
     leases: Arc<Leases>,
-    hba: Arc<Source>,
+    hba: Arc<HbaSource>,
     merged: watch::Receiver<Arc<Merged>>,
     identity: Identity,
     address: String,
-    words: mpsc::Sender<Heard>,
+    words: mpsc::Sender<AgentReport>,
     drained: watch::Receiver<Option<u64>>,
     presence: watch::Receiver<Bytes>,
 }
@@ -288,7 +290,7 @@ impl Watcher {
             let routes = routes.ok_or(PeersError::BadFrame("it tells no routes, or another's"))?;
             *pause = RECONNECT.0;
             self.hba.heard(&self.address, &body);
-            let heard = Heard { address: self.address.clone(), routes, at: Instant::now() };
+            let heard = AgentReport { address: self.address.clone(), routes, at: Instant::now() };
             if self.words.send(heard).await.is_err() {
                 return Ok(());
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use wire::frame::{Header, cstr};
 use wire::{back, front, put};
 
-use crate::stage::PATIENCE;
+use crate::harness::PATIENCE;
 use crate::workload::{Message, Request, expand};
 
 #[derive(Clone, Debug, PartialEq)]

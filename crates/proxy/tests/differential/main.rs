@@ -6,13 +6,13 @@
 mod allowed;
 mod client;
 mod generate;
+#[allow(dead_code)] // shared with the tests in ../proxy
+#[path = "../proxy/harness.rs"]
+mod harness;
 mod history;
 mod run;
 mod servers;
 mod shrink;
-#[allow(dead_code)] // shared with the tests in ../proxy
-#[path = "../proxy/stage.rs"]
-mod stage;
 mod statements;
 mod workload;
 

@@ -7,9 +7,9 @@ use std::fmt;
 
 use crate::allowed::{ALLOWED, Verdict, compare};
 use crate::client::{Client, Reply};
+use crate::harness::PATIENCE;
 use crate::history::{History, has_any};
 use crate::servers::{DATABASE, POOL_SIZE, Servers, wait_until};
-use crate::stage::PATIENCE;
 use crate::workload::{Action, CLIENTS, Message, Request, Step, Workload};
 
 pub struct Difference {

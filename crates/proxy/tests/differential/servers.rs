@@ -14,7 +14,7 @@ use peers::{Identity, Peers, Subscribers};
 use tokio::runtime::Runtime;
 
 use crate::client::{Client, Reply};
-use crate::stage::{BIN, PATIENCE, free_port, run_proxy};
+use crate::harness::{BIN, PATIENCE, free_port, run_proxy};
 
 pub const DATABASE: &str = "shop";
 pub const POOL_SIZE: usize = 2;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use tokio_postgres::Client;
 
 use crate::cluster::Cluster;
-use crate::stage::{Stage, THREADS, connect, refused, said, table, told, wait_until, wait_until_some};
+use crate::harness::{Harness, THREADS, connect, refused, said, table, told, wait_until, wait_until_some};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -38,15 +38,15 @@ async fn run(client: &Client, statements: &[&str]) {
 }
 
 /// Returns a stage with the role `clerk` and the database `shop`, and a direct connection.
-async fn open() -> (Stage, Client) {
-    let stage = Stage::open(LINES, |_| {}).await;
+async fn open() -> (Harness, Client) {
+    let stage = Harness::open(LINES, |_| {}).await;
     let direct = stage.postgres.wait_until_client().await;
     run(&direct, &["CREATE ROLE clerk LOGIN", "CREATE DATABASE shop"]).await;
     (stage, direct)
 }
 
 /// Leaves idle server connections on every thread, in the pools of two users.
-async fn leave_idle(stage: &Stage, database: &str) {
+async fn leave_idle(stage: &Harness, database: &str) {
     let mut clients = Vec::new();
     for user in ["postgres", "clerk"] {
         for _ in 0..THREADS {
@@ -231,7 +231,7 @@ fn a_pool_that_cannot_read_pg_locks_leaves_the_poll_to_others() {
 #[test]
 fn logins_share_catalog_checks_and_keep_the_connections() {
     told(async {
-        let stage = Stage::open("pool.size = 1", |_| {}).await;
+        let stage = Harness::open("pool.size = 1", |_| {}).await;
         let pid =
             async || value(&stage.client("postgres", "postgres").await, "SELECT pg_backend_pid()").await;
         let first = pid().await;
@@ -251,7 +251,7 @@ fn warm_connections_are_replaced_and_logins_go_on_without_a_primary() {
     told(async {
         let mut cluster = Cluster::open("", |_| {}).await;
         let (connected, boss) = (cluster.client(cluster.write).await, cluster.console().await);
-        let warm = |servers: &crate::stage::Table| servers.find("state", "warm", "remote_pid");
+        let warm = |servers: &crate::harness::Table| servers.find("state", "warm", "remote_pid");
         wait_until(&boss, "SHOW SERVERS", |servers| warm(servers).is_some()).await;
         let old = warm(&table(&boss, "SHOW SERVERS").await).unwrap();
         run(&connected, &["ALTER DATABASE postgres SET work_mem = '7MB'"]).await;

@@ -6,7 +6,7 @@ use api::routes::{Role, Routes};
 use tokio_postgres::Client;
 
 use crate::follow::{NAMES, Shop, Talk, node};
-use crate::stage::{PATIENCE, Postgres, THREADS, connect, free_port, run_proxy_of};
+use crate::harness::{PATIENCE, Postgres, THREADS, connect, free_port, run_proxy_of};
 
 pub struct Cluster {
     pub servers: Vec<Postgres>,

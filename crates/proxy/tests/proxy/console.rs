@@ -4,10 +4,10 @@ use std::fs;
 
 use tokio::io::AsyncWriteExt as _;
 
-use crate::metrics::ask;
-use crate::stage::{
-    Stage, Table, connect, connect_with, refused, said, table, told, wait_until, wait_until_closed,
+use crate::harness::{
+    Harness, Table, connect, connect_with, refused, said, table, told, wait_until, wait_until_closed,
 };
+use crate::metrics::ask;
 
 pub mod process;
 mod servers;
@@ -18,8 +18,8 @@ const ADMINS: &str = "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"
 const IMPATIENT: &str =
     "admin.users = [\"boss\"]\nadmin.stats_users = [\"watcher\"]\nadmin.pause_timeout_s = 0.3\n";
 
-async fn stage(lines: &str) -> Stage {
-    Stage::open(lines, |_| {}).await
+async fn stage(lines: &str) -> Harness {
+    Harness::open(lines, |_| {}).await
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn a_pause_can_be_cancelled_and_ends_with_who_asked_for_it() {
         let client = stage.client("postgres", "postgres").await;
         client.batch_execute("begin").await.unwrap();
         let is = |word: &'static str| {
-            move |t: &crate::stage::Table| t.find("key", "paused", "value").unwrap() == word
+            move |t: &crate::harness::Table| t.find("key", "paused", "value").unwrap() == word
         };
         // A cancel that comes too early is for nothing.
         boss.cancel_token().cancel_query(tokio_postgres::NoTls).await.unwrap();
@@ -337,7 +337,7 @@ fn passwords_are_read_anew_or_not_at_all() {
     let lines = format!("auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{ADMINS}");
     told(async {
         let both = "\"boss\" \"secret\"\n\"postgres\" \"secret\"\n";
-        let stage = Stage::open(&lines, |dir| fs::write(dir.join("users"), both).unwrap()).await;
+        let stage = Harness::open(&lines, |dir| fs::write(dir.join("users"), both).unwrap()).await;
         let boss = stage.console("boss").await;
         let client = stage.client("postgres", "postgres").await;
         fs::write(stage.file("users"), "\"boss\" \"secret\"\n\"postgres\" \"other\"\n").unwrap();

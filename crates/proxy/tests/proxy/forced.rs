@@ -1,6 +1,6 @@
 //! Databases whose clients are all one user at the server.
 
-use crate::stage::{Stage, connect, said, table, told};
+use crate::harness::{Harness, connect, said, table, told};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -22,7 +22,7 @@ name = "*"
 #[test]
 fn clients_share_the_pool_of_the_user_that_they_are_at_the_server() {
     told(async {
-        let stage = Stage::open(LINES, |_| {}).await;
+        let stage = Harness::open(LINES, |_| {}).await;
         let direct = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         direct.batch_execute("create role app login password 'hush'").await.unwrap();
         // That one must prove itself, the others need not.

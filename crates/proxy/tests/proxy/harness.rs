@@ -139,35 +139,35 @@ impl Drop for Postgres {
 /// More than one, so that what clients of different threads share is met by every test.
 pub const THREADS: usize = 3;
 /// A proxy in a thread of its own.
-pub fn run_proxy(text: &str) -> std::thread::JoinHandle<Result<(), proxy::run::RunError>> {
+pub fn run_proxy(text: &str) -> std::thread::JoinHandle<Result<(), proxy::RunError>> {
     run_proxy_of(proxy::Config::parse(text, Path::new("test.toml")).unwrap())
 }
 
 /// The same, of a configuration that was read.
-pub fn run_proxy_of(config: proxy::Config) -> std::thread::JoinHandle<Result<(), proxy::run::RunError>> {
+pub fn run_proxy_of(config: proxy::Config) -> std::thread::JoinHandle<Result<(), proxy::RunError>> {
     std::thread::spawn(move || proxy::run(config))
 }
 
 /// Both.
-pub struct Stage {
+pub struct Harness {
     pub postgres: Postgres,
     pub port: u16,
     pub metrics: u16,
-    proxy: Option<std::thread::JoinHandle<Result<(), proxy::run::RunError>>>,
+    proxy: Option<std::thread::JoinHandle<Result<(), proxy::RunError>>>,
 }
 
-impl Stage {
+impl Harness {
     /// A proxy with these lines in its configuration; `DIR` stands for a folder of the test's own.
-    pub async fn open(lines: &str, prepare: impl Fn(&Path)) -> Stage {
-        Stage::before(Postgres::start(), lines, prepare, "127.0.0.1").await
+    pub async fn open(lines: &str, prepare: impl Fn(&Path)) -> Harness {
+        Harness::before(Postgres::start(), lines, prepare, "127.0.0.1").await
     }
 
     /// The same, with the server reached by its unix socket.
-    pub async fn open_by_socket(lines: &str, prepare: impl Fn(&Path)) -> Stage {
-        Stage::before(Postgres::start(), lines, prepare, "DIR").await
+    pub async fn open_by_socket(lines: &str, prepare: impl Fn(&Path)) -> Harness {
+        Harness::before(Postgres::start(), lines, prepare, "DIR").await
     }
 
-    async fn before(postgres: Postgres, lines: &str, prepare: impl Fn(&Path), host: &str) -> Stage {
+    async fn before(postgres: Postgres, lines: &str, prepare: impl Fn(&Path), host: &str) -> Harness {
         prepare(postgres.dir.path());
         let (port, metrics) = (free_port(), free_port());
         let trust = if lines.contains("auth.") { "" } else { "auth.kind = \"trust\"\n" };
@@ -178,7 +178,7 @@ impl Stage {
             postgres.port
         );
         let text = text.replace("DIR", postgres.dir.path().to_str().unwrap());
-        let stage = Stage { postgres, port, metrics, proxy: Some(run_proxy(&text)) };
+        let stage = Harness { postgres, port, metrics, proxy: Some(run_proxy(&text)) };
         stage.wait_until_up().await;
         stage
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::cluster::Cluster;
-use crate::stage::{PATIENCE, said, told};
+use crate::harness::{PATIENCE, said, told};
 
 #[test]
 fn a_server_in_recovery_gets_no_writers_whoever_says_that_it_leads() {

@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::stage::{Stage, connect, said, table, told, wait_until};
+use crate::harness::{Harness, connect, said, table, told, wait_until};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -38,7 +38,7 @@ max_clients = 100
 #[test]
 fn databases_have_names_and_limits() {
     told(async {
-        let stage = Stage::open(&format!("clients_max = 50\n{LINES}"), |_| {}).await;
+        let stage = Harness::open(&format!("clients_max = 50\n{LINES}"), |_| {}).await;
         let boss = stage.console("boss").await;
         let shop = stage.client("postgres", "shop").await;
         let name = table(&shop, "select current_database()").await;
@@ -97,7 +97,7 @@ fn databases_have_names_and_limits() {
 #[test]
 fn pools_are_kept_warm_and_their_connections_grow_old() {
     told(async {
-        let stage = Stage::open(LINES, |_| {}).await;
+        let stage = Harness::open(LINES, |_| {}).await;
         let boss = stage.console("boss").await;
         let warm = stage.client("postgres", "warm").await;
         warm.simple_query("select 1").await.unwrap();
@@ -118,7 +118,7 @@ fn pools_are_kept_warm_and_their_connections_grow_old() {
 fn whoever_waits_for_long_is_told_so_each_time() {
     told(async {
         let lines = format!("hold.notify_s = 0.2\n{LINES}");
-        let stage = Stage::open(&lines, |_| {}).await;
+        let stage = Harness::open(&lines, |_| {}).await;
         let (holder, boss) = (stage.client("postgres", "shop").await, stage.console("boss").await);
         let mut waiting = stage.raw("postgres", "shop").await;
         for _ in 0..2 {
@@ -148,7 +148,7 @@ fn a_reserve_is_for_those_who_have_waited_for_long() {
             [[database]]\nname = \"shop\"\ndbname = \"postgres\"\npool_size = 1\nreserve_pool_size = 1\n\
             [[database]]\nname = \"plain\"\ndbname = \"postgres\"\npool_size = 1\n\
             [[user]]\nname = \"clerk\"\nreserve_pool_size = 2\n";
-        let stage = Stage::open(lines, |_| {}).await;
+        let stage = Harness::open(lines, |_| {}).await;
         let boss = stage.console("boss").await;
         let databases = table(&boss, "show databases").await;
         assert_eq!(databases.number("name", "shop", "reserve_pool_size"), 1);

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_postgres::{Client, Error, NoTls};
 
-use crate::stage::{Stage, connect, connect_with, said, table, told, wait_until};
+use crate::harness::{Harness, connect, connect_with, said, table, told, wait_until};
 
 /// A client by unix socket.
 async fn by_socket(dir: &Path, port: u16, user: &str, database: &str) -> Result<Client, Error> {
@@ -21,12 +21,12 @@ const SLEEPERS: &str =
     "select state from pg_stat_activity where query like 'select pg_sleep%' and state = 'active'";
 
 /// Until then a cancel would find nothing to cancel.
-async fn wait_until_it_sleeps(stage: &Stage) {
+async fn wait_until_it_sleeps(stage: &Harness) {
     let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
     wait_until(&server, SLEEPERS, |t| !t.rows.is_empty()).await;
 }
 
-async fn wait_until_none_sleeps(stage: &Stage) {
+async fn wait_until_none_sleeps(stage: &Harness) {
     let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
     wait_until(&server, SLEEPERS, |t| t.rows.is_empty()).await;
 }
@@ -41,7 +41,7 @@ fn own_name() -> String {
 fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
     told(async {
         let lines = "admin.users = [\"boss\"]\nunix_socket = { dir = \"DIR\", port = 7, mode = \"0700\" }\n";
-        let stage = Stage::open_by_socket(lines, |_| {}).await;
+        let stage = Harness::open_by_socket(lines, |_| {}).await;
         let client = by_socket(stage.dir(), 7, "postgres", "postgres").await.unwrap();
         let peer =
             table(&client, "select client_addr is null from pg_stat_activity where pid = pg_backend_pid()")
@@ -66,7 +66,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
             ),
             Path::new("second.toml"),
         );
-        let why = crate::stage::run_proxy_of(taken.unwrap()).join().unwrap().unwrap_err().to_string();
+        let why = crate::harness::run_proxy_of(taken.unwrap()).join().unwrap().unwrap_err().to_string();
         assert!(why.contains("TAN0801") && why.contains("another proxy listens there"), "{why}");
         by_socket(stage.dir(), 7, "postgres", "postgres").await.unwrap();
     });
@@ -76,7 +76,7 @@ fn clients_come_by_unix_socket_and_the_server_is_reached_by_one() {
 fn a_socket_goes_with_its_proxy() {
     told(async {
         let lines = "admin.users = [\"boss\"]\nunix_socket.dir = \"DIR\"\n";
-        let mut stage = Stage::open(lines, |_| {}).await;
+        let mut stage = Harness::open(lines, |_| {}).await;
         let path = stage.file(&format!(".s.PGSQL.{}", stage.port));
         assert!(path.exists());
         let boss = stage.console("boss").await;
@@ -109,7 +109,7 @@ fn the_first_rule_that_fits_decides() {
     told(async {
         let lines = "auth.kind = \"file\"\nauth.file = \"DIR/users\"\nauth.hba_file = \"DIR/hba.conf\"\n\
             auth.ident_file = \"DIR/ident.conf\"\nunix_socket.dir = \"DIR\"\nadmin.users = [\"boss\"]\n";
-        let stage = Stage::open(lines, rules).await;
+        let stage = Harness::open(lines, rules).await;
         let boss = stage.client("boss", "pgbouncer").await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         for user in ["plain", "old", "scram", "banned", "empty"] {
@@ -151,7 +151,7 @@ fn the_first_rule_that_fits_decides() {
         let missing = connect(stage.port, "nobody", "postgres").await.err().unwrap();
         assert_eq!(said(&missing).1, "role \"nobody\" does not exist ");
         std::fs::write(stage.file("hba.conf"), "host all all all sspi\n").unwrap();
-        assert_eq!(crate::stage::refused(&boss, "reload").await.0, "F0000");
+        assert_eq!(crate::harness::refused(&boss, "reload").await.0, "F0000");
         stage.client("plain", "postgres").await.simple_query("select 1").await.unwrap();
     });
 }
@@ -169,7 +169,7 @@ fn secrets_come_from_a_query() {
             [[database]]\nname = \"slow\"\ndbname = \"postgres\"\n\
             query = \"select $1, pg_sleep(60)::text\"\n";
         let users = |dir: &Path| std::fs::write(dir.join("users"), "\"asker\" \"ask\"\n").unwrap();
-        let stage = Stage::open(lines, users).await;
+        let stage = Harness::open(lines, users).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         let roles = "create role asker login superuser password 'ask'; create role clerk login password 'secret';\
             create role \"O'Brien$1\" login password 'secret'; create role nologin password 'secret';\
@@ -226,7 +226,7 @@ fn what_a_client_left_in_a_connection_does_not_reach_the_query() {
         let lines = "auth.kind = \"query\"\nauth.query_user = \"asker\"\nauth.file = \"DIR/users\"\n\
             auth.query = \"select rolname, rolpassword from credentials where rolname = $1\"\npool.size = 1\n";
         let users = |dir: &Path| std::fs::write(dir.join("users"), "\"asker\" \"ask\"\n").unwrap();
-        let stage = Stage::open(lines, users).await;
+        let stage = Harness::open(lines, users).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         let setup = "create role asker login superuser; create role clerk login;\
             create table credentials (rolname text, rolpassword text);\
@@ -266,7 +266,7 @@ async fn answer(socket: &mut TcpStream) -> Vec<u8> {
 #[test]
 fn balancers_are_believed_and_nobody_else() {
     told(async {
-        let (trusted, other) = (crate::stage::free_port(), crate::stage::free_port());
+        let (trusted, other) = (crate::harness::free_port(), crate::harness::free_port());
         let lines = format!(
             "auth.kind = \"trust\"\nadmin.users = [\"boss\"]\n\
              [[hba]]\ntype = \"host\"\naddress = \"203.0.113.0/24\"\nmethod = \"trust\"\n\
@@ -274,7 +274,7 @@ fn balancers_are_believed_and_nobody_else() {
              [[listener]]\naddress = \"127.0.0.1:{trusted}\"\nproxy_protocol = true\nbalancers = [\"127.0.0.0/8\"]\n\
              [[listener]]\naddress = \"127.0.0.1:{other}\"\nproxy_protocol = true\nbalancers = [\"192.0.2.0/24\"]\n"
         );
-        let stage = Stage::open(&lines, |_| {}).await;
+        let stage = Harness::open(&lines, |_| {}).await;
         let v2 = [
             b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c".as_slice(),
             &[203, 0, 113, 7, 198, 51, 100, 1, 0x10, 0x92, 0x18, 0x38],
@@ -319,7 +319,7 @@ fn balancers_are_believed_and_nobody_else() {
 fn a_cancel_key_is_right_to_the_byte() {
     told(async {
         for lines in ["", "peer_id = 3\n"] {
-            let stage = Stage::open(lines, |_| {}).await;
+            let stage = Harness::open(lines, |_| {}).await;
             let mut client = TcpStream::connect(("127.0.0.1", stage.port)).await.unwrap();
             client.write_all(&startup("postgres", "postgres")).await.unwrap();
             let greeting = answer(&mut client).await;
@@ -342,7 +342,7 @@ fn a_cancel_key_is_right_to_the_byte() {
 #[test]
 fn nothing_may_stand_behind_a_request_for_encryption() {
     told(async {
-        let stage = Stage::open("", |_| {}).await;
+        let stage = Harness::open("", |_| {}).await;
         for (code, name) in [(0x2f, "SSL"), (0x30, "GSSAPI encryption")] {
             let request = [0, 0, 0, 8, 0x04, 0xd2, 0x16, code];
             let mut client = TcpStream::connect(("127.0.0.1", stage.port)).await.unwrap();
@@ -362,7 +362,7 @@ fn nothing_may_stand_behind_a_request_for_encryption() {
 #[test]
 fn a_cancel_reaches_the_proxy_that_it_is_for() {
     told(async {
-        let (one, two) = (crate::stage::free_port(), crate::stage::free_port());
+        let (one, two) = (crate::harness::free_port(), crate::harness::free_port());
         let peers = |own: u8, port: u16| {
             format!(
                 "peer_id = {own}\nadmin.users = [\"boss\"]\n\
@@ -370,8 +370,8 @@ fn a_cancel_reaches_the_proxy_that_it_is_for() {
                  [[peer]]\nid = 1\naddress = \"127.0.0.1:{one}\"\n[[peer]]\nid = 2\naddress = \"127.0.0.1:{two}\"\n"
             )
         };
-        let first = Stage::open(&peers(1, one), |_| {}).await;
-        let second = Stage::open(&peers(2, two), |_| {}).await;
+        let first = Harness::open(&peers(1, one), |_| {}).await;
+        let second = Harness::open(&peers(2, two), |_| {}).await;
         let (boss, other) = (first.console("boss").await, second.console("boss").await);
         let client = first.client("postgres", "postgres").await;
         let id = table(&boss, "show clients").await.number("database", "postgres", "id");
@@ -386,7 +386,7 @@ fn a_cancel_reaches_the_proxy_that_it_is_for() {
             assert_eq!(answer(&mut socket).await, b"");
         }
         assert!(!sleeps.is_finished());
-        assert_eq!(proxy::cancel_key::Owner::of(u32::try_from(id).unwrap()).peer, 1);
+        assert_eq!(proxy::CancelKeyOwner::of(u32::try_from(id).unwrap()).peer, 1);
         boss.simple_query(&format!("kill_client {id}")).await.unwrap();
         assert!(sleeps.await.unwrap().is_err());
         wait_until_none_sleeps(&first).await;

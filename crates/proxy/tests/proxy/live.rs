@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::stage::{
+use crate::harness::{
     PATIENCE, Postgres, connect, free_port, refused, run_proxy_of, said, table, told, wait_until,
 };
 

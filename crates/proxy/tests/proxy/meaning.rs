@@ -3,8 +3,8 @@
 use tokio_postgres::{Client, NoTls};
 
 use crate::cluster::Cluster;
-use crate::stage::{
-    Stage, connect, refused, said, table, told, wait_until, wait_until_closed, wait_until_some,
+use crate::harness::{
+    Harness, connect, refused, said, table, told, wait_until, wait_until_closed, wait_until_some,
 };
 
 /// All clients share one server connection.
@@ -20,7 +20,7 @@ async fn run(client: &Client, texts: &[&str]) {
     }
 }
 
-async fn two_clients(stage: &Stage) -> (Client, Client) {
+async fn two_clients(stage: &Harness) -> (Client, Client) {
     (stage.client("postgres", "postgres").await, stage.client("postgres", "postgres").await)
 }
 
@@ -57,7 +57,7 @@ fn the_proxy_neither_takes_a_snapshot_nor_repeats_a_terminated_statement() {
 #[test]
 fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (old, new) = two_clients(&stage).await;
         let (insert, select) = ("INSERT INTO t VALUES ($1)", "SELECT n FROM t ORDER BY n DESC");
         run(&old, &["CREATE TABLE t (n int)"]).await;
@@ -82,7 +82,7 @@ fn a_prepared_statement_keeps_the_types_of_its_own_parse() {
 #[test]
 fn settings_are_carried_exactly() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE ROLE loader", "BEGIN", "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "COMMIT"])
             .await;
@@ -130,7 +130,7 @@ fn settings_are_carried_exactly() {
 #[test]
 fn a_writer_gets_the_idle_connection_that_it_used_last() {
     told(async {
-        let stage = Stage::open("pool.size = 2\n", |_| {}).await;
+        let stage = Harness::open("pool.size = 2\n", |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE TABLE t (n int)", "BEGIN"]).await;
         run(&b, &["BEGIN"]).await;
@@ -147,7 +147,7 @@ fn a_writer_gets_the_idle_connection_that_it_used_last() {
 #[test]
 fn what_a_function_leaves_behind_reaches_no_other_client() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         let schema = "CREATE ROLE tenant; CREATE TABLE t (n serial, s text);
             CREATE FUNCTION become() RETURNS text LANGUAGE sql AS $$ SELECT set_config('search_path', 'theirs', false)
@@ -179,7 +179,7 @@ fn what_a_function_leaves_behind_reaches_no_other_client() {
 #[test]
 fn set_role_none_stays_with_its_client() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let roles = "CREATE ROLE limited; CREATE ROLE altered LOGIN IN ROLE limited; ALTER ROLE altered SET role = limited;
             CREATE ROLE started LOGIN IN ROLE limited";
         run(&stage.postgres.wait_until_client().await, &[roles]).await;
@@ -213,7 +213,7 @@ fn set_role_none_stays_with_its_client() {
 #[test]
 fn a_temporary_table_hides_no_table_from_another_client() {
     told(async {
-        let stage = Stage::open("pool.size = 2\n", |_| {}).await;
+        let stage = Harness::open("pool.size = 2\n", |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         let shadow = "CREATE FUNCTION shadow() RETURNS int LANGUAGE plpgsql
             AS $$ BEGIN CREATE TEMP TABLE t AS SELECT 2 AS n; RETURN 0; END $$";
@@ -236,7 +236,7 @@ fn a_temporary_table_hides_no_table_from_another_client() {
 #[test]
 fn cached_sequence_values_are_not_wasted() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (a, b) = two_clients(&stage).await;
         run(&a, &["CREATE TABLE t (n int GENERATED ALWAYS AS IDENTITY (CACHE 1000))"]).await;
         for client in [&b, &a, &b, &a] {
@@ -250,7 +250,7 @@ fn cached_sequence_values_are_not_wasted() {
 #[test]
 fn a_pin_lasts_as_long_as_its_reason() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let (boss, (a, b)) = (stage.console("boss").await, two_clients(&stage).await);
         run(&a, &["CREATE ROLE other"]).await;
         let padding = format!("SELECT length('{}'); ", "x".repeat(2 << 20));
@@ -287,7 +287,7 @@ fn a_pin_lasts_as_long_as_its_reason() {
 #[test]
 fn a_client_that_leaves_after_a_function_call_costs_no_server_connection() {
     told(async {
-        let stage = Stage::open(ONE_SERVER, |_| {}).await;
+        let stage = Harness::open(ONE_SERVER, |_| {}).await;
         let mut pids = Vec::new();
         for _ in 0..10 {
             let client = connect(stage.port, "postgres", "postgres").await.unwrap();

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::stage::{Stage, told};
+use crate::harness::{Harness, told};
 
 pub async fn ask(port: u16, request: &str) -> String {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
@@ -16,7 +16,7 @@ pub async fn ask(port: u16, request: &str) -> String {
 #[test]
 fn figures_are_told_in_the_format_of_prometheus() {
     told(async {
-        let stage = Stage::open("clients_max = 77\npool.size = 1\n", |_| {}).await;
+        let stage = Harness::open("clients_max = 77\npool.size = 1\n", |_| {}).await;
         let client = stage.client("postgres", "postgres").await;
         client.simple_query("select 1").await.unwrap();
         let page = ask(stage.metrics, "GET /metrics HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;

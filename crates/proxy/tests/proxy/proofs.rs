@@ -8,7 +8,7 @@ use peers::certs::Authority;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use wire::back::Authentication;
 
-use crate::stage::{BIN, Stage, connect, connect_with, said, told};
+use crate::harness::{BIN, Harness, connect, connect_with, said, told};
 use crate::tls::dial;
 
 /// An authority with a certificate for the proxy and one for each of these users, and another authority's.
@@ -26,7 +26,7 @@ fn issue(dir: &Path, users: &[&str]) {
 }
 
 /// What libpq says: what a query gives, or its complaint.
-async fn psql(stage: &Stage, user: &str, more: &str) -> Result<String, String> {
+async fn psql(stage: &Harness, user: &str, more: &str) -> Result<String, String> {
     let dir = stage.dir().to_str().unwrap();
     let how = format!(
         "host=localhost hostaddr=127.0.0.1 port={} user={user} dbname=postgres password=secret sslmode=verify-full \
@@ -47,7 +47,7 @@ const TLS: &str = "tls.cert = \"DIR/front.crt\"\ntls.key = \"DIR/front.key\"\n";
 fn scram_is_bound_to_the_connection() {
     told(async {
         let lines = format!("auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{TLS}");
-        let stage = Stage::open(&lines, |dir| issue(dir, &[])).await;
+        let stage = Harness::open(&lines, |dir| issue(dir, &[])).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         server.batch_execute("create role clerk login").await.unwrap();
         for binding in ["require", "prefer", "disable"] {
@@ -108,7 +108,7 @@ fn a_certificate_names_its_user() {
              [[hba]]\ntype = \"hostnossl\"\nuser = \"clerk\"\naddress = \"samehost\"\nmethod = \"scram-sha-256\"\n\
              [[ident]]\nmap = \"shop\"\nsystem = \"till-1\"\nuser = \"clerk\"\n"
         );
-        let stage = Stage::open(&lines, |dir| issue(dir, &["till-1", "till-2"])).await;
+        let stage = Harness::open(&lines, |dir| issue(dir, &["till-1", "till-2"])).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         server.batch_execute("create role clerk login; create role \"till-2\" login").await.unwrap();
         let with = |name: &str| format!("sslcert=DIR/{name}.crt sslkey=DIR/{name}.key");
@@ -139,7 +139,7 @@ fn nobody_without_a_certificate_where_all_must_have_one() {
             "auth.kind = \"file\"\nauth.file = \"DIR/users\"\n{TLS}tls.client_ca = \"DIR/ca.crt\"\n\
              tls.verify = \"required\"\n"
         );
-        let stage = Stage::open(&lines, |dir| issue(dir, &["till"])).await;
+        let stage = Harness::open(&lines, |dir| issue(dir, &["till"])).await;
         let server = connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
         server.batch_execute("create role clerk login").await.unwrap();
         let error = connect_with(stage.port, "clerk", "postgres", "secret").await.err().unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::NoTls;
 
 use crate::cluster::{Cluster, member};
-use crate::stage::{
+use crate::harness::{
     PATIENCE, Postgres, Table, connect, free_port, refused, run_proxy, said, table, told, wait_until,
 };
 

@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::follow::{NAMES, Shop};
-use crate::stage::{
-    PATIENCE, Postgres, Stage, as_server, connect, free_port, run_proxy, said, table, told, wait_until,
+use crate::harness::{
+    Harness, PATIENCE, Postgres, as_server, connect, free_port, run_proxy, said, table, told, wait_until,
 };
 
 const LINES: &str = r#"
@@ -22,12 +22,12 @@ pool_size = 1
 name = "*"
 "#;
 
-async fn stage() -> Stage {
-    Stage::open(LINES, |_| {}).await
+async fn stage() -> Harness {
+    Harness::open(LINES, |_| {}).await
 }
 
 /// One of PostgreSQL's programs, which connects to the proxy.
-fn program(stage: &Stage, name: &str) -> Command {
+fn program(stage: &Harness, name: &str) -> Command {
     let mut command = as_server(name);
     command.args(["-h", "127.0.0.1", "-p", &stage.port.to_string(), "-U", "postgres", "--no-password"]);
     command.current_dir("/").stdin(Stdio::null());
@@ -96,7 +96,7 @@ fn wal_is_received_and_the_console_tells() {
         std::fs::set_permissions(&folder, open).unwrap();
         let mut receive = program(&stage, "pg_receivewal");
         let mut child = receive.args(["--slot=kept", "--no-loop", "-D"]).arg(&folder).spawn().unwrap();
-        let streams = |t: &crate::stage::Table| t.find("replication", "physical", "state").is_some();
+        let streams = |t: &crate::harness::Table| t.find("replication", "physical", "state").is_some();
         wait_until(&boss, "show servers", streams).await;
         let clients = wait_until(&boss, "show clients", streams).await;
         let of = |column| clients.find("replication", "physical", column).unwrap();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::cluster::Cluster;
-use crate::stage::{Postgres, as_server, connect, free_port, run_proxy, said, told, wait_until_some};
+use crate::harness::{Postgres, as_server, connect, free_port, run_proxy, said, told, wait_until_some};
 
 /// Logins that may be tried within the 2 s that clients wait: one for each of them, then 4 within 0.3 s, then 4 in a
 /// second; twice that, as clients may begin to wait one after the other.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::cluster::{Cluster, member};
-use crate::stage::{PATIENCE, connect, refused, said, told, wait_until, wait_until_closed, wait_until_some};
+use crate::harness::{
+    PATIENCE, connect, refused, said, told, wait_until, wait_until_closed, wait_until_some,
+};
 
 const LINES: &str = r#"
 hold.timeout_s = 1
@@ -124,7 +126,7 @@ fn one_that_waited_at_a_leader_that_was_replaced_goes_on_at_the_next() {
                 }
             }
         });
-        let state = |t: &crate::stage::Table| t.find("state", "waiting", "database").is_some();
+        let state = |t: &crate::harness::Table| t.find("state", "waiting", "database").is_some();
         wait_until(&console, "show clients", state).await;
         let direct = cluster.servers[1].wait_until_client().await;
         direct.batch_execute("SELECT pg_promote()").await.unwrap();
@@ -219,7 +221,7 @@ fn so_does_sql_over_a_connection_for_replication() {
             .spawn()
             .unwrap();
         let console = cluster.console().await;
-        let there = |t: &crate::stage::Table| t.find("replication", "logical", "user").is_some();
+        let there = |t: &crate::harness::Table| t.find("replication", "logical", "user").is_some();
         wait_until(&console, "show clients", there).await;
         assert!(psql.try_wait().unwrap().is_none(), "it was answered without a lease");
         cluster.lease(0, Some((4, LONG_MS)));

@@ -1,11 +1,11 @@
 //! Whoever has something temporary keeps its server, and whoever has none any more gives it back.
 
-use crate::stage::{Stage, refused, table, told, wait_until};
+use crate::harness::{Harness, refused, table, told, wait_until};
 
 #[test]
 fn what_is_temporary_pins_for_as_long_as_it_is_there() {
     told(async {
-        let stage = Stage::open("admin.users = [\"boss\"]\n", |_| {}).await;
+        let stage = Harness::open("admin.users = [\"boss\"]\n", |_| {}).await;
         let (boss, client) = (stage.console("boss").await, stage.client("postgres", "postgres").await);
         let free = async || {
             wait_until(&boss, "show pins", |t| t.rows.is_empty()).await;
@@ -57,7 +57,7 @@ fn what_is_temporary_pins_for_as_long_as_it_is_there() {
 #[test]
 fn a_server_that_can_not_be_set_up_any_more_is_replaced() {
     told(async {
-        let stage = Stage::open("pool.size = 1\n", |_| {}).await;
+        let stage = Harness::open("pool.size = 1\n", |_| {}).await;
         let (one, two) =
             (stage.client("postgres", "postgres").await, stage.client("postgres", "postgres").await);
         let uses = "BEGIN; CREATE TEMP TABLE x ON COMMIT DROP AS SELECT 1 AS a; COMMIT";

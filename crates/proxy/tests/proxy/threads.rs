@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::io::AsyncWriteExt as _;
 
-use crate::stage::{Stage, table, told};
+use crate::harness::{Harness, table, told};
 
 const LINES: &str =
     "admin.users = [\"boss\"]\n[[database]]\nname = \"shop\"\ndbname = \"postgres\"\npool_size = 2\n";
@@ -15,7 +15,7 @@ const EACH_AT_LEAST: u64 = 40;
 #[test]
 fn a_pool_is_one_queue_over_all_threads() {
     told(async {
-        let stage = Stage::open(LINES, |_| {}).await;
+        let stage = Harness::open(LINES, |_| {}).await;
         let boss = stage.console("boss").await;
         let over = Arc::new(AtomicBool::new(false));
         let mut done = Vec::new();
@@ -35,7 +35,7 @@ fn a_pool_is_one_queue_over_all_threads() {
         }
         let counts = || done.iter().map(|n| n.load(Ordering::Relaxed)).collect::<Vec<_>>();
         // As the server sees them: one that is between two threads is on neither.
-        let direct = crate::stage::connect(stage.postgres.port, "postgres", "template1").await.unwrap();
+        let direct = crate::harness::connect(stage.postgres.port, "postgres", "template1").await.unwrap();
         let all = "select count(*) from pg_stat_activity where datname = 'postgres'";
         loop {
             let servers: i64 = direct.query_one(all, &[]).await.unwrap().get(0);
@@ -64,9 +64,9 @@ fn a_pool_is_one_queue_over_all_threads() {
 fn a_limit_that_pools_share_is_shared_fairly() {
     told(async {
         let lines = "admin.users = [\"boss\"]\n[limits]\ndatabase_connections = 2\n";
-        let stage = Stage::open(lines, |_| {}).await;
+        let stage = Harness::open(lines, |_| {}).await;
         let boss = stage.console("boss").await;
-        let direct = crate::stage::connect(stage.postgres.port, "postgres", "template1").await.unwrap();
+        let direct = crate::harness::connect(stage.postgres.port, "postgres", "template1").await.unwrap();
         direct.batch_execute("create role other login").await.unwrap();
         let over = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();
@@ -96,7 +96,7 @@ fn a_limit_that_pools_share_is_shared_fairly() {
 #[test]
 fn half_a_message_keeps_no_server_from_others() {
     told(async {
-        let stage = Stage::open(LINES, |_| {}).await;
+        let stage = Harness::open(LINES, |_| {}).await;
         let mut halves = Vec::new();
         for _ in 0..CLIENTS {
             let mut raw = stage.raw("postgres", "shop").await;
@@ -113,19 +113,19 @@ fn half_a_message_keeps_no_server_from_others() {
 #[test]
 fn a_cancel_finds_its_client_on_any_thread() {
     told(async {
-        let stage = Stage::open(LINES, |_| {}).await;
+        let stage = Harness::open(LINES, |_| {}).await;
         for _ in 0..6 {
             let client = stage.client("postgres", "shop").await;
             let token = client.cancel_token();
             let sleeping = tokio::spawn(async move { client.simple_query("select pg_sleep(600)").await });
             // Before it runs a cancel has nothing to stop.
-            let looks = crate::stage::connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
+            let looks = crate::harness::connect(stage.postgres.port, "postgres", "postgres").await.unwrap();
             let runs =
                 "select 1 from pg_stat_activity where query = 'select pg_sleep(600)' and state = 'active'";
             while table(&looks, runs).await.rows.is_empty() {}
             token.cancel_query(tokio_postgres::NoTls).await.unwrap();
             let error = sleeping.await.unwrap().err().unwrap();
-            assert_eq!(crate::stage::said(&error).0, "57014");
+            assert_eq!(crate::harness::said(&error).0, "57014");
         }
     });
 }

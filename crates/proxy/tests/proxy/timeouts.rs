@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use crate::stage::{PATIENCE, Stage, refused, table, told, wait_until_closed};
+use crate::harness::{Harness, PATIENCE, refused, table, told, wait_until_closed};
 
 const LINES: &str = r#"
 admin.users = ["boss"]
@@ -36,15 +36,15 @@ name = "patient"
 timeouts = { query_s = 0, transaction_s = 0, idle_transaction_s = 0, client_idle_s = 0 }
 "#;
 
-async fn stage() -> Stage {
-    let stage = Stage::open(LINES, |_| {}).await;
+async fn stage() -> Harness {
+    let stage = Harness::open(LINES, |_| {}).await;
     let anybody = stage.client("postgres", "postgres").await;
     anybody.batch_execute("create role patient login superuser").await.unwrap();
     stage
 }
 
 /// Processes that run a statement with these words.
-async fn running(stage: &Stage, words: &str) -> usize {
+async fn running(stage: &Harness, words: &str) -> usize {
     let look = stage.client("postgres", "postgres").await;
     let text = format!(
         "select pid from pg_stat_activity where state = 'active' and query like '%{words}%' \

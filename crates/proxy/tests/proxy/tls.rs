@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::stage::{Stage, refused, told};
+use crate::harness::{Harness, refused, told};
 
 mod certificates;
 mod server;
@@ -89,7 +89,7 @@ fn issue(dir: &Path) {
 fn certificates_are_read_anew_or_not_at_all() {
     let lines = "tls.cert = \"DIR/proxy.crt\"\ntls.key = \"DIR/proxy.key\"\nadmin.users = [\"boss\"]\n";
     told(async {
-        let stage = Stage::open(lines, issue).await;
+        let stage = Harness::open(lines, issue).await;
         let boss = stage.console("boss").await;
         let first = shown(stage.port).await;
         boss.simple_query("reload").await.unwrap();

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use api::hba::{Condition, Rule, Word};
 use nix::sys::socket::SockaddrStorage;
 
-use crate::network::Network;
+use crate::net::cidr::Network;
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug)]

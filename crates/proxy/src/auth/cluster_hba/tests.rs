@@ -104,7 +104,7 @@ async fn a_client_cannot_skip_a_hostssl_rule_by_connecting_without_tls() {
     authority.save(dir.path()).unwrap();
     authority.issue_to_proxy(&"p1".parse().unwrap()).unwrap().save(dir.path()).unwrap();
     let [ca, certificate, key] = ["ca.crt", "node.crt", "node.key"].map(|name| dir.path().join(name));
-    let source = Source::new(peers::Identity::load(&ca, &certificate, &key).unwrap());
+    let source = HbaSource::new(peers::Identity::load(&ca, &certificate, &key).unwrap());
     for (line, is_admitted) in [
         ("hostssl all bob all reject", false),
         ("hostssl all bob all cert", false),

@@ -7,10 +7,11 @@
 //! decide.
 
 use api::hba::Commas;
-pub use api::hba::Word;
 
-use super::{Addresses, Kind, Line, Method, Name, Rule};
-use crate::network::Network;
+use super::{Addresses, Kind, Method, Name, Rule, RuleEntry};
+use crate::net::cidr::Network;
+
+pub use api::hba::Word;
 
 /// Rules that a file may have.
 pub const RULES_MAX: usize = 10_000;
@@ -47,7 +48,7 @@ pub fn rules(text: &str) -> Result<Vec<Rule>, String> {
 ///
 /// # Errors
 /// What is wrong with it.
-pub fn rule_of(line: &Line) -> Result<Rule, String> {
+pub fn rule_of(line: &RuleEntry) -> Result<Rule, String> {
     let kind = kind(&line.kind)?;
     let names = |text: &str| match fields(text)?.as_slice() {
         [list] => Ok(list.clone()),

@@ -1,7 +1,7 @@
 //! How PgBouncer's clients prove themselves.
 
-use super::doors::Get;
 use super::ini::{Entry, File, connection};
+use super::listen::Get;
 use super::{Draft, invalid};
 
 /// PgBouncer's own query, where its file names none.

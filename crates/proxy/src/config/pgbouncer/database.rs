@@ -7,7 +7,9 @@ use toml::{Table, Value};
 
 use super::ini::{Entry, File, connection, shown};
 use super::value::{leading_integer, mode, size, time};
-use super::{Draft, auth, doors, invalid};
+use super::{Draft, auth, invalid, listen};
+use crate::config::is_console;
+use crate::net::stream;
 
 /// Keys that mean nothing here, and why.
 const IDLE: [(&str, &str); 3] = [
@@ -26,7 +28,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
         draft.fail("[databases] has no database");
     }
     let socket_dir = file.of("pgbouncer").find(|entry| entry.key == "unix_socket_dir");
-    let socket_dir = socket_dir.map_or(doors::SOCKET_DIR, |entry| &entry.value);
+    let socket_dir = socket_dir.map_or(listen::SOCKET_DIR, |entry| &entry.value);
     let mut databases = Vec::new();
     for entry in file.of("databases") {
         match database(entry, socket_dir, draft) {
@@ -57,7 +59,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
 /// A `[[database]]` and the address of its server. Without a host, that is the socket in `socket_dir`.
 fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table, String), String> {
     let name = entry.key.as_str();
-    if crate::admin::is_console(name.as_bytes()) {
+    if is_console(name.as_bytes()) {
         return Err(format!("the database name {name} is reserved for the console: remove the line"));
     }
     let mut table = Table::from_iter([("name".to_string(), Value::from(name))]);
@@ -102,7 +104,7 @@ fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table
     if !statements.is_empty() {
         table.insert("connect_query".to_string(), statements.join("; ").into());
     }
-    let host = host.or_else(|| (!socket_dir.is_empty()).then(|| doors::absolute(socket_dir)));
+    let host = host.or_else(|| (!socket_dir.is_empty()).then(|| listen::absolute(socket_dir)));
     let host = host.ok_or("the database has no host=, and unix_socket_dir is empty")?;
     Ok((table, address(&host, port)?))
 }
@@ -141,7 +143,7 @@ pub(super) fn address(host: &str, port: &str) -> Result<String, String> {
     }
     let number = u16::try_from(leading_integer("port", port)?);
     let address = host_port(host, number.map_err(|_| invalid("port", port, "is not a port number"))?);
-    crate::stream::check_address(&address).map_err(|why| format!("host= is not valid: {why}"))?;
+    stream::check_address(&address).map_err(|why| format!("host= is not valid: {why}"))?;
     Ok(address)
 }
 

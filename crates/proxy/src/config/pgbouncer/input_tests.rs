@@ -2,7 +2,7 @@
 
 use super::import;
 use super::tests::{LEAST, imported};
-use crate::config::AuthKind;
+use crate::config::auth::AuthKind;
 
 fn import_bytes(name: &str, bytes: &[u8]) -> Result<String, String> {
     let dir = tempfile::tempdir().expect("a directory");

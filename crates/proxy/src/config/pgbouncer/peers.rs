@@ -5,7 +5,7 @@ use toml::{Table, Value};
 use super::Draft;
 use super::database::address;
 use super::ini::{File, connection};
-use crate::cancel_key::PEER_MAX;
+use crate::net::cancel_key::PEER_MAX;
 
 /// Translates it.
 pub fn translate(file: &File, draft: &mut Draft) {

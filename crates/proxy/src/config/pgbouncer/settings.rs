@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::ini::{File, shown};
-use super::{Draft, auth, doors, invalid, tls, value};
-use crate::config::SslMode;
+use super::{Draft, auth, invalid, listen, tls, value};
+use crate::config::server_tls::SslMode;
 
 /// Numbers and times: PgBouncer's key, our section and key, PgBouncer's default where ours is another.
 const NUMBERS: [(&str, &str, &str, Option<i64>); 8] = [
@@ -148,9 +148,9 @@ pub fn translate(file: &File, draft: &mut Draft) {
     }
     limits(&get, draft);
     draft.set("", "sigterm", "wait-for-clients");
-    doors::listen(&get, !values.contains_key("unix_socket_dir"), draft);
+    listen::listen(&get, !values.contains_key("unix_socket_dir"), draft);
     auth::translate(file, &get, draft);
-    if doors::client_tls(&get, draft)
+    if listen::client_tls(&get, draft)
         && let Some(policy) = tls::policy("client", &get, draft)
     {
         draft.set("tls", "policy", policy);
@@ -176,7 +176,7 @@ pub fn translate(file: &File, draft: &mut Draft) {
     }
 }
 
-fn limits(get: &doors::Get<'_>, draft: &mut Draft) {
+fn limits(get: &listen::Get<'_>, draft: &mut Draft) {
     for (key, section, ours, default) in NUMBERS {
         if let Some(n) = number(key, get, draft).or(default) {
             draft.set(section, ours, n);
@@ -230,7 +230,7 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
 }
 
 /// The value of an integer setting. PgBouncer treats a negative one like 0.
-fn number(key: &str, get: &doors::Get<'_>, draft: &mut Draft) -> Option<i64> {
+fn number(key: &str, get: &listen::Get<'_>, draft: &mut Draft) -> Option<i64> {
     let text = get(key)?;
     let number = value::integer(text);
     if number.is_none() {
@@ -247,7 +247,7 @@ fn bounded(key: &str, seconds: f64, draft: &mut Draft) -> f64 {
     LONGEST_S
 }
 
-fn server_tls(get: &doors::Get<'_>, draft: &mut Draft) {
+fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
     const KEY: &str = "server_tls_sslmode";
     let name = get(KEY).unwrap_or("prefer");
     let Some(mode) = SslMode::from_name(name) else {

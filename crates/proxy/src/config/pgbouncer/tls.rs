@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 use super::Draft;
-use super::doors::Get;
+use super::listen::Get;
 
 /// The TLS 1.2 cipher suites of this proxy: key type, cipher as OpenSSL names it, cipher as IANA names it.
 const TLS12: [(&str, &str, &str); 6] = [

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
-use crate::stage::{connect, free_port, run_proxy_of, table, wait_until_some};
+use crate::harness::{connect, free_port, run_proxy_of, table, wait_until_some};
 
 /// Names the configuration file in the child process.
 const CONFIG_VARIABLE: &str = "TANIST_TEST_PROXY_CONFIG";

@@ -1,7 +1,7 @@
 //! Databases on several servers.
 
 use super::process::{Process, value};
-use crate::stage::{Postgres, connect, said, table, told, wait_until_closed};
+use crate::harness::{Postgres, connect, said, table, told, wait_until_closed};
 
 const PORT: &str = "show port";
 

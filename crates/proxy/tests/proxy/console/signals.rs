@@ -4,7 +4,7 @@ use nix::sys::signal::Signal::{SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use tokio_postgres::{Client, NoTls};
 
 use super::process::{Process, value};
-use crate::stage::{Postgres, refused, said, told, wait_until, wait_until_closed};
+use crate::harness::{Postgres, refused, said, told, wait_until, wait_until_closed};
 
 async fn ini(postgres: &Postgres) -> Process {
     let server = format!("host=127.0.0.1 port={} dbname=postgres", postgres.port);
@@ -138,7 +138,7 @@ fn sigquit_or_a_second_signal_shuts_down_immediately() {
                 proxy.wait_until_not_listening().await;
             }
             proxy.wait_until_exited().await;
-            assert!(begun.elapsed() < proxy::signals::DRAIN_LIMIT, "{signals:?}");
+            assert!(begun.elapsed() < proxy::DRAIN_LIMIT, "{signals:?}");
             assert!(busy.batch_execute("commit").await.is_err(), "{signals:?}");
         }
     });

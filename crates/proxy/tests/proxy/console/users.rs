@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::process::Process;
-use crate::stage::{Postgres, connect, said, table, told};
+use crate::harness::{Postgres, connect, said, table, told};
 
 /// Checks which of four users, who all exist on the server, may log in.
 async fn check(proxy: &Process, admitted: [bool; 4]) {

@@ -8,7 +8,7 @@ use tokio_postgres::{Client, NoTls};
 
 use super::certificates::{issue, self_signed};
 use crate::console::process::{Process, value};
-use crate::stage::{
+use crate::harness::{
     Postgres, connect, free_port, refused, run_proxy, said, told, wait_until, wait_until_some,
 };
 

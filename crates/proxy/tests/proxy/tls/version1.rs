@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy::certificate::verify::{ClientVerifier, Roots, ServerVerifier};
+use proxy::{ClientVerifier, Roots, ServerVerifier};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::UnixTime;
@@ -13,7 +13,7 @@ use rustls::server::danger::ClientCertVerifier as _;
 
 use super::certificates::{CA, issue, read, self_signed};
 use crate::console::process::Process;
-use crate::stage::{BIN, Postgres, told};
+use crate::harness::{BIN, Postgres, told};
 
 #[test]
 fn the_proxy_serves_with_one_and_accepts_one_from_a_client() {

@@ -1,0 +1,31 @@
+//! Small building blocks that every other layer may use.
+
+pub(crate) mod control;
+pub(crate) mod mailbox;
+pub(crate) mod stats;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // What is behind these locks is whole after every statement, also where somebody panicked.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Why a proxy does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// An address can't be listened on.
+    #[error("TAN0801: can't listen on {address}: {why}. Free the port or choose another")]
+    Listen {
+        /// Where.
+        address: String,
+        /// Why.
+        why: String,
+    },
+    /// A file that it needs is not as it must be.
+    #[error("TAN0802: {0}. Nothing was started or changed")]
+    File(String),
+    /// IAM tokens are asked for.
+    #[error(transparent)]
+    Aws(#[from] rds::Error),
+}

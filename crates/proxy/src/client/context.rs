@@ -1,0 +1,193 @@
+//! The clients of one thread, and what they have in common.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use route::{Out, Rules, Shelf};
+
+use super::global::GlobalClients;
+use super::info::ClientInfo;
+use crate::auth::Denied;
+use crate::base::control::{Control, Order};
+use crate::base::stats::Counters;
+use crate::config::live::LiveConfig;
+use crate::net::liveness;
+use crate::pool::context::PoolContext;
+use crate::pool::gates::ShutdownMode;
+use crate::pool::global::is_full;
+use crate::pool::shared::SharedPool;
+use crate::pool::{Pool, PoolKey};
+use crate::topology::lease_gate::LeaseGate;
+
+/// One client, for whoever wants something of it.
+pub struct ClientEntry {
+    /// Its orders.
+    pub control: Rc<Control>,
+    /// What a cancel must show.
+    pub secret: Vec<u8>,
+    /// Its user and database.
+    pub key: PoolKey,
+    /// Its pool.
+    pub pool: Rc<Pool>,
+    /// What is told of it.
+    pub info: Rc<ClientInfo>,
+}
+
+/// Owns the list of one thread's clients and the scratch state that they share.
+pub struct ClientContext {
+    pub global: Arc<GlobalClients>,
+    pub config: Rc<LiveConfig>,
+    pub pooler: Rc<PoolContext>,
+    /// By the process ID in their cancel keys.
+    pub clients: RefCell<BTreeMap<u32, ClientEntry>>,
+    pub counters: Counters,
+    /// Prepared statements.
+    pub shelf: RefCell<Shelf>,
+    /// Holds strict reads while no lease covers the term.
+    pub lease: LeaseGate,
+    /// Clients with a transaction on the primary.
+    pub busy: Cell<usize>,
+    /// Scratch space for the bytes to be sent.
+    pub(super) out: RefCell<Out>,
+    /// Cancel requests that are being forwarded to other proxies.
+    pub(super) forwards: Cell<usize>,
+    /// How often any client was polled.
+    pub(super) turns: Cell<u64>,
+    rules: Rules,
+    told_drained: Cell<bool>,
+}
+
+impl ClientContext {
+    /// A context without clients.
+    pub fn new(global: Arc<GlobalClients>, pooler: Rc<PoolContext>) -> ClientContext {
+        let config = pooler.config.clone();
+        let rides = config.cluster.is_some();
+        // RDS may restart a server within a term, which then gives a lost transaction's number to another.
+        let settles = rides && config.rds.is_none();
+        let rules = Rules {
+            mode: config.pool.mode.into(),
+            rides,
+            settle_commits: settles && config.pool.settle_commits,
+            settle_autocommit: settles && config.pool.resolve_autocommit,
+        };
+        let shelf = Shelf::new(pooler.index as u64, pooler.global.threads.count() as u64);
+        ClientContext {
+            global,
+            config,
+            pooler,
+            clients: RefCell::default(),
+            counters: Counters::default(),
+            shelf: RefCell::new(shelf),
+            lease: LeaseGate::default(),
+            busy: Cell::new(0),
+            out: RefCell::default(),
+            forwards: Cell::new(0),
+            turns: Cell::new(0),
+            rules,
+            told_drained: Cell::new(false),
+        }
+    }
+
+    /// Gives an order to each client for which `which` holds.
+    pub fn order(&self, order: Order, which: impl Fn(&ClientEntry) -> bool) {
+        self.clients
+            .borrow()
+            .values()
+            .filter(|client| which(client))
+            .for_each(|client| client.control.give(order));
+    }
+
+    /// Clients with a transaction on the leader become more or less; the agents are told when none is left
+    /// while the leader hands over.
+    pub fn account(&self, change: isize) {
+        self.busy.set(self.busy.get().saturating_add_signed(change));
+        if self.busy.get() == 0 && self.pooler.routing.borrow().holding {
+            self.report_drained(true);
+        }
+    }
+
+    /// Reports whether this thread has no transaction on the primary.
+    pub fn report_drained(&self, drained: bool) {
+        if self.told_drained.replace(drained) != drained {
+            let term = self.pooler.routing.borrow().term;
+            self.global.drained(self.pooler.index, drained.then_some(term));
+        }
+    }
+
+    /// Has every client that may be waiting for a vanished host check its connection.
+    pub fn check_servers(&self) {
+        let now = self.pooler.now.get();
+        for entry in self.clients.borrow().values().filter(|entry| entry.info.server.get() != 0) {
+            let waits = entry.info.busy_since().is_some_and(|since| now >= since + liveness::CHECK_INTERVAL);
+            if waits || entry.info.replication.get() != wire::start::Replication::Off {
+                entry.control.give(Order::Check);
+            }
+        }
+    }
+
+    /// What sessions of a user of a database follow.
+    #[must_use]
+    pub fn rules_of(&self, database: &str, user: &str) -> route::Rules {
+        let mode = self.config.mode(database, user);
+        let mut rules = route::Rules { mode: mode.into(), ..self.rules };
+        // A reload changes these for new sessions. Commits are never settled over RDS.
+        if rules.rides && self.config.rds.is_none() {
+            rules.settle_commits = self.config.pool.settle_commits;
+            rules.settle_autocommit = self.config.pool.resolve_autocommit;
+        }
+        rules
+    }
+
+    /// Whether a client that has proven itself may come in, or, if it is `registered`, stay.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn may_enter(&self, database: &str, user: &str, registered: bool) -> Result<(), Denied> {
+        if self.pooler.global.gates.stop() != ShutdownMode::No {
+            return Err(Denied::Rejected("57P03", "this proxy is shutting down".to_string()));
+        }
+        if !self.config.has_database(database) {
+            return Err(Denied::Rejected(
+                "3D000",
+                format!("database \"{database}\" does not exist in this proxy"),
+            ));
+        }
+        if self.pooler.global.gates.is_disabled(database) {
+            let words = format!("database \"{database}\" was disabled by an administrator");
+            return Err(Denied::Rejected("55000", words));
+        }
+        let clients = |ours: &dyn Fn(&PoolKey) -> bool| {
+            self.pooler.global.sum(ours, SharedPool::clients) - usize::from(registered)
+        };
+        let most = self.config.clients_of_database(database);
+        if is_full(most, clients(&|key| key.database == database)) {
+            let words =
+                format!("too many clients for database \"{database}\" already (max_db_client_connections)");
+            return Err(Denied::Rejected("53300", words));
+        }
+        let most = self.config.clients_of_user(user);
+        if is_full(most, clients(&|key| key.user == user)) {
+            return Err(Denied::Rejected(
+                "53300",
+                format!("too many clients of user \"{user}\" already (max_user_client_connections)"),
+            ));
+        }
+        self.has_slot(registered)
+    }
+
+    /// The same, as far as all clients together go.
+    ///
+    /// # Errors
+    /// 53300 if not.
+    pub fn has_slot(&self, registered: bool) -> Result<(), Denied> {
+        if self.global.clients() - usize::from(registered) >= self.config.clients_max {
+            return Err(Denied::Rejected(
+                "53300",
+                "sorry, too many clients already (max_client_conn)".to_string(),
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! What the threads share about clients: their number, pending logins, and whether all have drained.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::pending_logins::PendingLogins;
+use crate::base::lock;
+use crate::topology::subscription::Follower;
+
+/// Shared by all threads.
+pub struct GlobalClients {
+    clients: Box<[AtomicUsize]>,
+    turn: AtomicUsize,
+    drained: Mutex<Drained>,
+    follower: Option<Arc<Follower>>,
+    /// Connections that have not finished logging in.
+    pub logins: PendingLogins,
+}
+
+/// The term in which each thread has no transaction on the leader any more, and what the agents were told.
+struct Drained {
+    threads: Box<[Option<u64>]>,
+    told: Option<u64>,
+}
+
+impl GlobalClients {
+    /// For `threads` threads without clients.
+    pub fn new(threads: usize, follower: Option<Arc<Follower>>) -> GlobalClients {
+        GlobalClients {
+            clients: (0..threads).map(|_| AtomicUsize::new(0)).collect(),
+            turn: AtomicUsize::new(0),
+            drained: Mutex::new(Drained { threads: vec![None; threads].into(), told: None }),
+            follower,
+            logins: PendingLogins::default(),
+        }
+    }
+
+    /// The thread with the fewest clients: the next is for that one. Those who are on their way in are not
+    /// counted yet, so among equals they take turns.
+    #[must_use]
+    pub fn idlest(&self) -> usize {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let clients = self.clients.iter().map(|n| n.load(Ordering::Relaxed)).enumerate();
+        let behind =
+            |thread: usize| (thread + self.clients.len() - turn % self.clients.len()) % self.clients.len();
+        clients.min_by_key(|(thread, n)| (*n, behind(*thread))).map_or(0, |(thread, _)| thread)
+    }
+
+    /// Clients that are in, of all threads.
+    #[must_use]
+    pub fn clients(&self) -> usize {
+        self.clients.iter().map(|n| n.load(Ordering::Relaxed)).sum()
+    }
+
+    /// A client has come in.
+    pub fn entered(&self, thread: usize) {
+        self.clients[thread].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A client has left.
+    pub fn left(&self, thread: usize) {
+        self.clients[thread].fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// One thread has no transaction on the leader in this term, or has one again. The agents are told once
+    /// this is so of all.
+    pub fn drained(&self, thread: usize, term: Option<u64>) {
+        let Some(follower) = &self.follower else { return };
+        let mut drained = lock(&self.drained);
+        drained.threads[thread] = term;
+        let all = drained.threads.iter().all(|t| *t == term).then_some(term).flatten();
+        if all != drained.told {
+            drained.told = all;
+            follower.set_drained(all);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_client_is_for_whoever_has_the_fewest() {
+        let threads = GlobalClients::new(3, None);
+        assert_eq!((threads.idlest(), threads.idlest()), (0, 1), "they take turns");
+        threads.entered(0);
+        threads.entered(1);
+        assert_eq!(threads.idlest(), 2);
+        threads.entered(2);
+        threads.left(1);
+        assert_eq!((threads.idlest(), threads.clients()), (1, 2));
+    }
+}

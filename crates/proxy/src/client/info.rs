@@ -1,0 +1,191 @@
+//! The state of one client, for the console, the metrics and the timeouts.
+//!
+//! The client's own task sets these cells without a lock, an allocation or a clock reading: times are those of the
+//! last tick. One time can be off by a tick, but a sum of many is right, because ticks are independent of queries.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::{Instant, SystemTime};
+
+use route::session::Counts;
+use route::{Pins, Session};
+use wire::start::Replication;
+
+use crate::base::stats::{Count, Totals};
+use crate::net::origin::Origin;
+use crate::pool::Pool;
+use crate::pool::pooled::PooledServer;
+
+/// One client.
+#[derive(Debug)]
+pub struct ClientInfo {
+    /// The number by which it cancels, and by which it is named on the console.
+    pub id: u32,
+    /// Its address and ours.
+    pub addresses: (Option<SocketAddr>, Option<SocketAddr>),
+    /// Version and cipher; empty in clear.
+    pub tls: String,
+    /// `application_name` of its startup message.
+    pub application_name: String,
+    /// When it logged in.
+    pub connected: SystemTime,
+    /// When it last asked for something.
+    pub requested: Cell<Instant>,
+    /// The `id` of the server that it has; 0: none.
+    pub server: Cell<u64>,
+    /// Since when it waits for one.
+    pub waits: Cell<Option<Instant>>,
+    /// Why it keeps its server.
+    pub pins: Cell<Pins>,
+    /// Statements that it has prepared.
+    pub prepared: Cell<usize>,
+    /// Whether, and what, it replicates.
+    pub replication: Cell<Replication>,
+    seen: Cell<Counts>,
+    busy_since: Cell<Option<Instant>>,
+    open_since: Cell<Option<Instant>>,
+    rests_since: Cell<Instant>,
+}
+
+impl ClientInfo {
+    /// One that has just logged in.
+    #[must_use]
+    pub fn new(id: u32, origin: &Origin, application_name: String, now: Instant) -> Rc<ClientInfo> {
+        Rc::new(ClientInfo {
+            id,
+            addresses: origin.addresses,
+            tls: origin.tls.clone(),
+            application_name,
+            connected: SystemTime::now(),
+            requested: Cell::new(now),
+            server: Cell::new(0),
+            waits: Cell::new(None),
+            pins: Cell::default(),
+            prepared: Cell::new(0),
+            replication: Cell::new(Replication::Off),
+            seen: Cell::default(),
+            busy_since: Cell::new(None),
+            open_since: Cell::new(None),
+            rests_since: Cell::new(now),
+        })
+    }
+
+    /// Since when it waits for the answer to a request.
+    #[must_use]
+    pub fn busy_since(&self) -> Option<Instant> {
+        self.busy_since.get()
+    }
+
+    /// Since when it has a transaction, or a statement, on a server.
+    #[must_use]
+    pub fn open_since(&self) -> Option<Instant> {
+        self.open_since.get()
+    }
+
+    /// When its last request was over, or it came in.
+    #[must_use]
+    pub fn rests_since(&self) -> Instant {
+        self.rests_since.get()
+    }
+
+    /// Notes how it is now, and counts what was done since the last time.
+    #[inline]
+    pub fn note(&self, now: Instant, pool: &Pool, session: &Session, server: Option<&PooledServer>) {
+        let counts = session.counts();
+        if counts != self.seen.get() {
+            self.count(now, &pool.totals, counts);
+        }
+        let id = server.map_or(0, |s| s.info.id);
+        self.server.set(id);
+        if let Some(server) = server {
+            server.info.client.set(self.id);
+            server.info.requested.set(self.requested.get());
+            server.info.prepared.set(server.backend.prepared());
+            self.pins.set(session.pins());
+        }
+        let open = server.is_some() && !session.is_between();
+        timed(&self.open_since, open, now, &pool.totals, Count::TransactionUs);
+        let busy = session.is_busy();
+        if !busy && self.busy_since.get().is_some() {
+            self.rests_since.set(now);
+        }
+        timed(&self.busy_since, busy, now, &pool.totals, Count::QueryUs);
+    }
+
+    fn count(&self, now: Instant, totals: &Totals, counts: Counts) {
+        let seen = self.seen.replace(counts);
+        // The session may never look idle between two requests: the client can pipeline them, and the proxy's own
+        // queries can follow the first.
+        if counts.answers != seen.answers {
+            timed(&self.busy_since, false, now, totals, Count::QueryUs);
+            self.rests_since.set(now);
+        }
+        if counts.transactions != seen.transactions {
+            timed(&self.open_since, false, now, totals, Count::TransactionUs);
+        }
+        let more = |now: u32, then: u32| u64::from(now.wrapping_sub(then));
+        let requests = more(counts.requests, seen.requests);
+        if requests > 0 {
+            self.requested.set(now);
+        }
+        totals.add(Count::Queries, requests);
+        totals.add(Count::Transactions, more(counts.transactions, seen.transactions));
+        totals.add(Count::ClientParses, more(counts.parses, seen.parses));
+        totals.add(Count::ServerParses, more(counts.server_parses, seen.server_parses));
+        totals.add(Count::Binds, more(counts.binds, seen.binds));
+    }
+
+    /// What it does: the words of PgBouncer's SHOW CLIENTS.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        match (self.waits.get(), self.server.get()) {
+            (Some(_), _) => "waiting",
+            (None, 0) => "idle",
+            (None, _) => "active",
+        }
+    }
+}
+
+#[inline]
+fn timed(since: &Cell<Option<Instant>>, is: bool, now: Instant, totals: &Totals, what: Count) {
+    match (since.get(), is) {
+        (None, true) => since.set(Some(now)),
+        (Some(then), false) => {
+            // Mostly both are the same tick.
+            if now != then {
+                totals.add_time(what, now.saturating_duration_since(then));
+            }
+            since.set(None);
+        }
+        (None, false) | (Some(_), true) => {}
+    }
+}
+
+#[cfg(test)]
+impl ClientInfo {
+    /// One that has done things at these times.
+    pub fn at(now: Instant, busy: Option<Instant>, open: Option<Instant>, rests: Instant) -> ClientInfo {
+        let info = ClientInfo::new(1, &Origin::default(), String::new(), now);
+        info.busy_since.set(busy);
+        info.open_since.set(open);
+        info.rests_since.set(rests);
+        Rc::into_inner(info).expect("nobody else has it yet")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn times_are_counted_from_the_first_tick_to_the_last() {
+        let (totals, since, start) = (Totals::default(), Cell::new(None), Instant::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        for (ms, is) in [(0, true), (100, true), (300, false), (400, false)] {
+            timed(&since, is, at(ms), &totals, Count::QueryUs);
+        }
+        assert_eq!(totals.now()[Count::QueryUs as usize], 300_000);
+    }
+}

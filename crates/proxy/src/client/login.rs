@@ -1,0 +1,307 @@
+//! Logs a client in: authentication, limits, its cancel key and its greeting.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use route::read_after::READ_AFTER;
+use route::{Session, Settings};
+use tokio::time::timeout;
+use wire::start::{Startup, Version, negotiate};
+
+use super::context::{ClientContext, ClientEntry};
+use super::info::ClientInfo;
+use super::task::ClientTask;
+use super::{Client, startup_params};
+use crate::auth::{self, AuthRequest, Authenticator, Denied};
+use crate::base::control::Control;
+use crate::base::stats::count;
+use crate::config::client_tls::ClientTls;
+use crate::config::target::Target;
+use crate::net::buffered::BufferedSocket;
+use crate::net::cancel_key::{self, Owner};
+use crate::net::origin::Origin;
+use crate::pool::parameter_cache::Reported;
+use crate::pool::{Pool, PoolKey};
+use crate::server::QueryError;
+
+/// What a client calls itself.
+const APPLICATION_NAME: &str = "application_name";
+
+/// Servers that are tried at a login because those before can't be set up any more.
+const TRIES_MAX: u32 = 50;
+
+/// How to reach a client that is in, and what is told of it.
+pub(crate) type Handles = (Rc<Control>, Rc<ClientInfo>);
+
+/// A client's place among the others: free again when it is dropped, also if its login does not come to an end.
+pub(crate) struct ClientSlot(Rc<ClientContext>, Rc<Pool>, u32);
+
+impl ClientSlot {
+    fn new(ctx: &Rc<ClientContext>, pool: &Rc<Pool>, pid: u32) -> ClientSlot {
+        pool.share.entered();
+        ctx.global.entered(ctx.pooler.index);
+        ClientSlot(ctx.clone(), pool.clone(), pid)
+    }
+}
+
+impl Drop for ClientSlot {
+    fn drop(&mut self) {
+        self.1.share.left();
+        self.0.clients.borrow_mut().remove(&self.2);
+        self.0.global.left(self.0.pooler.index);
+        self.0.pooler.global.emptied.notify_waiters();
+    }
+}
+
+/// One connection whose login is in progress.
+pub struct Login<'a> {
+    pub ctx: &'a Rc<ClientContext>,
+    pub auth: &'a Authenticator,
+    /// The target of the listener that accepted it.
+    pub target: Target,
+    /// Its identifier among the pending logins.
+    pub id: u64,
+}
+
+impl Login<'_> {
+    /// Logs an ordinary client in and starts its task.
+    pub async fn admit(&self, mut socket: BufferedSocket, startup: Startup, origin: Origin) {
+        let mut words = Vec::new();
+        let limit = self.ctx.config.timeouts.client_login;
+        match timeout(limit, self.log_in(&mut socket, &startup, &origin)).await {
+            Ok(Ok((pool, session, handles, slot))) => {
+                let ctx = self.ctx.clone();
+                // A task of its own: this one has room for a login, which an idle client must not keep.
+                let client = Client::new(ctx, pool, socket, session, handles);
+                tokio::task::spawn_local(ClientTask::new(client, slot));
+                return;
+            }
+            Ok(Err(denied)) => {
+                count(&self.ctx.counters.logins_failed);
+                denied.log(&startup, &origin);
+                denied.put(&mut words);
+            }
+            Err(_) => Denied::Rejected("08006", "authentication took too long".to_string()).put(&mut words),
+        }
+        let _ = timeout(Duration::from_secs(5), socket.write_all(&words)).await;
+        let _ = timeout(Duration::from_secs(5), poll_fn(|cx| socket.poll_close(cx))).await;
+    }
+
+    async fn log_in(
+        &self,
+        socket: &mut BufferedSocket,
+        startup: &Startup,
+        origin: &Origin,
+    ) -> Result<(Rc<Pool>, Session, Handles, ClientSlot), Denied> {
+        let version = begin(socket, startup, self.tls_required()).await?;
+        let (user, database) = names(startup)?;
+        self.ctx.has_slot(false)?;
+        let mut settings = settings(startup)?;
+        let asked = startup_params::take(&mut settings)?;
+        let (name, by_name) = self.ctx.config.resolve_database(&database);
+        let target = asked.or(by_name).unwrap_or(self.target);
+        let request = AuthRequest { origin, user: &user, database: name, target };
+        let pool = self.authenticate(socket, request).await?;
+        let settings = Arc::new(settings);
+        let told = welcome(&pool, &settings).await?;
+        let application = settings.get(APPLICATION_NAME).cloned().unwrap_or_default();
+        let (handles, secret, slot) = self.register(&pool, version, origin, application)?;
+        let mut out = Vec::new();
+        auth::greeting(&mut out, told.iter(), handles.1.id, &secret);
+        socket.write_all(&out).await?;
+        let rules = self.ctx.rules_of(&pool.key.database, &pool.key.user);
+        let session = Session::new(rules, settings, told);
+        Ok((pool, session, handles, slot))
+    }
+
+    /// Lets a client prove who it is, and gives the pool that is for it then.
+    pub(crate) async fn authenticate(
+        &self,
+        socket: &mut BufferedSocket,
+        request: AuthRequest<'_>,
+    ) -> Result<Rc<Pool>, Denied> {
+        let (database, target) = (request.database, request.target);
+        let (user, forced) = self.auth.server_identity(database, request.user);
+        let dbname = self.ctx.config.database(database).dbname(database);
+        auth::check_cluster_hba(self.auth, request.origin, dbname, &user).await?;
+        let credential = auth::authenticate(self.auth, socket, request).await?;
+        self.ctx.may_enter(database, &user, false)?;
+        let pool = self.ctx.pooler.pool(&PoolKey { database: database.to_string(), user, target });
+        if let Some(proof) = forced.or(credential) {
+            *pool.credential.borrow_mut() = Some(proof);
+        }
+        Ok(pool)
+    }
+
+    /// Gives a client a slot and the key that it may cancel with. Others may have come in since
+    /// it was authenticated.
+    pub(crate) fn register(
+        &self,
+        pool: &Rc<Pool>,
+        version: Version,
+        origin: &Origin,
+        application: String,
+    ) -> Result<(Handles, Vec<u8>, ClientSlot), Denied> {
+        let (handles, secret) = self.list(pool, version, origin, application)?;
+        self.end_login();
+        let slot = ClientSlot::new(self.ctx, pool, handles.1.id);
+        self.ctx.may_enter(&pool.key.database, &pool.key.user, true)?;
+        Ok((handles, secret, slot))
+    }
+
+    /// Gives a client the key that it may cancel with.
+    fn list(
+        &self,
+        pool: &Rc<Pool>,
+        version: Version,
+        origin: &Origin,
+        application: String,
+    ) -> Result<(Handles, Vec<u8>), Denied> {
+        let no_random = |e: getrandom::Error| Denied::Rejected("58000", format!("no random bytes: {e}"));
+        let secret = cancel_key::secret(version).map_err(no_random)?;
+        let mut clients = self.ctx.clients.borrow_mut();
+        let owner = Owner::at(self.ctx.config.peer_id, self.ctx.pooler.index);
+        let pid = owner.free_pid(|pid| !clients.contains_key(&pid)).map_err(no_random)?;
+        let full = || Denied::Rejected("53300", "sorry, too many clients already".to_string());
+        let pid = pid.ok_or_else(full)?;
+        let control = Rc::new(Control::default());
+        let info = ClientInfo::new(pid, origin, application, self.ctx.pooler.now.get());
+        let handles = (control.clone(), info.clone());
+        let (key, pool) = (pool.key.clone(), pool.clone());
+        clients.insert(pid, ClientEntry { control, secret: secret.clone(), key, pool, info });
+        Ok((handles, secret))
+    }
+
+    /// Whether TLS must be spoken.
+    #[must_use]
+    pub fn tls_required(&self) -> bool {
+        self.ctx.config.tls.as_ref().is_some_and(ClientTls::is_required)
+    }
+
+    /// The connection no longer counts as a login in progress.
+    pub(crate) fn end_login(&self) {
+        self.ctx.global.logins.end(self.id);
+    }
+}
+
+/// Who a client says that it is, and which database it asks for.
+///
+/// # Errors
+/// They are not in UTF-8.
+pub(crate) fn names(startup: &Startup) -> Result<(String, String), Denied> {
+    let text = |b: &[u8]| String::from_utf8(b.to_vec());
+    match (text(startup.user()), text(startup.database())) {
+        (Ok(user), Ok(database)) => Ok((user, database)),
+        _ => Err(Denied::Rejected("22021", "user and database must be named in UTF-8".to_string())),
+    }
+}
+
+/// What comes before it is known who a client is: the version that is spoken, and whether in clear.
+///
+/// # Errors
+/// It must speak TLS and does not, or it went.
+pub(crate) async fn begin(
+    socket: &mut BufferedSocket,
+    startup: &Startup,
+    tls_required: bool,
+) -> Result<Version, Denied> {
+    let negotiation = negotiate(startup);
+    if negotiation.owed {
+        let mut out = Vec::new();
+        negotiation.encode(&mut out);
+        socket.write_all(&out).await?;
+    }
+    if tls_required && !socket.stream().is_tls() && !socket.stream().is_unix() {
+        return Err(Denied::Rejected("28000", "this proxy takes only connections with TLS".to_string()));
+    }
+    Ok(negotiation.version)
+}
+
+/// What the client's startup message sets.
+fn settings(startup: &Startup) -> Result<Settings, Denied> {
+    let pairs = startup.settings().map_err(|e| Denied::Rejected(e.sqlstate(), e.to_string()))?;
+    let mut settings = Settings::new();
+    for pair in pairs {
+        let text = |b: Vec<u8>| {
+            String::from_utf8(b)
+                .map_err(|_| Denied::Rejected("22021", "a setting is not in UTF-8".to_string()))
+        };
+        let name = text(pair.name)?;
+        let lower = name.to_ascii_lowercase();
+        settings.insert(canonical(&lower).to_string(), text(pair.value)?);
+    }
+    Ok(settings)
+}
+
+/// What a client calls itself; empty if it does not, or if its settings can't be read.
+pub(crate) fn application_name(startup: &Startup) -> String {
+    let own = settings(startup).ok().and_then(|mut settings| settings.remove(APPLICATION_NAME));
+    own.unwrap_or_default()
+}
+
+/// Settings whose reported names have capitals.
+fn canonical(lower: &str) -> &str {
+    match lower {
+        "datestyle" => "DateStyle",
+        "intervalstyle" => "IntervalStyle",
+        "timezone" => "TimeZone",
+        other => other,
+    }
+}
+
+/// What a server of this pool reports of itself to a client with these settings. One that nobody had before is
+/// tried at once: PostgreSQL lets nobody in whose settings it can't take, and knows how it reports them.
+async fn welcome(pool: &Rc<Pool>, settings: &Settings) -> Result<Reported, Denied> {
+    let mut tried = settings.clone();
+    // Taken whatever it is, and unlike the others seldom the same twice.
+    let name = tried.remove(APPLICATION_NAME);
+    // Checked already, and never the same for long.
+    tried.remove(READ_AFTER);
+    // Without a connection or a stored greeting, the client waits for a server login in any case.
+    if pool.share.taken() > 0 || pool.share.parameters.get(&tried).is_some() {
+        pool.check_login().await.map_err(|r| Denied::Rejected(known_code(&r.code), r.message))?;
+    }
+    let known = pool.share.parameters.get(&tried);
+    let told = match known {
+        Some(known) => known,
+        None => try_out(pool, tried).await?,
+    };
+    let Some(name) = name.filter(|name| told.get(APPLICATION_NAME) != Some(name)) else { return Ok(told) };
+    let mut told = (*told).clone();
+    told.insert(APPLICATION_NAME.to_string(), name);
+    Ok(Arc::new(told))
+}
+
+async fn try_out(pool: &Rc<Pool>, settings: Settings) -> Result<Reported, Denied> {
+    let settings = Arc::new(settings);
+    let mut tries = 0;
+    let server = loop {
+        let mut server = pool.get().await.map_err(|r| Denied::Rejected(known_code(&r.code), r.message))?;
+        let Err(why) = server.set_up(&settings).await else { break server };
+        let Some(said) = why.get_ref().and_then(|e| e.downcast_ref::<QueryError>()) else {
+            return Err(Denied::Rejected("08006", format!("the server was lost during login: {why}")));
+        };
+        tries += 1;
+        if tries < TRIES_MAX && route::session::is_spent(&said.code, &said.message) {
+            continue;
+        }
+        let denied = Denied::Rejected(known_code(&said.code), said.message.clone());
+        pool.give_back(server);
+        return Err(denied);
+    };
+    let reported = server.backend.reported.clone();
+    pool.give_back(server);
+    pool.share.parameters.learn(settings, reported.clone());
+    Ok(reported)
+}
+
+/// The same code, in a form that lives as long as we do.
+pub(crate) fn known_code(code: &str) -> &'static str {
+    const CODES: [&str; 16] = [
+        "28000", "28P01", "3D000", "57014", "42501", "53300", "57P03", "55000", "22023", "0A000", "42704",
+        "42602", "55P02", "22021", "22P05", "25001",
+    ];
+    CODES.into_iter().find(|c| *c == code).unwrap_or("08006")
+}

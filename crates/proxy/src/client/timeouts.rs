@@ -1,0 +1,126 @@
+//! How long clients may take over what they do, and who takes longer.
+//!
+//! Nobody has a timer: on each tick the times that are kept for the console anyway are
+//! compared, and only where a timeout is set at all. So a timeout is late by up to
+//! two ticks, and costs a client nothing for each of its messages.
+//!
+//! ```text
+//!   tick ▶ overdue? ▶ Order::Late ▶ the client's own task looks again ▶ FATAL, and it ends
+//! ```
+//! SQLSTATEs and words are PostgreSQL's own, for those it has.
+
+use std::time::{Duration, Instant};
+
+use wire::back::Words;
+
+use super::context::ClientContext;
+use super::info::ClientInfo;
+use crate::base::control::Order;
+use crate::config::timeouts::Timeouts;
+use crate::pool::PoolKey;
+use crate::pool::wait_timeout::QUERY_TIMEOUT;
+
+/// Whether a client has taken longer, and over what.
+#[must_use]
+pub fn overdue(limits: &Timeouts, now: Instant, info: &ClientInfo) -> Option<Overdue> {
+    let over = |limit: Option<Duration>, since: Option<Instant>| match (limit, since) {
+        (Some(limit), Some(since)) => now.saturating_duration_since(since) > limit,
+        _ => false,
+    };
+    let (busy, open, rests) = (info.busy_since(), info.open_since(), Some(info.rests_since()));
+    if over(limits.transaction, open) {
+        return Some(Overdue::Transaction);
+    }
+    // One that waits at its server for a lease has asked for something.
+    let busy = busy.or(open.and(info.waits.get()));
+    match (busy, open) {
+        (Some(_), _) => over(limits.query, busy).then_some(Overdue::Query),
+        // It waits for a server: that is not its own doing, and its queue has a limit.
+        (None, _) if info.waits.get().is_some() => None,
+        (None, Some(_)) => over(limits.idle_transaction, rests).then_some(Overdue::IdleTransaction),
+        (None, None) => over(limits.client_idle, rests).then_some(Overdue::ClientIdle),
+    }
+}
+
+/// What a client has taken too long over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overdue {
+    /// One request.
+    Query,
+    /// A transaction in which it asks for nothing.
+    IdleTransaction,
+    /// A transaction.
+    Transaction,
+    /// The time between two transactions.
+    ClientIdle,
+}
+
+impl Overdue {
+    /// What this client is told at its end, which is logged, too: PostgreSQL's own words (`ProcessInterrupts` in
+    /// tcop/postgres.c), but for the first, which has none there, and the name by which PgBouncer knows the limit, so
+    /// that nobody looks for it in PostgreSQL.
+    #[must_use]
+    pub fn words(self, client: u32, key: &PoolKey) -> Words<'static> {
+        tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
+        match self {
+            Overdue::Query => Words::fatal("57014", QUERY_TIMEOUT),
+            Overdue::IdleTransaction => Words::fatal(
+                "25P03",
+                "terminating connection due to idle-in-transaction timeout (idle_transaction_timeout)",
+            ),
+            Overdue::Transaction => Words::fatal(
+                "25P04",
+                "terminating connection due to transaction timeout (transaction_timeout)",
+            ),
+            Overdue::ClientIdle => Words::fatal(
+                "57P05",
+                "terminating connection due to idle-session timeout (client_idle_timeout)",
+            ),
+        }
+    }
+}
+
+impl ClientContext {
+    /// Tells those that have taken too long.
+    pub fn end_overdue(&self) {
+        if self.pooler.pools().iter().all(|pool| pool.timeouts.get().is_none()) {
+            return;
+        }
+        let now = self.pooler.now.get();
+        for entry in self.clients.borrow().values() {
+            if overdue(&entry.pool.timeouts.get(), now, &entry.info).is_some() {
+                entry.control.give(Order::Late);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_time_is_held_against_its_own_limit() {
+        let s = |n| Some(Duration::from_secs(n));
+        let limits =
+            Timeouts { query: s(10), idle_transaction: s(5), transaction: s(30), client_idle: s(60) };
+        let start = Instant::now();
+        let at = |n: u64| start + Duration::from_secs(n);
+        for (busy, open, rests, now, late) in [
+            (None, None, 0, 60, None),
+            (None, None, 0, 61, Some(Overdue::ClientIdle)),
+            (Some(0), Some(0), 0, 10, None),
+            (Some(0), Some(0), 0, 11, Some(Overdue::Query)),
+            (None, Some(0), 20, 25, None),
+            (None, Some(0), 20, 26, Some(Overdue::IdleTransaction)),
+            (Some(29), Some(0), 0, 31, Some(Overdue::Transaction)),
+        ] {
+            let info = ClientInfo::at(start, busy.map(at), open.map(at), at(rests));
+            assert_eq!(overdue(&limits, at(now), &info), late, "{busy:?} {open:?} {rests} {now}");
+            assert_eq!(overdue(&Timeouts::default(), at(now), &info), None);
+            info.waits.set(Some(at(0)));
+            let waits = overdue(&limits, at(now), &info);
+            assert!(matches!(waits, None | Some(Overdue::Query | Overdue::Transaction)), "{waits:?}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The settings for looking users up with a query (PgBouncer's `auth_query`).
+
+use super::auth::AuthKind;
+use super::database::Database;
+use super::{Config, is_console};
+
+/// The query, unless the configuration has another.
+pub const DEFAULT_AUTH_QUERY: &str = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid \
+    WHERE rolname = $1 AND rolcanlogin AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())";
+
+/// Whom to ask, and how.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AuthQuery<'a> {
+    /// As which user.
+    pub user: &'a str,
+    /// In which database, in the words of clients.
+    pub database: &'a str,
+    /// By which query.
+    pub query: &'a str,
+}
+
+impl Config {
+    /// How users of a database are looked up; `None` if they are not.
+    #[must_use]
+    pub fn lookup<'a>(&'a self, database: &'a str) -> Option<AuthQuery<'a>> {
+        let entry = self.database(database).0;
+        let own = |of: fn(&Database) -> &Option<String>| entry.and_then(|d| of(d).as_deref());
+        Some(AuthQuery {
+            user: own(|d| &d.query_user).or(self.auth.query_user.as_deref())?,
+            database: own(|d| &d.query_database).or(self.auth.query_database.as_deref()).unwrap_or(database),
+            query: own(|d| &d.query).or(self.auth.query.as_deref()).unwrap_or(DEFAULT_AUTH_QUERY),
+        })
+    }
+}
+
+/// What can't be of looking users up.
+///
+/// # Errors
+/// The first, in words.
+pub fn check(config: &Config) -> Result<(), String> {
+    let auth = &config.auth;
+    let by_database = || config.databases.iter().any(|d| d.query_user.is_some());
+    if auth.kind != AuthKind::Query {
+        let said = auth.query_user.is_some() || auth.query_database.is_some() || auth.query.is_some();
+        return match said || by_database() {
+            true => Err("it says how to look users up, and auth.kind is not \"query\"".to_string()),
+            false => Ok(()),
+        };
+    }
+    if auth.query_user.is_none() && !by_database() {
+        return Err("auth.kind is \"query\" and auth.query_user is missing".to_string());
+    }
+    let queries = config.databases.iter().filter_map(|d| d.query.as_ref()).chain(&auth.query);
+    for query in queries {
+        if !query.contains("$1") || query.contains('\0') {
+            return Err(format!("the query \"{query}\" asks for no $1, which is the user"));
+        }
+    }
+    let databases = config.databases.iter().filter_map(|d| d.query_database.as_ref());
+    for database in databases.chain(&auth.query_database) {
+        if is_console(database.as_bytes()) || !config.has_database(database) {
+            return Err(format!("users are looked up in \"{database}\", which is no [[database]]"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_may_be_looked_up_in_their_own_way() {
+        let text = "[auth]\nkind = \"query\"\nquery_user = \"asker\"\n[[server]]\naddress = \"db:5432\"\n\
+            [[database]]\nname = \"shop\"\nquery_database = \"till\"\nquery = \"select $1\"\n\
+            [[database]]\nname = \"till\"\nquery_user = \"other\"\n";
+        let config = Config::parse(text, std::path::Path::new("proxy.toml")).expect("it is right");
+        let shop = AuthQuery { user: "asker", database: "till", query: "select $1" };
+        assert_eq!(config.lookup("shop"), Some(shop));
+        assert_eq!(
+            config.lookup("till"),
+            Some(AuthQuery { user: "other", database: "till", query: DEFAULT_AUTH_QUERY })
+        );
+    }
+}

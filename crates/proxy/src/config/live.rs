@@ -1,0 +1,52 @@
+//! The configuration in effect.
+//!
+//! It is read on every path and changes only on RELOAD, SIGHUP or SET. So each version is leaked instead of being
+//! reference-counted, and the number of versions is limited.
+
+use std::cell::Cell;
+use std::fmt::Debug;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::Config;
+
+/// Configurations that one process may have, one after the other: each is kept, a few kB.
+pub const CONFIGS_MAX: usize = 10_000;
+
+static CONFIGS: AtomicUsize = AtomicUsize::new(0);
+
+/// One thread's view of it.
+#[derive(Debug)]
+pub struct LiveConfig(Cell<&'static Config>);
+
+impl Deref for LiveConfig {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        self.0.get()
+    }
+}
+
+impl LiveConfig {
+    /// The first.
+    #[must_use]
+    pub fn new(config: Config) -> LiveConfig {
+        LiveConfig(Cell::new(Box::leak(Box::new(config))))
+    }
+
+    /// Puts `new` into effect and returns the previous version.
+    pub fn replace(&self, new: &'static Config) -> &'static Config {
+        self.0.replace(new)
+    }
+}
+
+/// Keeps a configuration for the rest of the process.
+///
+/// # Errors
+/// There have been too many.
+pub fn keep(config: Config) -> Result<&'static Config, String> {
+    if CONFIGS.fetch_add(1, Ordering::Relaxed) >= CONFIGS_MAX {
+        return Err(format!("its configuration has changed {CONFIGS_MAX} times: restart the proxy"));
+    }
+    Ok(Box::leak(Box::new(config)))
+}

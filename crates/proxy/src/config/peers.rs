@@ -1,0 +1,62 @@
+//! The `[[peer]]` entries: other proxies to which cancel requests are forwarded.
+
+use serde::Deserialize;
+
+use crate::net::cancel_key::PEER_MAX;
+use crate::net::stream;
+
+/// Another proxy of the set.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Peer {
+    /// Its `peer_id`.
+    pub id: u8,
+    /// Where it listens: `host:port`, or `/folder:port` for a unix socket.
+    pub address: String,
+}
+
+/// What can't be of a set.
+///
+/// # Errors
+/// The first, in words.
+pub fn check(own: u8, peers: &[Peer]) -> Result<(), String> {
+    if own == 0 && !peers.is_empty() {
+        return Err(format!(
+            "it names a [[peer]], and no peer_id of its own: choose one from 1 to {PEER_MAX}"
+        ));
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    for peer in peers {
+        if peer.id == 0 {
+            return Err(format!("a [[peer]] has the id 0: they go from 1 to {PEER_MAX}"));
+        }
+        if !seen.insert(peer.id) {
+            return Err(format!("the [[peer]] {} is there twice", peer.id));
+        }
+        stream::check_address(&peer.address)
+            .map_err(|why| format!("peer.address = \"{}\": {why}", peer.address))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_that_can_not_be_is_refused() {
+        let peer = |id, address: &str| Peer { id, address: address.to_string() };
+        let two = [peer(1, "a:1"), peer(2, "/run/tanist:6432")];
+        assert_eq!(check(1, &two), Ok(()));
+        assert_eq!(check(0, &[]), Ok(()));
+        for (own, peers, why) in [
+            (0, vec![peer(1, "a:1")], "no peer_id"),
+            (1, vec![peer(0, "a:1")], "id 0"),
+            (1, vec![peer(2, "a:1"), peer(2, "b:1")], "twice"),
+            (1, vec![peer(2, "nowhere")], "peer.address"),
+        ] {
+            let said = check(own, &peers).expect_err(why);
+            assert!(said.contains(why), "{said}");
+        }
+    }
+}

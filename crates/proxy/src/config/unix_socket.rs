@@ -1,0 +1,112 @@
+//! The section `[unix_socket]`.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use super::Config;
+use super::target::Target;
+use crate::net::stream::SOCKET_PATH_BYTES_MAX;
+
+/// The port in the socket's name if nothing else says one.
+const PORT_DEFAULT: u16 = 6432;
+
+/// Unix sockets for clients.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnixSocket {
+    /// The folder.
+    pub dir: PathBuf,
+    /// Who may connect, as the file system understands it, in octal: `0777` for everybody.
+    #[serde(default = "mode")]
+    pub mode: String,
+    /// The sockets' group; without it the proxy's own.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// The port in the name of the socket for those who write; without it that of the first `listen`.
+    #[serde(default)]
+    pub port: Option<u16>,
+    /// The same for those who read; without it that of the first `listen_read`, and none if there is none.
+    #[serde(default)]
+    pub read_port: Option<u16>,
+}
+
+fn mode() -> String {
+    "0777".to_string()
+}
+
+impl UnixSocket {
+    /// The permission bits; `None` if `mode` is invalid.
+    pub fn mode(&self) -> Option<u32> {
+        u32::from_str_radix(&self.mode, 8).ok().filter(|mode| *mode <= 0o777)
+    }
+
+    /// The sockets' paths.
+    #[must_use]
+    pub fn paths(&self, config: &Config) -> Vec<(PathBuf, Target)> {
+        let port_of =
+            |all: &[String]| all.first().and_then(|a| a.rsplit_once(':')).and_then(|(_, p)| p.parse().ok());
+        let write = self.port.or(port_of(&config.listen)).or(Some(PORT_DEFAULT));
+        let read = self.read_port.or(port_of(&config.listen_read));
+        let ports = [(write, Target::Primary), (read, Target::Replica)];
+        let path = |port: u16| self.dir.join(format!(".s.PGSQL.{port}"));
+        ports.into_iter().filter_map(|(port, target)| Some((path(port?), target))).collect()
+    }
+
+    /// What can't be.
+    ///
+    /// # Errors
+    /// The first, in words.
+    pub fn check(&self, config: &Config) -> Result<(), String> {
+        if !self.dir.is_absolute() {
+            return Err(format!("unix_socket.dir = \"{}\": it must begin with /", self.dir.display()));
+        }
+        if self.mode().is_none() {
+            return Err(format!(
+                "unix_socket.mode = \"{}\": it is no mode in octal, such as 0777",
+                self.mode
+            ));
+        }
+        let paths = self.paths(config);
+        if let Some((long, _)) = paths.iter().find(|(p, _)| p.as_os_str().len() > SOCKET_PATH_BYTES_MAX) {
+            return Err(format!(
+                "unix_socket.dir: the path '{}' is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a socket's may have",
+                long.display()
+            ));
+        }
+        match paths.as_slice() {
+            [(write, _), (read, _)] if write == read => {
+                Err("unix_socket: readers and writers have the same port, so the same socket".to_string())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    #[test]
+    fn a_configuration_that_can_not_be_is_refused() {
+        let with = |lines: &str| {
+            let text = format!("auth.kind = \"trust\"\n{lines}\n[[server]]\naddress = \"db:5432\"\n");
+            Config::parse(&text, Path::new("proxy.toml")).map_err(|e| e.to_string())
+        };
+        for (bad, why) in [
+            ("unix_socket.dir = \"run\"", "must begin with /"),
+            ("unix_socket = { dir = \"/run\", mode = \"rw\" }", "no mode"),
+            ("unix_socket = { dir = \"/run\", mode = \"4777\" }", "no mode"),
+            ("unix_socket = { dir = \"/run\", read_port = 6432 }", "same port"),
+            (&format!("unix_socket.dir = \"/{}\"", "a".repeat(100)), "longer than"),
+        ] {
+            let said = with(bad).expect_err(bad);
+            assert!(said.contains(why), "{bad}: {said}");
+        }
+        let good = with("listen_read = [\"h:7\"]\nunix_socket.dir = \"/run\"").expect("it is right");
+        let paths = good.unix_socket.as_ref().expect("it has one").paths(&good);
+        let paths: Vec<String> = paths.iter().map(|(p, _)| p.display().to_string()).collect();
+        assert_eq!(paths, ["/run/.s.PGSQL.6432", "/run/.s.PGSQL.7"]);
+    }
+}

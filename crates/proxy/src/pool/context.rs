@@ -1,0 +1,281 @@
+//! The pools of one thread, and what they have in common.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use tokio::sync::Notify;
+
+use super::balance::Loads;
+use super::global::GlobalPools;
+use super::pooled::ServerInfo;
+use super::wait_timeout::QUERY_TIMEOUT;
+use super::{Pool, PoolKey};
+use crate::base::stats::STATS_PERIOD;
+use crate::config::Config;
+use crate::config::live::LiveConfig;
+use crate::net::stream::Stream;
+use crate::server::Refusal;
+use crate::server::dialer::Dialer;
+use crate::server::tls::Connector;
+use crate::topology::routing::{RouteRequest, Routing};
+
+/// Logins at servers that are under way at a time, of all threads: after a failover all pools are empty at once.
+pub const LOGINS_MAX: usize = 16;
+
+/// Called with a server's address when a login there fails. It may change the routing table before it returns.
+pub type LoginFailureHook = Box<dyn Fn(&Rc<str>)>;
+
+/// Owns the pools of one thread, and is all that they see of it.
+pub struct PoolContext {
+    /// The number of this thread, from 0.
+    pub index: usize,
+    pub global: Arc<GlobalPools>,
+    pub config: Rc<LiveConfig>,
+    /// The time of the last tick.
+    pub now: Cell<Instant>,
+    pub routing: RefCell<Routing>,
+    pub dialer: Dialer,
+    /// When the current statistics period began, and the one before it.
+    pub periods: Cell<(Instant, Instant)>,
+    pub loads: Loads,
+    pub(super) on_login_failure: LoginFailureHook,
+    pools: RefCell<BTreeMap<PoolKey, Rc<Pool>>>,
+    servers: RefCell<Vec<Weak<ServerInfo>>>,
+    server_id: Cell<u64>,
+    /// Server logins in progress.
+    logins: Cell<usize>,
+    pumps: Notify,
+}
+
+/// A login that is under way; over when it is dropped.
+pub struct LoginPermit(Rc<PoolContext>);
+
+impl Drop for LoginPermit {
+    fn drop(&mut self) {
+        self.0.logins.set(self.0.logins.get() - 1);
+    }
+}
+
+impl PoolContext {
+    /// A context without pools, routing to the configured servers.
+    pub fn new(
+        index: usize,
+        global: Arc<GlobalPools>,
+        dialer: Dialer,
+        on_login_failure: LoginFailureHook,
+    ) -> PoolContext {
+        PoolContext {
+            index,
+            global,
+            config: dialer.config.clone(),
+            now: Cell::new(Instant::now()),
+            routing: RefCell::new(Routing::configured(&dialer.config, BTreeSet::new())),
+            dialer,
+            periods: Cell::new((Instant::now(), Instant::now())),
+            loads: Loads::default(),
+            on_login_failure,
+            pools: RefCell::default(),
+            servers: RefCell::default(),
+            server_id: Cell::new(0),
+            logins: Cell::new(0),
+            pumps: Notify::new(),
+        }
+    }
+
+    /// Advances the clock and does the periodic work of all pools. With `tidy`, idle connections are checked too.
+    pub fn tick(self: &Rc<PoolContext>, tidy: bool) {
+        self.now.set(Instant::now());
+        for pool in self.pools() {
+            pool.sweep();
+            if pool.has_waiters() {
+                self.refuse_late(&pool);
+            }
+            pool.rebalance(self);
+            pool.keep_least();
+            self.config.hold.notify.into_iter().for_each(|notify| pool.tell_waiting(notify));
+            if tidy {
+                pool.tidy();
+            }
+            pool.warm_up(self);
+        }
+        if tidy {
+            self.loads.tidy();
+            self.servers.borrow_mut().retain(|s| s.strong_count() > 0);
+            self.end_period();
+        }
+    }
+
+    /// Applies a new configuration to the existing pools.
+    pub fn reconfigure(&self, old: &Config, new: &Config) {
+        for pool in self.pools() {
+            let (database, user) = (&pool.key.database, &pool.key.user);
+            let entry = new.database(database);
+            pool.share.set_size(new.pool_size(database, user));
+            pool.timeouts.set(new.timeouts(database, user));
+            pool.wants.set(RouteRequest { lag_ms_max: entry.lag_ms_max(new), ..pool.wants.get() });
+            pool.strict.set(entry.is_strict(new));
+            pool.reserve.set(new.reserve(database, user));
+            pool.age.set(new.age(database));
+            let dbname = entry.dbname(database).to_string();
+            let other_query = old.connect_query(database) != new.connect_query(database);
+            if pool.dbname.replace(dbname.clone()) != dbname || other_query {
+                self.close_when_free(|server| Rc::ptr_eq(&server.pool, &pool));
+            }
+        }
+    }
+
+    /// Replaces the connector for `[server_tls]`. If it differs, existing connections are closed when they are free.
+    pub fn set_fixed_tls(&self, new: Option<Connector>) {
+        let old = self.dialer.fixed_tls.replace(new);
+        if old != *self.dialer.fixed_tls.borrow() {
+            self.close_when_free(|_| true);
+        }
+    }
+
+    /// Completes after `pump_soon` was called.
+    pub async fn pump_requested(&self) {
+        self.pumps.notified().await;
+    }
+
+    /// Connections to servers that are closed as soon as nobody uses them.
+    pub fn close_when_free(&self, which: impl Fn(&ServerInfo) -> bool) {
+        self.servers().iter().filter(|server| which(server)).for_each(|server| server.close_needed.set(true));
+        self.pools().iter().for_each(|pool| pool.close_unwanted());
+    }
+
+    /// Whoever has waited for too long is told why.
+    fn refuse_late(&self, pool: &Pool) {
+        let limit = self.config.hold.timeout;
+        if let Some(query) = pool.timeouts.get().query.filter(|query| *query < limit) {
+            let words = QUERY_TIMEOUT;
+            pool.refuse_late(query, &Refusal { ends: true, ..Refusal::for_now("57014", words) });
+        }
+        let why = if pool.paused.get() {
+            format!("database \"{}\" was paused by an administrator", pool.key.database)
+        } else {
+            self.why_waiting(pool.wants.get())
+        };
+        pool.refuse_late(limit, &Refusal::for_now("57P03", why));
+    }
+
+    fn end_period(&self) {
+        let (newer, _) = self.periods.get();
+        if newer.elapsed() >= STATS_PERIOD {
+            self.periods.set((Instant::now(), newer));
+            self.pools().iter().for_each(|pool| pool.totals.roll());
+        }
+    }
+
+    /// A connection to a server begins its life.
+    pub fn register(&self, pool: &Rc<Pool>, address: Rc<str>, stream: &Stream, pid: u32) -> Rc<ServerInfo> {
+        // No two threads give the same number.
+        let step = self.global.threads.count() as u64;
+        let last = self.server_id.get();
+        self.server_id.set(if last == 0 { self.index as u64 + 1 } else { last + step });
+        let info = Rc::new(ServerInfo {
+            id: self.server_id.get(),
+            pool: pool.clone(),
+            address,
+            local: stream.addresses().1,
+            tls: stream.tls_words(),
+            pid,
+            connected: SystemTime::now(),
+            opened: Instant::now(),
+            requested: Cell::new(self.now.get()),
+            client: Cell::new(0),
+            moved: Cell::new(false),
+            close_needed: Cell::new(false),
+            warm: Cell::new(false),
+            prepared: Cell::new(0),
+            replication: Cell::new(wire::start::Replication::Off),
+            cancels: Rc::default(),
+        });
+        self.servers.borrow_mut().push(Rc::downgrade(&info));
+        info
+    }
+
+    /// All connections to servers.
+    #[must_use]
+    pub fn servers(&self) -> Vec<Rc<ServerInfo>> {
+        self.servers.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// What a client that waited in vain is told.
+    #[must_use]
+    pub fn why_waiting(&self, wants: RouteRequest) -> String {
+        let routing = self.routing.borrow();
+        let seconds = self.config.hold.timeout.as_secs_f64();
+        if routing.candidates(wants).is_empty() {
+            format!("no server could be reached that takes this statement, for {seconds} s")
+        } else {
+            format!("no connection to a server became free within {seconds} s")
+        }
+    }
+
+    /// The pool of these, if there is one.
+    #[must_use]
+    pub fn pool_there(&self, key: &PoolKey) -> Option<Rc<Pool>> {
+        self.pools.borrow().get(key).cloned()
+    }
+
+    /// All pools.
+    #[must_use]
+    pub fn pools(&self) -> Vec<Rc<Pool>> {
+        self.pools.borrow().values().cloned().collect()
+    }
+
+    /// The pool of these, made when it is asked for first.
+    #[must_use]
+    pub fn pool(self: &Rc<PoolContext>, key: &PoolKey) -> Rc<Pool> {
+        if let Some(pool) = self.pools.borrow().get(key) {
+            return pool.clone();
+        }
+        let pool = Pool::new(self, key.clone());
+        pool.paused.set(self.global.gates.is_paused(&key.database));
+        pool.timeouts.set(self.config.timeouts(&key.database, &key.user));
+        pool.age.set(self.config.age(&key.database));
+        pool.reserve.set(self.config.reserve(&key.database, &key.user));
+        self.pools.borrow_mut().insert(key.clone(), pool.clone());
+        pool
+    }
+
+    /// Serves all queues, and first those in which somebody has waited longest: pools may share a limit.
+    pub fn pump_all(&self) {
+        let mut pools = self.pools();
+        pools.sort_by_key(|pool| pool.oldest(self).unwrap_or(u64::MAX));
+        pools.iter().for_each(Pool::pump);
+    }
+
+    /// Serves all queues as soon as nobody is in the middle of something.
+    pub fn pump_soon(&self) {
+        self.pumps.notify_one();
+    }
+
+    /// Whether one more login at a server may begin.
+    #[must_use]
+    pub fn may_log_in(&self) -> bool {
+        self.logins.get() < LOGINS_MAX.div_ceil(self.global.threads.count())
+    }
+
+    /// A login at a server begins.
+    #[must_use]
+    pub fn log_in(self: &Rc<PoolContext>) -> LoginPermit {
+        self.logins.set(self.logins.get() + 1);
+        LoginPermit(self.clone())
+    }
+
+    /// Whether a login at a server is under way.
+    #[must_use]
+    pub fn logs_in(&self) -> bool {
+        self.logins.get() > 0
+    }
+
+    /// Warm connections of all pools.
+    #[must_use]
+    pub fn warm(&self) -> usize {
+        self.pools().iter().map(|pool| pool.warm.count()).sum()
+    }
+}

@@ -1,0 +1,87 @@
+//! Opens a server connection for a pool and prepares it for its first client.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Instant;
+
+use route::Backend;
+use tokio::time::timeout;
+
+use super::Pool;
+use super::context::PoolContext;
+use super::pooled::{PoolSlot, PooledServer};
+use crate::config::target::Target;
+use crate::server::login::{self, LoginRequest, unreachable_at};
+use crate::server::{Connection, Refusal, connect_query};
+
+/// Opens one connection for a pool.
+///
+/// # Errors
+/// Why not; `ends` when it is no use to try again.
+pub async fn open(
+    ctx: &Rc<PoolContext>,
+    pool: &Rc<Pool>,
+    address: Rc<str>,
+    slot: PoolSlot,
+) -> Result<Box<PooledServer>, Refusal> {
+    let generation = slot.shared.as_ref().map_or(0, |slot| slot.generation());
+    let mut server = open_with(ctx, pool, address.clone(), slot, &[]).await?;
+    pool.read_catalogs(ctx, generation, &mut server).await?;
+    let ready = async {
+        if ctx.config.cluster.is_some() && pool.key.target == Target::Primary {
+            server = prove_leader(server, &address).await?;
+        }
+        connect_query::run(&ctx.config, &pool.key.database, &mut server).await?;
+        Ok(server)
+    };
+    timeout(ctx.config.timeouts.server_connect, ready)
+        .await
+        .map_err(|_| unreachable_at(&address, &io::ErrorKind::TimedOut.into()))?
+}
+
+/// The same at any server, with more in its startup message than user and database.
+///
+/// # Errors
+/// As `open`.
+pub async fn open_with(
+    ctx: &Rc<PoolContext>,
+    pool: &Rc<Pool>,
+    address: Rc<str>,
+    slot: PoolSlot,
+    more: &[(&[u8], &[u8])],
+) -> Result<Box<PooledServer>, Refusal> {
+    let opening = async {
+        let (user, dbname, credential) = (&pool.key.user, &pool.dbname, &pool.credential);
+        let request = LoginRequest { dialer: &ctx.dialer, user, dbname, credential };
+        let (socket, (reported, key)) = login::negotiate(&request, &address, more).await?;
+        let term = ctx.routing.borrow().term;
+        let backend = Backend::new(term, reported, ctx.config.pool.prepared_max);
+        Ok(PooledServer::new(
+            ctx,
+            Connection::new(socket, backend, address.clone(), key, Instant::now()),
+            slot,
+        ))
+    };
+    timeout(ctx.config.timeouts.server_connect, opening)
+        .await
+        .map_err(|_| unreachable_at(&address, &io::ErrorKind::TimedOut.into()))?
+}
+
+/// Takes for the leader only what takes writes, and learns in whose term it does: where routes are late, an older
+/// leader may be back as a standby, or lead again (C-20).
+pub(crate) async fn prove_leader(
+    mut server: Box<PooledServer>,
+    address: &str,
+) -> Result<Box<PooledServer>, Refusal> {
+    match server.timeline().await {
+        Ok(Some(timeline)) => {
+            server.backend.timeline = timeline;
+            Ok(server)
+        }
+        Ok(None) => {
+            let message = format!("the server at {address} is in recovery, and does not lead");
+            Err(Refusal::for_now("57P03", message))
+        }
+        Err(why) => Err(unreachable_at(address, &why)),
+    }
+}

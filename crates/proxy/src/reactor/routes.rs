@@ -1,0 +1,134 @@
+//! Keeps a thread's routing table current, and tells its pools and clients when it changes.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use route::merge::Merged;
+use tokio::time::timeout;
+
+use super::Reactor;
+use crate::base::control::Order;
+use crate::base::stats::count;
+use crate::topology::reachability::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::topology::routing::{Location, ReadPolicy, RouteRequest, Routing};
+
+impl Reactor {
+    /// What the agents say now, if there are any.
+    #[must_use]
+    pub fn merged(&self) -> Option<Arc<Merged>> {
+        self.pooler.dialer.routes.as_ref().map(|routes| routes.borrow().clone())
+    }
+
+    /// What the agents say is what counts from now on.
+    pub fn follow(self: &Rc<Reactor>, merged: &Merged) {
+        let now = Instant::now();
+        self.staleness.borrow_mut().note(&merged.members, now);
+        let (cut_off, staleness) = (self.reachability.cut_off(), self.staleness.borrow().clone());
+        let policy = ReadPolicy { cut_off, staleness, ..ReadPolicy::of(&self.config) };
+        self.rerouted(Routing::of(merged, &policy, now));
+    }
+
+    /// The servers are elsewhere, or do otherwise.
+    pub fn rerouted(self: &Rc<Reactor>, routing: Routing) {
+        let old = self.pooler.routing.replace(routing);
+        let (changed, holds) = {
+            let new = self.pooler.routing.borrow();
+            if old == *new {
+                return;
+            }
+            if old.term != 0 && old.term != new.term {
+                count(&self.frontend.counters.terms);
+            }
+            if old.primary != new.primary || old.holding != new.holding || old.term != new.term {
+                tracing::info!(term = new.term, primary = ?new.primary, holding = new.holding, "routes");
+            }
+            // Over RDS nothing but our letting go keeps a deposed primary from acknowledging.
+            let led_away = old.primary != new.primary && (new.primary.is_some() || self.config.rds.is_some());
+            (led_away || !old.standing.is_subset(&new.standing), new.holding)
+        };
+        if !holds {
+            self.frontend.report_drained(false);
+        }
+        // Whoever works on a server that does not lead any more, or can't be reached, lets go of it.
+        let order = if changed { Order::Cut } else { Order::Look };
+        self.frontend.order(order, |_| true);
+        self.pooler.pools().iter().for_each(|pool| {
+            pool.backoff.forget();
+            pool.tidy();
+            pool.use_warm(&self.pooler);
+        });
+        self.pooler.pump_all();
+        self.frontend.account(0);
+    }
+
+    /// Probes the standbys whose agents are silent.
+    pub fn probe_standbys(self: &Rc<Reactor>, merged: &Merged) {
+        let all: BTreeMap<Rc<str>, bool> = reachability::standbys(merged).collect();
+        self.reachability.keep(&all.keys().cloned().collect());
+        for (address, silent) in all {
+            if !silent {
+                self.reachability.set(&address, false);
+            } else if self.reachability.is_due(&address, Instant::now()) {
+                let reactor = self.clone();
+                tokio::task::spawn_local(async move {
+                    let answers = reachability::answers(&address).await;
+                    reactor.reachability.set(&address, !answers);
+                });
+            }
+        }
+    }
+
+    /// A login at a server has failed. Where no cluster says who is there, a standby is left alone from then on,
+    /// until somebody answers there again.
+    pub fn on_login_failure(self: &Rc<Reactor>, address: &Rc<str>) {
+        let fixed = self.config.servers.iter().any(|s| s.replica && s.address == **address);
+        if !fixed {
+            return;
+        }
+        self.reachability.set(address, true);
+        if !self.reachability.take_changed() {
+            return;
+        }
+        self.reroute_fixed();
+        let (reactor, address) = (self.clone(), address.clone());
+        tokio::task::spawn_local(async move {
+            let gone = || !reactor.config.servers.iter().any(|s| s.address == *address);
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                let answers = timeout(PROBE_TIMEOUT, reactor.pooler.dialer.connect(&address, false)).await;
+                if matches!(answers, Ok(Ok(_))) || gone() {
+                    break;
+                }
+            }
+            reactor.reachability.set(&address, false);
+            let _ = reactor.reachability.take_changed();
+            reactor.reroute_fixed();
+        });
+    }
+
+    /// Applies the configured servers outside a cluster. Clients of a removed database are disconnected.
+    pub fn reroute_fixed(self: &Rc<Reactor>) {
+        let routing = Routing::configured(&self.config, self.reachability.cut_off());
+        for pool in self.pooler.pools() {
+            let mut wants = RouteRequest::of(&self.config, &pool.key.database, pool.key.target);
+            if pool.wants.get().location != Location::Common && !self.config.has_database(&pool.key.database)
+            {
+                wants.location = Location::Removed;
+            }
+            pool.wants.set(wants);
+        }
+        for client in self.frontend.clients.borrow().values() {
+            if client.pool.wants.get().location == Location::Removed {
+                let is_queued = client.info.server.get() == 0 && client.info.waits.get().is_some();
+                client.control.give(if is_queued { Order::End } else { Order::Leave });
+            }
+        }
+        self.pooler.close_when_free(|server| {
+            let wants = server.pool.wants.get();
+            wants.location != Location::Common && !routing.admits(wants, &server.address)
+        });
+        self.rerouted(routing);
+    }
+}

@@ -1,0 +1,44 @@
+//! What the proxy presents to a server to log in.
+
+use wire::scram::Keys;
+use wire::scram::client::Credential;
+
+/// What the proxy can log in to a server with, as one of its clients.
+#[derive(Clone, PartialEq, Eq)]
+pub enum ServerCredential {
+    /// A password.
+    Password(Vec<u8>),
+    /// What a client's proof by SCRAM has shown.
+    Keys(Keys),
+    /// What PostgreSQL stores for MD5.
+    Md5(String),
+}
+
+impl ServerCredential {
+    /// For a server that asks for SCRAM.
+    #[must_use]
+    pub fn for_scram(&self) -> Option<Credential> {
+        match self {
+            ServerCredential::Password(password) => Some(Credential::Password(prepared(password))),
+            ServerCredential::Keys(keys) => Some(Credential::Keys(keys.clone())),
+            ServerCredential::Md5(_) => None,
+        }
+    }
+
+    /// For a server that asks for MD5.
+    #[must_use]
+    pub fn for_md5(&self, user: &[u8], salt: [u8; wire::md5::SALT_BYTES]) -> Option<String> {
+        match self {
+            ServerCredential::Password(password) => Some(wire::md5::response(user, password, salt)),
+            ServerCredential::Md5(stored) => wire::md5::response_from_stored(stored, salt),
+            ServerCredential::Keys(_) => None,
+        }
+    }
+}
+
+/// As libpq: what SASLprep can't take is used as it is.
+pub fn prepared(password: &[u8]) -> Vec<u8> {
+    let text = std::str::from_utf8(password).ok();
+    let prepared = text.and_then(|text| stringprep::saslprep(text).ok());
+    prepared.map_or_else(|| password.to_vec(), |p| p.into_owned().into_bytes())
+}

@@ -1,0 +1,62 @@
+//! Opens sockets to servers, with TLS where it is configured.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rds::tls::host_and_port;
+use route::merge::Merged;
+use rustls::pki_types::ServerName;
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+
+use super::tls::{Connector, request_tls};
+use crate::config::live::LiveConfig;
+use crate::config::server_tls::SslMode;
+use crate::net::liveness;
+use crate::net::stream::{self, Stream};
+
+/// What one thread needs to connect to servers.
+pub struct Dialer {
+    pub config: Rc<LiveConfig>,
+    /// TLS to the servers of a cluster or of RDS.
+    pub cluster_tls: Option<TlsConnector>,
+    /// TLS to other servers, as it was last loaded.
+    pub fixed_tls: RefCell<Option<Connector>>,
+    /// The agents' view of the cluster, which has each server's zone.
+    pub routes: Option<watch::Receiver<Arc<Merged>>>,
+}
+
+impl Dialer {
+    /// Whether `[server_tls]` is in effect.
+    pub fn has_fixed_tls(&self) -> bool {
+        self.fixed_tls.borrow().is_some()
+    }
+
+    /// Connects to a server. Outside a cluster, TLS is requested only if `with_tls` is set.
+    ///
+    /// # Errors
+    /// The socket's error, or one that wraps `Rejected`.
+    pub async fn connect(&self, address: &str, with_tls: bool) -> io::Result<Stream> {
+        let mut socket = match stream::dial(address).await? {
+            Stream::Tcp(socket) => socket,
+            // PostgreSQL offers no TLS on Unix sockets.
+            other => return Ok(other),
+        };
+        liveness::keep_alive(&socket)?;
+        let fixed = self.fixed_tls.borrow().clone();
+        if let Some(connector) =
+            fixed.filter(|c| with_tls || !matches!(c.mode, SslMode::Allow | SslMode::Prefer))
+        {
+            return connector.secure(socket, address).await;
+        }
+        let Some(tls) = &self.cluster_tls else { return Ok(Stream::Tcp(socket)) };
+        if !request_tls(&mut socket).await? {
+            return Err(io::Error::other("the server does not support TLS"));
+        }
+        let name = self.config.rds.as_ref().map_or(peers::certs::COMMON_NAME, |_| host_and_port(address).0);
+        let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+        Ok(Stream::Connected(Box::new(tls.connect(name, socket).await?)))
+    }
+}

@@ -1,0 +1,9 @@
+//! Where the servers are: what the agents report, and the routing table that each thread derives from it.
+
+pub(crate) mod hba_source;
+pub(crate) mod lease_gate;
+mod leases;
+pub(crate) mod reachability;
+pub(crate) mod routing;
+pub(crate) mod staleness;
+pub(crate) mod subscription;
