@@ -11,7 +11,7 @@
 //! |---|---|---|
 //! | `base` | job queues, counters, orders to a client's task | `Mailboxes`, `Totals`, `Control` |
 //! | `net` | sockets, buffers, certificates, cancel keys | `Stream`, `BufferedSocket`, `Origin` |
-//! | `config` | the configuration file, HBA rules, the PgBouncer import | [`Config`], `LiveConfig` |
+//! | `config` | the table of settings, HBA rules, the PgBouncer import | [`Config`], `LiveConfig` |
 //! | `topology` | where the servers are | `Follower`, `Routing` |
 //! | `server` | connecting and logging in to a server | `Dialer`, `Connection` |
 //! | `pool` | pools, their queues and limits | `PoolContext`, `Pool`, `PooledServer` |

@@ -6,14 +6,14 @@
 
 pub mod member;
 
-use std::fmt::Debug;
 use std::rc::Rc;
 
 use crate::auth::secrets::SharedSecrets;
 use crate::client::tls::TlsTerminator;
 use crate::config::Config;
-use crate::config::auth::AuthKind;
 use crate::config::live::keep;
+use crate::config::schema::value::Value;
+use crate::config::schema::{self, order};
 use crate::reactor::Reactor;
 use crate::server::tls::Connector;
 
@@ -63,27 +63,12 @@ pub fn read_again(old: &Config) -> Result<Config, String> {
 /// Restores in `new` the settings that only a restart can change, and returns those that differed.
 fn keep_fixed(old: &Config, new: &mut Config) -> Vec<&'static str> {
     let mut stays = Vec::new();
-    keep_old("threads", &old.threads, &mut new.threads, &mut stays);
-    keep_old("listen", &old.listen, &mut new.listen, &mut stays);
-    keep_old("listen_read", &old.listen_read, &mut new.listen_read, &mut stays);
-    keep_old("cluster", &old.cluster, &mut new.cluster, &mut stays);
-    keep_old("rds", &old.rds, &mut new.rds, &mut stays);
-    keep_old("metrics", &old.metrics, &mut new.metrics, &mut stays);
-    keep_old("listener", &old.listeners, &mut new.listeners, &mut stays);
-    keep_old("unix_socket", &old.unix_socket, &mut new.unix_socket, &mut stays);
-    keep_old("reuse_port", &old.reuse_port, &mut new.reuse_port, &mut stays);
-    // Clients that are in have it in their numbers.
-    keep_old("peer_id", &old.peer_id, &mut new.peer_id, &mut stays);
-    if [old.auth.kind, new.auth.kind].contains(&AuthKind::Cluster) {
-        keep_old("auth.kind", &old.auth.kind, &mut new.auth.kind, &mut stays);
+    for setting in schema::all() {
+        let needs_restart = setting.restart.is_some_and(|holds| holds(old) || holds(new));
+        if needs_restart && new.restore(&setting.key, old) {
+            stays.push(setting.key.as_str());
+        }
     }
+    stays.sort_by_key(|key| order::rank(order::RESTART, key));
     stays
-}
-
-/// Compared by what they look like: that is all that matters, and most are not made to be compared.
-fn keep_old<T: Clone + Debug>(name: &'static str, old: &T, new: &mut T, stays: &mut Vec<&'static str>) {
-    if format!("{old:?}") != format!("{new:?}") {
-        stays.push(name);
-        new.clone_from(old);
-    }
 }

@@ -2,63 +2,20 @@
 //!
 //! It lasts until the next RELOAD or start, and stands in no file.
 
-use std::time::Duration;
-
 use super::command::Refused;
 use crate::config::Config;
 use crate::config::pgbouncer::settings::idle;
-use crate::config::pool::PoolMode;
-use crate::config::server_tls::SslMode;
+use crate::config::schema::value::Value;
+use crate::config::schema::{self, Setting, Zero};
 
-/// How long what has an end lasts for whoever says 0, which with PgBouncer is without one.
-const LONGEST: Duration = Duration::from_secs(86_400);
-
-type Change = fn(&mut Config, &str) -> Option<()>;
-
-/// What can be set.
-const KEYS: [(&str, Change); 26] = [
-    ("pool_mode", |c, v| mode(v).map(|m| c.pool.mode = m)),
-    ("default_pool_size", |c, v| number(v).filter(|n| *n > 0).map(|n| c.pool.size = n)),
-    ("min_pool_size", |c, v| number(v).map(|n| c.pool.min_size = n)),
-    ("reserve_pool_size", |c, v| number(v).map(|n| c.pool.reserve_size = n)),
-    ("reserve_pool_timeout", |c, v| time(v).map(|t| c.pool.reserve_timeout = t)),
-    ("max_client_conn", |c, v| number(v).map(|n| c.clients_max = n)),
-    ("max_db_connections", |c, v| number(v).map(|n| c.limits.database_connections = n)),
-    ("max_db_client_connections", |c, v| number(v).map(|n| c.limits.database_clients = n)),
-    ("max_user_connections", |c, v| number(v).map(|n| c.limits.user_connections = n)),
-    ("max_user_client_connections", |c, v| number(v).map(|n| c.limits.user_clients = n)),
-    ("max_prepared_statements", |c, v| match number(v)? {
-        // Statements follow their clients anyway.
-        0 => Some(()),
-        n => {
-            c.pool.prepared_max = n;
-            Some(())
-        }
-    }),
-    ("server_idle_timeout", |c, v| time(v).map(|t| c.pool.idle_timeout = t)),
-    ("server_lifetime", |c, v| time(v).map(|t| c.pool.lifetime = t)),
-    ("query_wait_timeout", |c, v| time(v).map(|t| c.hold.timeout = t.unwrap_or(LONGEST))),
-    ("query_wait_notify", |c, v| time(v).map(|t| c.hold.notify = t)),
-    ("query_timeout", |c, v| time(v).map(|t| c.timeouts.query = t)),
-    ("idle_transaction_timeout", |c, v| time(v).map(|t| c.timeouts.idle_transaction = t)),
-    ("transaction_timeout", |c, v| time(v).map(|t| c.timeouts.transaction = t)),
-    ("client_idle_timeout", |c, v| time(v).map(|t| c.timeouts.client_idle = t)),
-    ("client_login_timeout", |c, v| time(v).map(|t| c.timeouts.client_login = t.unwrap_or(LONGEST))),
-    ("server_connect_timeout", |c, v| time(v).map(|t| c.timeouts.server_connect = t.unwrap_or(LONGEST))),
-    ("cancel_wait_timeout", |c, v| time(v).map(|t| c.timeouts.cancel = t.unwrap_or(LONGEST))),
-    ("server_tls_sslmode", |c, v| SslMode::from_name(v).map(|m| c.server_tls.mode = m)),
-    ("server_tls_ca_file", |c, v| {
-        c.server_tls.ca = (!v.is_empty()).then(|| v.into());
-        Some(())
-    }),
-    ("admin_users", |c, v| names(v).map(|n| c.admin.users = n)),
-    ("stats_users", |c, v| names(v).map(|n| c.admin.stats_users = n)),
-];
+fn settable(name: &str) -> Option<&'static Setting> {
+    schema::all().iter().find(|setting| setting.is_settable && setting.console_name() == name)
+}
 
 /// Whether a setting can be changed while the proxy runs.
 #[must_use]
 pub fn is_changeable(key: &str) -> bool {
-    KEYS.iter().any(|(name, _)| *name == key)
+    settable(key).is_some()
 }
 
 /// The configuration with one setting changed; the same, if it means nothing here.
@@ -67,9 +24,13 @@ pub fn is_changeable(key: &str) -> bool {
 /// 22023 for a value that is none, 0A000 for what can't be set.
 pub fn changed(config: &Config, key: &str, value: &str) -> Result<Config, Refused> {
     let mut config = config.clone();
-    match KEYS.iter().find(|(name, _)| *name == key) {
-        Some((_, change)) => change(&mut config, value)
-            .ok_or_else(|| Refused::new("22023", format!("'{value}' can't be the value of {key}")))?,
+    let invalid = || Refused::new("22023", format!("'{value}' can't be the value of {key}"));
+    match settable(key) {
+        Some(setting) => match (setting.zero, usize::parse(value)) {
+            (Zero::Unlimited, Some(0)) => return Err(invalid()),
+            (Zero::Ignored(_), Some(0)) => {}
+            _ => config.set(&setting.key, value).ok_or_else(invalid)?,
+        },
         None if idle(key).is_some() => {}
         None => {
             let message =
@@ -96,32 +57,12 @@ pub fn assignment(text: &str) -> Option<(String, String)> {
     whole.then(|| (name.to_ascii_lowercase(), value.to_string()))
 }
 
-fn mode(value: &str) -> Option<PoolMode> {
-    match value.to_ascii_lowercase().as_str() {
-        "session" => Some(PoolMode::Session),
-        "transaction" => Some(PoolMode::Transaction),
-        "statement" => Some(PoolMode::Statement),
-        _ => None,
-    }
-}
-
-fn number(value: &str) -> Option<usize> {
-    value.parse::<u32>().ok().and_then(|n| n.try_into().ok())
-}
-
-#[expect(clippy::option_option, reason = "none is a value")]
-fn time(value: &str) -> Option<Option<Duration>> {
-    let duration = Duration::try_from_secs_f64(value.parse().ok()?).ok()?;
-    Some((!duration.is_zero()).then_some(duration))
-}
-
-fn names(value: &str) -> Option<Vec<String>> {
-    Some(value.split(',').map(str::trim).filter(|n| !n.is_empty()).map(str::to_string).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::pool::PoolMode;
+    use crate::config::schema::value::LONGEST;
+    use std::time::Duration;
 
     #[test]
     fn assignments_are_read() {

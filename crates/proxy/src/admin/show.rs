@@ -11,8 +11,10 @@ use crate::client::Client;
 use crate::client::context::ClientEntry;
 use crate::config::CONSOLE_NAMES;
 use crate::config::database::ANY;
+use crate::config::schema::value::Value as _;
 use crate::config::target::Target;
 use crate::net::buffered::{BUFFER_BYTES, buffers_spare};
+use crate::net::stream;
 use crate::pool::pooled::PooledServer;
 use crate::pool::{Pool, PoolKey};
 use crate::reactor::{Reactor, Threads};
@@ -203,7 +205,7 @@ fn pool(reactor: &Reactor, database: &str, user: &str, tally: &Tally) -> Row {
         tally.logins.into(),
         (tally.longest_wait_ms / 1_000).into(),
         (tally.longest_wait_ms % 1_000 * 1_000).into(),
-        config::mode_word(reactor.config.mode(database, user)).into(),
+        reactor.config.mode(database, user).show("").into(),
         Value::Null,
         tally.reads.into(),
         tally.size.into(),
@@ -232,7 +234,7 @@ fn databases(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: usize) -> Vec<R
 /// The console's own row. Its pool size and mode are the constants that PgBouncer shows.
 fn console_database(reactor: &Reactor, consoles: usize) -> Row {
     let config = &reactor.config;
-    let port = config.listen.first().map(|address| sockets::split(address).1);
+    let port = config.listen.first().map(|address| stream::split_address(address).1);
     vec![
         CONSOLE.into(),
         Value::Null,
@@ -268,7 +270,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
     let primary = reactor.pooler.routing.borrow().primary_for(wants).cloned();
     let primary = primary.filter(|_| reactor.config.has_database(name));
     let (host, port) = primary.as_deref().map_or((None, None), |address| {
-        let (host, port) = sockets::split(address);
+        let (host, port) = stream::split_address(address);
         (Some(host), Some(port))
     });
     vec![
@@ -281,7 +283,7 @@ fn database(reactor: &Rc<Reactor>, name: &str, tally: &Tally) -> Row {
         reactor.config.age(name).least.into(),
         reactor.config.reserve_of_database(name).into(),
         reactor.config.age(name).lifetime.map_or(0, |l| l.as_secs()).into(),
-        entry.0.and_then(|d| d.mode).map(config::mode_word).into(),
+        entry.0.and_then(|d| d.mode).map(|mode| mode.show("")).into(),
         Value::Null,
         reactor.config.connections_of_database(name).into(),
         tally.servers().into(),
@@ -311,7 +313,7 @@ fn users(reactor: &Rc<Reactor>, tallies: &Tallies, consoles: &[String]) -> Vec<R
             name.into(),
             limits.and_then(|u| u.pool_size).map_or(String::new(), |n| n.to_string()).into(),
             limits.and_then(|u| u.reserve_pool_size).map_or(String::new(), |n| n.to_string()).into(),
-            limits.and_then(|u| u.mode).map_or(Value::Null, |m| config::mode_word(m).into()),
+            limits.and_then(|u| u.mode).map_or(Value::Null, |m| m.show("").into()),
             most.0.into(),
             tally.servers().into(),
             most.1.into(),

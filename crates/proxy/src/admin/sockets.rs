@@ -10,6 +10,7 @@ use crate::base::stats::micros;
 use crate::client::context::ClientEntry;
 use crate::client::info::ClientInfo;
 use crate::client::replication::word;
+use crate::net::stream;
 use crate::pool::pooled::ServerInfo;
 use crate::reactor::{Console, Reactor};
 
@@ -99,7 +100,7 @@ pub fn servers(reactor: &Rc<Reactor>) -> Vec<Row> {
 }
 
 fn server(reactor: &Reactor, info: &Rc<ServerInfo>) -> Row {
-    let (remote, remote_port) = split(&info.address);
+    let (remote, remote_port) = stream::split_address(&info.address);
     let linked = info.client.get();
     let clients = reactor.frontend.clients.borrow();
     let client = clients.get(&linked);
@@ -147,14 +148,6 @@ fn port(address: Option<SocketAddr>) -> Value {
     u64::from(address.map_or(0, |a| a.port())).into()
 }
 
-/// Host and port of `host:port`.
-#[must_use]
-pub fn split(address: &str) -> (String, u64) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    (host.to_string(), port.parse().unwrap_or(0))
-}
-
 fn at(moment: Instant) -> SystemTime {
     SystemTime::now().checked_sub(moment.elapsed()).unwrap_or(UNIX_EPOCH)
 }
@@ -196,11 +189,5 @@ mod tests {
         ] {
             assert_eq!(moment(UNIX_EPOCH + Duration::from_secs(seconds)), text);
         }
-    }
-
-    #[test]
-    fn addresses_are_split() {
-        assert_eq!(split("db:5432"), ("db".to_string(), 5432));
-        assert_eq!(split("[::1]:6432"), ("::1".to_string(), 6432));
     }
 }

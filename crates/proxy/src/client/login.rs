@@ -17,7 +17,7 @@ use super::{Client, startup_params};
 use crate::auth::{self, AuthRequest, Authenticator, Denied};
 use crate::base::control::Control;
 use crate::base::stats::count;
-use crate::config::client_tls::ClientTls;
+use crate::config::settings::ClientTls;
 use crate::config::target::Target;
 use crate::net::buffered::BufferedSocket;
 use crate::net::cancel_key::{self, Owner};

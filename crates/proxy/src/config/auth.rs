@@ -1,19 +1,18 @@
 //! The section [auth]: where secrets are, and how clients prove themselves.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use serde::Deserialize;
 
 use super::Config;
 use super::hba::{Hba, Method};
+use super::settings::Auth;
 
 /// Where the secrets are that clients are asked for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AuthKind {
     /// With the cluster's servers.
-    #[default]
     Cluster,
     /// In a file.
     File,
@@ -21,42 +20,6 @@ pub enum AuthKind {
     Query,
     /// Nowhere: clients are not asked for a password.
     Trust,
-}
-
-/// Who may come in.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Auth {
-    /// Where secrets are.
-    #[serde(default)]
-    pub kind: AuthKind,
-    /// Users with passwords, verifiers or MD5 hashes, as PgBouncer's userlist.txt.
-    #[serde(default)]
-    pub file: Option<PathBuf>,
-    /// How clients prove themselves, where no rules are; by SCRAM unless `kind` is trust.
-    #[serde(default)]
-    pub method: Option<Method>,
-    /// Whether `trust`, `cert` and `peer` admit only users that `file`, a `[[user]]` or a lookup knows.
-    #[serde(default)]
-    pub known_users_only: bool,
-    /// Do not apply the cluster's `pg_hba.conf` rules to the clients of this proxy.
-    #[serde(default)]
-    pub ignore_cluster_hba: bool,
-    /// Rules like pg_hba.conf.
-    #[serde(default)]
-    pub hba_file: Option<PathBuf>,
-    /// Maps like pg_ident.conf.
-    #[serde(default)]
-    pub ident_file: Option<PathBuf>,
-    /// As whom users are looked up, with `kind` query.
-    #[serde(default)]
-    pub query_user: Option<String>,
-    /// In which database, in the words of clients; without it in that which a client asks for.
-    #[serde(default)]
-    pub query_database: Option<String>,
-    /// By which query: it gives name and secret of user $1, in one row or none.
-    #[serde(default)]
-    pub query: Option<String>,
 }
 
 impl Auth {

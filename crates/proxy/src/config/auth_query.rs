@@ -1,7 +1,7 @@
 //! The settings for looking users up with a query (PgBouncer's `auth_query`).
 
 use super::auth::AuthKind;
-use super::database::Database;
+use super::settings::Database;
 use super::{Config, is_console};
 
 /// The query, unless the configuration has another.

@@ -6,117 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
-
-use super::forced_user::Password;
 use super::pool::{PoolMode, ReadConsistency};
-use super::timeouts::{Own, Timeouts};
+use super::settings::{Database, TimeoutOverrides, UserLimits};
+use super::timeouts::Timeouts;
 use super::{Config, is_console};
 
 /// The name that stands for every database, or user, that has no entry.
 pub const ANY: &str = "*";
-
-/// The section `[limits]`: what counts where a `[[database]]` or a `[[user]]` says nothing; 0: no limit.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Limits {
-    /// Connections to servers for one database, of all its users together.
-    pub database_connections: usize,
-    /// Clients of one database.
-    pub database_clients: usize,
-    /// Connections to servers for one user, for all databases together.
-    pub user_connections: usize,
-    /// Clients of one user.
-    pub user_clients: usize,
-}
-
-/// One database as clients name it.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Database {
-    /// Its name for clients; `*` for all that are not named.
-    pub name: String,
-    /// Its name at the servers; without it the same.
-    #[serde(default)]
-    pub dbname: Option<String>,
-    /// Its own server, `host:port` or `/directory:port`, instead of the `[[server]]` entries.
-    #[serde(default)]
-    pub server: Option<String>,
-    /// Who its clients are at the servers; without it each is itself.
-    #[serde(default)]
-    pub user: Option<String>,
-    /// That user's password, where `auth.file` does not have it.
-    #[serde(default)]
-    pub password: Option<Password>,
-    /// Run on each new connection to a server, before its first client comes.
-    #[serde(default)]
-    pub connect_query: Option<String>,
-    /// Instead of `pool.size`.
-    #[serde(default)]
-    pub pool_size: Option<usize>,
-    /// Instead of `pool.reserve_size`.
-    #[serde(default)]
-    pub reserve_pool_size: Option<usize>,
-    /// Instead of `pool.min_size`.
-    #[serde(default)]
-    pub min_pool_size: Option<usize>,
-    /// Instead of `pool.lifetime_s`; 0: connections are never closed for their age.
-    #[serde(default, rename = "lifetime_s", deserialize_with = "super::timeouts::own")]
-    pub lifetime: Option<Option<std::time::Duration>>,
-    /// Instead of `pool.mode`.
-    #[serde(default)]
-    pub mode: Option<PoolMode>,
-    /// Instead of `pool.lag_ms_max`.
-    #[serde(default)]
-    pub lag_ms_max: Option<u64>,
-    /// Instead of `pool.read_consistency`.
-    #[serde(default)]
-    pub read_consistency: Option<ReadConsistency>,
-    /// Connections to servers at most, of all its users together; 0: no limit. Warm ones are not counted.
-    #[serde(default)]
-    pub max_connections: Option<usize>,
-    /// Clients at most; 0: no limit.
-    #[serde(default)]
-    pub max_clients: Option<usize>,
-    /// Timeouts of its clients.
-    #[serde(default)]
-    pub timeouts: Own,
-    /// Instead of `auth.query_user`.
-    #[serde(default)]
-    pub query_user: Option<String>,
-    /// Instead of `auth.query_database`.
-    #[serde(default)]
-    pub query_database: Option<String>,
-    /// Instead of `auth.query`.
-    #[serde(default)]
-    pub query: Option<String>,
-}
-
-/// One user.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UserLimits {
-    /// Its name; `*` for each that is not named.
-    pub name: String,
-    /// Connections to servers at most, for all databases together; 0: no limit.
-    #[serde(default)]
-    pub max_connections: Option<usize>,
-    /// Clients at most; 0: no limit.
-    #[serde(default)]
-    pub max_clients: Option<usize>,
-    /// Connections of each of its pools, before those of its databases.
-    #[serde(default)]
-    pub pool_size: Option<usize>,
-    /// The reserve of each of its pools, before those of its databases.
-    #[serde(default)]
-    pub reserve_pool_size: Option<usize>,
-    /// How long its clients keep their servers, before what their databases say.
-    #[serde(default)]
-    pub mode: Option<PoolMode>,
-    /// Timeouts of its clients, before those of their databases.
-    #[serde(default)]
-    pub timeouts: Own,
-}
 
 /// The entry of one database, or none.
 #[derive(Clone, Copy, Debug)]
@@ -190,7 +86,7 @@ impl Config {
     /// What clients of a user of a database may take.
     #[must_use]
     pub fn timeouts(&self, database: &str, user: &str) -> Timeouts {
-        let own = |o: Option<Own>| o.unwrap_or_default();
+        let own = |o: Option<TimeoutOverrides>| o.unwrap_or_default();
         let database = own(self.database(database).0.map(|d| d.timeouts));
         Timeouts::of(&self.timeouts, database, own(self.user(user).map(|u| u.timeouts)))
     }

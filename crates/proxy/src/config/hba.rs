@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use serde::Deserialize;
 
 use self::ident::Maps;
+use super::settings::{IdentEntry, RuleEntry};
 use crate::net::cidr::Network;
 use crate::net::origin::Origin;
 
@@ -132,40 +133,13 @@ pub struct Hba {
     pub maps: Maps,
 }
 
-/// One rule of our own configuration. Its words are those of pg_hba.conf, quotes and commas as well.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "struct Line")]
-pub struct RuleEntry {
-    /// `local`, `host`, `hostssl` or `hostnossl`.
-    #[serde(rename = "type")]
-    pub kind: String,
-    /// Databases: `all`, `sameuser`, names with commas.
-    #[serde(default = "all")]
-    pub database: String,
-    /// Users: `all`, names with commas.
-    #[serde(default = "all")]
-    pub user: String,
-    /// `all`, `samehost`, or a network; not with `local`.
-    #[serde(default)]
-    pub address: Option<String>,
-    /// How they prove themselves.
-    pub method: Method,
-    /// A map of `[[ident]]`.
-    #[serde(default)]
-    pub map: Option<String>,
-}
-
-fn all() -> String {
-    "all".to_string()
-}
-
 /// Where rules stand.
 #[derive(Clone, Copy, Debug)]
 pub struct Sources<'a> {
     /// Rules of our own configuration.
     pub lines: &'a [RuleEntry],
     /// Maps of our own configuration.
-    pub idents: &'a [ident::Entry],
+    pub idents: &'a [IdentEntry],
     /// A file like pg_hba.conf, instead.
     pub file: Option<&'a PathBuf>,
     /// A file like pg_ident.conf, instead.

@@ -1,19 +1,8 @@
 //! The `[[peer]]` entries: other proxies to which cancel requests are forwarded.
 
-use serde::Deserialize;
-
+use super::settings::Peer;
 use crate::net::cancel_key::PEER_MAX;
 use crate::net::stream;
-
-/// Another proxy of the set.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Peer {
-    /// Its `peer_id`.
-    pub id: u8,
-    /// Where it listens: `host:port`, or `/folder:port` for a unix socket.
-    pub address: String,
-}
 
 /// What can't be of a set.
 ///

@@ -50,14 +50,7 @@ pub struct Draft {
 impl Draft {
     /// Sets a key of a section; the empty section is the top.
     pub fn set(&mut self, section: &str, key: &str, value: impl Into<Value>) {
-        if section.is_empty() {
-            self.table.insert(key.to_string(), value.into());
-            return;
-        }
-        let place = self.table.entry(section).or_insert_with(|| Value::Table(Table::new()));
-        if let Value::Table(table) = place {
-            table.insert(key.to_string(), value.into());
-        }
+        value::insert(&mut self.table, format!("{section}.{key}").trim_start_matches('.'), value.into());
     }
 
     /// Adds an entry to a list of tables.

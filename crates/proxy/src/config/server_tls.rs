@@ -1,31 +1,9 @@
 //! The section `[server_tls]`: TLS to servers outside a cluster.
 
-use std::path::PathBuf;
-
 use serde::Deserialize;
 
 use super::Config;
-use crate::net::tls_policy::TlsPolicy;
-
-/// TLS to servers outside a cluster. Unix sockets never use it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ServerTls {
-    /// Whether TLS is used, and how much of the server's certificate is verified.
-    pub mode: SslMode,
-    /// The trusted root certificates, PEM. Only `verify-ca` and `verify-full` read it.
-    #[serde(default)]
-    pub ca: Option<PathBuf>,
-    /// The client certificate that the proxy presents, followed by any intermediate certificates, PEM.
-    #[serde(default)]
-    pub cert: Option<PathBuf>,
-    /// Its private key, PEM.
-    #[serde(default)]
-    pub key: Option<PathBuf>,
-    /// The versions and algorithms that may be negotiated.
-    #[serde(default)]
-    pub policy: TlsPolicy,
-}
+use super::settings::ServerTls;
 
 /// The values of libpq's `sslmode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]

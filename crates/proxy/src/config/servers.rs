@@ -1,14 +1,13 @@
 //! Where the servers are: a cluster, RDS, `[[server]]` entries or one server per database.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use rds::tls::trusting;
-use serde::Deserialize;
 use tokio_rustls::TlsConnector;
 
 use super::Config;
 use super::auth::AuthKind;
+use super::settings::Rds;
 use crate::net::stream;
 
 impl Config {
@@ -45,17 +44,6 @@ impl Config {
             database.server = only.cloned();
         }
     }
-}
-
-/// The section `[rds]`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Rds {
-    /// RDS's root certificates, PEM. Servers are reached by TLS only, and their names are checked.
-    pub ca: PathBuf,
-    /// Users for whom the proxy logs in with a token of its own AWS identity.
-    #[serde(default)]
-    pub iam_users: Vec<String>,
 }
 
 impl Rds {

@@ -2,38 +2,13 @@
 
 use std::path::PathBuf;
 
-use serde::Deserialize;
-
 use super::Config;
+use super::settings::UnixSocket;
 use super::target::Target;
 use crate::net::stream::SOCKET_PATH_BYTES_MAX;
 
 /// The port in the socket's name if nothing else says one.
 const PORT_DEFAULT: u16 = 6432;
-
-/// Unix sockets for clients.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct UnixSocket {
-    /// The folder.
-    pub dir: PathBuf,
-    /// Who may connect, as the file system understands it, in octal: `0777` for everybody.
-    #[serde(default = "mode")]
-    pub mode: String,
-    /// The sockets' group; without it the proxy's own.
-    #[serde(default)]
-    pub group: Option<String>,
-    /// The port in the name of the socket for those who write; without it that of the first `listen`.
-    #[serde(default)]
-    pub port: Option<u16>,
-    /// The same for those who read; without it that of the first `listen_read`, and none if there is none.
-    #[serde(default)]
-    pub read_port: Option<u16>,
-}
-
-fn mode() -> String {
-    "0777".to_string()
-}
 
 impl UnixSocket {
     /// The permission bits; `None` if `mode` is invalid.

@@ -28,8 +28,8 @@ use tokio::net::UnixListener;
 use super::{Acceptor, BACKLOG, deal};
 use crate::base::RunError;
 use crate::config::Config;
+use crate::config::settings::UnixSocket;
 use crate::config::target::Target;
-use crate::config::unix_socket::UnixSocket;
 use crate::net::stream::Stream;
 
 /// Times that the lock file may be exchanged under our hands before we give up.

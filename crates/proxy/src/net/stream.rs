@@ -283,9 +283,23 @@ fn poll_tls(
     Poll::Ready(Ok(buf.filled().len()))
 }
 
+/// Host and port of `host:port`.
+#[must_use]
+pub fn split_address(address: &str) -> (String, u64) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    (host.to_string(), port.parse().unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_are_split_address() {
+        assert_eq!(split_address("db:5432"), ("db".to_string(), 5432));
+        assert_eq!(split_address("[::1]:6432"), ("::1".to_string(), 6432));
+    }
 
     #[test]
     fn folders_are_addresses_too() {

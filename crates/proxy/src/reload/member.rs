@@ -20,26 +20,9 @@ use super::reload;
 use crate::auth::secrets::SharedSecrets;
 use crate::client::tls::TlsTerminator;
 use crate::config::Config;
+use crate::config::settings::CLUSTER_WIDE;
 use crate::reactor::Reactor;
 
-/// The parts of a configuration that can be set cluster-wide. The others describe one host.
-const SHARED: [&str; 15] = [
-    "pool",
-    "limits",
-    "hold",
-    "timeouts",
-    "auth",
-    "hba",
-    "ident",
-    "database",
-    "user",
-    "admin",
-    "tls",
-    "clients_max",
-    "threads",
-    "read_suffix",
-    "write_suffix",
-];
 /// Interval between two reads of the settings file.
 const POLL: Duration = Duration::from_millis(500);
 /// Stands in for a host when settings are checked without one. Nothing here is opened.
@@ -205,10 +188,10 @@ fn host_part(host: &HostConfig, path: &Path) -> Result<Table, FileError> {
 
 fn merge(mut all: Table, lines: &Lines) -> Result<Table, String> {
     for (key, value) in settings::to_config(lines)? {
-        if !SHARED.contains(&key.as_str()) {
+        if !CLUSTER_WIDE.contains(&key.as_str()) {
             return Err(format!(
                 "proxy.{key} is not a cluster-wide proxy setting; use one of: {}",
-                SHARED.join(", ")
+                CLUSTER_WIDE.join(", ")
             ));
         }
         match (all.get_mut(&key), value) {

@@ -8,7 +8,7 @@ use super::Refusal;
 use super::credential::ServerCredential;
 use super::dialer::Dialer;
 use crate::config::Config;
-use crate::config::servers::Rds;
+use crate::config::settings::Rds;
 
 /// One for all threads, so that they share the credentials.
 static AWS: OnceCell<Aws> = OnceCell::const_new();

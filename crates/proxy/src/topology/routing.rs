@@ -16,8 +16,9 @@ use api::routes::{Opening, Role, RouteMember};
 use route::merge::Merged;
 
 use super::staleness::Staleness;
+use crate::config::Config;
+use crate::config::settings::FixedServer;
 use crate::config::target::Target;
-use crate::config::{Config, FixedServer};
 
 /// What a pool wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,30 +3,17 @@
 //! A certificate or a process has a name of its own. Without a map it must be
 //! the user's; with one, the pair must stand there.
 
-use serde::Deserialize;
-
 use super::read::{Word, fields};
-
-/// One entry.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Entry {
-    /// The map's name.
-    pub map: String,
-    /// The name outside.
-    pub system: String,
-    /// The user; `all` for every one.
-    pub user: String,
-}
+use crate::config::settings::IdentEntry;
 
 /// All maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Maps(Vec<Entry>);
+pub struct Maps(Vec<IdentEntry>);
 
 impl Maps {
     /// Of these entries.
     #[must_use]
-    pub fn of(entries: &[Entry]) -> Maps {
+    pub fn of(entries: &[IdentEntry]) -> Maps {
         Maps(entries.to_vec())
     }
 
@@ -65,7 +52,7 @@ impl Maps {
     }
 }
 
-fn entry(all: &[Vec<Word>]) -> Result<Entry, String> {
+fn entry(all: &[Vec<Word>]) -> Result<IdentEntry, String> {
     let [map, system, user] = all else {
         return Err("it must have three words: a map, a name outside, a user".to_string());
     };
@@ -76,7 +63,7 @@ fn entry(all: &[Vec<Word>]) -> Result<Entry, String> {
         [word] => Ok(word.text.clone()),
         _ => Err("a list is not understood here".to_string()),
     };
-    Ok(Entry { map: one(map)?, system: one(system)?, user: one(user)? })
+    Ok(IdentEntry { map: one(map)?, system: one(system)?, user: one(user)? })
 }
 
 #[cfg(test)]

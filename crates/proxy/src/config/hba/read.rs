@@ -8,7 +8,8 @@
 
 use api::hba::Commas;
 
-use super::{Addresses, Kind, Method, Name, Rule, RuleEntry};
+use super::{Addresses, Kind, Method, Name, Rule};
+use crate::config::settings::RuleEntry;
 use crate::net::cidr::Network;
 
 pub use api::hba::Word;

@@ -1,15 +1,22 @@
 //! The sections [databases] and [users].
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use api::host_config::host_port;
 use toml::{Table, Value};
 
 use super::ini::{Entry, File, connection, shown};
-use super::value::{leading_integer, mode, size, time};
+use super::value::{convert, insert, leading_integer, size};
 use super::{Draft, auth, invalid, listen};
 use crate::config::is_console;
+use crate::config::schema::value::Kind;
+use crate::config::schema::{self, Setting};
+use crate::config::settings::{Database, UserLimits};
 use crate::net::stream;
+
+static DATABASE: LazyLock<Vec<Setting>> = LazyLock::new(schema::of::<Database>);
+static USER: LazyLock<Vec<Setting>> = LazyLock::new(schema::of::<UserLimits>);
 
 /// Keys that mean nothing here, and why.
 const IDLE: [(&str, &str); 3] = [
@@ -17,10 +24,6 @@ const IDLE: [(&str, &str); 3] = [
     ("load_balance_hosts", "there is one host"),
     ("query_wait_timeout", "the setting in [pgbouncer] applies to all clients"),
 ];
-
-/// Timeouts that a user may have of its own; ours are named alike, with `_s` for `_timeout`.
-const TIMEOUTS: [&str; 4] =
-    ["query_timeout", "idle_transaction_timeout", "transaction_timeout", "client_idle_timeout"];
 
 /// Translates both sections.
 pub fn translate(file: &File, draft: &mut Draft) {
@@ -67,7 +70,6 @@ fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table
     let mut statements = Vec::new();
     let pairs = connection(&entry.value)?;
     for (nth, (key, value)) in pairs.iter().enumerate() {
-        let mut set = |ours: &str, value: Value| drop(table.insert(ours.to_string(), value));
         match key.as_str() {
             "dbname" if name == "*" => {
                 return Err("dbname= is not supported for *: list the databases".into());
@@ -75,7 +77,6 @@ fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table
             "password" if !pairs.iter().any(|(key, _)| key == "user") => {
                 draft.warn(format!("{}: password: it is used only together with user=", entry.place));
             }
-            "user" | "password" | "dbname" => set(key, value.as_str().into()),
             "connect_query" => statements.push(value.clone()),
             // PgBouncer sends these at login, before its connect_query.
             "client_encoding" | "datestyle" | "timezone" => {
@@ -85,19 +86,10 @@ fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table
             }
             "host" => host = Some(value.clone()),
             "port" => port = value,
-            "pool_size" | "min_pool_size" | "reserve_pool_size" => limit(&mut table, key, key, value)?,
-            // Its name before PgBouncer 1.24.
-            "reserve_pool" => limit(&mut table, "reserve_pool_size", key, value)?,
-            "max_db_connections" => limit(&mut table, "max_connections", key, value)?,
-            "max_db_client_connections" => limit(&mut table, "max_clients", key, value)?,
-            "server_lifetime" => set("lifetime_s", time(key, value)?.into()),
-            "pool_mode" => set("mode", mode(value)?.into()),
             "auth_user" | "auth_dbname" | "auth_query" if !auth::looks_up(draft) => {
                 draft.warn(format!("{}: {key}: users are not looked up", entry.place));
             }
-            "auth_user" => set("query_user", value.as_str().into()),
-            "auth_dbname" => set("query_database", value.as_str().into()),
-            "auth_query" => set("query", value.as_str().into()),
+            _ if import(&DATABASE, &mut table, key, value)? => {}
             _ => left_out(entry, &pairs[..nth], key, draft)?,
         }
     }
@@ -109,13 +101,21 @@ fn database(entry: &Entry, socket_dir: &str, draft: &mut Draft) -> Result<(Table
     Ok((table, address(&host, port)?))
 }
 
-/// Sets a size or a limit. A negative one means that the setting in `[pgbouncer]` applies.
-fn limit(table: &mut Table, ours: &str, key: &str, value: &str) -> Result<(), String> {
-    let number = leading_integer(key, value)?;
-    if number >= 0 {
-        table.insert(ours.to_string(), size(key, number).into());
-    }
-    Ok(())
+/// Imports a connection parameter, and returns whether it is one of `settings`.
+fn import(settings: &[Setting], table: &mut Table, key: &str, text: &str) -> Result<bool, String> {
+    let Some(setting) = settings.iter().find(|setting| setting.pgbouncer.contains(&key)) else {
+        return Ok(false);
+    };
+    let value = match setting.kind {
+        Kind::Integer => match leading_integer(key, text)? {
+            // The setting in [pgbouncer] applies.
+            ..0 => return Ok(true),
+            number => size(setting.zero, number).into(),
+        },
+        _ => convert(&setting.kind, key, text)?,
+    };
+    insert(table, &setting.key, value);
+    Ok(true)
 }
 
 fn left_out(entry: &Entry, before: &[(String, String)], key: &str, draft: &mut Draft) -> Result<(), String> {
@@ -149,24 +149,13 @@ pub(super) fn address(host: &str, port: &str) -> Result<String, String> {
 
 fn user(entry: &Entry, draft: &mut Draft) -> Result<Table, String> {
     let mut own = Table::from_iter([("name".to_string(), Value::from(entry.key.as_str()))]);
-    let mut timeouts = Table::new();
     // A password is a common mistake here, so no word of a malformed line is quoted.
     let pairs =
         connection(&entry.value).map_err(|_| "expected key=value settings; passwords belong in auth_file")?;
     for (nth, (key, value)) in pairs.iter().enumerate() {
-        match key.as_str() {
-            "max_user_connections" => limit(&mut own, "max_connections", key, value)?,
-            "max_user_client_connections" => limit(&mut own, "max_clients", key, value)?,
-            "pool_size" | "reserve_pool_size" => limit(&mut own, key, key, value)?,
-            "pool_mode" => drop(own.insert("mode".to_string(), mode(value)?.into())),
-            timeout if TIMEOUTS.contains(&timeout) => {
-                timeouts.insert(timeout.replace("_timeout", "_s"), time(key, value)?.into());
-            }
-            _ => left_out(entry, &pairs[..nth], key, draft)?,
+        if !import(&USER, &mut own, key, value)? {
+            left_out(entry, &pairs[..nth], key, draft)?;
         }
-    }
-    if !timeouts.is_empty() {
-        own.insert("timeouts".to_string(), timeouts.into());
     }
     Ok(own)
 }

@@ -4,76 +4,9 @@ use std::collections::BTreeMap;
 
 use super::ini::{File, shown};
 use super::{Draft, auth, invalid, listen, tls, value};
+use crate::config::schema::value::{Kind, LONGEST};
+use crate::config::schema::{self, Setting, Zero, order};
 use crate::config::server_tls::SslMode;
-
-/// Numbers and times: PgBouncer's key, our section and key, PgBouncer's default where ours is another.
-const NUMBERS: [(&str, &str, &str, Option<i64>); 8] = [
-    ("default_pool_size", "pool", "size", None),
-    ("min_pool_size", "pool", "min_size", None),
-    ("reserve_pool_size", "pool", "reserve_size", None),
-    ("max_client_conn", "", "clients_max", Some(100)),
-    ("max_db_connections", "limits", "database_connections", None),
-    ("max_db_client_connections", "limits", "database_clients", None),
-    ("max_user_connections", "limits", "user_connections", None),
-    ("max_user_client_connections", "limits", "user_clients", None),
-];
-const TIMES: [(&str, &str, &str, Option<f64>); 12] = [
-    ("server_idle_timeout", "pool", "idle_timeout_s", None),
-    ("server_lifetime", "pool", "lifetime_s", None),
-    ("reserve_pool_timeout", "pool", "reserve_timeout_s", None),
-    ("query_wait_timeout", "hold", "timeout_s", Some(120.0)),
-    ("query_wait_notify", "hold", "notify_s", None),
-    ("query_timeout", "timeouts", "query_s", None),
-    ("idle_transaction_timeout", "timeouts", "idle_transaction_s", None),
-    ("transaction_timeout", "timeouts", "transaction_s", None),
-    ("client_idle_timeout", "timeouts", "client_idle_s", None),
-    ("client_login_timeout", "timeouts", "client_login_s", None),
-    ("server_connect_timeout", "timeouts", "server_connect_s", Some(15.0)),
-    ("cancel_wait_timeout", "timeouts", "cancel_s", Some(10.0)),
-];
-
-/// Times that have an end here, where 0 means none with PgBouncer.
-const BOUNDED: [&str; 4] =
-    ["query_wait_timeout", "client_login_timeout", "server_connect_timeout", "cancel_wait_timeout"];
-/// What such a time is then, in seconds: a day.
-const LONGEST_S: f64 = 86_400.0;
-
-/// Keys that are read by name below.
-const READ: [&str; 33] = [
-    "listen_addr",
-    "listen_port",
-    "auth_type",
-    "auth_file",
-    "auth_user",
-    "auth_query",
-    "auth_dbname",
-    "auth_hba_file",
-    "auth_ident_file",
-    "unix_socket_dir",
-    "unix_socket_mode",
-    "unix_socket_group",
-    "peer_id",
-    "so_reuseport",
-    "client_tls_ca_file",
-    "pool_mode",
-    "max_prepared_statements",
-    "client_tls_sslmode",
-    "client_tls_cert_file",
-    "client_tls_key_file",
-    "server_tls_sslmode",
-    "server_tls_ca_file",
-    "server_tls_cert_file",
-    "server_tls_key_file",
-    "admin_users",
-    "stats_users",
-    "client_tls_protocols",
-    "client_tls_ciphers",
-    "client_tls13_ciphers",
-    "client_tls_ecdhcurve",
-    "server_tls_protocols",
-    "server_tls_ciphers",
-    "server_tls13_ciphers",
-];
 
 /// Keys whose values PgBouncer compares without regard to case.
 const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];
@@ -146,7 +79,12 @@ pub fn translate(file: &File, draft: &mut Draft) {
             "[pgbouncer] appears again: PgBouncer may reset earlier settings, which are kept here: {keys}"
         ));
     }
-    limits(&get, draft);
+    let mut imported: Vec<_> = schema::all().iter().filter(|setting| !setting.is_translated).collect();
+    let rank = |list, setting: &Setting| order::rank(list, setting.console_name());
+    imported.sort_by_key(|setting| (rank(order::IMPORT_FIRST, setting), rank(order::IMPORT_LAST, setting)));
+    let (first, last) =
+        imported.split_at(imported.partition_point(|s| rank(order::IMPORT_FIRST, s) < usize::MAX));
+    first.iter().for_each(|setting| import(setting, &get, draft));
     draft.set("", "sigterm", "wait-for-clients");
     listen::listen(&get, !values.contains_key("unix_socket_dir"), draft);
     auth::translate(file, &get, draft);
@@ -155,40 +93,50 @@ pub fn translate(file: &File, draft: &mut Draft) {
     {
         draft.set("tls", "policy", policy);
     }
-    if let Some(id) = number("peer_id", &get, draft).filter(|id| *id != 0) {
-        draft.set("", "peer_id", id);
+    match get("peer_id").map(|text| number("peer_id", text)) {
+        None | Some(Ok(0)) => {}
+        Some(Ok(id)) => draft.set("", "peer_id", id),
+        Some(Err(why)) => draft.fail_at("peer_id", why),
     }
     if get("so_reuseport").and_then(value::integer).is_some_and(|n| n != 0) {
         draft.set("", "reuse_port", true);
     }
     server_tls(&get, draft);
-    for (key, ours) in [("admin_users", "users"), ("stats_users", "stats_users")] {
-        draft.set("admin", ours, user_names(get(key).unwrap_or_default()));
-    }
-    match number("max_prepared_statements", &get, draft) {
-        Some(0) => draft.warn("max_prepared_statements = 0: prepared statements follow their clients anyway"),
-        Some(n) => draft.set("pool", "prepared_max", n),
-        None => {}
-    }
-    match value::mode(get("pool_mode").unwrap_or("session")) {
-        Ok(mode) => draft.set("pool", "mode", mode),
-        Err(why) => draft.fail_at("pool_mode", why),
+    last.iter().for_each(|setting| import(setting, &get, draft));
+}
+
+/// Imports a setting that has the same meaning under another name.
+fn import(setting: &Setting, get: &listen::Get<'_>, draft: &mut Draft) {
+    let given = setting.pgbouncer.iter().find_map(|key| Some((*key, get(key)?)));
+    let Some((key, text)) = given.or(setting.pgbouncer.first().copied().zip(setting.pgbouncer_default))
+    else {
+        return;
+    };
+    let value = match setting.kind {
+        Kind::Integer => match (number(key, text), setting.zero) {
+            (Ok(0), Zero::Ignored(why)) => return draft.warn(format!("{key} = 0: {why}")),
+            (number, zero) => number.map(|n| value::size(zero, n).into()),
+        },
+        Kind::Seconds { may_be_zero: false } if value::time(key, text) == Ok(0.0) => {
+            draft.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
+            Ok(LONGEST.as_secs_f64().into())
+        }
+        Kind::List(_) => Ok(user_names(text).into()),
+        _ => value::convert(&setting.kind, key, text),
+    };
+    match value {
+        Ok(value) => value::insert(&mut draft.table, &setting.key, value),
+        Err(why) => draft.fail_at(key, why),
     }
 }
 
-fn limits(get: &listen::Get<'_>, draft: &mut Draft) {
-    for (key, section, ours, default) in NUMBERS {
-        if let Some(n) = number(key, get, draft).or(default) {
-            draft.set(section, ours, n);
-        }
-    }
-    for (key, section, ours, default) in TIMES {
-        let seconds = get(key).and_then(|v| value::time(key, v).map_err(|why| draft.fail_at(key, why)).ok());
-        if let Some(s) = seconds.or(default) {
-            let s = bounded(key, s, draft);
-            draft.set(section, ours, s);
-        }
-    }
+/// The value of an integer setting. PgBouncer treats a negative one like 0.
+fn number(key: &str, text: &str) -> Result<i64, String> {
+    value::integer(text).map(|n| n.max(0)).ok_or_else(|| invalid(key, text, "is not an integer"))
+}
+
+fn is_known(key: &str) -> bool {
+    schema::all().iter().any(|setting| setting.pgbouncer.contains(&key))
 }
 
 /// PgBouncer accepts commas and spaces between names, and also finds a name that contains a space.
@@ -207,17 +155,16 @@ fn user_names(list: &str) -> Vec<&str> {
 #[must_use]
 pub fn idle(key: &str) -> Option<&'static str> {
     let restricts_tls = ["_protocols", "_ciphers", "_ecdhcurve"].iter().any(|end| key.ends_with(end));
-    if READ.contains(&key) {
+    if is_known(key) {
         return restricts_tls.then_some("it is read from the configuration file only");
     }
     let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(.., why)| *why);
     one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| *why))
 }
 
-/// Keys that are not read by name: they mean nothing, or are none.
+/// Reports a key that is not in the table of settings: it has no effect here, or is unknown.
 fn other(key: &str, value: &str, draft: &mut Draft) {
-    let known = NUMBERS.iter().map(|n| n.0).chain(TIMES.iter().map(|t| t.0)).chain(READ);
-    if known.into_iter().any(|k| k == key) {
+    if is_known(key) {
         return;
     }
     let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(_, nothing, why)| (*nothing, *why));
@@ -227,24 +174,6 @@ fn other(key: &str, value: &str, draft: &mut Draft) {
         Some((_, why)) => draft.warn(format!("{}: {why}", shown(key))),
         None => draft.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
     }
-}
-
-/// The value of an integer setting. PgBouncer treats a negative one like 0.
-fn number(key: &str, get: &listen::Get<'_>, draft: &mut Draft) -> Option<i64> {
-    let text = get(key)?;
-    let number = value::integer(text);
-    if number.is_none() {
-        draft.fail_at(key, invalid(key, text, "is not an integer"));
-    }
-    number.map(|n| value::size(key, n.max(0)))
-}
-
-fn bounded(key: &str, seconds: f64, draft: &mut Draft) -> f64 {
-    if seconds > 0.0 || !BOUNDED.contains(&key) {
-        return seconds;
-    }
-    draft.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
-    LONGEST_S
 }
 
 fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
@@ -268,9 +197,4 @@ fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
         }
     }
     draft.set("server_tls", "mode", mode.name());
-    for key in ["ca", "cert", "key"] {
-        if let Some(path) = get(&format!("server_tls_{key}_file")) {
-            draft.set("server_tls", key, path);
-        }
-    }
 }

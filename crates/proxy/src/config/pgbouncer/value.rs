@@ -1,6 +1,10 @@
-//! Numbers, times and pool modes, read as PgBouncer reads them.
+//! Values, read as PgBouncer reads them.
+
+use toml::{Table, Value};
 
 use super::invalid;
+use crate::config::schema::Zero;
+use crate::config::schema::value::Kind;
 
 /// An integer of `[pgbouncer]`, as C reads it: `0x` begins a hexadecimal one and `0` an octal one.
 pub fn integer(text: &str) -> Option<i64> {
@@ -21,9 +25,9 @@ pub fn leading_integer(key: &str, text: &str) -> Result<i64, String> {
 }
 
 /// A size or a limit. A pool size of 0 is unlimited in PgBouncer, so it becomes the most that PostgreSQL allows.
-pub fn size(key: &str, number: i64) -> i64 {
+pub fn size(zero: Zero, number: i64) -> i64 {
     const BACKENDS_MAX: i64 = 262_143;
-    if number == 0 && matches!(key, "pool_size" | "default_pool_size") { BACKENDS_MAX } else { number }
+    if number == 0 && zero == Zero::Unlimited { BACKENDS_MAX } else { number }
 }
 
 /// A time in seconds.
@@ -34,8 +38,28 @@ pub fn time(key: &str, text: &str) -> Result<f64, String> {
         .ok_or_else(|| invalid(key, text, "is not a number of seconds"))
 }
 
-/// A pool mode, in any case.
-pub fn mode(text: &str) -> Result<&'static str, String> {
-    let mode = ["session", "transaction", "statement"].into_iter().find(|m| m.eq_ignore_ascii_case(text));
-    mode.ok_or_else(|| invalid("pool_mode", text, "is not session, transaction or statement"))
+/// Converts the value of `key` to a setting of this kind. Integers and lists depend on the section, so callers do those.
+pub fn convert(kind: &Kind, key: &str, text: &str) -> Result<Value, String> {
+    match kind {
+        Kind::Seconds { .. } => time(key, text).map(Value::from),
+        Kind::Boolean => {
+            integer(text).map(|n| (n != 0).into()).ok_or_else(|| invalid(key, text, "is not an integer"))
+        }
+        Kind::Keyword(words @ [others @ .., last]) => {
+            let word = words.iter().find(|word| word.eq_ignore_ascii_case(text));
+            let problem = || invalid(key, text, &format!("is not {} or {last}", others.join(", ")));
+            word.map(|word| Value::from(*word)).ok_or_else(problem)
+        }
+        _ => Ok(text.into()),
+    }
+}
+
+/// Sets a key such as `pool.size`, creating the tables that contain it.
+pub fn insert(table: &mut Table, path: &str, value: Value) {
+    let Some((section, rest)) = path.split_once('.') else {
+        return drop(table.insert(path.to_string(), value));
+    };
+    if let Value::Table(section) = table.entry(section).or_insert_with(|| Table::new().into()) {
+        insert(section, rest, value);
+    }
 }

@@ -1,0 +1,273 @@
+//! Turns the rows of `settings` into structs, parsers and a list of settings that can be inspected at run time.
+
+pub(super) mod derived;
+pub(crate) mod order;
+#[cfg(test)]
+mod reference;
+pub(crate) mod value;
+
+use std::sync::LazyLock;
+
+use self::value::{Kind, Value};
+use super::Config;
+
+/// Computes a value of SHOW CONFIG.
+pub type Derive = fn(&Config) -> String;
+
+/// One row of the table.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// Its key; in `all`, with the sections that contain it, as in `pool.size`.
+    pub key: String,
+    pub kind: Kind,
+    /// The default as text; `None` if the key is required.
+    #[cfg(test)]
+    pub default: Option<String>,
+    #[cfg(test)]
+    pub description: &'static str,
+    /// Its names in a `pgbouncer.ini`.
+    pub pgbouncer: Vec<&'static str>,
+    /// Whether the import has code of its own for those names.
+    pub is_translated: bool,
+    /// What the import assumes if the file does not set it.
+    pub pgbouncer_default: Option<&'static str>,
+    pub zero: Zero,
+    /// Whether SHOW CONFIG lists it under its `console_name`.
+    pub is_shown: bool,
+    /// Further rows of SHOW CONFIG.
+    pub derived: Vec<(&'static str, Derive)>,
+    pub is_settable: bool,
+    /// A reload keeps the old value if this holds for the old or the new configuration.
+    pub restart: Option<fn(&Config) -> bool>,
+}
+
+/// How SET and the import treat the integer 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Zero {
+    /// Like any other number.
+    Plain,
+    /// It means "unlimited" in PgBouncer. The import makes it the most that PostgreSQL allows, and SET refuses it.
+    Unlimited,
+    /// It changes nothing, for this reason.
+    Ignored(&'static str),
+}
+
+/// The properties that a row can have.
+impl Setting {
+    /// Imports it from this key of PgBouncer's, converting the value according to its type.
+    pub(super) fn pgbouncer(mut self, name: &'static str) -> Setting {
+        self.pgbouncer.push(name);
+        self
+    }
+
+    /// Names the keys from which code in `pgbouncer` derives it, because they depend on each other.
+    pub(super) fn translated(self, names: &[&'static str]) -> Setting {
+        Setting { pgbouncer: names.to_vec(), is_translated: true, ..self }
+    }
+
+    /// Gives PgBouncer's default, where the import must write it out.
+    pub(super) fn pgbouncer_default(self, text: &'static str) -> Setting {
+        Setting { pgbouncer_default: Some(text), ..self }
+    }
+
+    /// Imports none of this section's keys.
+    pub(super) fn not_in_pgbouncer(mut self) -> Setting {
+        if let Kind::Section(rows) = &mut self.kind {
+            rows.iter_mut().for_each(|row| row.pgbouncer.clear());
+        }
+        self
+    }
+
+    /// Gives 0 a special meaning.
+    pub(super) fn zero(self, zero: Zero) -> Setting {
+        Setting { zero, ..self }
+    }
+
+    /// Lists it in SHOW CONFIG.
+    pub(super) fn show(self) -> Setting {
+        Setting { is_shown: true, ..self }
+    }
+
+    /// Lists a computed value in SHOW CONFIG.
+    pub(super) fn show_as(mut self, name: &'static str, derive: Derive) -> Setting {
+        self.derived.push((name, derive));
+        self
+    }
+
+    /// Lets SET change it.
+    pub(super) fn set(self) -> Setting {
+        Setting { is_settable: true, ..self }
+    }
+
+    /// Makes a change require a restart.
+    pub(super) fn restart(self) -> Setting {
+        self.restart_if(|_| true)
+    }
+
+    /// Makes a change require a restart if `condition` holds before or after it.
+    pub(super) fn restart_if(self, condition: fn(&Config) -> bool) -> Setting {
+        Setting { restart: Some(condition), ..self }
+    }
+}
+
+impl Setting {
+    /// A row without properties.
+    #[cfg_attr(not(test), expect(unused_variables, reason = "only the reference page uses them"))]
+    pub(super) fn new<T: Value>(key: &str, default: Option<T>, description: &'static str) -> Setting {
+        Setting {
+            key: key.to_string(),
+            kind: T::kind(),
+            #[cfg(test)]
+            default: default.map(|default| default.show("")),
+            #[cfg(test)]
+            description,
+            pgbouncer: Vec::new(),
+            is_translated: false,
+            pgbouncer_default: None,
+            zero: Zero::Plain,
+            is_shown: false,
+            derived: Vec::new(),
+            is_settable: false,
+            restart: None,
+        }
+    }
+
+    /// Its name in SHOW CONFIG and SET: PgBouncer's if it has exactly one, and otherwise its key.
+    pub fn console_name(&self) -> &str {
+        if let [name] = self.pgbouncer[..] { name } else { &self.key }
+    }
+}
+
+/// All settings and sections, except the keys of list entries such as `[[database]]`.
+pub fn all() -> &'static [Setting] {
+    static ALL: LazyLock<Vec<Setting>> = LazyLock::new(of::<Config>);
+    &ALL
+}
+
+/// The settings of section `T`, with those of the sections in it.
+pub fn of<T: Value>() -> Vec<Setting> {
+    flatten("", &T::kind())
+}
+
+fn flatten(prefix: &str, kind: &Kind) -> Vec<Setting> {
+    let Kind::Section(rows) = kind else { return Vec::new() };
+    let with_children = |row: &Setting| {
+        let key = format!("{prefix}{}", row.key);
+        let children = flatten(&format!("{key}."), &row.kind);
+        std::iter::once(Setting { key, ..row.clone() }).chain(children)
+    };
+    rows.iter().flat_map(with_children).collect()
+}
+
+/// Splits `pool.size` into its first key and the rest.
+pub fn split_key(path: &str) -> (&str, &str) {
+    path.split_once('.').unwrap_or((path, ""))
+}
+
+/// Defines a section from its rows; `settings` describes their syntax.
+///
+/// `: Default` is for a section in which every key has a default. `expecting` names the section in type errors, and
+/// `with` adds a field that is not a setting.
+macro_rules! section {
+    (
+        $(#[$attribute:meta])*
+        pub struct $name:ident $(: $derive:ident)? $(, expecting $expecting:literal)? {$(
+            $(#[doc = $doc:literal])+
+            $field:ident $(as $key:literal)?: $type:ty $(= $default:expr)?
+                $(=> $($property:ident($($argument:expr),*)).+)?;
+        )+}
+        $(with { #[$extra_doc:meta] $extra:ident: $extra_type:ty; })?
+    ) => {
+        $(#[$attribute])*
+        #[derive(Clone, Debug)]
+        pub struct $name {
+            $(#[$extra_doc] pub $extra: $extra_type,)?
+            $($(#[doc = $doc])+ pub $field: $type,)+
+        }
+
+        const _: () = {
+            use serde::Deserialize;
+            use $crate::config::schema::value::{Field, Kind, Value};
+            use $crate::config::schema::{Setting, split_key};
+
+            impl<'de> Deserialize<'de> for $name {
+                fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                    // It has the name of the section because serde puts that into its messages.
+                    #[derive(Deserialize)]
+                    #[serde(deny_unknown_fields $(, expecting = $expecting)?)]
+                    struct $name {$(
+                        $(#[serde(rename = $key)])?
+                        $(#[serde(default)] #[doc = stringify!($default)])?
+                        $field: Field<$type>,
+                    )+}
+                    let given = $name::deserialize(from)?;
+                    Ok(Self {
+                        $($extra: Default::default(),)?
+                        $($field: given.$field.or(section!(@default $($default)?)),)+
+                    })
+                }
+            }
+
+            $(impl $derive for $name {
+                fn default() -> $name {
+                    $crate::config::schema::value::defaults()
+                }
+            })?
+
+            impl Value for $name {
+                fn kind() -> Kind {
+                    Kind::Section(vec![$(
+                        Setting::new::<$type>(
+                            section!(@key $field $($key)?),
+                            section!(@default $($default)?),
+                            concat!($($doc),+),
+                        )$($(.$property($($argument),*))+)?,
+                    )+])
+                }
+
+                fn show(&self, path: &str) -> String {
+                    match split_key(path) {
+                        $((section!(@key $field $($key)?), rest) => self.$field.show(rest),)+
+                        _ => String::new(),
+                    }
+                }
+
+                fn set(&mut self, path: &str, text: &str) -> Option<()> {
+                    match split_key(path) {
+                        $((section!(@key $field $($key)?), rest) => self.$field.set(rest, text),)+
+                        _ => None,
+                    }
+                }
+
+                fn restore(&mut self, path: &str, old: &Self) -> bool {
+                    match split_key(path) {
+                        $((section!(@key $field $($key)?), rest) => self.$field.restore(rest, &old.$field),)+
+                        _ => $crate::config::schema::value::restore_whole(self, old),
+                    }
+                }
+            }
+        };
+    };
+    (@key $field:ident) => { stringify!($field) };
+    (@key $field:ident $key:literal) => { $key };
+    (@default) => { None };
+    (@default $default:expr) => { Some($default) };
+}
+pub(super) use section;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_settable_setting_is_shown_and_takes_its_own_value() {
+        let mut config = Config::default();
+        for setting in all().iter().filter(|setting| setting.is_settable) {
+            let (key, name) = (&setting.key, setting.console_name());
+            assert!(setting.is_shown || setting.derived.iter().any(|(shown, _)| *shown == name), "{key}");
+            assert!(setting.restart.is_none(), "{key}");
+            let text = config.show(key);
+            assert_eq!((config.set(key, &text), config.show(key)), (Some(()), text), "{key}");
+        }
+    }
+}

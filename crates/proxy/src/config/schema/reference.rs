@@ -1,0 +1,100 @@
+//! Generates `docs/proxy-settings.md`, and checks that the file is current.
+
+use super::value::{Kind, Value};
+use super::{Setting, flatten};
+use crate::config::Config;
+use crate::config::settings::CLUSTER_WIDE;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/proxy-settings.md");
+const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p proxy --lib reference";
+
+const INTRODUCTION: &str = "\
+Every key of the proxy's TOML file. Unknown keys are refused. [The proxy](proxy.md) explains how they work together.
+
+| Column | Meaning |
+|---|---|
+| Default | The value if the key is missing. A `required` key must be present if its section or entry is. |
+| PgBouncer | The keys of a `pgbouncer.ini` from which it is imported. A value in parentheses is PgBouncer's default, which the import uses instead of ours. |
+| Scope | `cluster`: it can also be [set for all members' proxies](handbook/configure-proxies.md). `host`: it can be set only in one host's file. |
+| Change | `restart`: a reload keeps the old value. `reload`: `RELOAD` or SIGHUP applies it. `SET`: the [console](proxy-console.md) can also change it until the next reload, under its PgBouncer name if it has one. |
+";
+
+fn page() -> String {
+    let mut page = format!(
+        "# Proxy settings\n\n<!-- Generated from crates/proxy/src/config/settings.rs by `{REGENERATE}`. -->\n\n{INTRODUCTION}"
+    );
+    let Kind::Section(top) = Config::kind() else { panic!("the configuration is a section") };
+    let plain = top.iter().filter(|setting| section(setting).is_none());
+    page += &format!("\n## Top-level keys\n{}", table(plain.map(|setting| row(setting, setting))));
+    for parent in &top {
+        let Some((heading, kind)) = section(parent) else { continue };
+        let settings = flatten("", kind).into_iter().filter(|setting| section(setting).is_none());
+        let rows = table(settings.map(|setting| row(&setting, parent)));
+        page += &format!("\n## `{heading}`\n\n{}\n{rows}", parent.description.trim());
+    }
+    page
+}
+
+/// The TOML header and the contents of a section or a list of sections.
+fn section(setting: &Setting) -> Option<(String, &Kind)> {
+    match &setting.kind {
+        kind @ Kind::Section(_) => Some((format!("[{}]", setting.key), kind)),
+        Kind::List(kind) if matches!(**kind, Kind::Section(_)) => {
+            Some((format!("[[{}]]", setting.key), kind))
+        }
+        _ => None,
+    }
+}
+
+fn table(rows: impl Iterator<Item = String>) -> String {
+    let header = "\n| Key | Type | Default | PgBouncer | Scope | Change | Description |\n|---|---|---|---|---|---|---|\n";
+    header.to_string() + &rows.collect::<String>()
+}
+
+/// `top` is the top-level key that contains the setting.
+fn row(setting: &Setting, top: &Setting) -> String {
+    let default = match setting.default.as_deref() {
+        None => "required".to_string(),
+        Some("") => String::new(),
+        Some(text) => format!("`{text}`"),
+    };
+    let mut pgbouncer = quoted(&setting.pgbouncer);
+    pgbouncer
+        .extend(setting.pgbouncer_default.filter(|text| !text.is_empty()).map(|text| format!(" ({text})")));
+    // Each member has its own certificate.
+    let is_per_host = top.key == "tls" && ["cert", "key"].contains(&setting.key.as_str());
+    let scope = if CLUSTER_WIDE.contains(&top.key.as_str()) && !is_per_host { "cluster" } else { "host" };
+    let change = match setting.restart.or(top.restart) {
+        Some(_) => "restart",
+        None if setting.is_settable => "SET",
+        None => "reload",
+    };
+    let (key, kind, description) = (&setting.key, type_name(&setting.kind), setting.description.trim());
+    format!("| `{key}` | {kind} | {default} | {pgbouncer} | {scope} | {change} | {description} |\n")
+}
+
+fn type_name(kind: &Kind) -> String {
+    match kind {
+        Kind::Integer => "integer".into(),
+        Kind::Boolean => "boolean".into(),
+        Kind::Seconds { may_be_zero: true } => "seconds".into(),
+        Kind::Seconds { may_be_zero: false } => "seconds > 0".into(),
+        Kind::Keyword(words) => quoted(words),
+        Kind::Other(name) => (*name).into(),
+        Kind::List(item) => format!("list of {}s", type_name(item)),
+        Kind::Section(_) => "table".into(),
+    }
+}
+
+fn quoted(words: &[&str]) -> String {
+    words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn the_reference_page_is_current() {
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(PAGE, page()).unwrap();
+    }
+    let is_current = std::fs::read_to_string(PAGE).is_ok_and(|text| text == page());
+    assert!(is_current, "docs/proxy-settings.md is out of date; regenerate it with `{REGENERATE}`");
+}
