@@ -3,14 +3,12 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::Deserialize;
 
 /// A network, as `10.0.0.0/8` or `::1/128`; an address alone is a network of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Network {
-    address: IpAddr,
-    bits: u8,
-}
+pub struct Network(IpNet);
 
 impl Network {
     /// Reads `address/bits`, or an address.
@@ -19,14 +17,16 @@ impl Network {
     /// What it is not, in words.
     pub fn parse(text: &str) -> Result<Network, String> {
         let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
-        let (address, bits) = match text.split_once('/') {
-            Some((address, bits)) => (address, Some(bits.parse::<u8>().map_err(|_| bad())?)),
-            None => (text, None),
+        // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
+        let network = match text.split_once('/') {
+            Some((address, bits)) => address
+                .parse()
+                .ok()
+                .zip(bits.parse().ok())
+                .and_then(|(address, bits)| IpNet::new(address, bits).ok()),
+            None => text.parse::<IpAddr>().ok().map(IpNet::from),
         };
-        let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let most = width(address);
-        let bits = bits.unwrap_or(most);
-        if bits <= most { Ok(Network { address, bits }) } else { Err(bad()) }
+        network.map(Network).ok_or_else(bad)
     }
 
     /// An address with a mask, as `255.255.0.0`.
@@ -37,42 +37,20 @@ impl Network {
         let bad = || format!("\"{address} {mask}\" is no address with a mask");
         let (address, mask): (IpAddr, IpAddr) =
             (address.parse().map_err(|_| bad())?, mask.parse().map_err(|_| bad())?);
-        let whole = bits_of(mask);
-        let bits = whole.leading_ones().min(u32::from(width(mask)));
-        let is_mask = address.is_ipv4() == mask.is_ipv4() && whole.count_ones() == bits;
-        match u8::try_from(bits) {
-            Ok(bits) if is_mask => Ok(Network { address, bits }),
-            Ok(_) | Err(_) => Err(bad()),
-        }
+        let network = IpNet::with_netmask(address, mask).ok().filter(|_| address.is_ipv4() == mask.is_ipv4());
+        network.map(Network).ok_or_else(bad)
     }
 
     /// Whether an address is in it. One of IPv4 that comes by way of IPv6 is one of IPv4.
     #[must_use]
     pub fn has(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        if address.is_ipv4() != self.address.is_ipv4() {
-            return false;
-        }
-        let differs = bits_of(address) ^ bits_of(self.address);
-        differs.leading_zeros() >= u32::from(self.bits)
-    }
-}
-
-fn width(address: IpAddr) -> u8 {
-    if address.is_ipv4() { 32 } else { 128 }
-}
-
-/// Its bits, from the highest of 128 on.
-fn bits_of(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()) << 96,
-        IpAddr::V6(v6) => v6.to_bits(),
+        self.0.contains(&address.to_canonical())
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.bits)
+        self.0.fmt(f)
     }
 }
 
@@ -112,10 +90,14 @@ mod tests {
 
     #[test]
     fn what_is_none_is_refused() {
-        for bad in ["", "10.0.0.0/33", "::/129", "10.0.0/8", "db", "10.0.0.0/-1", "10.0.0.0/8/8"] {
+        for bad in
+            ["", "10.0.0.0/33", "::/129", "10.0.0/8", "db", "10.0.0.0/-1", "10.0.0.0/8/8", "010.0.0.0/8"]
+        {
             assert!(Network::parse(bad).is_err(), "{bad}");
         }
-        for (address, mask) in [("1.2.3.4", "255.0.255.0"), ("1.2.3.4", "ffff::"), ("x", "255.0.0.0")] {
+        for (address, mask) in
+            [("1.2.3.4", "255.0.255.0"), ("1.2.3.4", "ffff::"), ("::1", "255.0.0.0"), ("x", "255.0.0.0")]
+        {
             assert!(Network::masked(address, mask).is_err(), "{address} {mask}");
         }
     }
