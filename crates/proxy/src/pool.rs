@@ -484,9 +484,7 @@ impl Pool {
         self.warm.close();
         drop(self.idle.take());
     }
-}
 
-impl Pool {
     /// The pool of the same user and database for another kind of work.
     #[must_use]
     pub fn sibling(self: &Rc<Pool>, ctx: &Rc<PoolContext>, target: Target) -> Rc<Pool> {

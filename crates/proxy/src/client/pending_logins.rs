@@ -4,10 +4,12 @@
 //! until the login timeout.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use nix::sys::resource::{Resource, getrlimit};
 use tokio::sync::oneshot;
+
+use crate::base::lock;
 
 /// The limit where `clients_max` is lower, so that surplus clients are still told why they are refused.
 const LIMIT_MIN: usize = 1000;
@@ -31,7 +33,7 @@ impl Default for PendingLogins {
 impl PendingLogins {
     /// Registers a login. The receiver gets a message if the connection has to be closed.
     pub fn begin(&self, clients_max: usize) -> (u64, oneshot::Receiver<()>) {
-        let (last, pending) = &mut *self.lock();
+        let (last, pending) = &mut *lock(&self.pending);
         if pending.len() >= clients_max.max(LIMIT_MIN).min(self.descriptors)
             && let Some((_, oldest)) = pending.pop_first()
         {
@@ -45,11 +47,7 @@ impl PendingLogins {
 
     /// The login has succeeded or failed. May be called more than once.
     pub fn end(&self, id: u64) {
-        self.lock().1.remove(&id);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (u64, BTreeMap<u64, oneshot::Sender<()>>)> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pending).1.remove(&id);
     }
 }
 

@@ -42,6 +42,18 @@ impl<'a> DatabaseEntry<'a> {
     pub fn mode(self, config: &Config) -> PoolMode {
         self.0.and_then(|d| d.mode).unwrap_or(config.pool.mode)
     }
+
+    /// What clients of this database may be shown by a leader.
+    #[must_use]
+    pub fn read_consistency(self, config: &Config) -> ReadConsistency {
+        self.0.and_then(|d| d.read_consistency).unwrap_or(config.pool.read_consistency)
+    }
+
+    /// Whether its writers' pools need a lease.
+    #[must_use]
+    pub fn is_strict(self, config: &Config) -> bool {
+        self.read_consistency(config) == ReadConsistency::Strict
+    }
 }
 
 impl Config {
@@ -111,6 +123,45 @@ impl Config {
         let by = |name: &str| self.users.iter().find(|u| u.name == name);
         by(name).or_else(|| by(ANY))
     }
+
+    /// Whether any database needs a lease.
+    #[must_use]
+    pub fn needs_leases(&self) -> bool {
+        let strict = |c: ReadConsistency| c == ReadConsistency::Strict;
+        strict(self.pool.read_consistency)
+            || self.databases.iter().filter_map(|d| d.read_consistency).any(strict)
+    }
+
+    /// Of the pools of a database.
+    #[must_use]
+    pub fn age(&self, database: &str) -> Retention {
+        let own = self.database(database).0;
+        Retention {
+            lifetime: own.and_then(|d| d.lifetime).unwrap_or(self.pool.lifetime),
+            least: own.and_then(|d| d.min_pool_size).unwrap_or(self.pool.min_size),
+        }
+    }
+
+    /// Of the pools of a user of a database: the user's own before the database's.
+    #[must_use]
+    pub fn reserve(&self, database: &str, user: &str) -> Reserve {
+        let own = self.user(user).and_then(|u| u.reserve_pool_size);
+        let size = own.unwrap_or_else(|| self.reserve_of_database(database));
+        Reserve { size, after: self.pool.reserve_timeout }
+    }
+
+    /// Connections in reserve for each pool of a database.
+    #[must_use]
+    pub fn reserve_of_database(&self, database: &str) -> usize {
+        let own = self.database(database).0.and_then(|d| d.reserve_pool_size);
+        own.unwrap_or(self.pool.reserve_size)
+    }
+
+    /// What is run on a new connection for a database.
+    #[must_use]
+    pub fn connect_query(&self, database: &str) -> Option<&str> {
+        self.database(database).0.and_then(|d| d.connect_query.as_deref()).filter(|text| !text.is_empty())
+    }
 }
 
 /// What can't be of databases and users.
@@ -140,30 +191,6 @@ pub fn check(config: &Config) -> Result<(), String> {
     }
 }
 
-impl DatabaseEntry<'_> {
-    /// What clients of this database may be shown by a leader.
-    #[must_use]
-    pub fn read_consistency(self, config: &Config) -> ReadConsistency {
-        self.0.and_then(|d| d.read_consistency).unwrap_or(config.pool.read_consistency)
-    }
-
-    /// Whether its writers' pools need a lease.
-    #[must_use]
-    pub fn is_strict(self, config: &Config) -> bool {
-        self.read_consistency(config) == ReadConsistency::Strict
-    }
-}
-
-impl Config {
-    /// Whether any database needs a lease.
-    #[must_use]
-    pub fn needs_leases(&self) -> bool {
-        let strict = |c: ReadConsistency| c == ReadConsistency::Strict;
-        strict(self.pool.read_consistency)
-            || self.databases.iter().filter_map(|d| d.read_consistency).any(strict)
-    }
-}
-
 /// How old the connections of a pool may become, and how few they may be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
@@ -181,18 +208,6 @@ impl Retention {
     }
 }
 
-impl Config {
-    /// Of the pools of a database.
-    #[must_use]
-    pub fn age(&self, database: &str) -> Retention {
-        let own = self.database(database).0;
-        Retention {
-            lifetime: own.and_then(|d| d.lifetime).unwrap_or(self.pool.lifetime),
-            least: own.and_then(|d| d.min_pool_size).unwrap_or(self.pool.min_size),
-        }
-    }
-}
-
 /// The reserve of one pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reserve {
@@ -200,31 +215,6 @@ pub struct Reserve {
     pub size: usize,
     /// They are for those who have waited for so long; `None`: for nobody.
     pub after: Option<Duration>,
-}
-
-impl Config {
-    /// Of the pools of a user of a database: the user's own before the database's.
-    #[must_use]
-    pub fn reserve(&self, database: &str, user: &str) -> Reserve {
-        let own = self.user(user).and_then(|u| u.reserve_pool_size);
-        let size = own.unwrap_or_else(|| self.reserve_of_database(database));
-        Reserve { size, after: self.pool.reserve_timeout }
-    }
-
-    /// Connections in reserve for each pool of a database.
-    #[must_use]
-    pub fn reserve_of_database(&self, database: &str) -> usize {
-        let own = self.database(database).0.and_then(|d| d.reserve_pool_size);
-        own.unwrap_or(self.pool.reserve_size)
-    }
-}
-
-impl Config {
-    /// What is run on a new connection for a database.
-    #[must_use]
-    pub fn connect_query(&self, database: &str) -> Option<&str> {
-        self.database(database).0.and_then(|d| d.connect_query.as_deref()).filter(|text| !text.is_empty())
-    }
 }
 
 #[cfg(test)]

@@ -10,13 +10,14 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use super::Pool;
 use super::context::PoolContext;
 use super::pooled::{PoolSlot, PooledServer};
+use crate::base::lock;
 use crate::base::stats::{TICK, micros};
 use crate::config::target::Target;
 use crate::server::Refusal;
@@ -81,7 +82,7 @@ pub struct Spread {
 
 impl Spread {
     fn change(&self, address: &str, by: isize) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = lock(&self.counts);
         let n = counts.get(address).copied().unwrap_or(0).saturating_add_signed(by);
         if n == 0 {
             counts.remove(address);
@@ -103,7 +104,7 @@ impl Spread {
     /// How many lead there.
     #[must_use]
     pub fn count(&self, address: &str) -> usize {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).get(address).copied().unwrap_or(0)
+        lock(&self.counts).get(address).copied().unwrap_or(0)
     }
 
     /// Whether this thread may move some now, so many microseconds after the start: one at a time does.

@@ -8,7 +8,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use api::HostConfig;
@@ -18,6 +18,7 @@ use toml::{Table, Value};
 
 use super::reload;
 use crate::auth::secrets::SharedSecrets;
+use crate::base::lock;
 use crate::client::tls::TlsTerminator;
 use crate::config::Config;
 use crate::config::settings::CLUSTER_WIDE;
@@ -252,7 +253,7 @@ fn update(change: impl FnOnce(&mut Member)) {
 }
 
 fn member() -> MutexGuard<'static, Option<Member>> {
-    MEMBER.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&MEMBER)
 }
 
 #[cfg(test)]

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use api::hba::{Condition, Request, Rules};
 use peers::Identity;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
+
+use crate::base::lock;
 
 /// Delay before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(200);
@@ -82,7 +84,7 @@ impl HbaSource {
         if Some(revision) > self.revision() {
             self.newer_at.send_replace(Some(address.to_string()));
         }
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut agents = lock(&self.agents);
         if agents.len() > AGENTS_MAX {
             agents.clear();
         }
@@ -158,7 +160,7 @@ impl HbaSource {
     }
 
     fn agents_by_recency(&self) -> Vec<String> {
-        let agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
+        let agents = lock(&self.agents);
         let mut agents: Vec<_> = agents.iter().collect();
         agents.sort_by_key(|(_, heard)| std::cmp::Reverse(**heard));
         agents.into_iter().map(|(address, _)| address.clone()).collect()
@@ -202,7 +204,7 @@ impl<K: Ord + Clone, V: Clone> Cache<K, V> {
     }
 
     async fn get(&self, key: &K, look_up: impl AsyncFnOnce(Permit) -> V) -> V {
-        let entries = || self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = || lock(&self.entries);
         let fresh = || entries().get(key).filter(|(at, _)| at.elapsed() < CACHE_TTL).map(|(_, v)| v.clone());
         if let Some(value) = fresh() {
             return value;
