@@ -1,0 +1,366 @@
+//! Executes the console commands that change something, such as PAUSE, KILL, RELOAD and SET.
+
+use std::rc::Rc;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::ConsoleRole;
+use super::command::{Command, Refused, Show};
+use super::show::pin_words;
+use crate::base::control::Order;
+use crate::client::context::ClientEntry;
+use crate::config::is_console;
+use crate::config::live::keep;
+use crate::pool::Pool;
+use crate::pool::pooled::ServerInfo;
+use crate::reactor::shutdown::shutdown;
+use crate::reactor::{Interrupt, Reactor};
+use crate::reload::reload;
+use crate::server::tls::Connector;
+
+/// Clients that an error names.
+const NAMED_MAX: usize = 5;
+
+/// Whether a user may give this command.
+///
+/// # Errors
+/// 42501 if not.
+pub fn allowed(may: ConsoleRole, command: &Command) -> Result<(), Refused> {
+    let looks = match command {
+        // The texts of statements may tell more than figures do.
+        Command::Show(show) => *show != Show::Prepared,
+        Command::Empty | Command::Setting(..) | Command::One | Command::Ignored(_) => true,
+        Command::Pause(_)
+        | Command::Resume(_)
+        | Command::Disable(_)
+        | Command::Enable(_)
+        | Command::Kill(_)
+        | Command::KillClient(_)
+        | Command::Reconnect(_)
+        | Command::WaitClose(_)
+        | Command::Reload
+        | Command::Set(..)
+        | Command::Shutdown(_) => false,
+    };
+    if looks || may == ConsoleRole::All {
+        return Ok(());
+    }
+    Err(Refused::new("42501", "admin access needed: this user is in admin.stats_users only"))
+}
+
+/// Does what a command changes, and gives its tag.
+///
+/// # Errors
+/// Why it was not done.
+pub async fn run(
+    reactor: &Rc<Reactor>,
+    command: &Command,
+    interrupt: &Interrupt,
+) -> Result<&'static str, Refused> {
+    match command {
+        Command::Empty => return Ok(""),
+        Command::Show(_) | Command::Setting(..) => return Ok("SHOW"),
+        Command::One => return Ok("SELECT 1"),
+        Command::Ignored(tag) => return Ok(tag),
+        _ => tracing::info!(?command, "a command of an administrator"),
+    }
+    // A cancel that came before anything was done is not for this. One that comes from here on is: what others see of
+    // a command, they may cancel.
+    tokio::select! {
+        biased;
+        () = interrupt.notified() => {}
+        () = std::future::ready(()) => {}
+    }
+    match command {
+        Command::Pause(database) => pause(reactor, database.as_deref(), interrupt).await.map(|()| "PAUSE"),
+        Command::Resume(database) => resume(reactor, database.as_deref()).await.map(|()| "RESUME"),
+        Command::Disable(database) => {
+            exists(reactor, Some(database))?;
+            reactor.pooler.global.gates.set_disabled(database, true);
+            Ok("DISABLE")
+        }
+        Command::Enable(database) => {
+            exists(reactor, Some(database))?;
+            reactor.pooler.global.gates.set_disabled(database, false);
+            Ok("ENABLE")
+        }
+        Command::Kill(database) => kill(reactor, database).await.map(|()| "KILL"),
+        Command::KillClient(id) => kill_client(reactor, *id).await.map(|()| "KILL_CLIENT"),
+        Command::Reconnect(database) => reconnect(reactor, database.as_deref()).await.map(|()| "RECONNECT"),
+        Command::WaitClose(database) => {
+            wait_close(reactor, database.as_deref(), interrupt).await.map(|()| "WAIT_CLOSE")
+        }
+        Command::Reload => {
+            let message = "RELOAD failed, see logs for additional details: nothing was changed";
+            reload(reactor).map_err(|detail| Refused { detail, ..Refused::new("F0000", message) })?;
+            wait_until_applied(reactor).await;
+            Ok("RELOAD")
+        }
+        Command::Set(key, value) => {
+            set(reactor, key, value)?;
+            wait_until_applied(reactor).await;
+            Ok("SET")
+        }
+        Command::Shutdown(mode) => {
+            shutdown(reactor, *mode);
+            Ok("SHUTDOWN")
+        }
+        Command::Empty | Command::Show(_) | Command::Setting(..) | Command::One | Command::Ignored(_) => {
+            Ok("")
+        }
+    }
+}
+
+/// Waits until every thread has run the jobs posted so far, so that a client's next query sees their effect.
+async fn wait_until_applied(reactor: &Reactor) {
+    reactor.threads.ask(|_| ()).await;
+}
+
+fn exists(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+    let Some(name) = database else { return Ok(()) };
+    if is_console(name.as_bytes()) {
+        return Err(Refused::new("22023", format!("'{name}' is the console itself")));
+    }
+    if reactor.config.has_database(name) {
+        return Ok(());
+    }
+    Err(Refused::new("3D000", format!("no such database: {name}")))
+}
+
+/// The pools of a database, or all.
+fn pools(reactor: &Reactor, database: Option<&str>) -> Vec<Rc<Pool>> {
+    let all = reactor.pooler.pools().into_iter();
+    all.filter(|p| database.is_none_or(|name| p.key.database == name)).collect()
+}
+
+/// Pools of all threads stand still or go on, as the gates say; clients that stood still look again.
+async fn apply(reactor: &Reactor) {
+    let here = |reactor: &Rc<Reactor>| {
+        for pool in reactor.pooler.pools() {
+            pool.paused.set(reactor.pooler.global.gates.is_paused(&pool.key.database));
+        }
+        reactor.frontend.order(Order::Look, |_| true);
+        reactor.pooler.pump_all();
+    };
+    reactor.threads.ask(here).await;
+}
+
+/// No new transaction begins, and it is over when no connection to a server is left.
+/// What does not come to rest in time goes on as if nothing had been said.
+async fn pause(reactor: &Rc<Reactor>, database: Option<&str>, interrupt: &Interrupt) -> Result<(), Refused> {
+    exists(reactor, database)?;
+    let gates = &reactor.pooler.global.gates;
+    if gates.all_paused() {
+        return Err(Refused::new("55000", "already suspended/paused"));
+    }
+    let fresh = match database {
+        None => gates.set_all_paused(true),
+        Some(name) => gates.pause(name),
+    };
+    apply(reactor).await;
+    let name = database.map(str::to_string);
+    let at_rest = move |reactor: &Rc<Reactor>| {
+        let pools = pools(reactor, name.as_deref());
+        pools.iter().for_each(|pool| pool.close_idle());
+        pools.iter().all(|pool| pool.counts().0 == 0)
+    };
+    match wait_until(reactor, interrupt, at_rest).await {
+        Ok(()) => Ok(()),
+        Err(why) => {
+            let message = format!("not paused, and all goes on: {}", why.words(reactor));
+            let detail = holders(reactor, database).await;
+            if fresh {
+                open_gate(reactor, database).await;
+            }
+            Err(Refused { detail, ..Refused::new(why.code(), message) })
+        }
+    }
+}
+
+/// Pauses or resumes all databases for a signal. Unlike PAUSE, it neither waits nor times out.
+pub async fn set_paused(reactor: &Reactor, paused: bool) {
+    if !reactor.pooler.global.gates.set_all_paused(paused) {
+        return;
+    }
+    tracing::info!("{} all databases on a signal", if paused { "pausing" } else { "resuming" });
+    apply(reactor).await;
+    if paused {
+        reactor.threads.post_all(|reactor| reactor.pooler.pools().iter().for_each(|pool| pool.close_idle()));
+    }
+}
+
+/// Why waiting ended in vain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitError {
+    Late,
+    Cancelled,
+}
+
+impl WaitError {
+    fn code(self) -> &'static str {
+        match self {
+            WaitError::Late => "55006",
+            WaitError::Cancelled => "57014",
+        }
+    }
+
+    fn words(self, reactor: &Reactor) -> String {
+        let seconds = reactor.config.admin.pause_timeout.as_secs_f64();
+        match self {
+            WaitError::Late => format!("connections to servers were still in use after {seconds} s"),
+            WaitError::Cancelled => "canceling statement due to user request".to_string(),
+        }
+    }
+}
+
+/// Waits until something holds on every thread that comes with the end of connections to servers.
+async fn wait_until(
+    reactor: &Rc<Reactor>,
+    interrupt: &Interrupt,
+    holds: impl Fn(&Rc<Reactor>) -> bool + Clone + Send + 'static,
+) -> Result<(), WaitError> {
+    let end = Instant::now() + reactor.config.admin.pause_timeout;
+    loop {
+        let changed = reactor.pooler.global.emptied.notified();
+        let answers = reactor.threads.ask(holds.clone()).await;
+        // A thread that does not answer in time may hold anything.
+        if answers.len() == reactor.threads.count() && answers.into_iter().all(|holds| holds) {
+            return Ok(());
+        }
+        tokio::select! {
+            () = changed => {}
+            () = interrupt.notified() => return Err(WaitError::Cancelled),
+            () = sleep_until(end) => return Err(WaitError::Late),
+        }
+    }
+}
+
+/// Who still has a server, in words.
+async fn holders(reactor: &Reactor, database: Option<&str>) -> String {
+    let name = database.map(str::to_string);
+    let all = reactor.threads.ask(move |reactor| holders_here(reactor, name.as_deref())).await.concat();
+    let more = all.len().saturating_sub(NAMED_MAX);
+    let named = all.into_iter().take(NAMED_MAX).collect::<Vec<_>>().join("; ");
+    if more > 0 { format!("{named}; and {more} more") } else { named }
+}
+
+fn holders_here(reactor: &Reactor, database: Option<&str>) -> Vec<String> {
+    let clients = reactor.frontend.clients.borrow();
+    let ours =
+        |c: &&ClientEntry| c.info.server.get() != 0 && database.is_none_or(|name| c.key.database == name);
+    let words = |c: &ClientEntry| {
+        let pins = pin_words(c.info.pins.get());
+        let why = if pins.is_empty() { "is in a transaction or a session".to_string() } else { pins };
+        let address = super::sockets::host(c.info.addresses.0);
+        format!("client {} ({}@{} from {address}) {why}", c.info.id, c.key.user, c.key.database)
+    };
+    clients.values().filter(ours).map(words).collect()
+}
+
+async fn open_gate(reactor: &Reactor, database: Option<&str>) {
+    match database {
+        None => drop(reactor.pooler.global.gates.set_all_paused(false)),
+        Some(name) => reactor.pooler.global.gates.resume(name),
+    }
+    apply(reactor).await;
+}
+
+async fn resume(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+    let gates = &reactor.pooler.global.gates;
+    match database {
+        None if !gates.all_paused() => {
+            return Err(Refused::new("55000", "pooler is not paused/suspended"));
+        }
+        Some(name) if !gates.is_paused_itself(name) => {
+            exists(reactor, database)?;
+            return Err(Refused::new("55000", format!("database {name} is not paused")));
+        }
+        None | Some(_) => {}
+    }
+    open_gate(reactor, database).await;
+    Ok(())
+}
+
+/// Ends all clients of a database; whoever comes waits until RESUME.
+async fn kill(reactor: &Reactor, database: &str) -> Result<(), Refused> {
+    exists(reactor, Some(database))?;
+    reactor.pooler.global.gates.pause(database);
+    apply(reactor).await;
+    let name = database.to_string();
+    let here = move |reactor: &Rc<Reactor>| {
+        reactor.frontend.order(Order::End, |c| c.key.database == name);
+        pools(reactor, Some(&name)).iter().for_each(|pool| pool.close_idle());
+    };
+    reactor.threads.ask(here).await;
+    Ok(())
+}
+
+async fn kill_client(reactor: &Reactor, id: u32) -> Result<(), Refused> {
+    let here = move |reactor: &Rc<Reactor>| {
+        let control = reactor.frontend.clients.borrow().get(&id).map(|c| c.control.clone());
+        control.map(|control| control.give(Order::End)).is_some()
+    };
+    if reactor.threads.ask(here).await.contains(&true) {
+        return Ok(());
+    }
+    Err(Refused::new("22023", format!("client {id} not found")))
+}
+
+/// Connections that are there now are closed as soon as nobody uses them.
+async fn reconnect(reactor: &Reactor, database: Option<&str>) -> Result<(), Refused> {
+    exists(reactor, database)?;
+    let name = database.map(str::to_string);
+    let here = move |reactor: &Rc<Reactor>| {
+        let name = name.as_deref();
+        let servers = reactor.pooler.servers().into_iter();
+        let ours = servers.filter(|s| name.is_none_or(|name| s.key().database == name));
+        ours.for_each(|s| s.close_needed.set(true));
+        pools(reactor, name).iter().for_each(|pool| pool.close_idle());
+    };
+    reactor.threads.ask(here).await;
+    Ok(())
+}
+
+async fn wait_close(
+    reactor: &Rc<Reactor>,
+    database: Option<&str>,
+    interrupt: &Interrupt,
+) -> Result<(), Refused> {
+    exists(reactor, database)?;
+    let name = database.map(str::to_string);
+    let closed = move |reactor: &Rc<Reactor>| {
+        let old = |s: &Rc<ServerInfo>| {
+            s.close_needed.get() && name.as_ref().is_none_or(|name| s.key().database == *name)
+        };
+        !reactor.pooler.servers().iter().any(old)
+    };
+    match wait_until(reactor, interrupt, closed).await {
+        Ok(()) => Ok(()),
+        Err(why) => {
+            let message = format!("not all are closed: {}", why.words(reactor));
+            Err(Refused { detail: holders(reactor, database).await, ..Refused::new(why.code(), message) })
+        }
+    }
+}
+
+/// One setting is another from now on.
+fn set(reactor: &Rc<Reactor>, key: &str, value: &str) -> Result<(), Refused> {
+    let config = super::set::changed(&reactor.config, key, value)?;
+    if !super::set::is_changeable(key) {
+        return Ok(());
+    }
+    let connector = if config.server_tls == reactor.config.server_tls {
+        reactor.pooler.dialer.fixed_tls.borrow().clone()
+    } else {
+        let loaded = config.server_tls.check(&config).and_then(|()| Connector::load(&config.server_tls));
+        loaded.map_err(|why| Refused::new("22023", why))?
+    };
+    let config = keep(config).map_err(|why| Refused::new("53400", why))?;
+    let here = move |reactor: &Rc<Reactor>| {
+        reactor.pooler.set_fixed_tls(connector.clone());
+        reactor.reconfigure(config);
+    };
+    here(reactor);
+    reactor.threads.post_others(reactor.pooler.index, here);
+    Ok(())
+}

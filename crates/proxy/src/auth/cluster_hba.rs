@@ -1,0 +1,187 @@
+//! Enforces the cluster's `pg_hba.conf` rules on the proxy's clients.
+//!
+//! A server sees only the proxy's address, and a pooled connection outlives the client that caused
+//! it, so the proxy has to apply the rules itself. They are an additional check before the proxy's
+//! own authentication and never replace it.
+
+use std::net::IpAddr;
+
+use api::hba::{Commas, Rule, Rules, fields};
+use tokio::time::{Instant, timeout_at};
+
+use self::matching::{Client, Endpoint, Facts, Undecided, first_match};
+use crate::net::origin::Origin;
+use crate::topology::hba_source::HbaSource;
+
+mod matching;
+#[cfg(test)]
+mod tests;
+
+/// PostgreSQL truncates user and database names to this length before it reads its rules.
+const NAME_BYTES_MAX: usize = 63;
+/// Tanist's own roles. The built-in rules for them precede the cluster's and name no address, so the
+/// server enforces them, except for TLS between the client and the proxy.
+const BUILT_IN_ROLES: [&str; 3] = ["tanist_replication", "tanist_rewind", "tanist_monitor"];
+const LINK_ROLE_PREFIX: &str = "tanist_link_";
+
+/// Why a client is refused: a SQLSTATE and a message.
+pub type Refusal = (&'static str, String);
+
+/// Checks a client that is to be `user` in `database` on the server. `server_tls` says whether the proxy's
+/// own connections are encrypted.
+///
+/// # Errors
+/// 28000 if the rules refuse it; 57P03 if they could not be evaluated in time.
+pub async fn check(
+    source: &HbaSource,
+    deadline: Instant,
+    server_tls: bool,
+    origin: &Origin,
+    (database, user): (&str, &str),
+) -> Result<(), Refusal> {
+    let known = timeout_at(deadline, source.current()).await;
+    let Some(known) = known.map_err(|_| unavailable("no agent has sent the rules"))? else { return Ok(()) };
+    let own = Endpoint { address: known.own_address, is_tls: server_tls };
+    apply(source, deadline, &known.rules, own, origin, (database, user)).await
+}
+
+/// As [`check`], once the rules are known. `own` is the proxy as its servers see it.
+async fn apply(
+    source: &HbaSource,
+    deadline: Instant,
+    rules: &Rules,
+    own: Endpoint,
+    origin: &Origin,
+    (database, user): (&str, &str),
+) -> Result<(), Refusal> {
+    if BUILT_IN_ROLES.contains(&user) || user.starts_with(LINK_ROLE_PREFIX) {
+        return Ok(());
+    }
+    let endpoints = endpoints(origin, own);
+    let (database, user) = (truncated(database), truncated(user));
+    let mut client = Client { endpoints, database, user, is_physical: origin.is_physical };
+    let mut rule = find(source, deadline, rules, &client).await?;
+    // The proxy's catch-all, unlike the server's, admits clients without TLS. That must not let one skip a
+    // `hostssl` rule that would refuse it.
+    if rule.is_none() && !client.is_physical && client.endpoints.iter().any(|endpoint| !endpoint.is_tls) {
+        client.endpoints.iter_mut().for_each(|endpoint| endpoint.is_tls = true);
+        rule = find(source, deadline, rules, &client).await?;
+    }
+    verdict(rule, rules, origin, &client)
+}
+
+fn unavailable(what: &str) -> Refusal {
+    ("57P03", format!("could not check the cluster's pg_hba.conf: {what}"))
+}
+
+/// The first rule that matches, after looking up what that depends on.
+async fn find<'a>(
+    source: &HbaSource,
+    deadline: Instant,
+    rules: &'a Rules,
+    client: &Client<'_>,
+) -> Result<Option<&'a Rule>, Refusal> {
+    let mut facts = Facts::default();
+    // Each kind of fact is requested at most once.
+    loop {
+        match first_match(&rules.hba, client, &facts) {
+            Ok(rule) => return Ok(rule),
+            Err(Undecided::Unsupported(line)) => return Err(unsupported(line, "its syntax")),
+            Err(Undecided::Conditions) => {
+                let asked = source.evaluate(matching::conditions(&rules.hba, client));
+                let held = timeout_at(deadline, asked).await;
+                facts.conditions = Some(held.map_err(|_| unavailable("no server is available"))?);
+            }
+            Err(Undecided::HostNames) => {
+                let mut names = Vec::new();
+                for endpoint in &client.endpoints {
+                    let name = timeout_at(deadline, source.host_name(endpoint.address)).await;
+                    names.push(name.map_err(|_| unavailable("the host name lookup timed out"))?);
+                }
+                facts.host_names = Some(names);
+            }
+        }
+    }
+}
+
+/// Whether the client runs on the proxy's host and did not use an address that others can reach.
+#[must_use]
+pub fn is_local(origin: &Origin) -> bool {
+    origin.is_unix || !origin.is_told && origin.host().is_some_and(|host| host.is_loopback())
+}
+
+/// To the cluster, a client on the proxy's host is at that host's address, and is as encrypted as
+/// the proxy's `own` connections. A loopback client also matches rules for its loopback address.
+fn endpoints(origin: &Origin, own: Endpoint) -> Vec<Endpoint> {
+    let actual = origin.host().map(|address: IpAddr| Endpoint { address, is_tls: origin.is_tls });
+    let is_also_own = origin.is_unix || is_local(origin) && !own.address.is_loopback();
+    actual.into_iter().chain(is_also_own.then_some(own)).collect()
+}
+
+fn truncated(name: &str) -> &str {
+    (0..=NAME_BYTES_MAX).rev().find_map(|end| name.get(..end)).unwrap_or_default()
+}
+
+fn verdict(rule: Option<&Rule>, rules: &Rules, origin: &Origin, client: &Client<'_>) -> Result<(), Refusal> {
+    let refuse = |start: &str| {
+        let (host, user) = (origin.host_words(), client.user);
+        let what = if client.is_physical {
+            "replication".into()
+        } else {
+            format!("database \"{}\"", client.database)
+        };
+        let encryption = if origin.is_tls { "SSL encryption" } else { "no encryption" };
+        Err(("28000", format!("{start} for host \"{host}\", user \"{user}\", {what}, {encryption}")))
+    };
+    let rule = match rule {
+        Some(rule) => rule,
+        // The built-in catch-all. Where it is off, the last of the rules rejects everybody.
+        None if !client.is_physical && !client.endpoints.is_empty() => return Ok(()),
+        None => return refuse("no pg_hba.conf entry"),
+    };
+    match rule.method.as_str() {
+        "reject" => refuse("pg_hba.conf rejects connection"),
+        "trust" | "scram-sha-256" | "md5" | "password" | "cert" => {
+            certificate(rule, rules, origin, client.user)
+        }
+        method => Err(unsupported(rule.line, &format!("authentication method \"{method}\""))),
+    }
+}
+
+/// Checks what the method `cert` and the option `clientcert` require.
+fn certificate(rule: &Rule, rules: &Rules, origin: &Origin, user: &str) -> Result<(), Refusal> {
+    let must_name_user = match (rule.method.as_str(), rule.clientcert.as_deref()) {
+        ("cert", _) => true,
+        (_, None | Some("0" | "no-verify")) => return Ok(()),
+        (_, Some("1" | "verify-ca")) => false,
+        (_, Some(_)) => true,
+    };
+    let Some(name) = &origin.certificate else {
+        return Err(("28000", "connection requires a valid client certificate".to_string()));
+    };
+    if must_name_user && rule.clientname.as_deref().is_some_and(|field| field != "CN") {
+        return Err(unsupported(rule.line, "clientname=DN"));
+    }
+    let is_mapped = |map: &String| rules.ident.iter().any(|line| maps(line, map, name, user));
+    let names_user = rule.map.as_ref().map_or(name == user, is_mapped);
+    if must_name_user && !names_user {
+        return Err(("28000", format!("certificate authentication failed for user \"{user}\"")));
+    }
+    Ok(())
+}
+
+/// Whether a line of `pg_ident.conf` maps `name` to `user`. A pattern or a group maps nobody.
+fn maps(line: &str, map: &str, name: &str, user: &str) -> bool {
+    let words = fields(line, Commas::PostgreSql).unwrap_or_default().concat();
+    let [its_map, system, role] = words.as_slice() else { return false };
+    let is_user = role.text == user || !role.quoted && role.text == "all";
+    its_map.text == map && system.text == name && !name.starts_with('/') && is_user
+}
+
+fn unsupported(line: usize, what: &str) -> Refusal {
+    let message = format!(
+        "TAN0821: the proxy cannot apply line {line} of the cluster's pg_hba.conf rules, as it does not \
+         support {what}; connect to the server directly, or add a rule for this client before that line"
+    );
+    ("28000", message)
+}

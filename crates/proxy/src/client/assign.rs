@@ -1,0 +1,72 @@
+//! Whether the server that a client has got, or has had, will do for it.
+
+use std::task::Context;
+
+use route::read_after::READ_AFTER;
+use wire::back::Words;
+
+use super::read_after::{self, Verdict};
+use super::{Client, End};
+use crate::base::stats::Count;
+use crate::config::target::Target;
+use crate::pool::pooled::PooledServer;
+use crate::server::Refusal;
+
+impl Client {
+    /// What came of waiting for a server.
+    pub(super) fn linked(&mut self, cx: &mut Context<'_>) -> Result<bool, End> {
+        let Some(got) = self.waiting.as_ref().and_then(|w| w.got.borrow_mut().take()) else {
+            return Ok(false);
+        };
+        let waited = self.waiting.take().map(|w| w.since.elapsed()).unwrap_or_default();
+        self.pool.totals.add_time(Count::WaitUs, waited);
+        self.unread = true;
+        match got {
+            Ok(server) => self.link(cx, server)?,
+            Err(refusal) => self.turned_down(cx, &refusal)?,
+        }
+        Ok(true)
+    }
+
+    fn turned_down(&mut self, cx: &mut Context<'_>, refusal: &Refusal) -> Result<(), End> {
+        if refusal.ends {
+            self.last_words(cx, &Words::fatal(&refusal.code, &refusal.message));
+            return Err(End);
+        }
+        self.session.refuse(Words::error(&refusal.code, &refusal.message));
+        Ok(())
+    }
+
+    /// Takes a server, as soon as it shows what this client must see. The client may be left with neither a server
+    /// nor a place in the queue, and then asks again.
+    pub(super) fn link(&mut self, cx: &mut Context<'_>, server: Box<PooledServer>) -> Result<(), End> {
+        // A statement has only one more try. Older connections to the server that was just lost may be about to
+        // end as well, so they are closed: only a later login shows that the server still works.
+        if self
+            .lost
+            .as_deref()
+            .is_some_and(|(address, at)| server.address == *address && server.opened <= *at)
+        {
+            return Ok(());
+        }
+        self.lost = None;
+        let after = match self.pool.key.target {
+            Target::Primary => None,
+            Target::Replica | Target::Any => self.session.settings().get(READ_AFTER),
+        };
+        let verdict = after.map_or(Verdict::Go, |text| read_after::check(&server, text));
+        match verdict {
+            Verdict::Go => self.attach(cx, server),
+            Verdict::Wait(lsn) => {
+                self.waiting = Some(read_after::begin(&self.ctx.pooler, server, lsn, &self.control));
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether its server led a term that is over: nothing more may reach it.
+    pub(super) fn is_outlived(&self) -> bool {
+        let term = || self.ctx.pooler.routing.borrow().term;
+        self.server.as_ref().is_some_and(|s| s.led && s.backend.term != term())
+    }
+}

@@ -1,0 +1,65 @@
+//! Cancels: to the server that runs this client's statement, and to no other.
+//!
+//! The server stays out of its pool until it has closed the connection that
+//! carried the cancel, so that a late one never meets the next client.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::base::control::{Control, Order};
+use crate::net::cancel_key;
+use crate::pool::context::PoolContext;
+use crate::pool::pooled::PooledServer;
+
+/// Cancels that may be under way for one server.
+const CANCELS_MAX: u32 = 3;
+
+/// Carries a cancel to the server that this client has.
+pub fn forward(server: &PooledServer, control: &Rc<Control>) {
+    if server.cancels.get() >= CANCELS_MAX {
+        return;
+    }
+    let (cancels, control) = (server.cancels.clone(), control.clone());
+    let (address, key, limit) = (server.address.clone(), server.key.clone(), limit(server));
+    let tls = tls_of(server);
+    cancels.set(cancels.get() + 1);
+    tokio::task::spawn_local(async move {
+        if let Ok(Err(why)) = timeout(limit, say(tls, &address, &key)).await {
+            tracing::debug!(%address, %why, "a cancel did not arrive");
+        }
+        cancels.set(cancels.get() - 1);
+        control.give(Order::Look);
+    });
+}
+
+/// Stops what runs on a server whose client has left, and closes it.
+pub fn send(server: Box<PooledServer>) {
+    tokio::task::spawn_local(async move {
+        let _ = timeout(limit(&server), say(tls_of(&server), &server.address, &server.key)).await;
+        drop(server);
+    });
+}
+
+/// Longest that it may take.
+fn limit(server: &PooledServer) -> Duration {
+    server.slot.pool.context().map_or(Duration::ZERO, |ctx| ctx.config.timeouts.cancel)
+}
+
+/// The context whose `[server_tls]` settings a cancel uses, if the connection that it cancels uses them.
+fn tls_of(server: &PooledServer) -> Option<Rc<PoolContext>> {
+    let ctx = server.slot.pool.context()?;
+    (server.socket.stream().is_tls() && ctx.dialer.has_fixed_tls()).then_some(ctx)
+}
+
+async fn say(tls: Option<Rc<PoolContext>>, address: &str, (pid, secret): &(u32, Vec<u8>)) -> io::Result<()> {
+    if secret.len() < wire::start::CANCEL_KEY_BYTES_MIN {
+        return Ok(());
+    }
+    match tls {
+        Some(ctx) => cancel_key::cancel_on(ctx.dialer.connect(address, true).await?, *pid, secret).await,
+        None => cancel_key::send_cancel(address, *pid, secret).await,
+    }
+}

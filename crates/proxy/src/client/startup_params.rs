@@ -1,0 +1,79 @@
+//! What a client wants of the cluster, as it says when it logs in.
+//!
+//! ```text
+//!   tanist.target in its startup message ▶ else the end of the database's name ▶ else the port
+//! ```
+//! All three may stand side by side, so one port is enough. A database that is
+//! configured under its full name is that database, whatever its name ends with.
+
+use route::Settings;
+use route::read_after::READ_AFTER;
+
+use crate::auth::Denied;
+use crate::config::target::Target;
+
+/// What settings of ours begin with; none of them means anything to a server.
+pub const PREFIX: &str = "tanist.";
+/// `write`, `read` or `any`.
+pub const TARGET: &str = "tanist.target";
+
+/// Takes what is meant for the proxy out of a startup message's settings.
+///
+/// # Errors
+/// There is no such setting, or not with that value.
+pub fn take(settings: &mut Settings) -> Result<Option<Target>, Denied> {
+    if let Some(lsn) = settings.get(READ_AFTER) {
+        route::read_after::position(lsn)
+            .ok_or_else(|| invalid(READ_AFTER, lsn, "It is an LSN, as SHOW tanist.lsn gives it."))?;
+    }
+    let target = settings.remove(TARGET);
+    let unknown = settings.keys().find(|name| name.starts_with(PREFIX) && *name != READ_AFTER);
+    if let Some(name) = unknown {
+        // PostgreSQL's words for a prefix that somebody has reserved (`assignable_custom_variable_name` in guc.c).
+        let words =
+            format!("invalid configuration parameter name \"{name}\": \"tanist\" is a reserved prefix");
+        return Err(Denied::Rejected("42602", words));
+    }
+    let all = [Target::Primary, Target::Replica, Target::Any];
+    target
+        .map(|is| {
+            let found = all.into_iter().find(|t| t.name() == is.to_ascii_lowercase());
+            found.ok_or_else(|| invalid(TARGET, &is, "Available values: write, read, any."))
+        })
+        .transpose()
+}
+
+fn invalid(name: &str, value: &str, hint: &str) -> Denied {
+    Denied::Rejected("22023", format!("invalid value for parameter \"{name}\": \"{value}\". {hint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_startup_message_says_it_too() {
+        let said = |pairs: &[(&str, &str)]| {
+            let mut settings: Settings = pairs.iter().map(|(n, v)| (n.to_string(), v.to_string())).collect();
+            let taken = take(&mut settings).map_err(|denied| match denied {
+                Denied::Rejected(code, words) => format!("{code} {words}"),
+                other => format!("{other:?}"),
+            });
+            (taken, settings.keys().cloned().collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(said(&[("a", "1")]), (Ok(None), "a".to_string()));
+        for (is, target) in [("write", Target::Primary), ("READ", Target::Replica), ("any", Target::Any)] {
+            assert_eq!(said(&[("a", "1"), (TARGET, is)]), (Ok(Some(target)), "a".to_string()));
+        }
+        for (name, value, code) in [
+            (TARGET, "standby", "22023"),
+            (TARGET, "", "22023"),
+            ("tanist.targets", "read", "42602"),
+            (READ_AFTER, "yesterday", "22023"),
+        ] {
+            let refused = said(&[(name, value)]).0.expect_err(name);
+            assert!(refused.starts_with(code) && refused.contains(name), "{refused}");
+        }
+        assert_eq!(said(&[(READ_AFTER, "0/16B3748")]), (Ok(None), READ_AFTER.to_string()));
+    }
+}

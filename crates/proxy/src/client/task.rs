@@ -1,0 +1,48 @@
+//! A client's task, from its login to its last words.
+//!
+//! Written out, and not as an `async` block: those keep what they were given twice,
+//! once as given and once as used, and an idle client is not much more than that.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::time::{Sleep, sleep};
+
+use super::login::ClientSlot;
+use super::{Client, LAST_WORDS_LIMIT};
+
+/// Serves a client until it leaves.
+pub(crate) struct ClientTask {
+    client: Client,
+    /// Until when its last words must be sent, once it is over.
+    ends: Option<Pin<Box<Sleep>>>,
+    /// Free again when all the rest is gone.
+    _slot: ClientSlot,
+}
+
+impl ClientTask {
+    /// One that has a slot.
+    #[must_use]
+    pub(crate) fn new(client: Client, client_slot: ClientSlot) -> ClientTask {
+        ClientTask { client, ends: None, _slot: client_slot }
+    }
+}
+
+impl Future for ClientTask {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let this = self.get_mut();
+        if this.ends.is_none() {
+            ready!(this.client.poll(cx));
+            this.client.leave();
+        }
+        // Whoever does not take its last words in time has them not.
+        let ends = this.ends.get_or_insert_with(|| Box::pin(sleep(LAST_WORDS_LIMIT)));
+        match this.client.socket.poll_close(cx) {
+            Poll::Ready(_) => Poll::Ready(()),
+            Poll::Pending => ends.as_mut().poll(cx),
+        }
+    }
+}

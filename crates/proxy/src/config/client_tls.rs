@@ -1,0 +1,38 @@
+//! The section `[tls]`: TLS towards clients.
+
+use serde::Deserialize;
+
+use super::settings::ClientTls;
+
+/// Whether clients must show a certificate. One that is shown must be good, whatever this says.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Verify {
+    /// They may.
+    #[default]
+    Optional,
+    /// They must, so they must speak TLS as well.
+    Required,
+}
+
+impl ClientTls {
+    /// What can't be.
+    ///
+    /// # Errors
+    /// In words.
+    pub fn check(&self) -> Result<(), String> {
+        self.policy.provider().map_err(|why| format!("tls.{why}"))?;
+        match (self.verify, &self.client_ca) {
+            (Verify::Required, None) => {
+                Err("tls.verify is \"required\" and tls.client_ca is missing".to_string())
+            }
+            (Verify::Required, Some(_)) | (Verify::Optional, _) => Ok(()),
+        }
+    }
+
+    /// Whether who speaks no TLS is sent away.
+    #[must_use]
+    pub fn is_required(&self) -> bool {
+        self.required || self.verify == Verify::Required
+    }
+}

@@ -1,0 +1,200 @@
+//! The section [pgbouncer]: which of its keys are ours, which mean nothing here, which can't be done.
+
+use std::collections::BTreeMap;
+
+use super::ini::{File, shown};
+use super::{Draft, auth, invalid, listen, tls, value};
+use crate::config::schema::value::{Kind, LONGEST};
+use crate::config::schema::{self, Setting, Zero, order};
+use crate::config::server_tls::SslMode;
+
+/// Keys whose values PgBouncer compares without regard to case.
+const CASELESS: [&str; 3] = ["auth_type", "client_tls_sslmode", "server_tls_sslmode"];
+
+/// Keys that have no effect here: the value that needs no warning, and the warning for any other.
+const IDLE: [(&str, &str, &str); 40] = [
+    ("pkt_buf", "", "its buffers are of another kind"),
+    ("ignore_startup_parameters", "", "every setting of a startup message is applied"),
+    ("track_extra_parameters", "", "every setting of a client is followed"),
+    ("server_reset_query", "DISCARD ALL", "a server with something left in it is cleaned or closed"),
+    ("server_reset_query_always", "0", "a server with something left in it is cleaned or closed"),
+    ("server_check_query", "", "an idle server is looked at before it is given out"),
+    ("server_check_delay", "30", "an idle server is looked at before it is given out"),
+    ("server_fast_close", "0", "servers are closed as soon as they are free"),
+    ("server_login_retry", "15", "a server that refuses is tried again within 0.25 s"),
+    ("server_round_robin", "0", "the connection used last is used next"),
+    ("suspend_timeout", "10", "there is no SUSPEND"),
+    ("autodb_idle_timeout", "3600", "databases are not forgotten"),
+    ("auth_ldap_options", "", "it counts with auth_type = ldap only"),
+    ("scram_iterations", "4096", "SCRAM has 4096 iterations"),
+    ("application_name_add_host", "0", "SHOW CLIENTS has the addresses"),
+    (
+        "disable_pqexec",
+        "0",
+        "simple queries are not refused, so this protection against SQL injection is lost",
+    ),
+    ("max_packet_size", "2147483647", "PostgreSQL's own limit of 1 GB holds"),
+    ("logfile", "", "the log goes to stderr"),
+    ("log_connections", "", "the log level is set by TANIST_LOG"),
+    ("log_disconnections", "", "the log level is set by TANIST_LOG"),
+    ("log_pooler_errors", "", "the log level is set by TANIST_LOG"),
+    ("log_stats", "", "figures are in SHOW STATS and /metrics"),
+    ("stats_period", "60", "averages are of 60 s"),
+    ("verbose", "0", "the log level is set by TANIST_LOG"),
+    ("syslog", "0", "the log goes to stderr"),
+    ("syslog_ident", "", "the log goes to stderr"),
+    ("syslog_facility", "", "the log goes to stderr"),
+    ("pidfile", "", "it stays in the foreground: the service manager knows its process"),
+    ("user", "", "the service manager chooses its user"),
+    ("job_name", "", "it is a service of Windows"),
+    ("listen_backlog", "", "4096 connections may wait to be accepted"),
+    ("sbuf_loopcnt", "", "its buffers are of another kind"),
+    ("resolv_conf", "", "the system's resolver is asked"),
+    ("tcp_user_timeout", "", "a host that falls silent is noticed within 5 s"),
+    ("pool_idle_timeout", "0", "idle server connections are closed after server_idle_timeout"),
+    ("login_notify_message", "", "no notice is sent at login"),
+    ("service_name", "", "it is a service of Windows"),
+    ("client_tls_dheparams", "auto", "only elliptic curves are used for key exchange"),
+    ("conffile", "", "it is this file"),
+    ("load_balance_hosts", "", "there is one host"),
+];
+
+/// The same for whole families of keys.
+const IDLE_FAMILIES: [(&str, &str); 2] =
+    [("dns_", "the system's resolver is asked"), ("tcp_", "sockets are kept alive in a way of their own")];
+
+/// Translates the section.
+pub fn translate(file: &File, draft: &mut Draft) {
+    let mut values = BTreeMap::new();
+    for entry in file.of("pgbouncer") {
+        let (key, value) = (entry.key.as_str(), &entry.value);
+        other(key, value, draft);
+        values.insert(key, if CASELESS.contains(&key) { value.to_ascii_lowercase() } else { value.clone() });
+    }
+    let get = |key: &str| values.get(key).map(String::as_str).filter(|v| !v.is_empty());
+    let reset: Vec<&str> = file.before_last_header().map(|entry| shown(&entry.key)).collect();
+    if !reset.is_empty() {
+        let keys = reset.join(", ");
+        draft.warn(format!(
+            "[pgbouncer] appears again: PgBouncer may reset earlier settings, which are kept here: {keys}"
+        ));
+    }
+    let mut imported: Vec<_> = schema::all().iter().filter(|setting| !setting.is_translated).collect();
+    let rank = |list, setting: &Setting| order::rank(list, setting.console_name());
+    imported.sort_by_key(|setting| (rank(order::IMPORT_FIRST, setting), rank(order::IMPORT_LAST, setting)));
+    let (first, last) =
+        imported.split_at(imported.partition_point(|s| rank(order::IMPORT_FIRST, s) < usize::MAX));
+    first.iter().for_each(|setting| import(setting, &get, draft));
+    draft.set("", "sigterm", "wait-for-clients");
+    listen::listen(&get, !values.contains_key("unix_socket_dir"), draft);
+    auth::translate(file, &get, draft);
+    if listen::client_tls(&get, draft)
+        && let Some(policy) = tls::policy("client", &get, draft)
+    {
+        draft.set("tls", "policy", policy);
+    }
+    match get("peer_id").map(|text| number("peer_id", text)) {
+        None | Some(Ok(0)) => {}
+        Some(Ok(id)) => draft.set("", "peer_id", id),
+        Some(Err(why)) => draft.fail_at("peer_id", why),
+    }
+    if get("so_reuseport").and_then(value::integer).is_some_and(|n| n != 0) {
+        draft.set("", "reuse_port", true);
+    }
+    server_tls(&get, draft);
+    last.iter().for_each(|setting| import(setting, &get, draft));
+}
+
+/// Imports a setting that has the same meaning under another name.
+fn import(setting: &Setting, get: &listen::Get<'_>, draft: &mut Draft) {
+    let given = setting.pgbouncer.iter().find_map(|key| Some((*key, get(key)?)));
+    let Some((key, text)) = given.or(setting.pgbouncer.first().copied().zip(setting.pgbouncer_default))
+    else {
+        return;
+    };
+    let value = match setting.kind {
+        Kind::Integer => match (number(key, text), setting.zero) {
+            (Ok(0), Zero::Ignored(why)) => return draft.warn(format!("{key} = 0: {why}")),
+            (number, zero) => number.map(|n| value::size(zero, n).into()),
+        },
+        Kind::Seconds { may_be_zero: false } if value::time(key, text) == Ok(0.0) => {
+            draft.warn(format!("{key} = 0: this timeout cannot be disabled, so it is set to one day"));
+            Ok(LONGEST.as_secs_f64().into())
+        }
+        Kind::List(_) => Ok(user_names(text).into()),
+        _ => value::convert(&setting.kind, key, text),
+    };
+    match value {
+        Ok(value) => value::insert(&mut draft.table, &setting.key, value),
+        Err(why) => draft.fail_at(key, why),
+    }
+}
+
+/// The value of an integer setting. PgBouncer treats a negative one like 0.
+fn number(key: &str, text: &str) -> Result<i64, String> {
+    value::integer(text).map(|n| n.max(0)).ok_or_else(|| invalid(key, text, "is not an integer"))
+}
+
+fn is_known(key: &str) -> bool {
+    schema::all().iter().any(|setting| setting.pgbouncer.contains(&key))
+}
+
+/// PgBouncer accepts commas and spaces between names, and also finds a name that contains a space.
+fn user_names(list: &str) -> Vec<&str> {
+    let mut names = Vec::new();
+    for item in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
+        names.push(item);
+        // The words of a trailing comment must not become administrators.
+        let words = item.split_whitespace().take_while(|word| !word.starts_with([';', '#']));
+        names.extend(words.filter(|word| *word != item));
+    }
+    names
+}
+
+/// Why a key means nothing here; `None` for those that mean something, or are none.
+#[must_use]
+pub fn idle(key: &str) -> Option<&'static str> {
+    let restricts_tls = ["_protocols", "_ciphers", "_ecdhcurve"].iter().any(|end| key.ends_with(end));
+    if is_known(key) {
+        return restricts_tls.then_some("it is read from the configuration file only");
+    }
+    let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(.., why)| *why);
+    one.or_else(|| IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| *why))
+}
+
+/// Reports a key that is not in the table of settings: it has no effect here, or is unknown.
+fn other(key: &str, value: &str, draft: &mut Draft) {
+    if is_known(key) {
+        return;
+    }
+    let one = IDLE.iter().find(|(k, ..)| *k == key).map(|(_, nothing, why)| (*nothing, *why));
+    let family = || IDLE_FAMILIES.iter().find(|(start, _)| key.starts_with(start)).map(|(_, why)| ("", *why));
+    match one.or_else(family) {
+        Some((nothing, _)) if value == nothing || value.is_empty() => {}
+        Some((_, why)) => draft.warn(format!("{}: {why}", shown(key))),
+        None => draft.fail_at(key, format!("unknown setting {} in [pgbouncer]", shown(key))),
+    }
+}
+
+fn server_tls(get: &listen::Get<'_>, draft: &mut Draft) {
+    const KEY: &str = "server_tls_sslmode";
+    let name = get(KEY).unwrap_or("prefer");
+    let Some(mode) = SslMode::from_name(name) else {
+        let known = "use disable, allow, prefer, require, verify-ca or verify-full";
+        return draft.fail_at(KEY, format!("{}: {known}", invalid(KEY, name, "is not valid")));
+    };
+    if mode.verifies() && get("server_tls_ca_file").is_none() {
+        let remedy = "name the CA's certificate or the system's bundle";
+        draft.fail_at(KEY, format!("{KEY} = {name} needs server_tls_ca_file: {remedy}"));
+    }
+    if mode != SslMode::Disable {
+        let files = ["server_tls_cert_file", "server_tls_key_file"];
+        if let [only] = files.into_iter().filter(|key| get(key).is_some()).collect::<Vec<_>>()[..] {
+            draft.fail_at(only, "server_tls_cert_file and server_tls_key_file must be set together");
+        }
+        if let Some(policy) = tls::policy("server", get, draft) {
+            draft.set("server_tls", "policy", policy);
+        }
+    }
+    draft.set("server_tls", "mode", mode.name());
+}

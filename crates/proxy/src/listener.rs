@@ -1,0 +1,264 @@
+//! Accepts connections, negotiates TLS, reads the startup message and passes the connection on.
+
+mod proxy_protocol;
+pub(crate) mod tcp;
+pub(crate) mod unix;
+
+use std::future::poll_fn;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use subtle::ConstantTimeEq;
+use tokio::time::timeout;
+use wire::start::{self, Encryption, First, Look, Startup};
+
+use crate::admin;
+use crate::auth::Denied;
+use crate::base::control::Order;
+use crate::base::stats::count;
+use crate::client::login::Login;
+use crate::client::tls::TlsTerminator;
+use crate::client::{peering, replication};
+use crate::config::is_console;
+use crate::config::target::Target;
+use crate::net::buffered::BufferedSocket;
+use crate::net::cancel_key::{self, Owner};
+use crate::net::cidr::Network;
+use crate::net::origin::Origin;
+use crate::net::stream::{self, DetachedStream, Stream};
+use crate::pool::gates::ShutdownMode;
+use crate::reactor::Reactor;
+
+/// First byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// Takes the connections of one listening socket on one thread.
+#[derive(Clone)]
+pub struct Acceptor {
+    /// The thread's.
+    pub reactor: Rc<Reactor>,
+    /// How clients come in by it.
+    pub options: ListenerOptions,
+    /// For TLS, as it is when a client comes; `None` while TLS is not offered.
+    pub tls: Option<TlsTerminator>,
+}
+
+/// The options of one listening socket; the same on all threads.
+#[derive(Clone)]
+pub struct ListenerOptions {
+    /// What they want.
+    pub target: Target,
+    /// Who connects from there is a balancer: it says first who its client is.
+    pub balancers: Arc<[Network]>,
+}
+
+impl Acceptor {
+    /// An acceptor for the thread of `reactor`.
+    #[must_use]
+    pub fn new(reactor: Rc<Reactor>, options: ListenerOptions) -> Acceptor {
+        Acceptor { reactor, options, tls: None }
+    }
+
+    /// Serves one socket from its first byte to its last.
+    pub async fn serve(mut self, stream: Stream) {
+        self.tls = self.reactor.client_tls.borrow().clone();
+        if let Stream::Tcp(stream) = &stream {
+            let _ = stream::tune(stream);
+            let idle = socket2::TcpKeepalive::new().with_time(Duration::from_secs(60));
+            let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&idle);
+        }
+        let Reactor { frontend, auth, config, .. } = &*self.reactor;
+        let (id, evicted) = frontend.global.logins.begin(config.clients_max);
+        let login = Login { ctx: frontend, auth, target: self.options.target, id };
+        let serve = async {
+            let entered = timeout(self.reactor.config.timeouts.client_login, self.handshake(stream)).await;
+            let Ok(Ok(Some((socket, startup, origin)))) = entered else { return };
+            self.dispatch(&login, socket, startup, origin).await;
+        };
+        tokio::select! {
+            () = serve => login.end_login(),
+            Ok(()) = evicted => count(&self.reactor.frontend.counters.logins_failed),
+        }
+    }
+
+    async fn handshake(&self, mut stream: Stream) -> io::Result<Option<(BufferedSocket, Startup, Origin)>> {
+        let told = proxy_protocol::source_address(&mut stream, &self.options.balancers).await?;
+        let Some((socket, startup)) = self.enter(stream).await? else { return Ok(None) };
+        let end_point = self.tls.as_ref().and_then(|tls| tls.end_point.clone());
+        let is_physical = startup.replication() == start::Replication::Physical;
+        let origin = Origin { is_physical, ..Origin::of(socket.stream(), told, end_point) };
+        Ok(Some((socket, startup, origin)))
+    }
+
+    /// TLS, version and names; `None` for whoever only wanted to cancel.
+    async fn enter(&self, stream: Stream) -> io::Result<Option<(BufferedSocket, Startup)>> {
+        let mut socket = self.direct_tls(stream).await?;
+        let mut asked = [false; 2];
+        loop {
+            let there = socket.input.filled();
+            let (what, bytes) = match First::look(there) {
+                Ok(Look::NeedMore { at_least }) => {
+                    socket.whole = at_least;
+                    if poll_fn(|cx| socket.poll_fill(cx)).await? == 0 {
+                        return Ok(None);
+                    }
+                    socket.whole = 0;
+                    continue;
+                }
+                Ok(Look::Found { what, bytes_consumed }) => (what, bytes_consumed),
+                Err(e) => return refuse(&mut socket, e.sqlstate(), &e.to_string()).await,
+            };
+            match what {
+                First::SslRequest if !asked[0] && !socket.stream().is_tls() => {
+                    socket.input.consume(bytes);
+                    asked[0] = true;
+                    nothing_behind(&mut socket, Encryption::Ssl).await?;
+                    socket = self.answer_ssl(socket).await?;
+                }
+                First::GssEncRequest if !asked[1] && !socket.stream().is_tls() => {
+                    socket.input.consume(bytes);
+                    asked[1] = true;
+                    nothing_behind(&mut socket, Encryption::Gss).await?;
+                    socket.write_all(b"N").await?;
+                }
+                First::SslRequest | First::GssEncRequest | First::DirectTls => {
+                    return refuse(&mut socket, "08P01", "invalid length of startup packet").await;
+                }
+                First::Cancel(cancel) => {
+                    self.cancel(cancel.pid, cancel.secret).await;
+                    poll_fn(|cx| socket.poll_close(cx)).await?;
+                    return Ok(None);
+                }
+                First::Startup(startup) => {
+                    socket.input.consume(bytes);
+                    return Ok(Some((socket, startup)));
+                }
+            }
+        }
+    }
+
+    /// TLS without asking, which its first byte tells (PostgreSQL 17).
+    async fn direct_tls(&self, stream: Stream) -> io::Result<BufferedSocket> {
+        let stream = match stream {
+            Stream::Tcp(stream) => stream,
+            other => return Ok(BufferedSocket::new(other)),
+        };
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        let Some(tls) = self.tls.as_ref().filter(|_| first[0] == TLS_HANDSHAKE) else {
+            return Ok(BufferedSocket::new(Stream::Tcp(stream)));
+        };
+        let stream = tls.acceptor.accept(stream).await?;
+        if stream.get_ref().1.alpn_protocol() != Some(b"postgresql".as_slice()) {
+            return Err(io::Error::other("direct TLS without ALPN"));
+        }
+        Ok(BufferedSocket::new(Stream::Accepted(Box::new(stream))))
+    }
+
+    async fn answer_ssl(&self, mut socket: BufferedSocket) -> io::Result<BufferedSocket> {
+        // Nobody can listen at a unix socket: PostgreSQL speaks no TLS there either.
+        let Some(tls) = self.tls.as_ref().filter(|_| !socket.stream().is_unix()) else {
+            socket.write_all(b"N").await?;
+            return Ok(socket);
+        };
+        socket.write_all(b"S").await?;
+        match socket.into_stream() {
+            Stream::Tcp(stream) => {
+                Ok(BufferedSocket::new(Stream::Accepted(Box::new(tls.acceptor.accept(stream).await?))))
+            }
+            other => Ok(BufferedSocket::new(other)),
+        }
+    }
+
+    /// Carries a cancel to whoever it is for, on whatever thread and whichever proxy of the set. On this proxy it
+    /// has arrived when this is over: whoever sent it may rely on that.
+    async fn cancel(&self, pid: u32, secret: &[u8]) {
+        if !peering::is_own(&self.reactor.frontend, pid) {
+            return peering::pass_on(&self.reactor.frontend, pid, secret);
+        }
+        // Nobody passes on what is for a proxy without a set.
+        let in_a_set = self.reactor.config.peer_id != 0;
+        let secret = if in_a_set { cancel_key::read(secret).0 } else { secret };
+        let to = usize::from(Owner::of(pid).reactor);
+        if to == self.reactor.pooler.index {
+            cancel(&self.reactor, pid, secret);
+            return;
+        }
+        let secret = secret.to_vec();
+        self.reactor.threads.ask_one(to, move |reactor| cancel(reactor, pid, &secret)).await;
+    }
+
+    async fn dispatch(
+        &self,
+        login: &Login<'_>,
+        mut socket: BufferedSocket,
+        startup: Startup,
+        origin: Origin,
+    ) {
+        if is_console(startup.database()) {
+            return admin::serve(&self.reactor, login, socket, &startup, &origin).await;
+        }
+        if socket.stream().is_unix() && self.reactor.pooler.global.gates.stop() != ShutdownMode::No {
+            let _ = refuse::<()>(&mut socket, "57P03", "the proxy is shutting down").await;
+            return;
+        }
+        if startup.replication() != start::Replication::Off {
+            return replication::serve(login, socket, &startup, &origin).await;
+        }
+        login.admit(socket, startup, origin).await;
+    }
+}
+
+/// A cancel came; whether it was for somebody on this thread.
+fn cancel(reactor: &Reactor, pid: u32, secret: &[u8]) -> bool {
+    let client = {
+        let clients = reactor.frontend.clients.borrow();
+        let listed = clients.get(&pid).filter(|c| bool::from(c.secret.as_slice().ct_eq(secret)));
+        listed.map(|listed| listed.control.give(Order::Cancel)).is_some()
+    };
+    let found = client || admin::cancel(reactor, pid, secret);
+    if found {
+        count(&reactor.frontend.counters.cancels);
+    }
+    found
+}
+
+/// Says why not, and that is all.
+async fn refuse<T>(socket: &mut BufferedSocket, code: &'static str, message: &str) -> io::Result<T> {
+    let mut out = Vec::new();
+    Denied::Rejected(code, message.to_string()).put(&mut out);
+    socket.write_all(&out).await?;
+    Err(io::Error::other("refused"))
+}
+
+/// What came behind a request for encryption was said in clear, and must not be read as if it had been encrypted.
+/// PostgreSQL refuses it also where its answer is no.
+async fn nothing_behind(socket: &mut BufferedSocket, request: Encryption) -> io::Result<()> {
+    match First::nothing_behind(request, socket.input.filled()) {
+        Ok(()) => Ok(()),
+        Err(e) => refuse(socket, e.sqlstate(), &e.to_string()).await,
+    }
+}
+
+/// Connections that may wait to be accepted.
+pub const BACKLOG: u32 = 4096;
+
+/// Gives a fresh client to the thread with the fewest.
+pub(crate) fn deal(acceptor: &Acceptor, stream: Stream) {
+    let threads = &acceptor.reactor.threads;
+    let to = acceptor.reactor.frontend.global.idlest();
+    if to == acceptor.reactor.pooler.index {
+        drop(tokio::task::spawn_local(acceptor.clone().serve(stream)));
+        return;
+    }
+    let Some(stream) = DetachedStream::of(stream) else { return };
+    let options = acceptor.options.clone();
+    threads.post(to, move |reactor| {
+        let acceptor = Acceptor::new(reactor.clone(), options);
+        if let Ok(stream) = stream.into_stream() {
+            tokio::task::spawn_local(acceptor.serve(stream));
+        }
+    });
+}

@@ -1,0 +1,104 @@
+//! Networks: an address and how many of its first bits count.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use serde::Deserialize;
+
+/// A network, as `10.0.0.0/8` or `::1/128`; an address alone is a network of one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Network(IpNet);
+
+impl Network {
+    /// Reads `address/bits`, or an address.
+    ///
+    /// # Errors
+    /// What it is not, in words.
+    pub fn parse(text: &str) -> Result<Network, String> {
+        let bad = || format!("\"{text}\" is no network such as 10.0.0.0/8");
+        // Unlike here, the prefix length is mandatory for the parser of `IpNet`.
+        let network = match text.split_once('/') {
+            Some((address, bits)) => address
+                .parse()
+                .ok()
+                .zip(bits.parse().ok())
+                .and_then(|(address, bits)| IpNet::new(address, bits).ok()),
+            None => text.parse::<IpAddr>().ok().map(IpNet::from),
+        };
+        network.map(Network).ok_or_else(bad)
+    }
+
+    /// An address with a mask, as `255.255.0.0`.
+    ///
+    /// # Errors
+    /// What they are not, in words.
+    pub fn masked(address: &str, mask: &str) -> Result<Network, String> {
+        let bad = || format!("\"{address} {mask}\" is no address with a mask");
+        let (address, mask): (IpAddr, IpAddr) =
+            (address.parse().map_err(|_| bad())?, mask.parse().map_err(|_| bad())?);
+        let network = IpNet::with_netmask(address, mask).ok().filter(|_| address.is_ipv4() == mask.is_ipv4());
+        network.map(Network).ok_or_else(bad)
+    }
+
+    /// Whether an address is in it. One of IPv4 that comes by way of IPv6 is one of IPv4.
+    #[must_use]
+    pub fn has(&self, address: IpAddr) -> bool {
+        self.0.contains(&address.to_canonical())
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl<'de> Deserialize<'de> for Network {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Network, D::Error> {
+        Network::parse(&String::deserialize(from)?).map_err(serde::de::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn networks_have_addresses() {
+        for (network, address, has) in [
+            ("10.0.0.0/8", "10.255.0.1", true),
+            ("10.0.0.0/8", "11.0.0.1", false),
+            ("10.0.0.0/8", "::ffff:10.0.0.1", true),
+            ("0.0.0.0/0", "1.2.3.4", true),
+            ("0.0.0.0/0", "::1", false),
+            ("::/0", "::1", true),
+            ("::/0", "1.2.3.4", false),
+            ("ff20::/12", "ff22:3::1", true),
+            ("ff20::/12", "ff32:3::1", false),
+            ("1.2.3.4", "1.2.3.4", true),
+            ("1.2.3.4", "1.2.3.5", false),
+            ("128.0.0.0/1", "254.1.1.1", true),
+        ] {
+            let parsed = Network::parse(network).expect(network);
+            assert_eq!(parsed.has(address.parse().expect(address)), has, "{network} {address}");
+        }
+        let masked = Network::masked("127.0.0.0", "255.255.255.0").expect("it is a mask");
+        assert_eq!(masked.to_string(), "127.0.0.0/24");
+        assert_eq!(Network::masked("::", "ffff::").map(|n| n.to_string()), Ok("::/16".to_string()));
+    }
+
+    #[test]
+    fn what_is_none_is_refused() {
+        for bad in
+            ["", "10.0.0.0/33", "::/129", "10.0.0/8", "db", "10.0.0.0/-1", "10.0.0.0/8/8", "010.0.0.0/8"]
+        {
+            assert!(Network::parse(bad).is_err(), "{bad}");
+        }
+        for (address, mask) in
+            [("1.2.3.4", "255.0.255.0"), ("1.2.3.4", "ffff::"), ("::1", "255.0.0.0"), ("x", "255.0.0.0")]
+        {
+            assert!(Network::masked(address, mask).is_err(), "{address} {mask}");
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What the pools of all threads share: limits, pauses, and the queues through which they pass connections.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use super::PoolKey;
+use super::context::PoolContext;
+use super::gates::Gates;
+use super::outage::Outage;
+use super::shared::{Permit, SharedPool};
+use crate::base::lock;
+use crate::base::mailbox::{Inbox, Mailboxes};
+use crate::base::stats::micros;
+
+/// How much longer somebody in another pool must wait than anybody in this one before a connection of this one is
+/// closed, so that one of that can be opened: a login takes some milliseconds.
+pub const YIELD_AFTER: Duration = Duration::from_millis(50);
+
+/// Shared by all threads. Its locks are not taken for a transaction.
+pub struct GlobalPools {
+    pub threads: Mailboxes<PoolContext>,
+    shares: Mutex<BTreeMap<PoolKey, Arc<SharedPool>>>,
+    /// Bytes that clients have said who wait for a server.
+    pub held: AtomicUsize,
+    /// Failed connections to the primary.
+    pub(crate) outage: Mutex<Outage>,
+    /// What an administrator has closed.
+    pub gates: Gates,
+    /// A connection to a server has ended, or a client has left, or a tick has passed.
+    pub emptied: Notify,
+    /// When it started, to measure by.
+    pub started: Instant,
+}
+
+/// So many connections at most (0: no limit), of all pools for which this holds.
+pub type Limit<'a> = (usize, &'a dyn Fn(&PoolKey) -> bool);
+
+fn taken(shares: &BTreeMap<PoolKey, Arc<SharedPool>>, (_, ours): &Limit<'_>) -> usize {
+    shares.iter().filter(|(key, _)| ours(key)).map(|(_, share)| share.taken()).sum()
+}
+
+/// Whether somebody in another pool within a limit has waited for longer than those of `share` do, who do since
+/// `since`, by more than a login is worth.
+fn starves(
+    shares: &BTreeMap<PoolKey, Arc<SharedPool>>,
+    share: &Arc<SharedPool>,
+    (_, ours): &Limit<'_>,
+    since: Option<u64>,
+) -> bool {
+    let others = shares.iter().filter(|(key, other)| ours(key) && !Arc::ptr_eq(other, share));
+    let longest = others.filter_map(|(_, other)| other.waits_since()).min();
+    let patience = micros(YIELD_AFTER);
+    longest.is_some_and(|longest| since.is_none_or(|since| longest.saturating_add(patience) < since))
+}
+
+impl GlobalPools {
+    /// So many, and the mailbox of each.
+    #[must_use]
+    pub fn new(count: usize) -> (Arc<GlobalPools>, Vec<Inbox<PoolContext>>) {
+        let (threads, inboxes) = Mailboxes::new(count);
+        let global = GlobalPools {
+            threads,
+            shares: Mutex::default(),
+            held: AtomicUsize::new(0),
+            outage: Mutex::default(),
+            gates: Gates::default(),
+            emptied: Notify::new(),
+            started: Instant::now(),
+        };
+        (Arc::new(global), inboxes)
+    }
+
+    /// What the pools with this key share, made when it is asked for first.
+    #[must_use]
+    pub fn share(&self, key: &PoolKey, size: usize) -> Arc<SharedPool> {
+        let mut shares = lock(&self.shares);
+        let share = shares
+            .entry(key.clone())
+            .or_insert_with(|| Arc::new(SharedPool::new(size, self.threads.count())));
+        share.clone()
+    }
+
+    /// Adds something up over those that these keys share.
+    pub fn sum(&self, ours: impl Fn(&PoolKey) -> bool, what: impl Fn(&SharedPool) -> usize) -> usize {
+        lock(&self.shares).iter().filter(|(key, _)| ours(key)).map(|(_, share)| what(share)).sum()
+    }
+
+    /// Those limits that are reached.
+    pub fn full<'a>(&self, limits: &'a [Limit<'a>]) -> Vec<&'a Limit<'a>> {
+        let shares = lock(&self.shares);
+        limits.iter().filter(|limit| is_full(limit.0, taken(&shares, limit))).collect()
+    }
+
+    /// Takes one of `slots` for somebody who waits since `since`, unless one of these limits is reached, or the last
+    /// place within it is for somebody else.
+    pub fn take_within(
+        &self,
+        share: &Arc<SharedPool>,
+        slots: usize,
+        limits: &[Limit<'_>],
+        since: Option<u64>,
+    ) -> Option<Permit> {
+        let shares = lock(&self.shares);
+        let full = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit));
+        let last = |limit: &Limit<'_>| is_full(limit.0, taken(&shares, limit) + 1);
+        let yields = |limit: &Limit<'_>| last(limit) && starves(&shares, share, limit, since);
+        if limits.iter().any(|limit| full(limit) || yields(limit)) { None } else { share.take(slots) }
+    }
+
+    /// Whether a connection of this pool must make room: a limit is reached, and in another pool within it
+    /// somebody waits for longer than whoever waits for this one, since `since`.
+    pub fn must_yield(&self, share: &Arc<SharedPool>, limits: &[Limit<'_>], since: Option<u64>) -> bool {
+        let shares = lock(&self.shares);
+        let reached = |limit: &&Limit<'_>| is_full(limit.0, taken(&shares, limit));
+        limits.iter().filter(reached).any(|limit| starves(&shares, share, limit, since))
+    }
+}
+
+/// Whether `count` is as many as there may be; 0: no limit.
+pub(crate) fn is_full(max: usize, count: usize) -> bool {
+    max != 0 && count >= max
+}

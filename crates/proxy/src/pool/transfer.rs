@@ -1,0 +1,122 @@
+//! Moves a connection to a server from one thread to another, where somebody has waited longer.
+//!
+//! ```text
+//!   given back ▶ packed: out of this thread's poll ▶ job ▶ unpacked: into that one's ▶ to its queue
+//! ```
+//! A connection in TLS can't be moved: it is closed, and the other thread opens one.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Instant;
+
+use route::Backend;
+
+use super::Pool;
+use super::context::PoolContext;
+use super::pooled::{PoolSlot, PooledServer};
+use super::shared::Permit;
+use crate::net::buffered::BufferedSocket;
+use crate::net::stream::DetachedStream;
+use crate::server::Connection;
+
+/// A connection on its way.
+pub struct Transfer {
+    socket: DetachedStream,
+    backend: Backend,
+    address: String,
+    key: (u32, Vec<u8>),
+    opened: Instant,
+    replayed: u64,
+    slot: Permit,
+}
+
+impl PooledServer {
+    /// Takes it out of this thread; nothing if it can't be moved, and is closed.
+    fn pack(mut self: Box<Self>) -> Option<Transfer> {
+        let slot = self.slot.shared.take()?;
+        let address = self.address.to_string();
+        self.info.moved.set(true);
+        let socket = DetachedStream::of(self.conn.socket.into_stream())?;
+        let mut backend = self.conn.backend;
+        backend.moved();
+        Some(Transfer {
+            socket,
+            backend,
+            address,
+            key: self.conn.key,
+            opened: self.conn.opened,
+            replayed: self.replayed,
+            slot,
+        })
+    }
+}
+
+impl Transfer {
+    fn unpack(self, ctx: &Rc<PoolContext>, pool: &Rc<Pool>) -> io::Result<Box<PooledServer>> {
+        let address: Rc<str> = self.address.into();
+        let slot = PoolSlot::of(pool, &address, self.slot);
+        let socket = BufferedSocket::new(self.socket.into_stream()?);
+        let mut server = PooledServer::new(
+            ctx,
+            Connection::new(socket, self.backend, address, self.key, self.opened),
+            slot,
+        );
+        server.replayed = self.replayed;
+        Ok(server)
+    }
+}
+
+impl Pool {
+    /// Gives an idle connection to the same pool on another thread.
+    pub(crate) fn hand_over(&self, ctx: &Rc<PoolContext>, server: Box<PooledServer>, thread: usize) {
+        let key = self.key.clone();
+        let transfer = server.pack();
+        // Without a transfer a slot has become free there.
+        ctx.global.threads.post(thread, move |ctx| {
+            let pool = ctx.pool(&key);
+            match transfer.map(|transfer| transfer.unpack(ctx, &pool)).transpose() {
+                Ok(Some(server)) => pool.give_back(server),
+                Ok(None) => {}
+                Err(why) => tracing::debug!(%why, "a connection was lost between two threads"),
+            }
+            pool.pump();
+        });
+    }
+
+    /// Gives idle connections to other threads where somebody waits. Whoever `asks` and is given none opens one.
+    fn lend(self: &Rc<Pool>, ctx: &Rc<PoolContext>, asks: usize) {
+        let mut served = false;
+        while !self.has_waiters() {
+            let Some(server) = self.pop_idle() else { break };
+            match self.share.next_elsewhere(ctx.index, || None) {
+                Some(thread) => {
+                    self.hand_over(ctx, server, thread);
+                    served |= thread == asks;
+                }
+                None => {
+                    self.rest(server);
+                    break;
+                }
+            }
+        }
+        if !served {
+            let key = self.key.clone();
+            ctx.global.threads.post(asks, move |ctx| ctx.pool(&key).serve(false));
+        }
+    }
+
+    /// Tells the other threads since when somebody waits here; if it `asks`, whoever has an idle connection gives it.
+    pub(crate) fn tell_others(&self, ctx: &Rc<PoolContext>, asks: bool) {
+        // Pools that share a limit want to know, on one thread as well.
+        let served = !self.paused.get() && !ctx.routing.borrow().holds(self.wants.get());
+        self.share.waits(ctx.index, self.oldest(ctx).filter(|_| served));
+        if asks && ctx.global.threads.count() > 1 {
+            let (key, here) = (self.key.clone(), ctx.index);
+            ctx.global.threads.post_others(here, move |ctx| {
+                if let Some(pool) = ctx.pool_there(&key) {
+                    pool.lend(ctx, here);
+                }
+            });
+        }
+    }
+}

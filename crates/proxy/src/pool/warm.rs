@@ -1,0 +1,187 @@
+//! Connections of those who write to servers that do not lead yet.
+//!
+//! A pool that has clients keeps `pool.warm` connections open to each standby. When one
+//! of those is elected they are logged in already: one question shows that recovery is
+//! over, and the first transactions of the term need no login.
+//!
+//! ```text
+//!   standby ▶ warm ─ it is elected ▶ "in recovery?" ▶ no: idle, for whoever waits first
+//!                  └ it streams no more, or nobody writes ▶ closed
+//! ```
+//! They come on top of the pool's size, and wait behind all other logins.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+
+use super::context::PoolContext;
+use super::idle::Servers;
+use super::pooled::{PoolSlot, PooledServer};
+use super::{Pool, open};
+use crate::config::target::Target;
+use crate::server::{Refusal, connect_query};
+
+/// Warm connections of one thread at most.
+pub const WARM_MAX: usize = 128;
+/// A standby that let nobody in is asked again after so long.
+pub const RETRY: Duration = Duration::from_secs(10);
+/// Longest that a server may take to say that its recovery is over.
+pub const CHECK_LIMIT: Duration = Duration::from_millis(500);
+/// Between two questions.
+const ASK_AGAIN: Duration = Duration::from_millis(5);
+
+/// One pool's.
+#[derive(Default)]
+pub struct Warm {
+    kept: RefCell<Servers>,
+    opening: Cell<usize>,
+    /// The pool's generation in which the kept connections were opened.
+    generation: Cell<u64>,
+    refused: RefCell<BTreeMap<Rc<str>, Instant>>,
+}
+
+impl Warm {
+    /// How many there are, those that are being opened among them.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.kept.borrow().len() + self.opening.get()
+    }
+
+    /// Closes all.
+    pub fn close(&self) {
+        let kept = std::mem::take(&mut *self.kept.borrow_mut());
+        drop(kept);
+    }
+
+    /// Closes all connections if they belong to a generation before `current`.
+    fn retire(&self, current: u64) {
+        if self.generation.replace(current) != current {
+            self.close();
+        }
+    }
+
+    fn at(&self, address: &Rc<str>) -> usize {
+        self.kept.borrow().iter().filter(|s| s.address == *address).count()
+    }
+
+    fn take(&self, address: &Rc<str>) -> Servers {
+        let all = std::mem::take(&mut *self.kept.borrow_mut());
+        let (taken, rest): (Vec<_>, Vec<_>) = all.into_iter().partition(|s| s.address == *address);
+        *self.kept.borrow_mut() = rest;
+        taken
+    }
+}
+
+impl Pool {
+    /// Opens what is missing and closes what is of no use. One login at a time, and none while others log in.
+    pub fn warm_up(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+        let most = ctx.config.pool.warm;
+        let wanted = self.key.target == Target::Primary && self.share.clients() > 0 && !self.paused.get();
+        if !wanted || most == 0 {
+            self.warm.close();
+            return;
+        }
+        self.warm.retire(self.share.access.generation());
+        let standbys = ctx.routing.borrow().standbys.clone();
+        let lifetime = ctx.config.pool.lifetime;
+        let good = |server: &mut PooledServer| {
+            let old = lifetime.is_some_and(|limit| server.opened.elapsed() > limit);
+            standbys.contains(&server.address) && !old && !server.info.close_needed.get() && server.is_alive()
+        };
+        let mut kept = std::mem::take(&mut *self.warm.kept.borrow_mut());
+        kept.retain_mut(|server| good(server));
+        self.warm.kept.borrow_mut().append(&mut kept);
+        self.warm.refused.borrow_mut().retain(|_, at| at.elapsed() < RETRY);
+        if self.warm.opening.get() > 0 || ctx.logs_in() || ctx.warm() >= WARM_MAX {
+            return;
+        }
+        let lacking = |s: &&Rc<str>| self.warm.at(s) < most && !self.warm.refused.borrow().contains_key(*s);
+        let lacks = standbys.iter().find(lacking).cloned();
+        if let Some(address) = lacks {
+            self.open_warm(ctx, address);
+        }
+    }
+
+    fn open_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>, address: Rc<str>) {
+        self.warm.opening.set(self.warm.opening.get() + 1);
+        let (pool, ctx, login) = (self.clone(), ctx.clone(), ctx.log_in());
+        tokio::task::spawn_local(async move {
+            let generation = pool.warm.generation.get();
+            let opened = open_beside(&ctx, &pool, &address, generation).await;
+            drop(login);
+            pool.warm.opening.set(pool.warm.opening.get() - 1);
+            match opened {
+                Ok(_) if generation != pool.share.access.generation() => {}
+                Ok(server) => {
+                    server.info.warm.set(true);
+                    pool.warm.kept.borrow_mut().push(server);
+                    // It may have been elected meanwhile.
+                    pool.use_warm(&ctx);
+                }
+                Err(refusal) => {
+                    tracing::debug!(%address, why = %refusal.message, "no warm connection to a standby");
+                    pool.warm.refused.borrow_mut().insert(address, Instant::now());
+                }
+            }
+            ctx.pump_soon();
+        });
+    }
+
+    /// Takes those into use that lead to whoever leads now.
+    pub fn use_warm(self: &Rc<Pool>, ctx: &Rc<PoolContext>) {
+        let Some(primary) = ctx.routing.borrow().primary.clone() else { return };
+        let generation = self.share.access.generation();
+        self.warm.retire(generation);
+        for mut server in self.warm.take(&primary) {
+            // Whoever waits need not log in for as long as this may be for it.
+            self.opening.set(self.opening.get() + 1);
+            let (pool, ctx) = (self.clone(), ctx.clone());
+            tokio::task::spawn_local(async move {
+                let leads = timeout(CHECK_LIMIT, leads(&mut server)).await;
+                pool.opening.set(pool.opening.get() - 1);
+                let current = generation == pool.share.access.generation();
+                let leads = matches!(leads, Ok(Ok(()))) && current && !pool.paused.get();
+                if let Some(slot) = if leads { ctx.take_slot(&pool) } else { None } {
+                    server.info.warm.set(false);
+                    server.slot.count(slot);
+                    pool.opened(server);
+                }
+                ctx.pump_all();
+            });
+        }
+    }
+}
+
+/// Waits until a server's recovery is over. With the answer it reports, from PostgreSQL 14 on, that
+/// `in_hot_standby` is off.
+async fn leads(server: &mut PooledServer) -> io::Result<()> {
+    loop {
+        if let Some(timeline) = server.timeline().await? {
+            server.backend.timeline = timeline;
+            return Ok(());
+        }
+        sleep(ASK_AGAIN).await;
+    }
+}
+
+async fn open_beside(
+    ctx: &Rc<PoolContext>,
+    pool: &Rc<Pool>,
+    address: &Rc<str>,
+    generation: u64,
+) -> Result<Box<PooledServer>, Refusal> {
+    let slot = PoolSlot::beside(pool, address);
+    let mut server = open::open_with(ctx, pool, address.clone(), slot, &[]).await?;
+    pool.read_catalogs(ctx, generation, &mut server).await?;
+    timeout(
+        ctx.config.timeouts.server_connect,
+        connect_query::run(&ctx.config, &pool.key.database, &mut server),
+    )
+    .await
+    .unwrap_or_else(|_| Err(Refusal::for_now("08006", "connect_query took too long".to_string())))?;
+    Ok(server)
+}

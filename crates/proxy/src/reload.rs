@@ -1,0 +1,74 @@
+//! Reloads the configuration, passwords and certificates, on RELOAD, SIGHUP or a change of the cluster's settings.
+//!
+//! ```text
+//!   file ▶ read and checked ▶ settings that need a restart are kept ▶ pools, servers and timeouts follow
+//! ```
+
+pub mod member;
+
+use std::rc::Rc;
+
+use crate::auth::secrets::SharedSecrets;
+use crate::client::tls::TlsTerminator;
+use crate::config::Config;
+use crate::config::live::keep;
+use crate::config::schema::value::Value;
+use crate::config::schema::{self, order};
+use crate::reactor::Reactor;
+use crate::server::tls::Connector;
+
+/// Reads the configuration, passwords and certificates anew: all of them, or, if one can't be used, none. As a
+/// signal may ask, too.
+///
+/// # Errors
+/// What can't be used.
+pub fn reload(reactor: &Rc<Reactor>) -> Result<(), String> {
+    apply(reactor).inspect_err(|why| tracing::warn!(%why, "RELOAD was refused, nothing has changed"))
+}
+
+fn apply(reactor: &Rc<Reactor>) -> Result<(), String> {
+    let config = read_again(&reactor.config)?;
+    let common = SharedSecrets::load(&config)?;
+    let tls = config.tls.as_ref().map(TlsTerminator::load).transpose().map_err(|e| e.to_string())?;
+    let connector = Connector::load(&config.server_tls)?;
+    let config = keep(config)?;
+    let here = move |reactor: &Rc<Reactor>| {
+        let secrets = reactor.auth.secrets.borrow().with(config.auth.kind, common.clone());
+        *reactor.auth.secrets.borrow_mut() = Rc::new(secrets);
+        reactor.client_tls.borrow_mut().clone_from(&tls);
+        reactor.pooler.set_fixed_tls(connector.clone());
+        reactor.reconfigure(config);
+    };
+    here(reactor);
+    reactor.threads.post_others(reactor.pooler.index, here);
+    Ok(())
+}
+
+/// Reads the file anew. What only a start can change stays as it was, and is named in the log.
+///
+/// # Errors
+/// What is wrong with it; nothing has changed then.
+pub fn read_again(old: &Config) -> Result<Config, String> {
+    let mut new = match &old.path {
+        Some(path) => Config::load(path).map_err(|e| e.to_string())?,
+        None => member::current().unwrap_or_else(|| Ok(old.clone()))?,
+    };
+    let stays = keep_fixed(old, &mut new);
+    if !stays.is_empty() {
+        tracing::warn!(settings = stays.join(", "), "these change only when the proxy is started anew");
+    }
+    Ok(new)
+}
+
+/// Restores in `new` the settings that only a restart can change, and returns those that differed.
+fn keep_fixed(old: &Config, new: &mut Config) -> Vec<&'static str> {
+    let mut stays = Vec::new();
+    for setting in schema::all() {
+        let needs_restart = setting.restart.is_some_and(|holds| holds(old) || holds(new));
+        if needs_restart && new.restore(&setting.key, old) {
+            stays.push(setting.key.as_str());
+        }
+    }
+    stays.sort_by_key(|key| order::rank(order::RESTART, key));
+    stays
+}

@@ -1,0 +1,193 @@
+//! Starts a proxy: identity, listeners, the threads that do it all.
+
+mod presence;
+pub(crate) mod signals;
+
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
+
+use self::signals::Signals;
+use crate::admin::metrics;
+use crate::auth::secrets::{SecretSource, Secrets, SharedSecrets};
+use crate::auth::verifiers::Verifiers;
+use crate::base::RunError;
+use crate::base::mailbox::{Inbox, THREADS_MAX};
+use crate::client::global::GlobalClients;
+use crate::client::tls::TlsTerminator;
+use crate::config::{Cluster, Config, Sigterm};
+use crate::listener::{Acceptor, ListenerOptions, tcp, unix};
+use crate::pool::context::PoolContext;
+use crate::pool::global::GlobalPools;
+use crate::reactor::{Reactor, Shared, Threads, Tls};
+use crate::reload::reload;
+use crate::server::rds_iam;
+use crate::server::tls::Connector;
+use crate::topology::subscription::Follower;
+
+/// Between two looks whether there are new certificates.
+const CERTIFICATES_EVERY: Duration = Duration::from_secs(5);
+
+/// Runs until it is told to stop. The calling thread is the first reactor; the others are made here.
+///
+/// # Errors
+/// What keeps it from starting.
+pub fn run(config: Config) -> Result<(), RunError> {
+    runtime()?.block_on(serve(Arc::new(config)))
+}
+
+/// The runtime of one thread. A `LocalSet` would put a second scheduler in the path of every message.
+fn runtime() -> Result<LocalRuntime, RunError> {
+    let built = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+    built.map_err(|e| RunError::File(format!("could not create an event loop: {e}")))
+}
+
+async fn serve(config: Arc<Config>) -> Result<(), RunError> {
+    let parts = Parts::of(config.clone())?;
+    rds_iam::prepare(&config).await?;
+    let signals =
+        Signals::install().map_err(|e| RunError::File(format!("could not install signal handlers: {e}")))?;
+    let listeners = tcp::listen_all(&config).await?;
+    let unix = unix::open_all(&config)?;
+    let follower = match (&parts.identity, &config.cluster) {
+        (Some(identity), Some(cluster)) => Some(Arc::new(Follower::start(identity.clone(), &cluster.agents))),
+        _ => None,
+    };
+    let count = if config.threads == 0 { default_threads() } else { config.threads };
+    let (threads, inboxes) = Threads::new(count);
+    let (pools, pool_inboxes) = GlobalPools::new(count);
+    let clients = Arc::new(GlobalClients::new(count, follower.clone()));
+    let shared = Shared { threads: Arc::new(threads), pools, clients, follower, stops: Arc::default() };
+    let mut inboxes = inboxes.into_iter().zip(pool_inboxes).enumerate();
+    let (_, (inbox, pool_inbox)) =
+        inboxes.next().ok_or_else(|| RunError::File("there is no thread".to_string()))?;
+    let reactor = parts.reactor(0, &shared)?;
+    let others: Vec<JoinHandle<()>> = inboxes
+        .map(|(index, inboxes)| parts.clone().begin(index, shared.clone(), inboxes))
+        .collect::<Result<_, _>>()?;
+    tokio::task::spawn_local(reactor.clone().run(inbox, pool_inbox));
+    for (listener, target, balancers) in listeners {
+        let acceptor = Acceptor::new(reactor.clone(), ListenerOptions { target, balancers });
+        let task = tokio::task::spawn_local(tcp::accept(listener, acceptor));
+        reactor.lifecycle.add_listener(task.abort_handle());
+    }
+    for (socket, target) in unix {
+        let acceptor = Acceptor::new(reactor.clone(), ListenerOptions { target, balancers: Arc::default() });
+        let task = tokio::task::spawn_local(socket.accept(acceptor));
+        // A shutdown in PgBouncer's manner has no time limit, so the console stays reachable until the end.
+        if config.sigterm == Sigterm::Drain {
+            reactor.lifecycle.add_listener(task.abort_handle());
+        }
+    }
+    metrics::serve(&config, &reactor).await?;
+    tokio::task::spawn_local(presence::tell(reactor.clone()));
+    tokio::task::spawn_local(signals.obey(reactor.clone()));
+    if let Some(identity) = parts.identity.clone() {
+        tokio::task::spawn_local(follow_files(identity, reactor.clone()));
+    }
+    reactor.ended().await;
+    shared.threads.post_others(0, |reactor| reactor.lifecycle.over.set(true));
+    for thread in others {
+        // Its own panic was told already.
+        let _ = tokio::task::spawn_blocking(|| thread.join()).await;
+    }
+    Ok(())
+}
+
+/// Takes new certificates when they come: the host's agent renews them, or an operator does.
+async fn follow_files(identity: peers::Identity, reactor: Rc<Reactor>) {
+    loop {
+        tokio::time::sleep(CERTIFICATES_EVERY).await;
+        match identity.refresh() {
+            Ok(false) => {}
+            // Clients may be shown the same one. What is wrong with it is logged.
+            Ok(true) => drop(reload(&reactor)),
+            Err(why) => tracing::debug!(%why, "certificates stay as they were"),
+        }
+    }
+}
+
+/// What every thread begins with.
+#[derive(Clone)]
+struct Parts {
+    config: Arc<Config>,
+    identity: Option<peers::Identity>,
+    common: SharedSecrets,
+    /// The same for all threads: who asked twice could tell by it that there is no such user.
+    mock: [u8; 32],
+    tls: Tls,
+}
+
+impl Parts {
+    fn of(config: Arc<Config>) -> Result<Parts, RunError> {
+        let identity = config.cluster.as_ref().map(identity).transpose()?;
+        let common = SharedSecrets::load(&config).map_err(RunError::File)?;
+        let server_tls = match (&config.rds, &identity, &config.cluster) {
+            (Some(rds), _, _) => Some(rds.connector().map_err(RunError::File)?),
+            (None, Some(identity), Some(cluster)) if cluster.server_tls => Some(identity.connector()),
+            _ => None,
+        };
+        let mut mock = [0; 32];
+        getrandom::fill(&mut mock).map_err(|e| RunError::File(format!("no random bytes: {e}")))?;
+        let tls = config.tls.as_ref().map(TlsTerminator::load).transpose()?;
+        let fixed_tls = Connector::load(&config.server_tls).map_err(RunError::File)?;
+        Ok(Parts {
+            identity,
+            common,
+            mock,
+            tls: Tls { clients: tls, cluster: server_tls, fixed: fixed_tls },
+            config,
+        })
+    }
+
+    fn reactor(&self, index: usize, shared: &Shared) -> Result<Rc<Reactor>, RunError> {
+        let verifiers = match (&self.identity, &self.config.cluster) {
+            (Some(identity), Some(cluster)) => Some(Verifiers::new(identity.clone(), cluster.agents.clone())),
+            _ => None,
+        };
+        let asks = SecretSource::of(self.config.auth.kind, verifiers).map_err(RunError::File)?;
+        let secrets = Secrets { common: self.common.clone(), asks, mock: self.mock };
+        Ok(Reactor::new(index, shared.clone(), (*self.config).clone(), secrets, self.tls.clone()))
+    }
+
+    /// Begins a thread, which serves what it is sent until it is told that it is over.
+    fn begin(
+        self,
+        index: usize,
+        shared: Shared,
+        (inbox, pool_inbox): (Inbox<Reactor>, Inbox<PoolContext>),
+    ) -> Result<JoinHandle<()>, RunError> {
+        let failed = |e: io::Error| RunError::File(format!("no thread could be made: {e}"));
+        let work = move || {
+            let serve = async {
+                self.reactor(index, &shared)?.run(inbox, pool_inbox).await;
+                Ok(())
+            };
+            if let Err(why) = runtime().and_then(|runtime| runtime.block_on(serve)) {
+                tracing::error!(%why, "a thread can't begin: the proxy ends");
+                shared.stops.notify_one();
+            }
+        };
+        std::thread::Builder::new().name(format!("proxy-{index}")).spawn(work).map_err(failed)
+    }
+}
+
+fn identity(cluster: &Cluster) -> Result<peers::Identity, RunError> {
+    let unusable = |e: peers::PeersError| RunError::File(e.to_string());
+    let mut identity = peers::Identity::load(&cluster.ca, &cluster.cert, &cluster.key).map_err(unusable)?;
+    if let Some(Err(why)) = cluster.server_ca.as_ref().map(|ca| identity.trust_servers_of(ca)) {
+        tracing::error!(%why, "TAN0679: only the cluster's CA is trusted for the servers");
+    }
+    Ok(identity)
+}
+
+/// Threads that fit this machine: one for every two cores, as whoever is relayed, or asks, needs the other.
+#[must_use]
+fn default_threads() -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    (cores / 2).clamp(1, THREADS_MAX)
+}

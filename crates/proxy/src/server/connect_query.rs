@@ -1,0 +1,52 @@
+//! A database's `connect_query`: run once on each new connection to a server, before its first client comes.
+//!
+//! What it has set is asked for after it: that is what the connection's clients find, and go back to by RESET.
+//! Session mode's DISCARD ALL takes it away, so it is run again then.
+
+use std::io;
+use std::sync::Arc;
+
+use route::Settings;
+
+use super::{Connection, QueryError, Refusal};
+use crate::config::Config;
+
+/// Runs it, if there is one.
+///
+/// # Errors
+/// What the server says against it, or that it is lost.
+pub async fn run(config: &Config, database: &str, server: &mut Connection) -> Result<(), Refusal> {
+    let Some(text) = config.connect_query(database) else { return Ok(()) };
+    let base = set_by(text, server).await.map_err(|why| refusal(server, &why))?;
+    server.backend.base = (!base.is_empty()).then(|| Arc::new(base));
+    Ok(())
+}
+
+async fn set_by(text: &str, server: &mut Connection) -> io::Result<Settings> {
+    server.query(text).await?;
+    let temporary = server.query("SELECT WHERE pg_catalog.pg_my_temp_schema() <> 0").await?;
+    server.backend.has_own_temporary = !temporary.is_empty();
+    let own = route::sql::own_settings(text.as_bytes());
+    let question = route::settings::question(own.iter(), server.backend.default_role.is_some());
+    let rows = server.query(&String::from_utf8_lossy(&question)).await?;
+    let pairs = rows.into_iter().filter_map(|row| {
+        let mut values = row.into_iter();
+        Some((values.next()??, route::settings::decode(values.next()??.as_bytes())?))
+    });
+    Ok(pairs.collect())
+}
+
+fn refusal(server: &Connection, why: &io::Error) -> Refusal {
+    match why.get_ref().and_then(|e| e.downcast_ref::<QueryError>()) {
+        // Starting up, shutting down, no memory: it passes by itself.
+        Some(said) => Refusal {
+            code: said.code.clone(),
+            message: format!("connect_query: {}", said.message),
+            ends: !(said.code.starts_with("57P0") || said.code.starts_with("53")),
+        },
+        None => {
+            let message = format!("the server at {} was lost in connect_query: {why}", server.address);
+            Refusal::for_now("08006", message)
+        }
+    }
+}

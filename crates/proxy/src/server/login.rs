@@ -1,0 +1,226 @@
+//! Logging in at a server, as the user of a pool.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+
+use wire::back::{self, Authentication};
+use wire::front;
+use wire::scram::client::{Binding, Client, Credential};
+use wire::scram::{Mechanism, Nonce};
+use wire::start::{Version, ask};
+
+use super::credential::ServerCredential;
+use super::dialer::Dialer;
+use super::{Refusal, rds_iam, tls};
+use crate::config::server_tls::SslMode;
+use crate::net::buffered::BufferedSocket;
+
+/// Longest message of a server during login.
+const MESSAGE_BYTES_MAX: u64 = 64 << 10;
+
+/// The user and database to log in with. The cells are read when the server asks, so a newer credential counts.
+pub struct LoginRequest<'a> {
+    pub dialer: &'a Dialer,
+    pub user: &'a str,
+    pub dbname: &'a RefCell<String>,
+    pub credential: &'a RefCell<Option<ServerCredential>>,
+}
+
+/// The refusal for a network error.
+pub fn unreachable_at(address: &str, why: &io::Error) -> Refusal {
+    Refusal::for_now("08006", format!("no connection to the server at {address}: {why}"))
+}
+
+/// Connects and logs in. As in libpq, the SSL modes `allow` and `prefer` make a second attempt, with or without TLS,
+/// if the server rejects the first.
+pub async fn negotiate(
+    request: &LoginRequest<'_>,
+    address: &str,
+    more: &[(&[u8], &[u8])],
+) -> Result<(BufferedSocket, Welcome), Refusal> {
+    let mode = request.dialer.config.server_tls.mode;
+    let attempt = async |with_tls: bool, used_tls: &mut bool| {
+        let stream =
+            request.dialer.connect(address, with_tls).await.map_err(|e| failed(request, address, &e))?;
+        *used_tls = stream.is_tls();
+        let mut socket = BufferedSocket::new(stream);
+        log_in(&mut socket, request, address, more).await.map(|welcome| (socket, welcome))
+    };
+    let with_tls = mode != SslMode::Allow;
+    let mut used_tls = with_tls;
+    let first = match attempt(with_tls, &mut used_tls).await {
+        Err(refusal) if matches!(mode, SslMode::Allow | SslMode::Prefer) => refusal,
+        done => return done,
+    };
+    // pg_hba.conf rejects with 28000; a final 08006 is a failed handshake.
+    if used_tls != with_tls || !first.ends || !["28000", "08006"].contains(&first.code.as_str()) {
+        return Err(first);
+    }
+    attempt(!with_tls, &mut used_tls).await.map_err(|second| {
+        if !second.ends || second.message == first.message {
+            return second;
+        }
+        let how = if with_tls { "without" } else { "with" };
+        let message = format!("{}; second attempt, {how} TLS: {}", first.message, second.message);
+        Refusal { message, ..if second.is_connection_failure() { first } else { second } }
+    })
+}
+
+/// The refusal for an I/O error. Outside a cluster a TLS failure is final, because it needs an administrator.
+fn failed(request: &LoginRequest<'_>, address: &str, why: &io::Error) -> Refusal {
+    let own = why.get_ref().and_then(|e| e.downcast_ref::<tls::Rejected>()).map(ToString::to_string);
+    // In TLS 1.3, a rejected client certificate is reported after the handshake.
+    let late = || tls::rejection(address, why).map(|rejected| rejected.to_string());
+    match own.or_else(late).filter(|_| request.dialer.has_fixed_tls()) {
+        Some(message) => Refusal { code: "08006".to_string(), message, ends: true },
+        None => unreachable_at(address, why),
+    }
+}
+
+type Welcome = (BTreeMap<String, String>, (u32, Vec<u8>));
+
+async fn log_in(
+    socket: &mut BufferedSocket,
+    request: &LoginRequest<'_>,
+    address: &str,
+    more: &[(&[u8], &[u8])],
+) -> Result<Welcome, Refusal> {
+    let broken = |e: io::Error| failed(request, address, &e);
+    let mut bytes = Vec::new();
+    let dbname = request.dbname.borrow().clone();
+    let pairs = [("user", request.user), ("database", dbname.as_str())];
+    let pairs = pairs.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).chain(more.iter().copied());
+    ask::startup(Version::V3_0, pairs, &mut bytes)
+        .map_err(|e| unreachable_at(address, &io::Error::other(e)))?;
+    socket.write_all(&bytes).await.map_err(broken)?;
+    let mut reported = BTreeMap::new();
+    let mut key = (0, Vec::new());
+    loop {
+        let (tag, body) = socket.message(MESSAGE_BYTES_MAX).await.map_err(broken)?;
+        match tag {
+            back::AUTHENTICATION => authenticate(socket, request, &body, address).await?,
+            back::PARAMETER_STATUS => {
+                if let Some((name, value)) = back::parameter(&body) {
+                    let text = |b: &[u8]| String::from_utf8_lossy(b).into_owned();
+                    reported.insert(text(name), text(value));
+                }
+            }
+            back::BACKEND_KEY_DATA => {
+                key = back::key_of(&body).map(|(pid, secret)| (pid, secret.to_vec())).unwrap_or_default();
+            }
+            back::READY => return Ok((reported, key)),
+            back::ERROR => return Err(refused(&body)),
+            back::NOTICE => {}
+            other => {
+                let why = format!("message type {other} during login");
+                return Err(unreachable_at(address, &io::Error::other(why)));
+            }
+        }
+    }
+}
+
+/// What the server says against it. Some of it passes by itself.
+fn refused(body: &[u8]) -> Refusal {
+    let text =
+        |key| back::field(body, key).map(|b| String::from_utf8_lossy(b).into_owned()).unwrap_or_default();
+    let code = text(b'C');
+    // Starting up, shutting down, no place free, no memory.
+    let passes = code.starts_with("57P0") || code.starts_with("53");
+    Refusal { ends: !passes, message: text(b'M'), code }
+}
+
+async fn authenticate(
+    socket: &mut BufferedSocket,
+    request: &LoginRequest<'_>,
+    body: &[u8],
+    address: &str,
+) -> Result<(), Refusal> {
+    let broken = |e: io::Error| unreachable_at(address, &e);
+    let credential = request.credential.borrow().clone();
+    let user = request.user.as_bytes();
+    let mut bytes = Vec::new();
+    match Authentication::read(body) {
+        Some(Authentication::Ok) => return Ok(()),
+        Some(Authentication::Sasl(mechanisms)) => {
+            let offered = mechanisms.split(|b| *b == 0).any(|m| m == Mechanism::Plain.name().as_bytes());
+            let credential = credential.filter(|_| offered).and_then(|proof| proof.for_scram());
+            let credential = credential.ok_or_else(|| no_secret(address))?;
+            return scram(socket, credential, address).await;
+        }
+        Some(Authentication::Md5(salt)) => match credential.and_then(|proof| proof.for_md5(user, salt)) {
+            Some(response) => bytes.extend(response.bytes().chain([0])),
+            None => return Err(no_secret(address)),
+        },
+        Some(Authentication::Cleartext) => {
+            match rds_iam::token(request.dialer, request.user, address).await?.or(credential) {
+                // In clear to anybody who listens: only where nobody can.
+                Some(ServerCredential::Password(password))
+                    if socket.stream().is_tls() || socket.stream().is_local() =>
+                {
+                    bytes.extend(password.into_iter().chain([0]))
+                }
+                Some(_) | None => return Err(no_secret(address)),
+            }
+        }
+        Some(Authentication::SaslContinue(_) | Authentication::SaslFinal(_) | Authentication::Other(_))
+        | None => {
+            return Err(no_secret(address));
+        }
+    }
+    let mut message = Vec::new();
+    front::password(&mut message, &bytes);
+    socket.write_all(&message).await.map_err(broken)
+}
+
+fn no_secret(address: &str) -> Refusal {
+    let message = format!("the server at {address} asks for a proof of this user that the proxy can't give");
+    Refusal { code: "28000".to_string(), message, ends: true }
+}
+
+async fn scram(socket: &mut BufferedSocket, credential: Credential, address: &str) -> Result<(), Refusal> {
+    let broken = |e: io::Error| unreachable_at(address, &e);
+    let failed =
+        |e: wire::scram::Error| Refusal { code: "28000".to_string(), message: e.to_string(), ends: true };
+    let client = Client::new(credential, Binding::Unsupported, nonce()?);
+    let first = client.first();
+    let mut body = client.mechanism().name().as_bytes().to_vec();
+    body.push(0);
+    body.extend(u32::try_from(first.len()).unwrap_or(0).to_be_bytes());
+    body.extend(first.as_bytes());
+    say_password(socket, &body).await.map_err(broken)?;
+    let answer = expect_sasl(socket, address).await?;
+    let (waiting, last) = client.answer(&answer).map_err(failed)?;
+    say_password(socket, last.as_bytes()).await.map_err(broken)?;
+    let answer = expect_sasl(socket, address).await?;
+    waiting.finish(&answer).map_err(failed)?;
+    Ok(())
+}
+
+async fn say_password(socket: &mut BufferedSocket, body: &[u8]) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    front::password(&mut bytes, body);
+    socket.write_all(&bytes).await
+}
+
+async fn expect_sasl(socket: &mut BufferedSocket, address: &str) -> Result<Vec<u8>, Refusal> {
+    let (tag, body) = socket.message(MESSAGE_BYTES_MAX).await.map_err(|e| unreachable_at(address, &e))?;
+    match (tag, Authentication::read(&body)) {
+        (
+            back::AUTHENTICATION,
+            Some(Authentication::SaslContinue(said) | Authentication::SaslFinal(said)),
+        ) => Ok(said.to_vec()),
+        (back::ERROR, _) => Err(refused(&body)),
+        _ => Err(no_secret(address)),
+    }
+}
+
+/// A fresh nonce.
+///
+/// # Errors
+/// When the system gives no random bytes.
+pub fn nonce() -> Result<Nonce, Refusal> {
+    let mut random = [0; wire::scram::NONCE_BYTES];
+    getrandom::fill(&mut random).map_err(|e| Refusal::for_now("58000", format!("no random bytes: {e}")))?;
+    Ok(Nonce::from_random(random))
+}

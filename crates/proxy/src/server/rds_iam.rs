@@ -1,0 +1,50 @@
+//! IAM tokens in place of passwords, for servers on Amazon RDS.
+
+use rds::Aws;
+use rds::tls::region_of;
+use tokio::sync::OnceCell;
+
+use super::Refusal;
+use super::credential::ServerCredential;
+use super::dialer::Dialer;
+use crate::config::Config;
+use crate::config::settings::Rds;
+
+/// One for all threads, so that they share the credentials.
+static AWS: OnceCell<Aws> = OnceCell::const_new();
+
+/// Refuses to start where no token could ever be made.
+pub(crate) async fn prepare(config: &Config) -> Result<(), rds::Error> {
+    if config.rds.as_ref().is_some_and(|rds| !rds.iam_users.is_empty()) {
+        aws().await?;
+    }
+    Ok(())
+}
+
+async fn aws() -> Result<&'static Aws, rds::Error> {
+    AWS.get_or_try_init(|| Aws::load(None)).await
+}
+
+/// The token of `user` at `address`; `None` if that one logs in otherwise.
+pub(crate) async fn token(
+    dialer: &Dialer,
+    user: &str,
+    address: &str,
+) -> Result<Option<ServerCredential>, Refusal> {
+    let is_listed = |rds: &Rds| rds.iam_users.iter().any(|listed| listed == user);
+    if !dialer.config.rds.as_ref().is_some_and(is_listed) {
+        return Ok(None);
+    }
+    let merged = dialer.routes.as_ref().map(|routes| routes.borrow().clone()).unwrap_or_default();
+    let zone = merged.members.iter().find(|m| m.postgres == address).map_or("", |m| &m.zone);
+    let signed = async {
+        let aws = aws().await?;
+        aws.token(region_of(address, zone).map_or_else(|| aws.region(), Ok)?, address, user).await
+    };
+    let signed = Box::pin(signed).await;
+    signed.map(|token| Some(ServerCredential::Password(token.into_bytes()))).map_err(|why| Refusal {
+        code: "28000".into(),
+        message: why.to_string(),
+        ends: true,
+    })
+}

@@ -1,0 +1,124 @@
+//! Whether a server can still be reached, when its agent is not heard any more.
+//!
+//! A link that is cut says nothing: TCP finds out after seconds. The agents push every
+//! 250 ms; one that has been silent for `SILENCE` makes us probe its server.
+//!
+//! ```text
+//!   agent speaks ────────────────────────────────▶ reached
+//!   silent ▶ connect to its PostgreSQL ─ answered ▶ reached (an agent that died cuts nobody)
+//!                                      └ nothing for `PROBE_TIMEOUT` ▶ cut off: readers go elsewhere
+//! ```
+//! A host that is merely slow answers: the kernel does that, not PostgreSQL. Nothing
+//! is probed while all agents speak. Whoever leads is the agents' affair, not ours.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use api::routes::Role;
+use route::merge::Merged;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// An agent that was heard less long ago is not asked after: it has missed one push at most.
+pub const SILENCE: Duration = Duration::from_millis(550);
+/// A server that does not answer for so long can't be reached. Nothing on the way takes so long but a cut link.
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(400);
+/// Between two probes of one server.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What is known of the links.
+#[derive(Default)]
+pub struct Reachability {
+    cut_off: RefCell<BTreeSet<Rc<str>>>,
+    probed: RefCell<BTreeMap<Rc<str>, Instant>>,
+    changed: Cell<bool>,
+}
+
+impl Reachability {
+    /// Servers that can't be reached.
+    #[must_use]
+    pub fn cut_off(&self) -> BTreeSet<Rc<str>> {
+        self.cut_off.borrow().clone()
+    }
+
+    /// Whether that has changed since this was asked last.
+    #[must_use]
+    pub fn take_changed(&self) -> bool {
+        self.changed.replace(false)
+    }
+
+    pub fn set(&self, address: &Rc<str>, is_cut_off: bool) {
+        let mut all = self.cut_off.borrow_mut();
+        let changed = if is_cut_off { all.insert(address.clone()) } else { all.remove(address) };
+        if changed {
+            tracing::info!(%address, cut_off = is_cut_off, "link to a standby");
+            self.changed.set(true);
+        }
+    }
+
+    /// Whether a probe is due; if so, it counts as started.
+    pub fn is_due(&self, address: &Rc<str>, now: Instant) -> bool {
+        let mut probed = self.probed.borrow_mut();
+        let due = probed.get(address).is_none_or(|at| now.saturating_duration_since(*at) >= PROBE_INTERVAL);
+        if due {
+            probed.insert(address.clone(), now);
+        }
+        due
+    }
+
+    /// Those of whom nothing is known any more are forgotten.
+    pub fn keep(&self, known: &BTreeSet<Rc<str>>) {
+        self.probed.borrow_mut().retain(|address, _| known.contains(address));
+        let gone: Vec<Rc<str>> = self.cut_off.borrow().difference(known).cloned().collect();
+        gone.iter().for_each(|address| self.set(address, false));
+    }
+}
+
+/// Standbys, and whether their agents are silent. Those of RDS have none.
+pub fn standbys(merged: &Merged) -> impl Iterator<Item = (Rc<str>, bool)> {
+    let silent = |name| merged.heard.get(name).is_none_or(|age| *age >= SILENCE);
+    let all = merged.members.iter().filter(|m| m.role == Role::Standby && !m.postgres.is_empty());
+    all.map(move |m| (Rc::from(m.postgres.as_str()), m.unreachable || !m.agent.is_empty() && silent(&m.name)))
+}
+
+/// Whether anything comes back: that nobody listens is an answer as well.
+pub async fn answers(address: &str) -> bool {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(why)) => why.kind() == io::ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(address: &str) -> Rc<str> {
+        Rc::from(address)
+    }
+
+    #[test]
+    fn a_server_is_probed_at_intervals() {
+        let (reachability, now) = (Reachability::default(), Instant::now());
+        assert!(reachability.is_due(&at("a"), now) && reachability.is_due(&at("b"), now));
+        assert!(!reachability.is_due(&at("a"), now + PROBE_INTERVAL / 2));
+        assert!(reachability.is_due(&at("a"), now + PROBE_INTERVAL));
+    }
+
+    #[test]
+    fn changes_are_told_once_and_strangers_are_forgotten() {
+        let reachability = Reachability::default();
+        reachability.set(&at("a"), false);
+        assert!(!reachability.take_changed());
+        reachability.set(&at("a"), true);
+        reachability.set(&at("a"), true);
+        assert!(reachability.take_changed() && !reachability.take_changed());
+        assert_eq!(reachability.cut_off(), [at("a")].into());
+        reachability.keep(&[at("b")].into());
+        assert!(reachability.take_changed() && reachability.cut_off().is_empty());
+    }
+}

@@ -1,0 +1,335 @@
+//! Watches every agent, and keeps one merged view of where clients may go.
+//!
+//! ```text
+//!   agents we were given ─┐ connect ▶ hear ▶ lost ▶ wait ▶ connect …
+//!   agents we learnt of ──┘              │
+//!                                        └▶ newest word of each ▶ merge ▶ the view
+//! ```
+//! Agents push; an agent that says nothing for `SILENCE` is lost and tried anew. Those
+//! that members name are watched too, so one address is enough to begin with.
+//!
+//! Decides nothing: `merge` says what the words mean.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::proxies::ProxyStatus;
+use api::routes::{Drained, Routes};
+use bytes::Bytes;
+use cluster::NodeId;
+use peers::subscription::{Hearing, Said, Saying};
+use peers::{Identity, PeersError, subscribe};
+use route::lease::RENEW;
+use route::merge::{Merged, Word, merge, went_back};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::hba_source::HbaSource;
+use super::leases::Leases;
+
+/// First and longest wait between two tries to connect to an agent.
+pub const RECONNECT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
+/// Agents that are watched at a time.
+pub const AGENTS_MAX: usize = 32;
+/// Agents that have just started need a moment to read what they agreed to.
+const TERM_REGRESSION_DELAY: Duration = Duration::from_secs(5);
+/// Words that may wait to be merged; whoever says more waits.
+pub const REPORTS_MAX: usize = 64;
+/// The view is merged again on every report, and otherwise this often, because reports age.
+pub const MERGE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Watches until it is dropped.
+#[derive(Debug)]
+pub struct Follower {
+    merged: watch::Receiver<Arc<Merged>>,
+    drained: watch::Sender<Option<u64>>,
+    presence: watch::Sender<Bytes>,
+    leases: Arc<Leases>,
+    hba: Arc<HbaSource>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Follower {
+    /// Begins to watch the agents at these addresses (`host:port`, as other agents reach them).
+    #[must_use]
+    pub fn start(identity: Identity, agents: &[String]) -> Follower {
+        let (drained, drained_rx) = watch::channel(None);
+        let (presence, presence_rx) = watch::channel(Bytes::new());
+        let (merged_tx, merged) = watch::channel(Arc::default());
+        let (words_tx, words_rx) = mpsc::channel(REPORTS_MAX);
+        let given = agents.iter().cloned().collect();
+        let leases = Arc::<Leases>::default();
+        let hba = Arc::new(HbaSource::new(identity.clone()));
+        let merger = Merger {
+            hba: hba.clone(),
+            leases: leases.clone(),
+            identity,
+            given,
+            connections: BTreeMap::new(),
+            heard: BTreeMap::new(),
+            words: words_tx,
+            drained: drained_rx,
+            presence: presence_rx,
+            merged: merged_tx,
+            back: None,
+        };
+        Follower { merged, drained, presence, leases, hba, task: tokio::spawn(merger.run(words_rx)) }
+    }
+
+    /// The merged view. Wakes its reader on what routes anybody otherwise; ages and lags
+    /// are there when it is read.
+    #[must_use]
+    pub fn routes(&self) -> watch::Receiver<Arc<Merged>> {
+        self.merged.clone()
+    }
+
+    /// What is asked of the leader's agent besides: for how long its server may be read from strictly.
+    #[must_use]
+    pub fn leases(&self) -> &Arc<Leases> {
+        &self.leases
+    }
+
+    /// The cluster's access rules.
+    #[must_use]
+    pub fn hba(&self) -> &Arc<HbaSource> {
+        &self.hba
+    }
+
+    /// Tells the agents that no transaction runs here in this term, or that this is
+    /// no longer so: `None`, as soon as one is let through again. Told again to
+    /// whoever is connected to anew.
+    pub fn set_drained(&self, term: Option<u64>) {
+        self.drained.send_replace(term);
+    }
+
+    /// Tells the agents how the clients here fare.
+    pub fn set_presence(&self, presence: &ProxyStatus) {
+        self.presence.send_replace(Bytes::from(presence.to_bytes()));
+    }
+}
+
+/// One agent's word, as it comes in.
+struct AgentReport {
+    address: String,
+    routes: Routes,
+    at: Instant,
+}
+
+/// A connection that is kept.
+struct AgentConnection {
+    who: Option<NodeId>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for AgentConnection {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Merger {
+    leases: Arc<Leases>,
+    hba: Arc<HbaSource>,
+    identity: Identity,
+    given: BTreeSet<String>,
+    connections: BTreeMap<String, AgentConnection>,
+    heard: BTreeMap<NodeId, (Routes, Instant)>,
+    words: mpsc::Sender<AgentReport>,
+    drained: watch::Receiver<Option<u64>>,
+    presence: watch::Receiver<Bytes>,
+    merged: watch::Sender<Arc<Merged>>,
+    back: Option<Instant>,
+}
+
+impl Merger {
+    async fn run(mut self, mut words: mpsc::Receiver<AgentReport>) {
+        loop {
+            self.watch_all();
+            tokio::select! {
+                heard = words.recv() => {
+                    let Some(heard) = heard else { return };
+                    self.take(heard);
+                }
+                () = sleep(MERGE_INTERVAL) => {}
+            }
+            for _ in 0..REPORTS_MAX {
+                let Ok(heard) = words.try_recv() else { break };
+                self.take(heard);
+            }
+            self.publish();
+        }
+    }
+
+    fn take(&mut self, heard: AgentReport) {
+        let who = heard.routes.from.clone();
+        if let Some(connection) = self.connections.get_mut(&heard.address) {
+            connection.who = Some(who.clone());
+        }
+        let older = self.heard.get(&who).is_some_and(|(_, at)| *at > heard.at);
+        if !older {
+            self.heard.insert(who, (heard.routes, heard.at));
+        }
+    }
+
+    /// Says so once for each time that the cluster seems to have gone back.
+    fn look_back(&mut self, words: &BTreeMap<NodeId, Word>) {
+        let known = self.merged.borrow().clone();
+        let Some(term) = went_back(words, &known) else {
+            self.back = None;
+            return;
+        };
+        let since = *self.back.get_or_insert_with(Instant::now);
+        if since.elapsed() >= TERM_REGRESSION_DELAY
+            && since.elapsed() < TERM_REGRESSION_DELAY + MERGE_INTERVAL
+        {
+            tracing::error!(
+                "TAN0803: every agent speaks of term {term}, and this proxy has heard of term {}: if the whole cluster was put back to an older copy, restart this proxy",
+                known.term
+            );
+        }
+    }
+
+    fn publish(&mut self) {
+        let word = |(routes, at): &(Routes, Instant)| Word { routes: routes.clone(), age: at.elapsed() };
+        let words = self.heard.iter().map(|(name, heard)| (name.clone(), word(heard))).collect();
+        self.look_back(&words);
+        self.merged.send_if_modified(|merged| {
+            let now = merge(&words, merged);
+            let changed = !now.routes_as(merged);
+            *merged = Arc::new(now);
+            changed
+        });
+    }
+
+    /// Connections to those that were given, and to members that are reached by none of these.
+    fn watch_all(&mut self) {
+        let merged = self.merged.borrow().clone();
+        let reached: BTreeSet<NodeId> = self
+            .connections
+            .iter()
+            .filter(|(a, _)| self.given.contains(*a))
+            .filter_map(|(_, l)| l.who.clone())
+            .collect();
+        let others = merged.members.iter().filter(|m| !m.agent.is_empty() && !reached.contains(&m.name));
+        let wanted: BTreeSet<String> =
+            self.given.iter().cloned().chain(others.map(|m| m.agent.clone())).collect();
+        self.connections.retain(|address, _| wanted.contains(address));
+        // Whoever was taken out is no longer believed, whatever it said.
+        if !merged.members.is_empty() {
+            self.heard.retain(|name, _| merged.members.iter().any(|m| m.name == *name));
+        }
+        for address in wanted {
+            if self.connections.len() < AGENTS_MAX && !self.connections.contains_key(&address) {
+                let connection = Watcher {
+                    leases: self.leases.clone(),
+                    hba: self.hba.clone(),
+                    merged: self.merged.subscribe(),
+                    identity: self.identity.clone(),
+                    address: address.clone(),
+                    words: self.words.clone(),
+                    drained: self.drained.clone(),
+                    presence: self.presence.clone(),
+                };
+                self.connections
+                    .insert(address, AgentConnection { who: None, task: tokio::spawn(connection.keep()) });
+            }
+        }
+    }
+}
+
+/// What keeps one connection.
+struct Watcher {
+    leases: Arc<Leases>,
+    hba: Arc<HbaSource>,
+    merged: watch::Receiver<Arc<Merged>>,
+    identity: Identity,
+    address: String,
+    words: mpsc::Sender<AgentReport>,
+    drained: watch::Receiver<Option<u64>>,
+    presence: watch::Receiver<Bytes>,
+}
+
+impl Watcher {
+    async fn keep(self) {
+        let mut pause = RECONNECT.0;
+        loop {
+            let ended = match subscribe(&self.identity, &self.address).await {
+                Ok((who, hearing, saying)) => tokio::select! {
+                    ended = self.say(&who, saying) => ended,
+                    ended = self.hear(&who, hearing, &mut pause) => ended,
+                },
+                Err(why) => Err(why),
+            };
+            match ended {
+                Ok(()) => return,
+                Err(why) => tracing::debug!(address = %self.address, %why, "an agent is not heard"),
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RECONNECT.1);
+        }
+    }
+
+    async fn hear(&self, who: &NodeId, mut from: Hearing, pause: &mut Duration) -> Result<(), PeersError> {
+        loop {
+            let body = match from.next().await? {
+                Said::Routes(body) => body,
+                Said::Lease(body) => {
+                    self.leases.given(&body);
+                    continue;
+                }
+            };
+            let routes = Routes::from_bytes(&body).filter(|routes| routes.from == *who);
+            let routes = routes.ok_or(PeersError::BadFrame("it tells no routes, or another's"))?;
+            *pause = RECONNECT.0;
+            self.hba.heard(&self.address, &body);
+            let heard = AgentReport { address: self.address.clone(), routes, at: Instant::now() };
+            if self.words.send(heard).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Says when nothing runs any more, how clients fare, and, to the leader's agent, that the next lease is due.
+    async fn say(&self, who: &NodeId, mut to: Saying) -> Result<(), PeersError> {
+        let (mut drained, mut merged) = (self.drained.clone(), self.merged.clone());
+        let (mut wanted, mut presence) = (self.leases.wanted(), self.presence.clone());
+        drained.mark_changed();
+        let mut ask_at = Instant::now();
+        loop {
+            let leads = merged.borrow_and_update().leader.as_ref().is_some_and(|l| l.name == *who);
+            let asks = leads && *wanted.borrow_and_update();
+            tokio::select! {
+                changed = drained.changed() => {
+                    if changed.is_err() { return Ok(()) }
+                    let term = *drained.borrow_and_update();
+                    if let Some(term) = term {
+                        to.drained(Bytes::from(Drained { term }.to_bytes())).await?;
+                    }
+                }
+                () = sleep_until(ask_at), if asks => {
+                    ask_at = Instant::now() + RENEW;
+                    to.ask_lease(self.leases.ask()).await?;
+                }
+                changed = presence.changed() => {
+                    if changed.is_err() { return Ok(()) }
+                    let body = presence.borrow_and_update().clone();
+                    to.presence(body).await?;
+                }
+                changed = merged.changed() => {
+                    if changed.is_err() { return Ok(()) }
+                }
+                changed = wanted.changed() => {
+                    if changed.is_err() { return Ok(()) }
+                }
+            }
+        }
+    }
+}
