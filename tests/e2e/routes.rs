@@ -3,7 +3,7 @@
 use api::requests::{Done, SwitchoverBody};
 use api::routes::{Drained, Routes};
 use cluster::state::Phase;
-use peers::subscription::{Said, Saying};
+use peers::subscription::{SubscriptionWriter, Update};
 use peers::{Identity, subscribe};
 use playground::layout::PlannedNode;
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ type Told = watch::Receiver<Vec<Routes>>;
 /// One subscription to each agent, with the proxy's certificate.
 struct Proxy {
     told: Vec<Told>,
-    says: Vec<Saying>,
+    says: Vec<SubscriptionWriter>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -43,7 +43,7 @@ impl Proxy {
             proxy.told.push(told);
             proxy.says.push(saying);
             proxy.tasks.push(tokio::spawn(async move {
-                while let Ok(Said::Routes(body)) = hearing.next().await {
+                while let Ok(Update::Routes(body)) = hearing.next().await {
                     tx.send_modify(|all| all.push(Routes::from_bytes(&body).unwrap()));
                 }
             }));

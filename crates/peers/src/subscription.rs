@@ -19,7 +19,7 @@ pub const SILENCE: Duration = Duration::from_secs(1);
 
 /// What an agent says to a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum Update {
     /// Where clients may go.
     Routes(Bytes),
     /// A lease, to one who asked.
@@ -27,13 +27,13 @@ pub enum Said {
 }
 
 /// Hears what one agent says.
-pub struct Hearing {
+pub struct SubscriptionReader {
     from: ReadHalf<TlsStream>,
     address: String,
 }
 
 /// Says to that agent what there is to say.
-pub struct Saying {
+pub struct SubscriptionWriter {
     to: WriteHalf<TlsStream>,
     address: String,
 }
@@ -42,7 +42,10 @@ pub struct Saying {
 ///
 /// # Errors
 /// `Unreachable`, `Timeout`.
-pub async fn subscribe(identity: &Identity, address: &str) -> Result<(NodeId, Hearing, Saying), PeersError> {
+pub async fn subscribe(
+    identity: &Identity,
+    address: &str,
+) -> Result<(NodeId, SubscriptionReader, SubscriptionWriter), PeersError> {
     let asking = async {
         let (mut stream, who) = connect(identity, address).await?;
         let watch = Frame { kind: Kind::Watch, body: Bytes::new() };
@@ -53,22 +56,22 @@ pub async fn subscribe(identity: &Identity, address: &str) -> Result<(NodeId, He
     let (who, stream) = asked.map_err(|_| PeersError::Timeout(address.to_string()))??;
     let (from, to) = tokio::io::split(stream);
     let (hears, says) = (address.to_string(), address.to_string());
-    Ok((who, Hearing { from, address: hears }, Saying { to, address: says }))
+    Ok((who, SubscriptionReader { from, address: hears }, SubscriptionWriter { to, address: says }))
 }
 
-impl Hearing {
+impl SubscriptionReader {
     /// What it says next. After an error, or once this was given up midway, the
     /// connection is of no use any more.
     ///
     /// # Errors
     /// `Timeout` after `SILENCE`, `Unreachable` when it hung up, `BadFrame`.
-    pub async fn next(&mut self) -> Result<Said, PeersError> {
+    pub async fn next(&mut self) -> Result<Update, PeersError> {
         let read = timeout(SILENCE, frame::read(&mut self.from)).await;
         let read = read.map_err(|_| PeersError::Timeout(self.address.clone()))??;
         let frame = read.ok_or_else(|| unreachable_at(&self.address, "it hung up"))?;
         match frame.kind {
-            Kind::Routes => Ok(Said::Routes(frame.body)),
-            Kind::Lease => Ok(Said::Lease(frame.body)),
+            Kind::Routes => Ok(Update::Routes(frame.body)),
+            Kind::Lease => Ok(Update::Lease(frame.body)),
             _ => Err(PeersError::BadFrame(
                 "an agent tells a subscriber where clients may go and for how long, and no more",
             )),
@@ -76,7 +79,7 @@ impl Hearing {
     }
 }
 
-impl Saying {
+impl SubscriptionWriter {
     /// Says that nothing runs any more.
     ///
     /// # Errors

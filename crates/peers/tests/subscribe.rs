@@ -10,7 +10,7 @@ use cluster::NodeId;
 use peers::certs::Authority;
 use peers::frame::{self, Frame};
 use peers::subscribers::{KEEP_ALIVE, SUBSCRIBERS_MAX};
-use peers::subscription::Said;
+use peers::subscription::Update;
 use peers::{Bearer, Config, Identity, Incoming, Kind, Peers, PeersError, Subscribers, subscribe};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -75,8 +75,8 @@ fn a_certificate_says_what_its_bearer_is() {
     assert_eq!(mode(&setup.dir.path().join("proxy-1.key")), 0o600);
 }
 
-fn routes(body: &'static str) -> Said {
-    Said::Routes(Bytes::from(body))
+fn routes(body: &'static str) -> Update {
+    Update::Routes(Bytes::from(body))
 }
 
 #[tokio::test]
@@ -95,8 +95,8 @@ async fn who_asks_for_a_lease_is_given_it_and_nobody_else() {
     subscribers.give_lease(second.from, Bytes::from("for two"));
     subscribers.give_lease(first.from, Bytes::from("for one"));
     subscribers.give_lease(first.from.max(second.from) + 1, Bytes::from("for nobody"));
-    assert_eq!(one.next().await.unwrap(), Said::Lease(Bytes::from("for one")));
-    assert_eq!(other.next().await.unwrap(), Said::Lease(Bytes::from("for two")));
+    assert_eq!(one.next().await.unwrap(), Update::Lease(Bytes::from("for one")));
+    assert_eq!(other.next().await.unwrap(), Update::Lease(Bytes::from("for two")));
     // Whoever says more than that is not listened to any more.
     asks_one.ask_lease(Bytes::from(vec![0; 65])).await.unwrap();
     assert!(timeout(PATIENCE, one.next()).await.unwrap().is_err());

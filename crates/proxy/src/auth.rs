@@ -16,7 +16,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use wire::back::{self, Authentication, Words};
+use wire::back::{self, Authentication, Diagnostic};
 use wire::front;
 use wire::scram::server::{Offer, Server};
 use wire::scram::{Keys, Mechanism, Verifier};
@@ -103,7 +103,7 @@ impl Denied {
     /// Appends what the client is told.
     pub fn put(&self, out: &mut Vec<u8>) {
         if let Denied::Rejected(code, message) = self {
-            Words::fatal(code, message).put(out);
+            Diagnostic::fatal(code, message).put(out);
         }
     }
 }

@@ -30,9 +30,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use route::session::{Fate, Heard, Loss, Step};
+use route::session::{Fate, Loss, ServerStep, Step};
 use route::{Mode, Session};
-use wire::back::Words;
+use wire::back::Diagnostic;
 use wire::frame::HEADER_BYTES;
 
 use self::context::ClientContext;
@@ -177,7 +177,7 @@ impl Client {
         }
         moved |= heard;
         if self.leaving && !moved && self.rests() {
-            self.last_words(cx, &Words::fatal("57P01", TOLD_TO_END));
+            self.last_words(cx, &Diagnostic::fatal("57P01", TOLD_TO_END));
             return Err(End);
         }
         Ok(moved)
@@ -209,7 +209,7 @@ impl Client {
 
     /// Says something of ours, mostly the last.
     #[cold]
-    fn last_words(&mut self, cx: &mut Context<'_>, words: &Words<'_>) {
+    fn last_words(&mut self, cx: &mut Context<'_>, words: &Diagnostic<'_>) {
         let mut bytes = Vec::new();
         words.put(&mut bytes);
         let _ = self.socket.send_bytes(cx, &bytes);
@@ -273,38 +273,44 @@ impl Client {
         let (bytes, heard) = self.session.back(&mut server.conn.backend, came_in, &mut out);
         let to_client = self.socket.send(cx, &out.to_client, came_in);
         let last_words = match heard {
-            Heard::Fatal(n) => Some(came_in[bytes + HEADER_BYTES..bytes + n].to_vec()),
-            Heard::More | Heard::Whole(_) | Heard::Broken | Heard::Unfit | Heard::End => None,
+            ServerStep::Fatal(n) => Some(came_in[bytes + HEADER_BYTES..bytes + n].to_vec()),
+            ServerStep::More
+            | ServerStep::Whole(_)
+            | ServerStep::Broken
+            | ServerStep::Unfit
+            | ServerStep::End => None,
         };
         server.socket.input.consume(bytes);
         self.pool.totals.add(Count::Sent, bytes as u64);
         let to_server = server.socket.send(cx, &out.to_server, &[]);
         drop(out);
         to_client.map_err(|_| End)?;
-        server.socket.whole = if let Heard::Whole(n) = heard { n } else { 0 };
+        server.socket.whole = if let ServerStep::Whole(n) = heard { n } else { 0 };
         // A client that waited for the server's word may go on.
         self.unread |= !self.socket.input.filled().is_empty();
         match heard {
-            Heard::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
-            Heard::Broken => {
+            ServerStep::Fatal(_) => self.terminated(cx, last_words.unwrap_or_default()),
+            ServerStep::Broken => {
                 self.server = None;
                 self.last_words(
                     cx,
-                    &Words::fatal("08P01", "the server says what it can't: the connection was closed"),
+                    &Diagnostic::fatal("08P01", "the server says what it can't: the connection was closed"),
                 );
                 Err(End)
             }
-            Heard::End => {
+            ServerStep::End => {
                 self.server = None;
                 Err(End)
             }
-            Heard::Unfit => {
+            ServerStep::Unfit => {
                 self.server = None;
                 self.unread = true;
                 Ok(())
             }
-            Heard::More | Heard::Whole(_) if to_server.is_err() => self.lose(cx, Loss::Silent, None),
-            Heard::More | Heard::Whole(_) => {
+            ServerStep::More | ServerStep::Whole(_) if to_server.is_err() => {
+                self.lose(cx, Loss::Silent, None)
+            }
+            ServerStep::More | ServerStep::Whole(_) => {
                 self.release();
                 Ok(())
             }
@@ -454,7 +460,7 @@ impl Client {
 
     #[cold]
     fn refuse(&mut self, code: &str, message: &str) {
-        self.session.refuse(Words::error(code, message));
+        self.session.refuse(Diagnostic::error(code, message));
         self.unread = true;
         self.control.give(Order::Look);
     }
@@ -463,10 +469,10 @@ impl Client {
         let ctx = self.ctx.clone();
         let mut out = ctx.out.borrow_mut();
         out.clear();
-        let mut shelf = ctx.shelf.borrow_mut();
+        let mut statement_cache = ctx.statement_cache.borrow_mut();
         let came_in = self.socket.input.filled();
         let backend = self.server.as_mut().map(|s| &mut s.backend);
-        let taken = self.session.front(&mut shelf, backend, came_in, &mut out);
+        let taken = self.session.front(&mut statement_cache, backend, came_in, &mut out);
         if let Some(statement) = self.session.take_administration() {
             self.pool.expect_administration(statement);
         }

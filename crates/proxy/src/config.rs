@@ -25,7 +25,7 @@ pub(crate) mod unix_socket;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use api::host_config::ConfigError as FileError;
+use host_config::ConfigError as FileError;
 use serde::Deserialize;
 
 use self::client_tls::Verify;
@@ -101,7 +101,7 @@ impl Config {
     ///
     /// # Errors
     /// `Wrong`: it asks for none, or has a certificate without its key.
-    pub fn of_host(host: &api::HostConfig, path: &Path) -> Result<Config, FileError> {
+    pub fn of_host(host: &host_config::HostConfig, path: &Path) -> Result<Config, FileError> {
         let wrong = |why: &str| FileError::wrong(path, why);
         let ports = host.proxy.as_ref().ok_or_else(|| wrong("it has no [proxy]"))?;
         let tls = match (&ports.cert, &ports.key) {
@@ -116,7 +116,7 @@ impl Config {
             (None, None) => None,
             _ => return Err(wrong("proxy.cert and proxy.key belong together")),
         };
-        let on = |port: u16| ports.listen.iter().map(move |a| api::host_config::host_port(a, port)).collect();
+        let on = |port: u16| ports.listen.iter().map(move |a| host_config::host_port(a, port)).collect();
         let own = host.addresses().peers;
         let local = host.address.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback());
         let cluster = Cluster {
@@ -154,8 +154,7 @@ impl Config {
         let listen = listen.chain(self.listeners.iter().map(|l| ("listener.address", &l.address)));
         let metrics = self.metrics.iter().map(|m| ("metrics.listen", &m.listen));
         for (key, address) in listen.chain(cluster).chain(metrics) {
-            api::host_config::check_address(address)
-                .map_err(|why| format!("{key} = \"{address}\": {why}"))?;
+            host_config::check_address(address).map_err(|why| format!("{key} = \"{address}\": {why}"))?;
         }
         self.check_listeners()?;
         self.server_tls.check(self)?;

@@ -53,16 +53,8 @@ pub use base::RunError;
 pub use config::{Config, ConfigError, file_mode, hba, pgbouncer};
 pub use net::cancel_key::Owner as CancelKeyOwner;
 pub use net::certificate::verify::{ClientVerifier, Roots, ServerVerifier};
+pub use reload::member;
 pub use route::merge;
 pub use runtime::run;
 pub use runtime::signals::DRAIN_LIMIT;
-
-/// The subscription to a cluster's agents.
-pub mod follow {
-    pub use crate::topology::subscription::Follower;
-}
-
-/// The configuration of a cluster member's own proxy.
-pub mod live {
-    pub use crate::reload::member;
-}
+pub use topology::subscription::Follower;

@@ -20,7 +20,7 @@ pub const PREPARED_MAX: usize = 200;
 pub(crate) struct Prepared {
     /// When it was last used, by the connection's own clock.
     used: u64,
-    /// When it was prepared, by `Shelf::tick`.
+    /// When it was prepared, by `StatementCache::tick`.
     pub parsed: u64,
     /// The hash of its `Shape`, once that is known.
     pub shape: Option<u64>,

@@ -51,7 +51,7 @@ impl Ends {
 
 /// What asked for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     /// The client, with something that may end its transaction or not.
     Client(Ends),
     /// We: BEGIN around a single statement.
@@ -76,22 +76,22 @@ pub enum Asker {
     Prove,
 }
 
-impl Asker {
+impl Requester {
     /// Whether the client gets the answer.
     #[must_use]
     pub fn is_client(self) -> bool {
         match self {
-            Asker::Client(_) => true,
-            Asker::Begin
-            | Asker::Xid
-            | Asker::Commit
-            | Asker::Apply
-            | Asker::Ask
-            | Asker::Probe
-            | Asker::Pins
-            | Asker::Restore
-            | Asker::Unchecked
-            | Asker::Prove => false,
+            Requester::Client(_) => true,
+            Requester::Begin
+            | Requester::Xid
+            | Requester::Commit
+            | Requester::Apply
+            | Requester::Ask
+            | Requester::Probe
+            | Requester::Pins
+            | Requester::Restore
+            | Requester::Unchecked
+            | Requester::Prove => false,
         }
     }
 }
@@ -134,7 +134,7 @@ pub struct Describing {
 #[derive(Clone, Debug)]
 pub enum Expect {
     /// To a simple query, or a function call: everything up to ReadyForQuery.
-    Query(Asker),
+    Query(Requester),
     /// To Parse; `shown` if the client sent it.
     Parse {
         /// Whether the client gets the answer.

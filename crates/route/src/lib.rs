@@ -10,7 +10,7 @@
 //! |---|---|
 //! | Client state machine | [`session`] |
 //! | State of a server connection | [`backend`] ([`Backend`]), [`expect`] (the answers that it owes) |
-//! | What follows a client between servers | [`prepared`] ([`Shelf`]), [`settings`], [`read_after`] |
+//! | What follows a client between servers | [`prepared`] ([`StatementCache`]), [`settings`], [`read_after`] |
 //! | Building blocks | [`sql`] (statement classification), [`pin`] (why a client keeps its server), [`plan`] |
 //! | Cluster topology | [`routes`] (pushed by agents), [`merge`] (one view of them), [`lease`] (strict reads) |
 #![no_std]
@@ -33,6 +33,6 @@ pub mod sql;
 pub use backend::Backend;
 pub use pin::{Pin, Pins};
 pub use plan::{Out, Plan};
-pub use prepared::Shelf;
+pub use prepared::StatementCache;
 pub use session::{Mode, Rules, Session};
 pub use settings::Settings;

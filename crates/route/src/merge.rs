@@ -21,7 +21,7 @@ use cluster::state::Phase;
 use crate::routes::{Opening, RouteMember, Routes};
 
 /// A word that is older says nothing about now: its agent has missed four keep-alives.
-pub const WORD_AGE_MAX: Duration = Duration::from_secs(1);
+pub const ROUTES_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The newest word of one agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub fn merge(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Merged {
     // Also an old word shows that the term has begun.
     let top = words.values().map(place_of).max().filter(|top| *top >= floor);
     let current = |word: &&Word| Some(place_of(word)) == top;
-    let fresh = |word: &&Word| word.age <= WORD_AGE_MAX;
+    let fresh = |word: &&Word| word.age <= ROUTES_AGE_MAX;
     let newest = words.values().filter(current).min_by_key(|word| word.age);
     let Some(newest) = newest else {
         return Merged { leader: None, handing_over: false, heard, ..before.clone() };
@@ -125,7 +125,7 @@ pub fn merge(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Merged {
 /// agents that have just started may not have read yet what they agreed to.
 #[must_use]
 pub fn went_back(words: &BTreeMap<NodeId, Word>, before: &Merged) -> Option<u64> {
-    let fresh: Vec<u64> = words.values().filter(|w| w.age <= WORD_AGE_MAX).map(|w| w.routes.term).collect();
+    let fresh: Vec<u64> = words.values().filter(|w| w.age <= ROUTES_AGE_MAX).map(|w| w.routes.term).collect();
     let newest = fresh.iter().copied().max().filter(|term| *term < before.term)?;
     (fresh.len() * 2 > before.members.len()).then_some(newest)
 }
@@ -138,8 +138,8 @@ fn leader(words: &BTreeMap<NodeId, Word>, own: Option<&Word>, top: Option<(u64, 
     if resigned {
         return None;
     }
-    let current = words.values().filter(|w| Some(place_of(w)) == top && w.age <= WORD_AGE_MAX);
-    let mut all = own.filter(|w| w.age <= WORD_AGE_MAX).into_iter().chain(current);
+    let current = words.values().filter(|w| Some(place_of(w)) == top && w.age <= ROUTES_AGE_MAX);
+    let mut all = own.filter(|w| w.age <= ROUTES_AGE_MAX).into_iter().chain(current);
     all.find_map(|w| {
         let name = w.routes.leader.clone()?;
         let member = w.routes.members.iter().find(|m| m.name == name)?;

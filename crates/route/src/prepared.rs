@@ -32,7 +32,7 @@ pub struct Statement {
     pub(crate) text_bytes: usize,
     /// What is known of the text.
     pub traits: Traits,
-    /// When the client prepared it, by [`Shelf::tick`].
+    /// When the client prepared it, by [`StatementCache::tick`].
     pub(crate) parsed: u64,
     /// The hash of the settings under which it was prepared, if it is shared and depends on them.
     pub(crate) context: Option<u64>,
@@ -171,7 +171,7 @@ impl Shared {
 
 /// All shared names. One for all clients of a thread.
 #[derive(Debug)]
-pub struct Shelf {
+pub struct StatementCache {
     /// By the hash of the settings, and text with types.
     statements: BTreeMap<(u64, Arc<[u8]>), Shared>,
     next: u64,
@@ -180,11 +180,11 @@ pub struct Shelf {
     tidy_at: usize,
 }
 
-impl Shelf {
+impl StatementCache {
     /// An empty one, number `index` (from 0) of `of` that share servers.
     #[must_use]
-    pub fn new(index: u64, of: u64) -> Shelf {
-        Shelf { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: SHELF_MIN }
+    pub fn new(index: u64, of: u64) -> StatementCache {
+        StatementCache { statements: BTreeMap::new(), next: index + 1, step: of.max(1), tidy_at: SHELF_MIN }
     }
 
     /// A number above all earlier ones of this shelf, which no other shelf gives out. Never 0. Such numbers

@@ -6,7 +6,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 /// The setting's name.
 pub const READ_AFTER: &str = "tanist.read_after";
@@ -32,7 +32,7 @@ pub fn is_valid(value: &str) -> bool {
 pub(crate) fn invalid(value: &str) -> Vec<u8> {
     let text = alloc::format!("invalid value for parameter \"{READ_AFTER}\": \"{value}\"");
     let mut bytes = Vec::new();
-    Words::error("22023", &text).hint("It is an LSN, as SHOW tanist.lsn gives it.").put(&mut bytes);
+    Diagnostic::error("22023", &text).hint("It is an LSN, as SHOW tanist.lsn gives it.").put(&mut bytes);
     bytes
 }
 

@@ -42,10 +42,10 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::{Transaction, Words};
+use wire::back::{Diagnostic, Transaction};
 
 use crate::backend::Backend;
-use crate::expect::{Asker, Ends, Expect, Owed};
+use crate::expect::{Ends, Expect, Owed, Requester};
 use crate::pin::{Pin, Pins};
 use crate::plan::Out;
 use crate::settings::Settings;
@@ -57,9 +57,9 @@ use state::{
 };
 
 pub use loss::{Fate, Loss, Outcome};
-pub use message::{Heard, Step, Taken};
+pub use message::{ServerStep, Step, Taken};
 pub use server::WHOLE_BYTES;
-pub use state::{AGAIN_BYTES_MAX, BARRIER, XID_FUNCTION, is_spent};
+pub use state::{BARRIER, RETRY_BYTES_MAX, XID_FUNCTION, is_spent};
 
 /// How long a client keeps its server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -150,7 +150,7 @@ impl Session {
     }
 
     /// Sends a simple query of ours, which destroys the server's unnamed statement.
-    fn send_own(&mut self, asker: Asker, query: &[u8], backend: &mut Backend, out: &mut Out) {
+    fn send_own(&mut self, asker: Requester, query: &[u8], backend: &mut Backend, out: &mut Out) {
         backend.unnamed = 0;
         out.to_server.make(|to| wire::front::query(to, query));
         self.owed.push_back(Expect::Query(asker));
@@ -231,7 +231,7 @@ impl Session {
     }
 
     /// The next request, which has not been sent, is answered with this error.
-    pub fn refuse(&mut self, words: Words<'_>) {
+    pub fn refuse(&mut self, words: Diagnostic<'_>) {
         self.refusal.clear();
         words.put(&mut self.refusal);
     }
@@ -242,9 +242,9 @@ impl Session {
         let first = self.owed.iter().find(|e| e.is_clients());
         match first {
             // Whoever cancels a commit's wait for its standbys gets a success that may be lost again.
-            Some(Expect::Query(Asker::Client(Ends::Commit)) | Expect::Execute { ends: Ends::Commit, .. }) => {
-                false
-            }
+            Some(
+                Expect::Query(Requester::Client(Ends::Commit)) | Expect::Execute { ends: Ends::Commit, .. },
+            ) => false,
             Some(_) => !self.held_commit(),
             None => false,
         }
@@ -253,6 +253,6 @@ impl Session {
     /// Whether nothing but our own COMMIT is under way.
     fn held_commit(&self) -> bool {
         self.commit.is_wrapped()
-            && matches!(self.owed.front(), Some(Expect::Query(Asker::Xid | Asker::Commit)))
+            && matches!(self.owed.front(), Some(Expect::Query(Requester::Xid | Requester::Commit)))
     }
 }

@@ -28,7 +28,7 @@ const FAILOVER: usize = 3;
 const RETURN: usize = 2;
 /// Failovers in turn.
 const IN_TURN: usize = 20;
-/// Between two reads of a leader in durability async (`agent::watchers::READ`).
+/// Between two reads of a leader in durability async (`agent::monitor::probes::READ`).
 const READ: Duration = Duration::from_millis(400);
 
 type Cluster = Vec<Store>;

@@ -129,7 +129,7 @@ impl Severity {
 
 /// What an error or notice of ours says.
 #[derive(Clone, Copy, Debug)]
-pub struct Words<'a> {
+pub struct Diagnostic<'a> {
     /// How bad it is.
     pub severity: Severity,
     /// SQLSTATE, five characters.
@@ -142,29 +142,29 @@ pub struct Words<'a> {
     pub hint: &'a str,
 }
 
-impl<'a> Words<'a> {
+impl<'a> Diagnostic<'a> {
     /// An error that ends the statement.
     #[must_use]
-    pub fn error(code: &'a str, message: &'a str) -> Words<'a> {
-        Words { severity: Severity::Error, code, message, detail: "", hint: "" }
+    pub fn error(code: &'a str, message: &'a str) -> Diagnostic<'a> {
+        Diagnostic { severity: Severity::Error, code, message, detail: "", hint: "" }
     }
 
     /// An error that ends the connection.
     #[must_use]
-    pub fn fatal(code: &'a str, message: &'a str) -> Words<'a> {
-        Words { severity: Severity::Fatal, ..Words::error(code, message) }
+    pub fn fatal(code: &'a str, message: &'a str) -> Diagnostic<'a> {
+        Diagnostic { severity: Severity::Fatal, ..Diagnostic::error(code, message) }
     }
 
     /// The same with a detail.
     #[must_use]
-    pub fn detail(self, detail: &'a str) -> Words<'a> {
-        Words { detail, ..self }
+    pub fn detail(self, detail: &'a str) -> Diagnostic<'a> {
+        Diagnostic { detail, ..self }
     }
 
     /// The same with a hint.
     #[must_use]
-    pub fn hint(self, hint: &'a str) -> Words<'a> {
-        Words { hint, ..self }
+    pub fn hint(self, hint: &'a str) -> Diagnostic<'a> {
+        Diagnostic { hint, ..self }
     }
 
     /// Appends it: ErrorResponse for errors, NoticeResponse for the rest.

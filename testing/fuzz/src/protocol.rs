@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use route::session::{Heard, Step};
-use route::{Backend, Out, Rules, Session, Shelf};
+use route::session::{ServerStep, Step};
+use route::{Backend, Out, Rules, Session, StatementCache};
 use wire::scram::server::{Offer, Server};
 use wire::scram::{Mechanism, NONCE_BYTES, Nonce, Verifier};
 use wire::start::{First, Look};
@@ -52,7 +52,7 @@ fn session(rules: u8, messages: &[u8]) {
     let [rides, settle_commits, settle_autocommit] = [1, 2, 4].map(|bit| rules & bit != 0);
     let rules = Rules { rides, settle_commits, settle_autocommit, ..Rules::default() };
     let mut session = Session::new(rules, Arc::default(), Arc::default());
-    let (mut backend, mut shelf) = (Backend::new(1, BTreeMap::new(), 2), Shelf::new(0, 1));
+    let (mut backend, mut statement_cache) = (Backend::new(1, BTreeMap::new(), 2), StatementCache::new(0, 1));
     let (mut from_client, mut from_server) = (Vec::new(), Vec::new());
     for message in messages.split(|byte| *byte == SEPARATOR) {
         let [side, tag, body @ ..] = message else { continue };
@@ -63,11 +63,11 @@ fn session(rules: u8, messages: &[u8]) {
         let (used, heard) = session.back(&mut backend, &from_server, &mut out);
         out.to_client.slices(&from_server).for_each(drop);
         from_server.drain(..used);
-        if !matches!(heard, Heard::More | Heard::Whole(_)) {
+        if !matches!(heard, ServerStep::More | ServerStep::Whole(_)) {
             return;
         }
         out.clear();
-        let taken = session.front(&mut shelf, Some(&mut backend), &from_client, &mut out);
+        let taken = session.front(&mut statement_cache, Some(&mut backend), &from_client, &mut out);
         out.to_server.slices(&from_client).for_each(drop);
         from_client.drain(..taken.bytes);
         if taken.step == Step::End {

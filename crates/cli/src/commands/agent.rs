@@ -17,7 +17,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
     // for a disk or a server runs on others and never delays them.
     // Two of them, so that a blocking action delays neither the probe nor the next action.
     let (heartbeats, actions) = (runtime("agent", 1)?, runtime("deeds", 2)?);
-    let agent = agent::start::run(config, actions.handle().clone(), proxy::live::member::check);
+    let agent = agent::start::run(config, actions.handle().clone(), proxy::member::check);
     let ended = heartbeats.block_on(async { heartbeats.spawn(agent).await });
     guard::log::wait_until_written();
     ended??;

@@ -29,7 +29,7 @@ pub fn run(args: &Args, _: &Globals) -> Result<ExitCode> {
         true => {
             let host = host_config::HostConfig::load(&args.config)?;
             wait_until_settings_are_known(&host);
-            proxy::live::member::load(host, &args.config)?
+            proxy::member::load(host, &args.config)?
         }
         false => proxy::Config::load(&args.config)?,
     };

@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::Result;
 use host_config::ConfigError;
 use neighbours::{Address, Standing, Steered, Topology, dns, haproxy, pgbouncer};
+use proxy::Follower;
 use proxy::config::Cluster;
 use proxy::file_mode::{NOT_OWNER, OTHERS, open_to};
-use proxy::follow::Follower;
-use proxy::merge::{Merged, WORD_AGE_MAX};
+use proxy::merge::{Merged, ROUTES_AGE_MAX};
 use route::routes::{Role, RouteMember};
 use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
@@ -174,7 +174,7 @@ fn as_scene(merged: &Merged) -> Topology {
         term: merged.term,
         leader: leader.and_then(|l| Some((l.name.to_string(), Address::parse(&l.postgres)?))),
         leaving: merged.handing_over,
-        is_heard: merged.heard.values().any(|age| *age <= WORD_AGE_MAX),
+        is_heard: merged.heard.values().any(|age| *age <= ROUTES_AGE_MAX),
         servers: data.filter_map(standing).collect(),
     }
 }

@@ -1,6 +1,6 @@
 //! The words of the console: what PgBouncer takes, and ours.
 
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use super::set;
 use crate::pool::gates::ShutdownMode;
@@ -140,7 +140,7 @@ impl Refused {
 
     /// Appends it as an error.
     pub fn put(&self, out: &mut Vec<u8>) {
-        Words::error(self.code, &self.message).detail(&self.detail).put(out);
+        Diagnostic::error(self.code, &self.message).detail(&self.detail).put(out);
     }
 }
 

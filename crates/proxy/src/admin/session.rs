@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 use wire::frame::{cstr, int16};
 use wire::front::{self, BindNames, Object, Parse};
 
@@ -103,7 +103,7 @@ impl ConsoleSession<'_> {
             return false;
         }
         if !front::is_known(tag) {
-            Words::fatal("08P01", "invalid frontend message type").put(&mut self.out);
+            Diagnostic::fatal("08P01", "invalid frontend message type").put(&mut self.out);
             return false;
         }
         match tag {
@@ -215,7 +215,7 @@ impl ConsoleSession<'_> {
     async fn run(&mut self, command: &Command, formats: &Formats, described: bool) -> Result<(), Refused> {
         execute::allowed(self.may, command)?;
         if let Command::Show(super::command::Show::Help) = command {
-            Words { severity: back::Severity::Notice, ..Words::error("00000", "Console usage") }
+            Diagnostic { severity: back::Severity::Notice, ..Diagnostic::error("00000", "Console usage") }
                 .detail(show::HELP)
                 .put(&mut self.out);
         }
@@ -231,7 +231,8 @@ impl ConsoleSession<'_> {
             && let Some(why) = settings::idle(key)
         {
             let words = format!("{key} means nothing here: {why}");
-            Words { severity: back::Severity::Notice, ..Words::error("00000", &words) }.put(&mut self.out);
+            Diagnostic { severity: back::Severity::Notice, ..Diagnostic::error("00000", &words) }
+                .put(&mut self.out);
         }
         if *command == Command::Empty {
             back::bare(&mut self.out, back::EMPTY_QUERY);

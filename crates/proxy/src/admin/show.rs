@@ -343,7 +343,7 @@ pub async fn object_counts(threads: &Threads) -> ObjectCounts {
         servers: reactor.pooler.servers().len(),
         pools: reactor.pooler.pools().len(),
         consoles: reactor.consoles.borrow().len(),
-        prepared: reactor.frontend.shelf.borrow().len(),
+        prepared: reactor.frontend.statement_cache.borrow().len(),
         buffers: buffers_spare(),
     };
     let all = threads.ask(here).await.into_iter();
@@ -443,7 +443,7 @@ pub fn pin_words(pins: route::Pins) -> String {
 }
 
 fn prepared(reactor: &Reactor) -> Vec<Row> {
-    let shelf = reactor.frontend.shelf.borrow();
+    let statement_cache = reactor.frontend.statement_cache.borrow();
     let row = |shared: &route::prepared::Shared| {
         let s = &shared.statement;
         vec![
@@ -454,5 +454,5 @@ fn prepared(reactor: &Reactor) -> Vec<Row> {
             String::from_utf8_lossy(s.text()).into_owned().into(),
         ]
     };
-    shelf.iter().map(row).collect()
+    statement_cache.iter().map(row).collect()
 }

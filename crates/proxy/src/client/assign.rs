@@ -3,7 +3,7 @@
 use std::task::Context;
 
 use route::read_after::READ_AFTER;
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use super::read_after::{self, Verdict};
 use super::{Client, End};
@@ -30,10 +30,10 @@ impl Client {
 
     fn turned_down(&mut self, cx: &mut Context<'_>, refusal: &Refusal) -> Result<(), End> {
         if refusal.ends {
-            self.last_words(cx, &Words::fatal(&refusal.code, &refusal.message));
+            self.last_words(cx, &Diagnostic::fatal(&refusal.code, &refusal.message));
             return Err(End);
         }
-        self.session.refuse(Words::error(&refusal.code, &refusal.message));
+        self.session.refuse(Diagnostic::error(&refusal.code, &refusal.message));
         Ok(())
     }
 

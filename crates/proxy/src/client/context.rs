@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use route::{Out, Rules, Shelf};
+use route::{Out, Rules, StatementCache};
 
 use super::global::GlobalClients;
 use super::info::ClientInfo;
@@ -44,7 +44,7 @@ pub struct ClientContext {
     pub clients: RefCell<BTreeMap<u32, ClientEntry>>,
     pub counters: Counters,
     /// Prepared statements.
-    pub shelf: RefCell<Shelf>,
+    pub statement_cache: RefCell<StatementCache>,
     /// Holds strict reads while no lease covers the term.
     pub lease: LeaseGate,
     /// Clients with a transaction on the primary.
@@ -72,14 +72,14 @@ impl ClientContext {
             settle_commits: settles && config.pool.settle_commits,
             settle_autocommit: settles && config.pool.resolve_autocommit,
         };
-        let shelf = Shelf::new(pooler.index as u64, pooler.global.threads.count() as u64);
+        let statement_cache = StatementCache::new(pooler.index as u64, pooler.global.threads.count() as u64);
         ClientContext {
             global,
             config,
             pooler,
             clients: RefCell::default(),
             counters: Counters::default(),
-            shelf: RefCell::new(shelf),
+            statement_cache: RefCell::new(statement_cache),
             lease: LeaseGate::default(),
             busy: Cell::new(0),
             out: RefCell::default(),

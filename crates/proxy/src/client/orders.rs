@@ -3,7 +3,7 @@
 use std::task::Context;
 
 use route::session::Loss;
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use super::{Client, End, TOLD_TO_END, cancel, timeouts};
 use crate::base::control::Order;
@@ -16,7 +16,7 @@ impl Client {
         let _ = self.control.take(Order::Look);
         self.unread = true;
         if self.control.take(Order::End) {
-            self.last_words(cx, &Words::fatal("57P01", TOLD_TO_END));
+            self.last_words(cx, &Diagnostic::fatal("57P01", TOLD_TO_END));
             return Err(End);
         }
         self.leaving |= self.control.take(Order::Leave);
@@ -66,7 +66,7 @@ impl Client {
     fn cancel(&mut self) {
         if let Some(waiter) = self.waiting.take() {
             waiter.gone.set(true);
-            self.session.refuse(Words::error("57014", "canceling statement due to user request"));
+            self.session.refuse(Diagnostic::error("57014", "canceling statement due to user request"));
             self.unread = true;
         } else if self.unsure.is_some() && !self.session.is_busy() {
             // With something of its own at its server it waits for its limit.

@@ -19,7 +19,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout, timeout_at};
-use wire::back::Words;
+use wire::back::Diagnostic;
 use wire::frame::{HEADER_BYTES, Header};
 use wire::start::{Replication, Startup};
 
@@ -238,7 +238,7 @@ impl Relay {
     }
 
     /// Carries bytes until it is over; with what the client is to be told.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Words<'static>>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Diagnostic<'static>>> {
         self.control.wakes(cx.waker());
         if !self.control.is_quiet()
             && let Some(words) = self.obey()
@@ -269,23 +269,23 @@ impl Relay {
         }
     }
 
-    fn obey(&mut self) -> Option<Words<'static>> {
+    fn obey(&mut self) -> Option<Diagnostic<'static>> {
         let _ = self.control.take(Order::Look);
         let _ = self.control.take(Order::Late);
         let _ = self.control.take(Order::Cut);
         if self.control.take(Order::Check) && self.server.socket.stream().is_dead() {
-            return Some(Words::fatal("08006", "the server's host does not answer"));
+            return Some(Diagnostic::fatal("08006", "the server's host does not answer"));
         }
         if self.control.take(Order::Cancel) {
             cancel::forward(&self.server, &self.control);
         }
         // A stream is never between two transactions: whoever must go goes now.
         if self.control.take(Order::End) | self.control.take(Order::Leave) {
-            return Some(Words::fatal("57P01", "terminating connection due to administrator command"));
+            return Some(Diagnostic::fatal("57P01", "terminating connection due to administrator command"));
         }
         let (routing, wants) = (self.ctx.pooler.routing.borrow(), self.server.info.pool.wants.get());
         leads_elsewhere(&routing, wants, &self.server.address).then(|| {
-            let words = Words::fatal("57P01", "terminating connection: another server leads");
+            let words = Diagnostic::fatal("57P01", "terminating connection: another server leads");
             words.hint("connect again, and you reach it")
         })
     }

@@ -61,7 +61,7 @@ impl Client {
                 Err(End)
             }
             Outcome::Again => {
-                let again = self.session.take_again();
+                let again = self.session.take_retry();
                 self.socket.input.prepend(&again);
                 Ok(())
             }

@@ -3,7 +3,7 @@
 use std::task::Context;
 
 use route::session::Loss;
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use super::{Client, End};
 use crate::config::target::Target;
@@ -64,7 +64,7 @@ impl Client {
         let seconds = limit.as_secs_f64();
         let why = format!("for {seconds} s nobody could confirm that the leader still leads");
         if self.server.is_some() {
-            self.last_words(cx, &Words::fatal("57P03", &why));
+            self.last_words(cx, &Diagnostic::fatal("57P03", &why));
             return Err(End);
         }
         self.refuse("57P03", &why);

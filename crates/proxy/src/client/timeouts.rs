@@ -11,7 +11,7 @@
 
 use std::time::{Duration, Instant};
 
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use super::context::ClientContext;
 use super::info::ClientInfo;
@@ -60,19 +60,19 @@ impl Overdue {
     /// tcop/postgres.c), but for the first, which has none there, and the name by which PgBouncer knows the limit, so
     /// that nobody looks for it in PostgreSQL.
     #[must_use]
-    pub fn words(self, client: u32, key: &PoolKey) -> Words<'static> {
+    pub fn words(self, client: u32, key: &PoolKey) -> Diagnostic<'static> {
         tracing::info!(client, user = key.user, database = key.database, late = ?self, "a client took too long");
         match self {
-            Overdue::Query => Words::fatal("57014", QUERY_TIMEOUT),
-            Overdue::IdleTransaction => Words::fatal(
+            Overdue::Query => Diagnostic::fatal("57014", QUERY_TIMEOUT),
+            Overdue::IdleTransaction => Diagnostic::fatal(
                 "25P03",
                 "terminating connection due to idle-in-transaction timeout (idle_transaction_timeout)",
             ),
-            Overdue::Transaction => Words::fatal(
+            Overdue::Transaction => Diagnostic::fatal(
                 "25P04",
                 "terminating connection due to transaction timeout (transaction_timeout)",
             ),
-            Overdue::ClientIdle => Words::fatal(
+            Overdue::ClientIdle => Diagnostic::fatal(
                 "57P05",
                 "terminating connection due to idle-session timeout (client_idle_timeout)",
             ),

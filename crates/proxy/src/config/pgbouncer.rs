@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use api::host_config::ConfigError as FileError;
+use host_config::ConfigError as FileError;
 use toml::{Table, Value};
 
 use super::{Config, ConfigError};

@@ -68,7 +68,7 @@ pub fn unix_path(address: &str) -> Option<PathBuf> {
 /// What is wrong with it, in words.
 pub fn check_address(address: &str) -> Result<(), &'static str> {
     if !address.starts_with('/') {
-        return api::host_config::check_address(address);
+        return host_config::check_address(address);
     }
     let path =
         unix_path(address).ok_or("a folder of sockets needs a port behind it: /run/postgresql:5432")?;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use wire::back::{Severity, Words};
+use wire::back::{Diagnostic, Severity};
 
 use super::Pool;
 use super::context::PoolContext;
@@ -51,12 +51,12 @@ impl Pool {
 
 /// The words, by what it waits for.
 #[must_use]
-pub fn words(ctx: &PoolContext, pool: &Pool) -> Words<'static> {
+pub fn words(ctx: &PoolContext, pool: &Pool) -> Diagnostic<'static> {
     let text = match ctx.routing.borrow().holds(pool.wants.get()) {
         true => "waiting for a server that takes this statement",
         false => "waiting for a connection to a server: all are in use",
     };
-    Words { severity: Severity::Notice, ..Words::error("00000", text) }
+    Diagnostic { severity: Severity::Notice, ..Diagnostic::error("00000", text) }
 }
 
 /// The words for a request that took too long, also while it waited for a server.

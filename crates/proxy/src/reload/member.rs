@@ -11,9 +11,9 @@ use std::rc::Rc;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::HostConfig;
-use api::host_config::ConfigError as FileError;
 use api::settings::proxy::{self as settings, Lines};
+use host_config::ConfigError as FileError;
+use host_config::HostConfig;
 use toml::{Table, Value};
 
 use super::reload;

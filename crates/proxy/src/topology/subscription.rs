@@ -18,7 +18,7 @@ use api::proxies::ProxyStatus;
 use api::routes::{Drained, Routes};
 use bytes::Bytes;
 use cluster::NodeId;
-use peers::subscription::{Hearing, Said, Saying};
+use peers::subscription::{SubscriptionReader, SubscriptionWriter, Update};
 use peers::{Identity, PeersError, subscribe};
 use route::lease::RENEW;
 use route::merge::{Merged, Word, merge, went_back};
@@ -277,11 +277,16 @@ impl Watcher {
         }
     }
 
-    async fn hear(&self, who: &NodeId, mut from: Hearing, pause: &mut Duration) -> Result<(), PeersError> {
+    async fn hear(
+        &self,
+        who: &NodeId,
+        mut from: SubscriptionReader,
+        pause: &mut Duration,
+    ) -> Result<(), PeersError> {
         loop {
             let body = match from.next().await? {
-                Said::Routes(body) => body,
-                Said::Lease(body) => {
+                Update::Routes(body) => body,
+                Update::Lease(body) => {
                     self.leases.given(&body);
                     continue;
                 }
@@ -298,7 +303,7 @@ impl Watcher {
     }
 
     /// Says when nothing runs any more, how clients fare, and, to the leader's agent, that the next lease is due.
-    async fn say(&self, who: &NodeId, mut to: Saying) -> Result<(), PeersError> {
+    async fn say(&self, who: &NodeId, mut to: SubscriptionWriter) -> Result<(), PeersError> {
         let (mut drained, mut merged) = (self.drained.clone(), self.merged.clone());
         let (mut wanted, mut presence) = (self.leases.wanted(), self.presence.clone());
         drained.mark_changed();

@@ -11,8 +11,8 @@ use cluster::state::Phase;
 use peers::certs::Authority;
 use peers::subscribers::LeaseAsk;
 use peers::{Bearer, Config, Identity, Peers, Subscribers};
-use proxy::follow::Follower;
-use proxy::merge::{Merged, WORD_AGE_MAX};
+use proxy::Follower;
+use proxy::merge::{Merged, ROUTES_AGE_MAX};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -160,7 +160,7 @@ async fn wait_until(routes: &mut watch::Receiver<Arc<Merged>>, holds: impl Fn(&M
 
 /// Ages wake nobody, so they are looked at.
 async fn wait_until_old(routes: &watch::Receiver<Arc<Merged>>, name: &str) {
-    let old = |m: &Merged| m.heard.get(&node(name)).is_some_and(|age| *age > WORD_AGE_MAX * 3 / 2);
+    let old = |m: &Merged| m.heard.get(&node(name)).is_some_and(|age| *age > ROUTES_AGE_MAX * 3 / 2);
     let looking = async {
         while !old(&routes.borrow()) {
             tokio::time::sleep(Duration::from_millis(20)).await;

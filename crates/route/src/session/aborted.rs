@@ -12,7 +12,7 @@ use super::state::AbortedTransaction;
 use super::verdict::describe_nothing;
 use crate::expect::Ends;
 use crate::plan::Out;
-use crate::prepared::{Shelf, Statement};
+use crate::prepared::{Statement, StatementCache};
 use crate::sql::{self, Traits, Verb};
 
 impl Session {
@@ -20,7 +20,7 @@ impl Session {
     pub(super) fn aborted_message(
         &mut self,
         message: &Message<'_>,
-        shelf: &mut Shelf,
+        statement_cache: &mut StatementCache,
         out: &mut Out,
     ) -> Next {
         let small = message.header.bytes() <= super::client::WHOLE_BYTES_MAX;
@@ -30,7 +30,7 @@ impl Session {
         let body = message.body().unwrap_or_default();
         match message.header.tag {
             front::QUERY => self.aborted_query(body, out),
-            front::PARSE => self.aborted_parse(body, shelf, out),
+            front::PARSE => self.aborted_parse(body, statement_cache, out),
             front::BIND => {
                 let statement = BindNames::read(body).and_then(|n| self.statements.get(n.statement).cloned());
                 self.statements.bind(b"", statement.map_or_else(Default::default, |s| s.traits));
@@ -89,7 +89,7 @@ impl Session {
         out.to_client.make(|to| back::ready(to, transaction));
     }
 
-    fn aborted_parse(&mut self, body: &[u8], shelf: &mut Shelf, out: &mut Out) {
+    fn aborted_parse(&mut self, body: &[u8], statement_cache: &mut StatementCache, out: &mut Out) {
         let Some(parse) = Parse::read(body).filter(|p| ends(&sql::look(p.text))) else {
             return self.aborted_error(out);
         };
@@ -100,7 +100,7 @@ impl Session {
         if parse.name.is_empty() {
             self.statements.replace_unnamed(Some(Statement::unnamed(parse.tail, parse.text)));
         } else {
-            self.statements.set(parse.name.into(), Some(self.new_statement(&parse, shelf)));
+            self.statements.set(parse.name.into(), Some(self.new_statement(&parse, statement_cache)));
         }
         out.to_client.make(|to| back::bare(to, back::PARSE_COMPLETE));
     }

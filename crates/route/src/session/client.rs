@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 use wire::frame::Header;
 use wire::front::{self, Object};
 
@@ -10,10 +10,10 @@ use super::message::{Context, Message, Next, Step, Taken, dropped, passed};
 use super::reset::Reset;
 use super::{Mode, Session, sql_prepared};
 use crate::backend::Backend;
-use crate::expect::{Asker, Ends, Expect, OWED_MAX};
+use crate::expect::{Ends, Expect, OWED_MAX, Requester};
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::prepared::{PARSE_BYTES_MAX, Shelf};
+use crate::prepared::{PARSE_BYTES_MAX, StatementCache};
 use crate::read_after;
 use crate::sql::{self, Traits, Verb};
 
@@ -27,17 +27,23 @@ impl Session {
     /// Takes what the client has sent. `backend` is its server, if it has one.
     pub fn front(
         &mut self,
-        shelf: &mut Shelf,
+        statement_cache: &mut StatementCache,
         backend: Option<&mut Backend>,
         buf: &[u8],
         out: &mut Out,
     ) -> Taken {
-        let taken = self.read(shelf, backend, buf, out);
+        let taken = self.read(statement_cache, backend, buf, out);
         self.retry.consumed(taken.bytes);
         taken
     }
 
-    fn read(&mut self, shelf: &mut Shelf, backend: Option<&mut Backend>, buf: &[u8], out: &mut Out) -> Taken {
+    fn read(
+        &mut self,
+        statement_cache: &mut StatementCache,
+        backend: Option<&mut Backend>,
+        buf: &[u8],
+        out: &mut Out,
+    ) -> Taken {
         let mut backend = backend;
         let mut at = 0;
         loop {
@@ -60,7 +66,7 @@ impl Session {
                 return self.protocol_error(at, &text, out);
             }
             let message = Message { header, bytes, at };
-            match self.message(&message, shelf, backend.as_deref_mut(), out) {
+            match self.message(&message, statement_cache, backend.as_deref_mut(), out) {
                 Next::Took { bytes, shown } => {
                     self.from_client.begin(header.bytes() - bytes as u64, shown);
                     at += bytes;
@@ -83,14 +89,14 @@ impl Session {
 
     #[cold]
     pub(super) fn protocol_error(&mut self, at: usize, why: &str, out: &mut Out) -> Taken {
-        out.to_client.make(|to| Words::fatal("08P01", why).put(to));
+        out.to_client.make(|to| Diagnostic::fatal("08P01", why).put(to));
         Taken { bytes: at, step: Step::End }
     }
 
     fn message(
         &mut self,
         message: &Message<'_>,
-        shelf: &mut Shelf,
+        statement_cache: &mut StatementCache,
         backend: Option<&mut Backend>,
         out: &mut Out,
     ) -> Next {
@@ -104,7 +110,7 @@ impl Session {
             return dropped(message);
         }
         if self.aborted.is_some() {
-            return self.aborted_message(message, shelf, out);
+            return self.aborted_message(message, statement_cache, out);
         }
         if !self.refusal.is_empty() && self.owed.is_empty() {
             return self.refused(message, out);
@@ -119,7 +125,7 @@ impl Session {
         if let Some(invalidation) = self.statements.take_invalidation() {
             self.fail_batch(invalidation.error(), out);
         }
-        let cx = &mut Context { shelf, backend, out };
+        let cx = &mut Context { statement_cache, backend, out };
         match message.header.tag {
             front::QUERY => self.query(message, cx),
             front::FUNCTION_CALL => self.call(message, cx),
@@ -294,7 +300,7 @@ impl Session {
         if wraps {
             self.commit.begin_wrap(&mut self.owed, cx.backend, cx.out);
         }
-        self.owed.push_back(Expect::Query(Asker::Client(ends)));
+        self.owed.push_back(Expect::Query(Requester::Client(ends)));
         if is_ours {
             cx.out.to_server.make(|to| front::query(to, sql::LSN_QUESTION.as_bytes()));
             return dropped(message);
@@ -340,7 +346,7 @@ impl Session {
 
     #[cold]
     fn no_blocks(&mut self, out: &mut Out) -> Next {
-        let words = Words::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
+        let words = Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
         out.to_client.make(|to| words.put(to));
         Next::Stop(Step::End)
     }
@@ -356,7 +362,7 @@ impl Session {
         if function == Some(SET_CONFIG_FUNCTION) {
             self.pins.add(Pin::Settings);
         }
-        self.owed.push_back(Expect::Query(Asker::Client(Ends::No)));
+        self.owed.push_back(Expect::Query(Requester::Client(Ends::No)));
         passed(message, &mut cx.out.to_server)
     }
 

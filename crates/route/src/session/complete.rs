@@ -6,7 +6,7 @@ use super::Session;
 use super::message::{Message, Reply};
 use super::state::Snapshot;
 use crate::backend::Backend;
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::pin::Pin;
 use crate::plan::Out;
 
@@ -27,7 +27,7 @@ impl Session {
                 self.done();
                 ends
             }
-            Some(Expect::Query(Asker::Client(ends))) if self.progress.ended() == Ends::No => *ends,
+            Some(Expect::Query(Requester::Client(ends))) if self.progress.ended() == Ends::No => *ends,
             _ => Ends::No,
         };
         self.progress.note_statement(simple);

@@ -5,7 +5,7 @@ use wire::back::{self, Transaction};
 
 use super::Session;
 use super::message::{Message, Reply};
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::plan::Out;
 
 impl Session {
@@ -19,8 +19,8 @@ impl Session {
     #[must_use]
     pub fn may_stop(&self) -> bool {
         let ends = |e: &Expect| match e {
-            Expect::Query(Asker::Client(ends)) | Expect::Execute { ends, .. } => *ends != Ends::No,
-            Expect::Query(Asker::Commit | Asker::Prove) => true,
+            Expect::Query(Requester::Client(ends)) | Expect::Execute { ends, .. } => *ends != Ends::No,
+            Expect::Query(Requester::Commit | Requester::Prove) => true,
             _ => false,
         };
         let in_block = self.transaction != Transaction::Idle && !self.commit.is_wrapped();
@@ -31,8 +31,8 @@ impl Session {
     /// was cut short, and who was cancelled may have been so in that wait.
     pub(super) fn check_durability(&mut self, ends: Ends) {
         let commits = match self.owed.front() {
-            Some(Expect::Query(Asker::Commit)) => true,
-            Some(Expect::Query(Asker::Client(_))) | None => {
+            Some(Expect::Query(Requester::Commit)) => true,
+            Some(Expect::Query(Requester::Client(_))) | None => {
                 !self.commit.is_wrapped() && self.commits_now(ends)
             }
             Some(_) => !self.commit.is_wrapped() && self.is_for_client() && self.commits_now(ends),
@@ -61,7 +61,7 @@ impl Session {
         if message.body() != Some(b"ROLLBACK\0".as_slice()) {
             return None;
         }
-        if matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)))
+        if matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)))
             && !self.held.has_error()
             && !self.progress.has_failed()
         {

@@ -4,30 +4,30 @@ use wire::back::{self, Transaction};
 use wire::frame::HEADER_BYTES;
 
 use super::Session;
-use super::message::{Heard, Message, Reply};
+use super::message::{Message, Reply, ServerStep};
 use crate::backend::Backend;
-use crate::expect::{Asker, Expect, Undo};
+use crate::expect::{Expect, Requester, Undo};
 use crate::plan::Out;
 
 impl Session {
     pub(super) fn error(&mut self, message: &Message<'_>, backend: &mut Backend, out: &mut Out) -> Reply {
         let body = message.body().unwrap_or(&message.bytes[HEADER_BYTES..message.there()]);
         if back::is_fatal(body) {
-            return Reply::Stop(Heard::Fatal(message.there()));
+            return Reply::Stop(ServerStep::Fatal(message.there()));
         }
         self.send_local_replies(out);
         self.pipeline.set_copying(false);
         self.progress.note_failure(
-            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Asker::Commit))),
+            self.is_for_client() || matches!(self.owed.front(), Some(Expect::Query(Requester::Commit))),
         );
-        if matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_))))
+        if matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_))))
             && self.report_deferred_error(body, out)
         {
             return Reply::Swallow;
         }
         match self.owed.front() {
             // Deferred constraints fail at COMMIT: the client is told that, and nothing that was held.
-            Some(Expect::Query(Asker::Commit)) => {
+            Some(Expect::Query(Requester::Commit)) => {
                 self.held.drop_completion();
                 return Reply::Show;
             }
@@ -76,21 +76,21 @@ impl Session {
         Session::show_if(self.is_for_client())
     }
 
-    fn query_failed(&mut self, asker: Asker, message: &Message<'_>, backend: &mut Backend) {
+    fn query_failed(&mut self, asker: Requester, message: &Message<'_>, backend: &mut Backend) {
         let (error, code) = (&message.bytes[..message.there()], back::field(message.beginning(), b'C'));
         match asker {
-            Asker::Apply => self.settings.fail_apply(error),
+            Requester::Apply => self.settings.fail_apply(error),
             // Cancelled: it is asked for again.
-            Asker::Prove if code == Some(b"57014") => self.commit.mark_in_doubt(),
-            Asker::Ask | Asker::Prove => backend.clean = false,
+            Requester::Prove if code == Some(b"57014") => self.commit.mark_in_doubt(),
+            Requester::Ask | Requester::Prove => backend.clean = false,
             // The block had failed before, and its client knows.
-            Asker::Xid if code == Some(b"25P02") => {}
-            Asker::Restore | Asker::Unchecked if self.transaction != Transaction::Open => {}
+            Requester::Xid if code == Some(b"25P02") => {}
+            Requester::Restore | Requester::Unchecked if self.transaction != Transaction::Open => {}
             // Ours failed, and the transaction with it: its client is told so, instead of a success.
-            Asker::Xid | Asker::Begin | Asker::Restore | Asker::Unchecked => {
+            Requester::Xid | Requester::Begin | Requester::Restore | Requester::Unchecked => {
                 self.commit.fail(asker, error);
             }
-            Asker::Client(_) | Asker::Commit | Asker::Probe | Asker::Pins => {}
+            Requester::Client(_) | Requester::Commit | Requester::Probe | Requester::Pins => {}
         }
     }
 

@@ -9,16 +9,16 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 use wire::front::{self, BindNames, Object, Parse};
 
 use super::Session;
 use super::message::{Context, Message, Next, Step, dropped, passed};
 use super::sql_prepared;
-use crate::expect::{Asker, Ends, Expect, Undo};
+use crate::expect::{Ends, Expect, Requester, Undo};
 use crate::pin::Pin;
 use crate::plan::Out;
-use crate::prepared::{PARSE_BYTES_MAX, Shelf, Statement};
+use crate::prepared::{PARSE_BYTES_MAX, Statement, StatementCache};
 use crate::read_after;
 use crate::sql::{self};
 
@@ -56,7 +56,7 @@ impl Session {
             };
         }
         if self.pipeline.is_deallocating() && self.pipeline.awaits_deallocation(&self.owed, cx.out)
-            || self.depends_on_earlier_batch(message, names, cx.shelf)
+            || self.depends_on_earlier_batch(message, names, cx.statement_cache)
         {
             return Next::Stop(Step::Wait);
         }
@@ -79,7 +79,7 @@ impl Session {
         &mut self,
         message: &Message<'_>,
         names: Option<BindNames<'_>>,
-        shelf: &Shelf,
+        statement_cache: &StatementCache,
     ) -> bool {
         if !self.statements.prune_changes(&self.pipeline) {
             return false;
@@ -87,7 +87,7 @@ impl Session {
         let body = message.body();
         let (name, id) = match message.header.tag {
             front::PARSE => match body.and_then(Parse::read).filter(|parse| !parse.name.is_empty()) {
-                Some(parse) => (parse.name, shelf.find(self.settings.context(), parse.tail)),
+                Some(parse) => (parse.name, statement_cache.find(self.settings.context(), parse.tail)),
                 None => return false,
             },
             front::BIND => match names {
@@ -103,7 +103,7 @@ impl Session {
         if means.is_some_and(|statement| sql_prepared::names_another(statement)) {
             // What it means, and whether it succeeds, hangs on everything before, also on a commit of ours. Questions
             // of ours may be a part of this batch, and then wait for its Sync.
-            let asks = |e: &Expect| matches!(e, Expect::Query(Asker::Begin | Asker::Xid));
+            let asks = |e: &Expect| matches!(e, Expect::Query(Requester::Begin | Requester::Xid));
             return self.owed.iter().any(|expect| expect.ends_ready() && !asks(expect));
         }
         self.statements.is_pending(name, means.map_or(id, |statement| statement.id), &self.pipeline)
@@ -160,11 +160,11 @@ impl Session {
             self.try_parse(parse.name, parse.tail, cx.out);
         }
         if self.statements.is_full() {
-            let words = Words::error("53400", "this client has prepared too many statements")
+            let words = Diagnostic::error("53400", "this client has prepared too many statements")
                 .hint("close those that are not needed any more");
             return self.cause_error(message, words, cx.out);
         }
-        let statement = self.new_statement(&parse, cx.shelf);
+        let statement = self.new_statement(&parse, cx.statement_cache);
         self.counts.parses = self.counts.parses.wrapping_add(1);
         let name: Box<[u8]> = parse.name.into();
         self.statements.set(name.clone(), Some(statement.clone()));
@@ -191,7 +191,7 @@ impl Session {
 
     fn name_in_use(&mut self, message: &Message<'_>, name: &[u8], out: &mut Out) -> Next {
         let text = alloc::format!("prepared statement \"{}\" already exists", String::from_utf8_lossy(name));
-        self.cause_error(message, Words::error("42P05", &text), out)
+        self.cause_error(message, Diagnostic::error("42P05", &text), out)
     }
 
     fn parse_unnamed(
@@ -235,7 +235,7 @@ impl Session {
 
     /// An error that only we know of: the server is made to fail as well, so that it
     /// gives up what came before in this batch, and reads over what comes after.
-    fn cause_error(&mut self, message: &Message<'_>, words: Words<'_>, out: &mut Out) -> Next {
+    fn cause_error(&mut self, message: &Message<'_>, words: Diagnostic<'_>, out: &mut Out) -> Next {
         let mut bytes = Vec::new();
         words.put(&mut bytes);
         self.cause(message, bytes, out)
@@ -282,7 +282,7 @@ impl Session {
     }
 
     fn no_unnamed(&mut self, message: &Message<'_>, out: &mut Out) -> Next {
-        let words = Words::error("26000", "unnamed prepared statement does not exist");
+        let words = Diagnostic::error("26000", "unnamed prepared statement does not exist");
         self.cause_error(message, words, out)
     }
 

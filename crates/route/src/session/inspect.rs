@@ -8,7 +8,7 @@
 
 use super::Session;
 use crate::backend::Backend;
-use crate::expect::{Asker, Expect};
+use crate::expect::{Expect, Requester};
 use crate::pin::Pin;
 use crate::plan::Out;
 
@@ -19,7 +19,7 @@ impl Session {
     pub fn is_inspecting(&self) -> bool {
         matches!(
             self.owed.front(),
-            Some(Expect::Query(Asker::Ask | Asker::Probe | Asker::Pins | Asker::Restore))
+            Some(Expect::Query(Requester::Ask | Requester::Probe | Requester::Pins | Requester::Restore))
         )
     }
 

@@ -18,13 +18,13 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 
 use super::Session;
 use super::reset::Reset;
 use super::state::{AbortedTransaction, Effects, Inspection, Progress, Stream};
 use super::verdict::{Request, Verdict, lost_twice, rolled_back, unknown};
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::pin::Pin;
 use crate::plan::Out;
 
@@ -226,7 +226,7 @@ impl Session {
     }
 
     /// The request that must be handed in again.
-    pub fn take_again(&mut self) -> Vec<u8> {
+    pub fn take_retry(&mut self) -> Vec<u8> {
         self.retry.take()
     }
 
@@ -245,7 +245,7 @@ impl Session {
         let why = pin.map_or_else(Default::default, |p| {
             alloc::format!("This session {p}, so it can't be moved to another server.")
         });
-        Words::fatal(code, message).detail(&why).put(&mut bytes);
+        Diagnostic::fatal(code, message).detail(&why).put(&mut bytes);
         Some(bytes)
     }
 
@@ -365,7 +365,7 @@ impl Session {
         let mut any = ours;
         for expect in &self.owed {
             let ends_here = match expect {
-                Expect::Query(Asker::Client(ends)) => {
+                Expect::Query(Requester::Client(ends)) => {
                     now.ends = now.ends.then(*ends);
                     now.simple = true;
                     !ours
@@ -375,14 +375,16 @@ impl Session {
                     any = true;
                     false
                 }
-                Expect::Query(Asker::Commit | Asker::Prove) => core::mem::take(&mut ours),
-                Expect::Query(Asker::Xid) => {
+                Expect::Query(Requester::Commit | Requester::Prove) => core::mem::take(&mut ours),
+                Expect::Query(Requester::Xid) => {
                     now.asked = true;
                     false
                 }
                 Expect::Sync { shown: true } => !ours,
-                Expect::Query(Asker::Begin | Asker::Ask | Asker::Probe | Asker::Pins | Asker::Apply)
-                | Expect::Query(Asker::Restore | Asker::Unchecked)
+                Expect::Query(
+                    Requester::Begin | Requester::Ask | Requester::Probe | Requester::Pins | Requester::Apply,
+                )
+                | Expect::Query(Requester::Restore | Requester::Unchecked)
                 | Expect::Sync { shown: false } => false,
                 Expect::Parse { .. }
                 | Expect::Bind { .. }

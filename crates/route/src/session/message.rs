@@ -4,7 +4,7 @@ use wire::frame::Header;
 
 use crate::backend::Backend;
 use crate::plan::{Out, Plan};
-use crate::prepared::Shelf;
+use crate::prepared::StatementCache;
 
 /// What is needed before more can be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Taken {
 
 /// What is needed before more can be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum ServerStep {
     /// More bytes.
     More,
     /// So many bytes in the buffer, from the first that was not taken.
@@ -50,7 +50,7 @@ pub enum Heard {
 
 /// What one call works with.
 pub struct Context<'a> {
-    pub shelf: &'a mut Shelf,
+    pub statement_cache: &'a mut StatementCache,
     pub backend: &'a mut Backend,
     pub out: &'a mut Out,
 }
@@ -110,5 +110,5 @@ pub fn dropped(message: &Message<'_>) -> Next {
 pub enum Reply {
     Show,
     Swallow,
-    Stop(Heard),
+    Stop(ServerStep),
 }

@@ -11,18 +11,23 @@ use wire::back::{self};
 use wire::front::{self, Parse};
 
 use super::Session;
-use super::message::{Context, Heard, Message, Reply};
+use super::message::{Context, Message, Reply, ServerStep};
 use super::state::Invalidation;
 use crate::backend::Backend;
 use crate::expect::{Describing, Expect, Undo};
 use crate::pin::Pin;
-use crate::prepared::{Name, Shape, Shelf, Statement};
+use crate::prepared::{Name, Shape, Statement, StatementCache};
 use crate::sql;
 
 impl Session {
     /// The statement for a named Parse of the client's.
-    pub(super) fn new_statement(&self, parse: &Parse<'_>, shelf: &mut Shelf) -> Arc<Statement> {
-        let statement = shelf.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
+    pub(super) fn new_statement(
+        &self,
+        parse: &Parse<'_>,
+        statement_cache: &mut StatementCache,
+    ) -> Arc<Statement> {
+        let statement =
+            statement_cache.parse(parse.tail, parse.text, self.settings.context(), self.knows_settings());
         Arc::new(Statement {
             syntax: sql::depends_on_syntax(parse.text).then(|| self.reported.syntax()),
             ..statement
@@ -77,7 +82,7 @@ impl Session {
 
     #[cold]
     fn prepare_again(&mut self, statement: &Arc<Statement>, name: &[u8], cx: &mut Context<'_>) {
-        let parsed = cx.shelf.tick();
+        let parsed = cx.statement_cache.tick();
         self.prepare(statement, parsed, None, cx);
         if statement.syntax.is_some_and(|syntax| syntax != self.reported.syntax()) {
             self.statements.invalidate(Invalidation::Syntax);
@@ -136,10 +141,12 @@ impl Session {
     /// One of the two messages that answer a Describe of ours.
     pub(super) fn described(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
         let Some(body) = message.body() else {
-            return Reply::Stop(Heard::Whole(usize::try_from(message.header.bytes()).unwrap_or(usize::MAX)));
+            return Reply::Stop(ServerStep::Whole(
+                usize::try_from(message.header.bytes()).unwrap_or(usize::MAX),
+            ));
         };
         let Some(Expect::Shape(describing)) = self.owed.front_mut() else {
-            return Reply::Stop(Heard::Broken);
+            return Reply::Stop(ServerStep::Broken);
         };
         if message.header.tag == back::PARAMETER_DESCRIPTION {
             describing.parameters = body.into();

@@ -3,10 +3,10 @@
 use wire::back::{self, Transaction};
 
 use super::Session;
-use super::message::{Heard, Message};
+use super::message::{Message, ServerStep};
 use super::state::{Progress, Snapshot};
 use crate::backend::Backend;
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::plan::Out;
 
 impl Session {
@@ -16,8 +16,8 @@ impl Session {
         message: &Message<'_>,
         backend: &mut Backend,
         out: &mut Out,
-    ) -> Result<bool, Heard> {
-        let transaction = Session::state_of(message).ok_or(Heard::Broken)?;
+    ) -> Result<bool, ServerStep> {
+        let transaction = Session::state_of(message).ok_or(ServerStep::Broken)?;
         while let Some(Expect::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
@@ -26,28 +26,28 @@ impl Session {
         while let Some(Expect::CopyEnd) = self.owed.front() {
             self.owed.pop_front();
         }
-        if asker.is_none_or(Asker::is_client) {
+        if asker.is_none_or(Requester::is_client) {
             self.pipeline.complete(1);
         }
         if asker.is_some() {
             self.pipeline.set_copying(false);
         }
-        let clients = matches!(asker, Some(Asker::Client(_) | Asker::Commit));
+        let clients = matches!(asker, Some(Requester::Client(_) | Requester::Commit));
         let failed = self.progress.has_failed();
         self.update_transaction(transaction, clients);
         let shown = match asker {
             None => false,
-            Some(Asker::Client(_)) if self.commit.is_wrapped() => false,
-            Some(Asker::Client(_) | Asker::Commit) if self.commit.is_in_doubt() => {
+            Some(Requester::Client(_)) if self.commit.is_wrapped() => false,
+            Some(Requester::Client(_) | Requester::Commit) if self.commit.is_in_doubt() => {
                 self.prove(message, backend, out);
                 false
             }
-            Some(Asker::Client(_)) => {
+            Some(Requester::Client(_)) => {
                 self.answered_request();
                 self.commit.set_cancelled(false);
                 true
             }
-            Some(Asker::Commit) => {
+            Some(Requester::Commit) => {
                 self.finish_commit(out);
                 true
             }
@@ -58,9 +58,9 @@ impl Session {
             && !self.commit.is_wrapped()
         {
             let words =
-                back::Words::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
+                back::Diagnostic::fatal("08P01", "transaction blocks not allowed in statement pooling mode");
             out.to_client.make(|to| words.put(to));
-            return Err(Heard::End);
+            return Err(ServerStep::End);
         }
         self.restore(failed || transaction == Transaction::Failed, backend, out);
         self.ask_xid_early(out);
@@ -70,15 +70,22 @@ impl Session {
     }
 
     /// A query of ours is over, of which the client sees nothing.
-    fn own_query_over(&mut self, asker: Asker, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
+    fn own_query_over(
+        &mut self,
+        asker: Requester,
+        backend: &mut Backend,
+        out: &mut Out,
+    ) -> Result<(), ServerStep> {
         match asker {
-            Asker::Xid => self.commit.send_deferred(out),
-            Asker::Apply => self.applied(backend, out)?,
-            Asker::Ask => self.settings_refreshed(backend, out),
-            Asker::Restore => self.reported.sync(backend, out),
-            Asker::Probe | Asker::Pins => self.inspection.finish(&mut self.pins, &mut self.settings, asker),
-            Asker::Prove => self.proved(backend, out),
-            Asker::Begin | Asker::Unchecked | Asker::Client(_) | Asker::Commit => {}
+            Requester::Xid => self.commit.send_deferred(out),
+            Requester::Apply => self.applied(backend, out)?,
+            Requester::Ask => self.settings_refreshed(backend, out),
+            Requester::Restore => self.reported.sync(backend, out),
+            Requester::Probe | Requester::Pins => {
+                self.inspection.finish(&mut self.pins, &mut self.settings, asker)
+            }
+            Requester::Prove => self.proved(backend, out),
+            Requester::Begin | Requester::Unchecked | Requester::Client(_) | Requester::Commit => {}
         }
         Ok(())
     }
@@ -113,12 +120,12 @@ impl Session {
     }
 
     /// Who asked for what is over now; nobody where it only ends a batch of ours.
-    fn asker(&self) -> Result<Option<Asker>, Heard> {
+    fn asker(&self) -> Result<Option<Requester>, ServerStep> {
         match self.owed.front() {
             Some(Expect::Query(asker)) => Ok(Some(*asker)),
-            Some(Expect::Sync { shown: true }) => Ok(Some(Asker::Client(Ends::No))),
+            Some(Expect::Sync { shown: true }) => Ok(Some(Requester::Client(Ends::No))),
             Some(Expect::Sync { shown: false }) => Ok(None),
-            _ => Err(Heard::Broken),
+            _ => Err(ServerStep::Broken),
         }
     }
 

@@ -6,13 +6,13 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Words};
+use wire::back::{self, Diagnostic};
 use wire::front;
 
 use super::Session;
-use super::message::{Context, Heard, Message, Reply};
+use super::message::{Context, Message, Reply, ServerStep};
 use crate::backend::Backend;
-use crate::expect::Asker;
+use crate::expect::Requester;
 use crate::plan::Out;
 use crate::settings;
 
@@ -59,7 +59,7 @@ impl Session {
             backend.base.as_deref(),
             self.settings.role_first(),
         ) {
-            self.send_own(Asker::Unchecked, &query, backend, out);
+            self.send_own(Requester::Unchecked, &query, backend, out);
         }
         let query = self.reset_query(backend);
         self.apply(&query, backend, out);
@@ -122,14 +122,14 @@ impl Session {
                 self.reset = Reset::None;
                 self.reported.sync(backend, out);
             }
-            back::ERROR if back::is_fatal(body) => return Reply::Stop(Heard::Fatal(message.there())),
+            back::ERROR if back::is_fatal(body) => return Reply::Stop(ServerStep::Fatal(message.there())),
             // The request is on its way already.
             back::ERROR => {
                 let why = alloc::string::String::from_utf8_lossy(back::field(body, b'M').unwrap_or_default());
                 out.to_client.make(|to| {
-                    Words::fatal("08006", "could not reset the server connection").detail(&why).put(to)
+                    Diagnostic::fatal("08006", "could not reset the server connection").detail(&why).put(to)
                 });
-                return Reply::Stop(Heard::End);
+                return Reply::Stop(ServerStep::End);
             }
             _ => {}
         }
@@ -142,10 +142,10 @@ impl Session {
         if cx.backend.has_residue() {
             return;
         }
-        self.last_run = cx.shelf.tick();
+        self.last_run = cx.statement_cache.tick();
         cx.backend.residue.mark = self.last_run;
         if reads_sequence && core::mem::take(&mut cx.backend.residue.foreign_sequences) {
-            self.send_own(Asker::Unchecked, DISCARD_SEQUENCES, cx.backend, cx.out);
+            self.send_own(Requester::Unchecked, DISCARD_SEQUENCES, cx.backend, cx.out);
         }
     }
 }

@@ -8,14 +8,14 @@ use super::message::{Message, Reply};
 use super::reset::{Reset, reset_row};
 use super::state::Effects;
 use crate::backend::Backend;
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::plan::Out;
 
 impl Session {
     /// Whether rows that come now are the client's, and nothing of them is kept back.
     pub(super) fn shows_rows(&self) -> bool {
         let theirs =
-            matches!(self.owed.front(), Some(Expect::Query(Asker::Client(_)) | Expect::Execute { .. }));
+            matches!(self.owed.front(), Some(Expect::Query(Requester::Client(_)) | Expect::Execute { .. }));
         theirs
             && !self.commit.is_wrapped()
             && !self.pipeline.is_interrupted()
@@ -54,7 +54,7 @@ impl Session {
     /// Whether what is under way is a query outside of a block of which nothing is noted that matters once it is
     /// over: there `complete` and `ready_for_query` find nothing to do either. What they look at is to be looked at here.
     fn leaves_nothing(&self) -> bool {
-        let simple = matches!(self.owed.front(), Some(Expect::Query(Asker::Client(Ends::No))));
+        let simple = matches!(self.owed.front(), Some(Expect::Query(Requester::Client(Ends::No))));
         let sets = self.effects != Effects::default()
             || self.settings.is_dirty()
             || self.settings.is_stale()
@@ -69,12 +69,12 @@ impl Session {
     pub(super) fn row(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
         let body = message.body().unwrap_or_default();
         match self.owed.front() {
-            Some(Expect::Query(Asker::Ask)) => self.settings.refresh_row(message.body()),
-            Some(Expect::Query(Asker::Probe)) => {
+            Some(Expect::Query(Requester::Ask)) => self.settings.refresh_row(message.body()),
+            Some(Expect::Query(Requester::Probe)) => {
                 self.inspection.probe_row(self.pins, &mut self.settings, body, backend)
             }
-            Some(Expect::Query(Asker::Pins)) => self.inspection.pins_row(&mut self.pins, body),
-            Some(Expect::Query(Asker::Apply)) => reset_row(body, backend),
+            Some(Expect::Query(Requester::Pins)) => self.inspection.pins_row(&mut self.pins, body),
+            Some(Expect::Query(Requester::Apply)) => reset_row(body, backend),
             _ => {}
         }
         Session::show_if(self.is_for_client())

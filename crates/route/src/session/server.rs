@@ -10,11 +10,11 @@ use wire::back::{self, Transaction};
 use wire::frame::{Header, int32};
 
 use super::Session;
-use super::message::{Heard, Message, Reply};
+use super::message::{Message, Reply, ServerStep};
 use super::reset::Reset;
 use super::state::{Snapshot, split_messages};
 use crate::backend::Backend;
-use crate::expect::{Asker, Expect};
+use crate::expect::{Expect, Requester};
 use crate::pin::Pin;
 use crate::plan::Out;
 
@@ -26,13 +26,13 @@ const HELD_BYTES_MAX: usize = 1 << 20;
 
 impl Session {
     /// Takes what the server has sent. Gives how many bytes were used.
-    pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut Out) -> (usize, Heard) {
+    pub fn back(&mut self, backend: &mut Backend, buf: &[u8], out: &mut Out) -> (usize, ServerStep) {
         let mut at = 0;
         loop {
             if self.from_server.is_mid_message() {
                 at += self.from_server.advance(buf, at, &mut out.to_client);
                 if self.from_server.is_mid_message() {
-                    return (at, Heard::More);
+                    return (at, ServerStep::More);
                 }
             }
             if !self.pipeline.is_answered() && !self.pipeline.is_interrupted() && is_cut_short(&buf[at..]) {
@@ -44,12 +44,12 @@ impl Session {
             let bytes = &buf[at..];
             let header = match Header::read(bytes) {
                 Ok(Some(header)) => header,
-                Ok(None) => return (at, Heard::More),
-                Err(_) => return (at, Heard::Broken),
+                Ok(None) => return (at, ServerStep::More),
+                Err(_) => return (at, ServerStep::Broken),
             };
             let message = Message { header, bytes, at };
             if message.body().is_none() && header.bytes() <= WHOLE_BYTES {
-                return (at, Heard::Whole(usize::try_from(header.bytes()).unwrap_or(usize::MAX)));
+                return (at, ServerStep::Whole(usize::try_from(header.bytes()).unwrap_or(usize::MAX)));
             }
             let answers = is_answer(header.tag) && self.reset != Reset::Sent;
             if answers {
@@ -60,7 +60,7 @@ impl Session {
                 Reply::Show if self.commit.awaits_proof() => {
                     self.held.push(&bytes[..message.there()]);
                     if self.held.len() > HELD_BYTES_MAX || message.body().is_none() {
-                        return (at, Heard::Broken);
+                        return (at, ServerStep::Broken);
                     }
                     false
                 }
@@ -111,7 +111,7 @@ impl Session {
 
     /// Whether the answer to a statement can still be kept back as a whole.
     fn may_hold(&self, message: &Message<'_>) -> bool {
-        let room = self.held.len() as u64 + message.header.bytes() <= super::AGAIN_BYTES_MAX as u64;
+        let room = self.held.len() as u64 + message.header.bytes() <= super::RETRY_BYTES_MAX as u64;
         self.holds_answers() && room
     }
 
@@ -160,7 +160,7 @@ impl Session {
             back::NOTICE => self.notice(message),
             back::PARAMETER_STATUS => self.parameter(message, backend),
             back::NOTIFICATION => Session::show_if(self.pins.has(Pin::Listen)),
-            _ => Reply::Stop(Heard::Broken),
+            _ => Reply::Stop(ServerStep::Broken),
         }
     }
 
@@ -196,7 +196,7 @@ impl Session {
             (back::PARSE_COMPLETE, Some(Expect::Parse { shown, .. })) => *shown,
             (back::CLOSE_COMPLETE, Some(Expect::Close { shown, .. })) => *shown,
             (back::BIND_COMPLETE, Some(Expect::Bind { .. })) => true,
-            _ => return Reply::Stop(Heard::Broken),
+            _ => return Reply::Stop(ServerStep::Broken),
         };
         self.done();
         Session::show_if(shown)
@@ -207,7 +207,7 @@ impl Session {
             self.pins.add(Pin::Replication);
         }
         let clients =
-            matches!(self.owed.front(), Some(Expect::Execute { .. } | Expect::Query(Asker::Client(_))));
+            matches!(self.owed.front(), Some(Expect::Execute { .. } | Expect::Query(Requester::Client(_))));
         if tag == back::COPY_IN && clients {
             // Syncs that were sent ahead are read over while data is awaited. Anything else ends the COPY.
             let mut read_over = false;
@@ -226,7 +226,7 @@ impl Session {
     }
 
     fn function_result(&mut self, message: &Message<'_>) -> Reply {
-        if !matches!(self.owed.front(), Some(Expect::Query(Asker::Xid))) {
+        if !matches!(self.owed.front(), Some(Expect::Query(Requester::Xid))) {
             self.commit.set_snapshot(Snapshot::Taken);
             return Session::show_if(self.is_for_client());
         }
@@ -236,7 +236,7 @@ impl Session {
             .and_then(|(_, text)| core::str::from_utf8(text).ok());
         let xid: Option<u64> = text.and_then(|text| text.parse().ok());
         // 'None' counts for what came before the question: if it is asked again, that answer counts.
-        let again = self.owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Asker::Xid)));
+        let again = self.owed.iter().skip(1).any(|e| matches!(e, Expect::Query(Requester::Xid)));
         if xid.is_some() || !again {
             self.commit.set_xid(xid);
         }
@@ -251,19 +251,19 @@ impl Session {
             return Session::show_if(!self.rules.rides && self.is_for_client());
         }
         // What triggers say while a commit of ours goes on is for the client.
-        let commits = matches!(self.owed.front(), Some(Expect::Query(Asker::Commit)));
+        let commits = matches!(self.owed.front(), Some(Expect::Query(Requester::Commit)));
         Session::show_if(self.is_for_client() || commits)
     }
 
     fn parameter(&mut self, message: &Message<'_>, backend: &mut Backend) -> Reply {
         let Some((name, value)) = message.body().and_then(back::parameter) else {
-            return Reply::Stop(Heard::Broken);
+            return Reply::Stop(ServerStep::Broken);
         };
         backend.report(name, value);
         // Promoted, if it was a standby.
         self.commit.note_promotion(backend);
         let name = core::str::from_utf8(name).unwrap_or_default();
-        let restoring = matches!(self.owed.front(), Some(Expect::Query(Asker::Restore)));
+        let restoring = matches!(self.owed.front(), Some(Expect::Query(Requester::Restore)));
         if self.settings.is_applying() || restoring || self.settings.will_restore(name) {
             // Told together once all of them are applied.
             return Reply::Swallow;
@@ -305,7 +305,7 @@ fn is_cut_short(bytes: &[u8]) -> bool {
     if matches!(bytes, [] | [.., back::READY, 0, 0, 0, 5, _]) {
         return false;
     }
-    let bytes = &bytes[..bytes.len().min(super::AGAIN_BYTES_MAX)];
+    let bytes = &bytes[..bytes.len().min(super::RETRY_BYTES_MAX)];
     split_messages(bytes).take_while(|(tag, _)| *tag != back::READY).any(|(tag, body)| match tag {
         back::ERROR => back::is_fatal(body),
         // After a crash or an immediate shutdown (tcop/postgres.c).

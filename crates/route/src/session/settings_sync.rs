@@ -5,11 +5,11 @@
 
 use wire::back::Transaction;
 
-use super::message::Heard;
+use super::message::ServerStep;
 use super::state::{ApplyError, Snapshot};
 use super::{Mode, Session};
 use crate::backend::Backend;
-use crate::expect::Asker;
+use crate::expect::Requester;
 use crate::pin::Pin;
 use crate::plan::Out;
 use crate::settings::{self};
@@ -17,16 +17,16 @@ use crate::settings::{self};
 impl Session {
     /// Sends a query that sets the server up; nothing of the client's goes out before the answer.
     pub(super) fn apply(&mut self, query: &[u8], backend: &mut Backend, out: &mut Out) {
-        self.send_own(Asker::Apply, query, backend, out);
+        self.send_own(Requester::Apply, query, backend, out);
         self.settings.set_applying(true);
         // Until the answer has come nobody else may believe anything of it.
         backend.clean = false;
     }
 
-    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), Heard> {
+    pub(super) fn applied(&mut self, backend: &mut Backend, out: &mut Out) -> Result<(), ServerStep> {
         self.settings.end_apply(self.may_replace(), backend, out).map_err(|error| match error {
-            ApplyError::Unfit => Heard::Unfit,
-            ApplyError::Fatal => Heard::End,
+            ApplyError::Unfit => ServerStep::Unfit,
+            ApplyError::Fatal => ServerStep::End,
         })?;
         self.reported.sync(backend, out);
         Ok(())
@@ -47,7 +47,7 @@ impl Session {
         let may_query = self.transaction == Transaction::Idle || self.commit.snapshot() == Snapshot::Taken;
         let query = self.settings.restore_query(failed, in_block, may_query, &mut self.reported, out);
         if !query.is_empty() {
-            self.send_own(Asker::Restore, &query, backend, out);
+            self.send_own(Requester::Restore, &query, backend, out);
         } else if !(self.settings.is_stale() && self.is_idle()) {
             // Otherwise `settings_refreshed` reports, after it has restored what was reset and committed before the error.
             self.reported.sync(backend, out);
@@ -64,7 +64,7 @@ impl Session {
             return;
         }
         let question = self.settings.begin_refresh(effects, self.pins, backend);
-        self.send_own(Asker::Ask, &question, backend, out);
+        self.send_own(Requester::Ask, &question, backend, out);
     }
 
     /// What is not in the answer was RESET, to what the client's startup message says.

@@ -15,7 +15,7 @@ use wire::front;
 
 use super::Session;
 use super::message::Context;
-use crate::expect::{Asker, Ends, Expect, Undo};
+use crate::expect::{Ends, Expect, Requester, Undo};
 use crate::prepared::Statement;
 use crate::sql::{self, Traits, Verb};
 
@@ -93,7 +93,7 @@ impl Session {
         let copy = if deallocates { cx.backend.copy_of(statement.id) } else { cx.backend.usable(statement) };
         let lacks = copy.is_none();
         if lacks {
-            self.prepare(statement, cx.shelf.tick(), None, cx);
+            self.prepare(statement, cx.statement_cache.tick(), None, cx);
         }
         self.reserve_copy(statement, cx.backend);
         lacks
@@ -136,7 +136,7 @@ impl Session {
         }
         // Other statements of the same text may end it as well.
         let ends = if statement.traits.ends || traits.ends { Ends::Maybe } else { Ends::No };
-        self.owed.push_back(Expect::Query(Asker::Client(ends)));
+        self.owed.push_back(Expect::Query(Requester::Client(ends)));
         cx.out.to_server.make(|to| front::query(to, new));
     }
 

@@ -25,7 +25,7 @@ pub use pipeline::Pipeline;
 pub use progress::Progress;
 pub use replay::{Replay, split_messages};
 pub use reported::ReportedParameters;
-pub use retry::{AGAIN_BYTES_MAX, RetryBuffer};
+pub use retry::{RETRY_BYTES_MAX, RetryBuffer};
 pub use scanner::Scanner;
 pub use settings::{ApplyError, TrackedSettings, is_spent};
 pub use statements::{Invalidation, Statements};

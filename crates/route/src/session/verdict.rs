@@ -2,11 +2,11 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 
 use super::Session;
 use super::state::AbortedTransaction;
-use crate::expect::{Asker, Ends, Expect};
+use crate::expect::{Ends, Expect, Requester};
 use crate::plan::Out;
 
 /// One request of the client's that is owed.
@@ -29,23 +29,23 @@ pub(super) enum Verdict<'a> {
     /// It has succeeded.
     Done,
     /// It has not, or nobody knows.
-    Error(Words<'a>),
+    Error(Diagnostic<'a>),
 }
 
 /// The words for a transaction of which nobody can say what became.
 #[must_use]
-pub(super) fn unknown() -> Words<'static> {
-    Words::error("08007", "the server was lost while it committed, and whether it did is not known")
+pub(super) fn unknown() -> Diagnostic<'static> {
+    Diagnostic::error("08007", "the server was lost while it committed, and whether it did is not known")
         .hint("look whether the change is there before you repeat it")
 }
 
-pub(super) fn rolled_back() -> Words<'static> {
-    Words::error("40001", "the server was lost, and the transaction was rolled back")
+pub(super) fn rolled_back() -> Diagnostic<'static> {
+    Diagnostic::error("40001", "the server was lost, and the transaction was rolled back")
         .hint("run the transaction again")
 }
 
-pub(super) fn lost_twice() -> Words<'static> {
-    Words::error("40001", "two servers in a row were lost during this statement, and it was rolled back")
+pub(super) fn lost_twice() -> Diagnostic<'static> {
+    Diagnostic::error("40001", "two servers in a row were lost during this statement, and it was rolled back")
         .hint("the statement may be what crashes them: check the servers' logs before running it again")
 }
 
@@ -67,7 +67,7 @@ impl Session {
                 Verdict::Told if index == 0 => self.release_held(out),
                 Verdict::Done if index == 0 => self.answer_success(*request, out),
                 // As PostgreSQL does with the end of a block that has failed.
-                Verdict::Error(Words { code: "40001", .. }) | Verdict::Told
+                Verdict::Error(Diagnostic { code: "40001", .. }) | Verdict::Told
                     if shares && over && request.simple =>
                 {
                     out.to_client.make(|to| back::command_complete(to, b"ROLLBACK"));
@@ -119,7 +119,7 @@ impl Session {
     fn keep_first(&mut self) {
         let ours = self.commit.is_proxy_driven();
         let end = self.owed.iter().position(|e| match e {
-            Expect::Query(Asker::Commit | Asker::Prove) => ours,
+            Expect::Query(Requester::Commit | Requester::Prove) => ours,
             _ => !ours && e.is_clients() && e.ends_ready(),
         });
         let end = end.map_or(self.owed.len(), |end| end + 1);
@@ -164,7 +164,7 @@ impl Session {
                 match expect {
                     _ if answered => break,
                     Expect::Sync { .. } => break,
-                    Expect::Query(Asker::Client(_)) => {
+                    Expect::Query(Requester::Client(_)) => {
                         back::command_complete(to, tag);
                         break;
                     }

@@ -15,7 +15,7 @@ use wire::front::{self, BindNames, Parse};
 
 use super::Session;
 use super::state::{Snapshot, XID_FUNCTION};
-use crate::expect::{Asker, Expect};
+use crate::expect::{Expect, Requester};
 use crate::plan::Out;
 use crate::sql::{self, Traits, Verb};
 
@@ -26,7 +26,7 @@ impl Session {
     /// batch it is made only where a block is surely open.
     pub(super) fn ask_xid(&mut self, in_batch: bool, out: &mut Out) {
         // Asked already, and nothing of the client's came after the question.
-        let asked = self.owed.len() == 1 && matches!(self.owed.front(), Some(Expect::Query(Asker::Xid)));
+        let asked = self.owed.len() == 1 && matches!(self.owed.front(), Some(Expect::Query(Requester::Xid)));
         if self.commit.has_xid() || asked && self.transaction == Transaction::Open {
             return;
         }
@@ -38,7 +38,7 @@ impl Session {
             return;
         }
         // In a DEFERRABLE transaction, taking the snapshot would make the COMMIT wait.
-        let runs = |e: &Expect| matches!(e, Expect::Query(Asker::Client(_)) | Expect::Execute { .. });
+        let runs = |e: &Expect| matches!(e, Expect::Query(Requester::Client(_)) | Expect::Execute { .. });
         if self.transaction == Transaction::Open
             && self.commit.snapshot() == Snapshot::None
             && !self.owed.iter().any(runs)
@@ -47,7 +47,7 @@ impl Session {
             return;
         }
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
-        self.owed.push_back(Expect::Query(Asker::Xid));
+        self.owed.push_back(Expect::Query(Requester::Xid));
     }
 
     /// Something was written in a block, and its client has the answer: asks for the number meanwhile.

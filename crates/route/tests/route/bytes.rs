@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use route::session::Loss;
-use route::{Out, Rules, Shelf};
+use route::{Out, Rules, StatementCache};
 
 use crate::pool::{new_backend, new_session};
 
@@ -44,7 +44,7 @@ proptest! {
             settle_autocommit: rule & 4 != 0,
             ..Rules::default()
         };
-        let (mut session, mut backend, mut shelf) = (new_session(rules), new_backend(), Shelf::new(0, 1));
+        let (mut session, mut backend, mut statement_cache) = (new_session(rules), new_backend(), StatementCache::new(0, 1));
         let (mut client, mut server) = (Vec::new(), Vec::new());
         let mut out = Out::default();
         for (side, bytes) in turns {
@@ -52,7 +52,7 @@ proptest! {
             match side {
                 0 => {
                     client.extend_from_slice(&bytes);
-                    let taken = session.front(&mut shelf, Some(&mut backend), &client, &mut out);
+                    let taken = session.front(&mut statement_cache, Some(&mut backend), &client, &mut out);
                     out.to_server.slices(&client).for_each(drop);
                     client.drain(..taken.bytes);
                 }
@@ -64,7 +64,7 @@ proptest! {
                 }
                 _ => {
                     session.lost(Loss::Silent, None, &mut out);
-                    session.take_again();
+                    session.take_retry();
                     server.clear();
                     session.attach(&mut backend, &mut out);
                 }

@@ -1,8 +1,8 @@
 //! Successes that are none: what the server says is not what its client may hear.
 
-use route::session::{Heard, Loss, Step};
-use route::{Backend, Mode, Out, Rules, Session, Shelf};
-use wire::back::{self, Transaction, Words};
+use route::session::{Loss, ServerStep, Step};
+use route::{Backend, Mode, Out, Rules, Session, StatementCache};
+use wire::back::{self, Diagnostic, Transaction};
 use wire::put;
 
 use crate::pool::{new_backend, new_session};
@@ -12,7 +12,7 @@ use crate::words::{Say, readable};
 struct Pair {
     session: Session,
     backend: Backend,
-    shelf: Shelf,
+    statement_cache: StatementCache,
     client: Vec<u8>,
     server: Vec<u8>,
 }
@@ -22,8 +22,13 @@ impl Pair {
         let rules =
             Rules { mode: Mode::Transaction, rides: true, settle_commits: true, settle_autocommit: true };
         let (session, backend) = (new_session(rules), new_backend());
-        let mut pair =
-            Pair { session, backend, shelf: Shelf::new(0, 1), client: Vec::new(), server: Vec::new() };
+        let mut pair = Pair {
+            session,
+            backend,
+            statement_cache: StatementCache::new(0, 1),
+            client: Vec::new(),
+            server: Vec::new(),
+        };
         let mut out = Out::default();
         pair.session.attach(&mut pair.backend, &mut out);
         pair
@@ -37,7 +42,7 @@ impl Pair {
 
     fn says(&mut self, say: Say) {
         let mut out = Out::default();
-        let taken = self.session.front(&mut self.shelf, Some(&mut self.backend), &say.0, &mut out);
+        let taken = self.session.front(&mut self.statement_cache, Some(&mut self.backend), &say.0, &mut out);
         assert_eq!((taken.bytes, taken.step), (say.0.len(), Step::More));
         self.take(&out, &say.0, true);
     }
@@ -46,7 +51,7 @@ impl Pair {
         let (mut bytes, mut out) = (Vec::new(), Out::default());
         write(&mut bytes);
         let heard = self.session.back(&mut self.backend, &bytes, &mut out);
-        assert_eq!(heard, (bytes.len(), Heard::More));
+        assert_eq!(heard, (bytes.len(), ServerStep::More));
         self.take(&out, &bytes, false);
     }
 
@@ -76,7 +81,7 @@ fn a_question_of_ours_that_fails_is_no_success() {
     pair.answers(|to| done(to, "INSERT 0 1", Transaction::Open));
     assert!(pair.client.is_empty(), "shown before it was certain");
     pair.answers(|to| {
-        Words::error("42501", "permission denied").put(to);
+        Diagnostic::error("42501", "permission denied").put(to);
         back::ready(to, Transaction::Failed);
     });
     assert!(pair.asked_for("COMMIT"));
@@ -93,7 +98,7 @@ fn a_block_that_a_question_of_ours_has_ended_says_so() {
     pair.says(Say::default().query("INSERT INTO t VALUES (1)"));
     pair.answers(|to| done(to, "INSERT 0 1", Transaction::Open));
     pair.answers(|to| {
-        Words::error("57014", "canceled").put(to);
+        Diagnostic::error("57014", "canceled").put(to);
         back::ready(to, Transaction::Failed);
     });
     pair.client.clear();

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use route::session::{Heard, Step, Taken};
-use route::{Backend, Mode, Out, Rules, Session, Shelf};
+use route::session::{ServerStep, Step, Taken};
+use route::{Backend, Mode, Out, Rules, Session, StatementCache};
 use wire::frame::Header;
 use wire::front;
 
@@ -56,7 +56,7 @@ pub struct Linked {
 pub struct Pool {
     pub clients: Vec<Client>,
     pub servers: Vec<Linked>,
-    shelf: Shelf,
+    statement_cache: StatementCache,
     mode: Mode,
     /// Clients say nothing before they have the answer to what they said last, and answers come whole.
     pub patient: bool,
@@ -91,7 +91,7 @@ impl Pool {
         Pool {
             clients: scripts.into_iter().map(client).collect(),
             servers: (0..servers).map(|_| linked()).collect(),
-            shelf: Shelf::new(0, 1),
+            statement_cache: StatementCache::new(0, 1),
             mode: rules.mode,
             patient: false,
         }
@@ -166,7 +166,7 @@ impl Pool {
         let came_in = c.waiting.clone();
         let asks = c.server.is_none() && c.session.asks_for_server(&came_in);
         let backend = c.server.map(|s| &mut self.servers[s].backend);
-        let taken = c.session.front(&mut self.shelf, backend, &came_in, &mut out);
+        let taken = c.session.front(&mut self.statement_cache, backend, &came_in, &mut out);
         let links = taken == Taken { bytes: 0, step: Step::Link } && out.to_client.is_empty();
         assert!(links || !asks, "it would get a server without need: {taken:?}");
         c.waiting.drain(..taken.bytes);
@@ -205,8 +205,8 @@ impl Pool {
         s.waiting.drain(..used);
         self.hand_on(client, &came_in, &mut out);
         match heard {
-            Heard::More | Heard::Whole(_) => {}
-            Heard::Fatal(_) | Heard::Broken | Heard::Unfit | Heard::End => {
+            ServerStep::More | ServerStep::Whole(_) => {}
+            ServerStep::Fatal(_) | ServerStep::Broken | ServerStep::Unfit | ServerStep::End => {
                 return Err(format!("client {client}: {heard:?}, {:?}", self.clients[client].session));
             }
         }

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use wire::back::{self, Transaction, Words};
+use wire::back::{self, Diagnostic, Transaction};
 use wire::frame::{Header, cstr};
 use wire::front::{self, BindNames, Object, Parse};
 
@@ -160,7 +160,7 @@ impl Server {
     }
 
     fn error(&mut self, why: &Failure) {
-        Words::error(why.0, &why.1).put(&mut self.output);
+        Diagnostic::error(why.0, &why.1).put(&mut self.output);
         self.flush();
         self.copies = None;
         match self.block {

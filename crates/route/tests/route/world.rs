@@ -1,8 +1,8 @@
 //! One client, its session, and a server that is lost while it works.
 
-use route::session::{Fate, Heard, Loss, Outcome, Step};
-use route::{Backend, Out, Rules, Session, Shelf};
-use wire::back::{self, Words};
+use route::session::{Fate, Loss, Outcome, ServerStep, Step};
+use route::{Backend, Out, Rules, Session, StatementCache};
+use wire::back::{self, Diagnostic};
 
 use crate::pool::{new_backend, new_session};
 use crate::server::{Server, Shared};
@@ -58,7 +58,7 @@ impl Death {
 
 pub struct World {
     session: Session,
-    shelf: Shelf,
+    statement_cache: StatementCache,
     pub shared: Shared,
     backend: Option<Backend>,
     server: Server,
@@ -88,7 +88,8 @@ impl World {
         loop {
             let mut out = Out::default();
             let came_in = self.waiting.clone();
-            let taken = self.session.front(&mut self.shelf, self.backend.as_mut(), &came_in, &mut out);
+            let taken =
+                self.session.front(&mut self.statement_cache, self.backend.as_mut(), &came_in, &mut out);
             self.waiting.drain(..taken.bytes);
             self.hand_on(&mut out, &came_in);
             match taken.step {
@@ -157,8 +158,8 @@ impl World {
         self.from_server = came_in[used..].to_vec();
         self.hand_on(&mut out, &came_in);
         let dies = self.death.is_some_and(|death| death.words && self.worked == death.worked);
-        let expected =
-            matches!(heard, Heard::More | Heard::Whole(_)) || dies && matches!(heard, Heard::Fatal(_));
+        let expected = matches!(heard, ServerStep::More | ServerStep::Whole(_))
+            || dies && matches!(heard, ServerStep::Fatal(_));
         assert!(expected, "{heard:?} {:?}", self.session);
     }
 
@@ -179,7 +180,7 @@ impl World {
 
     fn dies(&mut self, death: Death) {
         let mut words = Vec::new();
-        Words::fatal("57P01", "terminating").put(&mut words);
+        Diagnostic::fatal("57P01", "terminating").put(&mut words);
         if death.words {
             // PostgreSQL sends the error in one write with the answers that it had buffered.
             self.server.flush();
@@ -220,7 +221,7 @@ impl World {
         match outcome {
             Outcome::Goes => {}
             Outcome::Again => {
-                let again = self.session.take_again();
+                let again = self.session.take_retry();
                 assert!(!again.is_empty());
                 self.waiting = [again, std::mem::take(&mut self.waiting)].concat();
             }
@@ -241,7 +242,7 @@ pub fn lives(steps: &[Step1], rules: Rules, death: Death) -> World {
     let shared = Shared::default();
     let mut world = World {
         session: new_session(rules),
-        shelf: Shelf::new(0, 1),
+        statement_cache: StatementCache::new(0, 1),
         server: Server::new(&shared),
         shared: shared.clone(),
         backend: None,

@@ -29,7 +29,7 @@ use crate::world::World;
 const LATE: Duration = Duration::from_millis(100);
 /// A leader that is silent for so long is looked at (`agent::run::LOOK_AFTER`).
 const LOOK_AFTER: Duration = Duration::from_millis(180);
-/// Between two looks at it (`agent::watchers::LOOK`).
+/// Between two looks at it (`agent::monitor::probes::LOOK`).
 const LOOK: Duration = Duration::from_millis(50);
 /// Between two probes while nothing moves, and while something does.
 const PROBE: (Us, Us) = (ms(750), ms(100));
@@ -111,7 +111,7 @@ impl World {
     /// A report comes in.
     pub(crate) fn hear(&mut self, at: At, report: &Rc<Report>) {
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::Heard(Box::new((**report).clone())));
+        self.tell(at, life, Event::ServerStep(Box::new((**report).clone())));
     }
 
     /// The agent runs again after it was stopped: all that came in, late.
@@ -190,7 +190,7 @@ impl World {
     fn feed(&mut self, at: At, event: Event) {
         let host = &mut self.hosts[at];
         let (now, wall) = (host.clock.local(self.now), host.clock.wall_ms(self.now));
-        if let Event::Heard(report) = &event {
+        if let Event::ServerStep(report) = &event {
             let state = host.agent.controller.view(now, wall).state;
             if state.ctl.leader.as_ref() == Some(&report.member) {
                 host.agent.led = now;
@@ -249,7 +249,7 @@ impl World {
         self.watch_disk(at, now);
     }
 
-    /// `agent::disk_watch`: a leader's byte that is not on disk for too long.
+    /// `agent::monitor::disk_watch`: a leader's byte that is not on disk for too long.
     fn watch_disk(&mut self, at: At, now: Time) {
         let leads = self.pace(at).leads;
         let hangs = self.hosts[at].disk.stalled_until > self.now && leads;

@@ -98,7 +98,7 @@ pub struct Ghost {
     pub late_until: Time,
 }
 
-/// What `agent::disk_watch::stamp` keeps in the host's memory.
+/// What `agent::monitor::stamp` keeps in the host's memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stamp {
     /// How far the WAL is trusted.
@@ -209,7 +209,7 @@ impl Host {
         self.guard.stopped = false;
     }
 
-    /// One check of the WAL directory (`agent::disk_watch::stamp`).
+    /// One check of the WAL directory (`agent::monitor::stamp`).
     pub(crate) fn check_stamp(&mut self) -> Event {
         let first = std::mem::replace(&mut self.stamp.checked_by, self.agent.life) != self.agent.life;
         let replaced = std::mem::take(&mut self.stamp.replaced);

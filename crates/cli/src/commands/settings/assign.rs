@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ::proxy::live::member::check_types;
+use ::proxy::member::check_types;
 use api::settings::{self, proxy, value};
 use api::times;
 use cluster::Settings;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use api::host_config::host_port;
+use host_config::host_port;
 use toml::{Table, Value};
 
 use super::ini::{Entry, File, connection, shown};

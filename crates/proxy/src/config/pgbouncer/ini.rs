@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use api::host_config::ConfigError as FileError;
+use host_config::ConfigError as FileError;
 
 /// The deepest nesting of `%include`, as in PgBouncer.
 pub const INCLUDES_MAX: usize = 10;

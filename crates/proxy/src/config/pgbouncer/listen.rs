@@ -1,6 +1,6 @@
 //! Where PgBouncer listens, and TLS towards its clients.
 
-use api::host_config::{check_address, host_port};
+use host_config::{check_address, host_port};
 
 use super::value::integer;
 use super::{Draft, invalid};

@@ -3,7 +3,7 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 /// PostgreSQL's own words (`errdetail_abort` and its callers in tcop/postgres.c).
 const ABORTED: &str = "current transaction is aborted, commands ignored until end of transaction block";
@@ -28,9 +28,9 @@ impl AbortedTransaction {
     /// Writes the error for a statement: the cause the first time, and 25P02 after that.
     pub fn put_error(&mut self, to: &mut Vec<u8>) {
         if core::mem::replace(&mut self.reported, true) {
-            Words::error("25P02", ABORTED).put(to);
+            Diagnostic::error("25P02", ABORTED).put(to);
         } else {
-            Words::error(&self.code, &self.message).put(to);
+            Diagnostic::error(&self.code, &self.message).put(to);
         }
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use wire::front;
 
 use crate::backend::Backend;
-use crate::expect::{Asker, Expect, Owed};
+use crate::expect::{Expect, Owed, Requester};
 use crate::plan::Out;
 
 /// `txid_current_if_assigned()` (`pg_proc.dat`): on every PostgreSQL from 10 on under this number.
@@ -152,7 +152,7 @@ impl Commit {
         self.wrote = false;
         self.xid = None;
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
-        owed.push_back(Expect::Query(Asker::Xid));
+        owed.push_back(Expect::Query(Requester::Xid));
     }
 
     pub fn set_snapshot(&mut self, snapshot: Snapshot) {
@@ -189,7 +189,7 @@ impl Commit {
         self.wrapping = true;
         backend.unnamed = 0;
         out.to_server.make(|to| front::query(to, b"BEGIN"));
-        owed.push_back(Expect::Query(Asker::Begin));
+        owed.push_back(Expect::Query(Requester::Begin));
     }
 
     pub fn end_wrap(&mut self, owed: &mut Owed, backend: &mut Backend, out: &mut Out) {
@@ -198,8 +198,8 @@ impl Commit {
         backend.unnamed = 0;
         out.to_server.make(|to| front::call(to, XID_FUNCTION));
         self.deferred = true;
-        owed.push_back(Expect::Query(Asker::Xid));
-        owed.push_back(Expect::Query(Asker::Commit));
+        owed.push_back(Expect::Query(Requester::Xid));
+        owed.push_back(Expect::Query(Requester::Commit));
     }
 
     /// The ID is known, or there is none: sends the deferred COMMIT.
@@ -216,8 +216,8 @@ impl Commit {
     }
 
     /// A query of the proxy's has failed the transaction.
-    pub fn fail(&mut self, asker: Asker, error: &[u8]) {
-        self.begin_failed |= asker == Asker::Begin;
+    pub fn fail(&mut self, asker: Requester, error: &[u8]) {
+        self.begin_failed |= asker == Requester::Begin;
         self.error = error.to_vec();
     }
 
@@ -256,7 +256,7 @@ impl Commit {
         // One that was cancelled has left its transaction behind.
         let first = if self.proofs > 1 { "ROLLBACK; " } else { "" };
         out.to_server.make(|to| front::query(to, [first, BARRIER].concat().as_bytes()));
-        owed.push_back(Expect::Query(Asker::Prove));
+        owed.push_back(Expect::Query(Requester::Prove));
     }
 
     pub fn end_proof(&mut self) {

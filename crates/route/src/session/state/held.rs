@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use wire::back::{self, Words};
+use wire::back::{self, Diagnostic};
 use wire::frame::{HEADER_BYTES, Header};
 
 use crate::plan::Out;
@@ -50,7 +50,7 @@ impl HeldAnswers {
         self.clear();
         self.push(error);
         if error.is_empty() {
-            Words::error("40001", "the transaction was rolled back").put(&mut self.bytes);
+            Diagnostic::error("40001", "the transaction was rolled back").put(&mut self.bytes);
         }
     }
 

@@ -7,7 +7,7 @@ use wire::back;
 
 use super::settings::TrackedSettings;
 use crate::backend::Backend;
-use crate::expect::Asker;
+use crate::expect::Requester;
 use crate::pin::{Pin, Pins};
 use crate::settings::{NO_ROLE, OWN_TRANSACTION, ROLE};
 
@@ -94,20 +94,20 @@ impl Inspection {
     }
 
     /// The query that is due.
-    pub fn next_query(&mut self, backend: &Backend) -> (Asker, String) {
+    pub fn next_query(&mut self, backend: &Backend) -> (Requester, String) {
         let mut text = String::from(OWN_TRANSACTION);
         let asker = if core::mem::take(&mut self.probe) {
             text.extend([
                 PROBE,
                 if backend.default_search_path.is_none() { DEFAULT_SEARCH_PATH } else { "" },
             ]);
-            Asker::Probe
+            Requester::Probe
         } else {
             let asked = REASONS.iter().filter(|(pin, _)| self.to_check.has(*pin));
             let columns: Vec<String> =
                 asked.map(|(_, rows)| alloc::format!("EXISTS (SELECT FROM {rows})")).collect();
             text.extend(["SELECT ", &columns.join(", ")]);
-            Asker::Pins
+            Requester::Pins
         };
         (asker, text)
     }
@@ -154,9 +154,9 @@ impl Inspection {
     }
 
     /// One of the two queries is over. What it failed to rule out is assumed.
-    pub fn finish(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, asker: Asker) {
+    pub fn finish(&mut self, pins: &mut Pins, settings: &mut TrackedSettings, asker: Requester) {
         let answered = core::mem::take(&mut self.answered);
-        if asker == Asker::Probe {
+        if asker == Requester::Probe {
             if !answered {
                 settings.mark_stale();
             }

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use crate::prepared::Statement;
 
 /// Longest that is kept to be run again, in bytes.
-pub const AGAIN_BYTES_MAX: usize = 16 << 10;
+pub const RETRY_BYTES_MAX: usize = 16 << 10;
 
 /// What a name of the client's stood for.
 type Renamed = (Box<[u8]>, Option<Arc<Statement>>);
@@ -62,7 +62,7 @@ impl RetryBuffer {
     /// A message of the last request, at offset `at` of the client's input: `None` if it can't be said a
     /// second time.
     pub fn record(&mut self, message: Option<&[u8]>, at: usize) {
-        let message = message.filter(|m| self.enabled && self.bytes.len() + m.len() <= AGAIN_BYTES_MAX);
+        let message = message.filter(|m| self.enabled && self.bytes.len() + m.len() <= RETRY_BYTES_MAX);
         let Some(message) = message else {
             self.enabled = false;
             return self.clear();
@@ -182,8 +182,8 @@ mod tests {
     fn no_more_is_kept_than_may_be() {
         let mut retry = RetryBuffer::default();
         retry.begin(true);
-        retry.record(Some(&[1; AGAIN_BYTES_MAX]), 0);
-        assert_eq!(retry.all().len(), AGAIN_BYTES_MAX);
+        retry.record(Some(&[1; RETRY_BYTES_MAX]), 0);
+        assert_eq!(retry.all().len(), RETRY_BYTES_MAX);
         retry.record(Some(&[2]), 0);
         retry.record(Some(&[3]), 0);
         assert!(retry.all().is_empty(), "a part of what was said would be run again");

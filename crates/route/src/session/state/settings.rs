@@ -316,7 +316,7 @@ impl TrackedSettings {
                 self.unfit += 1;
                 return Err(ApplyError::Unfit);
             }
-            out.to_client.make(|to| back::Words::fatal(&code, &text).put(to));
+            out.to_client.make(|to| back::Diagnostic::fatal(&code, &text).put(to));
             return Err(ApplyError::Fatal);
         }
         self.unfit = 0;

@@ -5,11 +5,11 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use wire::back::{self, Words};
+use wire::back::{self, Diagnostic};
 use wire::front;
 
 use super::pipeline::Pipeline;
-use crate::expect::{Asker, Describing, Ends, Expect, Owed, Undo};
+use crate::expect::{Describing, Ends, Expect, Owed, Requester, Undo};
 use crate::prepared::{NAMES_MAX, Shape, Statement};
 use crate::sql::{Traits, Verb};
 
@@ -36,7 +36,7 @@ impl Invalidation {
             }),
             Invalidation::Syntax => {
                 let message = "client_encoding or standard_conforming_strings has changed since the statement was prepared";
-                Words::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
+                Diagnostic::error("0A000", message).hint("Prepare the statement again.").put(&mut bytes);
             }
         }
         bytes
@@ -131,7 +131,7 @@ impl Statements {
             return;
         }
         // A query takes it away, whatever it was.
-        let until_query = owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Asker::Client(_))));
+        let until_query = owed.iter_mut().take_while(|e| !matches!(e, Expect::Query(Requester::Client(_))));
         let later = until_query.filter_map(|expect| match expect {
             Expect::Parse { undo, .. } => undo.iter_mut().find_map(Undo::of_unnamed),
             Expect::Said { undo: Some(undo), .. } => undo.of_unnamed(),

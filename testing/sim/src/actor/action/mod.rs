@@ -1,4 +1,4 @@
-//! Actions as the real executor does them (`agent::executor`, `postgres`):
+//! Actions as the real executor does them (`agent::actions::executor`, `postgres`):
 //! step by step, with time, crashes and everybody else in between.
 //!
 //! What must be durable is durable before the action goes on, and an action that is
@@ -28,7 +28,7 @@ const CUT_LIMIT: Us = ms(5000);
 const BARRIER_LIMIT: Us = ms(5000);
 const HAND_OVER_LIMIT: Us = ms(3000);
 const SENT_LIMIT: Us = ms(500);
-/// `postgres::life::GUARD_KILLS`.
+/// `postgres::lifecycle::start_stop::GUARD_KILLS`.
 const GUARD_KILLS: Us = ms(1000);
 const LAGGING_LIMIT: Us = ms(2000);
 const CHANGE_LIMIT: Us = ms(15_000);

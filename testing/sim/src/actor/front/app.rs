@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cluster::Durability;
 use route::Session;
-use wire::back::{Transaction, Words};
+use wire::back::{Diagnostic, Transaction};
 use wire::frame::{HEADER_BYTES, Header};
 use wire::{back, front};
 
@@ -196,7 +196,7 @@ impl World {
         }
         let proxy = a.proxy;
         if a.waits_since.take().is_some() {
-            a.session.refuse(Words::error("57014", "canceling statement due to user request"));
+            a.session.refuse(Diagnostic::error("57014", "canceling statement due to user request"));
             self.leave_queue(proxy, Borrower::App(app));
             return self.app_turn(app);
         }

@@ -5,7 +5,7 @@
 //! `ReadyForQuery`. A commit waits for its own disk and the standbys like any other of that
 //! server; while it does nothing more is read.
 
-use wire::back::Words;
+use wire::back::Diagnostic;
 use wire::frame::cstr;
 use wire::front::{BindNames, Object, Parse};
 use wire::{back, front};
@@ -293,7 +293,8 @@ impl World {
             return self.forget_conn(id);
         }
         if told && !b.waits() {
-            Words::fatal("57P01", "terminating connection due to administrator command").put(&mut b.output);
+            Diagnostic::fatal("57P01", "terminating connection due to administrator command")
+                .put(&mut b.output);
             let said = std::mem::take(&mut b.output);
             self.send_down(id, Down::Bytes(said));
         }

@@ -1,4 +1,4 @@
-//! Leases of proxies: asked for, given and held (`proxy::follow`, `agent::run`).
+//! Leases of proxies: asked for, given and held (`proxy::topology::subscription`, `agent::run`).
 
 use failover::Event;
 use failover::lease::{Lease, RequestId};

@@ -3,7 +3,7 @@
 
 use cluster::report::ServerState;
 use route::session::Loss;
-use wire::back::Words;
+use wire::back::Diagnostic;
 
 use crate::base::clock::{Us, ms};
 use crate::base::mutation::Env;
@@ -177,7 +177,8 @@ impl World {
                 Borrower::App(app) => {
                     self.mark("front: a held statement was refused");
                     self.front.apps[app].waits_since = None;
-                    let words = Words::error("57P03", "no server could be reached that takes this statement");
+                    let words =
+                        Diagnostic::error("57P03", "no server could be reached that takes this statement");
                     self.front.apps[app].session.refuse(words);
                     self.app_turn(app);
                 }

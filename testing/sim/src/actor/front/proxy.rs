@@ -8,8 +8,8 @@ use cluster::NodeId;
 use route::lease::Holder;
 use route::merge::{Merged, Word, merge};
 use route::routes::{RanIn, Routes};
-use route::session::{Fate, Heard, Loss, Outcome, Step};
-use route::{Out, Rules, Shelf};
+use route::session::{Fate, Loss, Outcome, ServerStep, Step};
+use route::{Out, Rules, StatementCache};
 use wire::frame::HEADER_BYTES;
 
 use crate::base::clock::{Clock, Us, ms};
@@ -47,7 +47,7 @@ impl World {
             idle: Vec::new(),
             queue: VecDeque::new(),
             opening: 0,
-            shelf: Shelf::new(0, 1),
+            statement_cache: StatementCache::new(0, 1),
             told_drained: false,
         });
         let tick = self.front_span(0, TICK);
@@ -293,7 +293,7 @@ impl World {
         let a = &mut apps[app];
         let came_in = std::mem::take(&mut a.input);
         let known = a.conn.and_then(|id| conns.get_mut(&id)).map(|c| &mut c.known);
-        let taken = a.session.front(&mut proxies[a.proxy].shelf, known, &came_in, &mut out);
+        let taken = a.session.front(&mut proxies[a.proxy].statement_cache, known, &came_in, &mut out);
         a.input = came_in[taken.bytes..].to_vec();
         a.fresh &= out.to_client.is_empty();
         self.hand_on(app, &out, &[], &came_in, Sends::Clients);
@@ -320,11 +320,11 @@ impl World {
         conn.came_in = came_in[used..].to_vec();
         self.hand_on(app, &out, &came_in, &[], Sends::Ours);
         match heard {
-            Heard::Fatal(n) => {
+            ServerStep::Fatal(n) => {
                 let words = came_in[used + HEADER_BYTES..used + n].to_vec();
                 self.lose(app, Loss::Ended, Some(&words));
             }
-            Heard::Broken | Heard::End => {
+            ServerStep::Broken | ServerStep::End => {
                 let session = format!("{:?}", self.front.apps[app].session);
                 self.note(None, || {
                     format!(
@@ -335,11 +335,11 @@ impl World {
                 self.close_conn(id);
                 (self.front.apps[app].conn, self.front.apps[app].closed) = (None, true);
             }
-            Heard::Unfit => {
+            ServerStep::Unfit => {
                 self.close_conn(id);
                 self.front.apps[app].conn = None;
             }
-            Heard::More | Heard::Whole(_) => {}
+            ServerStep::More | ServerStep::Whole(_) => {}
         }
         self.app_turn(app);
     }
@@ -390,7 +390,7 @@ impl World {
             Outcome::Again => {
                 self.mark("front: a statement was run again");
                 let a = &mut self.front.apps[app];
-                let mut again = a.session.take_again();
+                let mut again = a.session.take_retry();
                 again.append(&mut a.input);
                 a.input = again;
             }

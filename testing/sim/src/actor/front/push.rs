@@ -1,4 +1,4 @@
-//! What agents push to proxies, and what those say back (`agent::routing`).
+//! What agents push to proxies, and what those say back (`agent::actions::routing`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

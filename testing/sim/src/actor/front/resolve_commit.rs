@@ -1,4 +1,4 @@
-//! Finds out what became of a COMMIT whose answer was lost (`proxy::settle`, call for call).
+//! Finds out what became of a COMMIT whose answer was lost (`proxy::client::resolve_commit`, call for call).
 
 use route::routes;
 use route::session::{BARRIER, Fate};

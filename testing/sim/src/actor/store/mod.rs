@@ -21,7 +21,7 @@ use crate::state::history::Moment;
 use crate::world::World;
 use crate::world::point::Point;
 
-/// `agent::run::SUBMIT_LIMIT`.
+/// `agent::base::clock::SUBMIT_LIMIT`.
 const SUBMIT_LIMIT: Us = ms(2000);
 /// `store::READ_LIMIT`: an answer that takes longer is none.
 const READ_LIMIT: Us = ms(1000);

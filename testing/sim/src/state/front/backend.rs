@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use wire::back::{Transaction, Words};
+use wire::back::{Diagnostic, Transaction};
 use wire::frame::{HEADER_BYTES, Header};
 
 /// One process.
@@ -35,7 +35,7 @@ impl Backend {
     }
 
     pub fn fails(&mut self, why: &Failure) {
-        Words::error(why.0, &why.1).put(&mut self.output);
+        Diagnostic::error(why.0, &why.1).put(&mut self.output);
         self.block =
             if matches!(self.block, Block::Open | Block::Failed) { Block::Failed } else { Block::None };
         self.xid = None;

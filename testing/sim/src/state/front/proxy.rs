@@ -6,7 +6,7 @@ use cluster::NodeId;
 use route::lease::Holder;
 use route::merge::Merged;
 use route::routes::Routes;
-use route::{Rules, Shelf};
+use route::{Rules, StatementCache};
 
 use crate::base::clock::{Clock, Us, ms};
 use crate::base::network::At;
@@ -43,7 +43,7 @@ pub struct Proxy {
     /// Who waits, in order.
     pub queue: VecDeque<Waiter>,
     pub opening: usize,
-    pub shelf: Shelf,
+    pub statement_cache: StatementCache,
     pub told_drained: bool,
 }
 
