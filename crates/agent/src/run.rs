@@ -191,7 +191,7 @@ impl Agent {
     }
 
     fn step(&mut self, event: Event, channels: &Channels) {
-        if let Event::ServerStep(report) = &event {
+        if let Event::Report(report) = &event {
             let leader = &self.context.view.state().ctl.leader;
             if leader.as_ref() == Some(&report.member) {
                 self.led = clock::now();

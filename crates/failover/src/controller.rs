@@ -47,7 +47,7 @@ pub enum Event {
     /// The agreed state, newer than any before.
     State(Arc<ClusterState>),
     /// Another agent's report.
-    ServerStep(Box<Report>),
+    Report(Box<Report>),
     /// The own server was probed; `leading` while it is primary.
     Probed(Box<ServerReport>, Option<Box<Leading>>),
     /// The cluster that ours follows in this term was asked how it is.
@@ -276,7 +276,7 @@ impl Controller {
                 self.state = state;
             }
             Event::State(_) => {}
-            Event::ServerStep(report) => self.hear(now, *report),
+            Event::Report(report) => self.hear(now, *report),
             Event::Probed(server, leading) => {
                 self.facts.probed(now, self.state.ctl.term, *server, leading.map(|l| *l));
             }

@@ -96,7 +96,7 @@ impl Reports {
         match serde_json::from_slice::<Report>(body) {
             Ok(report) if report.member.node == *from => {
                 if self.filter.admits(&report) {
-                    let _ = self.events.send(Event::ServerStep(Box::new(report)));
+                    let _ = self.events.send(Event::Report(Box::new(report)));
                 }
             }
             Ok(_) => tracing::warn!(%from, "a report in another's name"),

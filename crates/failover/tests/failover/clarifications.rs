@@ -351,7 +351,7 @@ fn begins(controller: &mut Controller, ms: std::ops::Range<u64>, fails: bool) ->
             Some(ServerReport { state: ServerState::Primary, lineage, ..ServerReport::default() });
         report.seq = now;
         let standby = ServerReport { state: ServerState::Standby, ..ServerReport::default() };
-        let heard = controller.step(at(now), 0, Happened::ServerStep(Box::new(report)));
+        let heard = controller.step(at(now), 0, Happened::Report(Box::new(report)));
         let probed = controller.step(at(now), 0, Happened::Probed(Box::new(standby), None));
         for action in heard.perform.into_iter().chain(probed.perform) {
             let setback = ActionError { why: "its guard did not answer".into(), of_the_data: false };

@@ -74,7 +74,7 @@ impl Cluster {
     /// What `from` says reaches `to`.
     fn word(&mut self, from: &str, to: &str, now_ms: u64) -> Effects {
         let said = self.says(from, now_ms);
-        self.step(to, now_ms, Event::ServerStep(Box::new(said)))
+        self.step(to, now_ms, Event::Report(Box::new(said)))
     }
 
     fn ask(&mut self, seq: u64, now_ms: u64) -> Vec<Lease> {

@@ -180,7 +180,7 @@ fn verdict(mut state: ClusterState, own: ServerReport, sight: SourceServer, busy
     n2.step(
         at(60_000),
         0,
-        Event::ServerStep(Box::new(Report { source: Some(Ok(sight)), ..Report::first(id("n1")) })),
+        Event::Report(Box::new(Report { source: Some(Ok(sight)), ..Report::first(id("n1")) })),
     );
     decide(&failover::View { running: None, ..n2.view(at(60_000), 0) })
 }

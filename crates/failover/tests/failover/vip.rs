@@ -72,7 +72,7 @@ fn it_moves_at_once_when_the_old_leader_has_resigned() {
     for (resigned, held) in [(0, false), (1, true)] {
         said.vows.resigned = Term(resigned);
         said.seq += 1;
-        new.step(at(10_050), 0, Event::ServerStep(Box::new(said.clone())));
+        new.step(at(10_050), 0, Event::Report(Box::new(said.clone())));
         assert_eq!(read(&mut new, 10_100, 2).is_some(), held, "resigned {resigned}");
     }
 }

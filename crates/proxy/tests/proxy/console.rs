@@ -140,8 +140,8 @@ fn tables_have_the_columns_of_pgbouncer_and_tell_what_is() {
         assert_eq!((server("role"), server("port")), ("primary".into(), stage.postgres.port.to_string()));
         let pid: i32 = transaction.query_one("select pg_backend_pid()", &[]).await.unwrap().get(0);
         assert_eq!(server("remote_pid"), pid.to_string());
-        let statement_cache = table(&boss, "show prepared").await;
-        assert!(statement_cache.find("query", "select $1::int", "name").is_some(), "{shelf:?}");
+        let statements = table(&boss, "show prepared").await;
+        assert!(statements.find("query", "select $1::int", "name").is_some(), "{statements:?}");
         transaction.commit().await.unwrap();
         wait_until(&boss, "show pools", |t| t.number("user", "postgres", "sv_idle") == 1).await;
         let other = stage.console("watcher").await;

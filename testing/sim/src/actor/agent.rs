@@ -111,7 +111,7 @@ impl World {
     /// A report comes in.
     pub(crate) fn hear(&mut self, at: At, report: &Rc<Report>) {
         let life = self.hosts[at].agent.life;
-        self.tell(at, life, Event::ServerStep(Box::new((**report).clone())));
+        self.tell(at, life, Event::Report(Box::new((**report).clone())));
     }
 
     /// The agent runs again after it was stopped: all that came in, late.
@@ -190,7 +190,7 @@ impl World {
     fn feed(&mut self, at: At, event: Event) {
         let host = &mut self.hosts[at];
         let (now, wall) = (host.clock.local(self.now), host.clock.wall_ms(self.now));
-        if let Event::ServerStep(report) = &event {
+        if let Event::Report(report) = &event {
             let state = host.agent.controller.view(now, wall).state;
             if state.ctl.leader.as_ref() == Some(&report.member) {
                 host.agent.led = now;
