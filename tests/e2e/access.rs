@@ -1,5 +1,6 @@
 //! Who may use the API, over which transport, and what it reveals; the operator's own certificates.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,7 +16,7 @@ use playground::layout::PlannedNode;
 
 use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, tanist, told, try_tanist, wait_until};
 
-/// The files that declare routes.
+/// The files that declare the routes outside `/v1`.
 const ROUTERS: [&str; 2] =
     [include_str!("../../crates/agent/src/http.rs"), include_str!("../../crates/agent/src/http/patroni.rs")];
 const READ_TOKEN: &str = "only-for-reading-0123456789";
@@ -23,9 +24,11 @@ const SECRET: &str = "hunter2-5d1c";
 
 /// Every declared path, with its parameter filled in.
 fn paths() -> Vec<String> {
-    let declared = ROUTERS.iter().flat_map(|source| source.split(".route(\"").skip(1));
-    let paths = declared.map(|rest| {
-        let path = rest.split('"').next().unwrap();
+    let others = ROUTERS.iter().flat_map(|source| source.split(".route(\"").skip(1));
+    let others = others.map(|rest| rest.split('"').next().unwrap());
+    let declared: BTreeSet<_> =
+        api::endpoints::ALL.iter().map(|endpoint| endpoint.path).chain(others).collect();
+    let paths = declared.into_iter().map(|path| {
         ["{node}", "{name}", "{id}"]
             .iter()
             .fold(path.replace("{file}", "app.js"), |path, name| path.replace(name, "9"))
@@ -104,6 +107,13 @@ async fn secrets_are_not_shown(cluster: &TestCluster, node: &PlannedNode) {
     assert_private(&cluster.stage.plan.node_dir(node));
 }
 
+async fn the_api_describes_itself(node: &PlannedNode) {
+    let anybody = Client::of(format!("http://{}:{}", node.address, node.api));
+    let document: serde_json::Value = anybody.get("/v1/openapi.json").await.unwrap();
+    assert_eq!(document["openapi"], "3.1.0");
+    assert_eq!(document, api::endpoints::openapi::document());
+}
+
 /// No file below `path` that other users can read holds the secret.
 fn assert_private(path: &Path) {
     let Ok(metadata) = fs::metadata(path) else { return };
@@ -131,6 +141,7 @@ fn the_api_is_closed_by_default_and_keeps_secrets() {
         let (leader, term) = (cluster.leader().await, cluster.term().await);
         every_route_checks_token_and_size(&leader, &cluster.stage.client().token.unwrap());
         secrets_are_not_shown(&cluster, &leader).await;
+        the_api_describes_itself(&leader).await;
         idle_connections_make_room(&leader);
         assert_eq!(cluster.term().await, term);
     });
@@ -218,7 +229,7 @@ fn the_api_can_demand_tls_and_a_token_for_reads() {
         }
         assert_eq!(code(https.get::<Status>("/v1/status").await), "TAN0013");
         let reader = Client { token: Some(READ_TOKEN.into()), ..admin };
-        reader.get_public::<Status>("/v1/status").await.unwrap();
+        reader.get_public(api::endpoints::status()).await.unwrap();
         assert_eq!(code(reader.send::<Done>("POST", "/v1/pause", &()).await), "TAN0615");
     });
 }

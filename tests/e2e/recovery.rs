@@ -268,7 +268,7 @@ enum Step {
 async fn wait_until_promotion_reaches(cluster: &TestCluster, step: Step, term: u64) -> (PlannedNode, u64) {
     let (began, client) = (Instant::now(), cluster.stage.client());
     let (node, term) = loop {
-        let status = client.best("/v1/status", |s: &api::Status| (s.term, s.revision)).await.ok();
+        let status = client.best(api::endpoints::status(), |s| (s.term, s.revision)).await.ok();
         let elected = status.filter(|s| s.term > term && s.phase != "revoking");
         if let Some((leader, term)) = elected.and_then(|s| Some((s.leader?, s.term))) {
             break (cluster.stage.plan.node(&leader).unwrap().clone(), term);

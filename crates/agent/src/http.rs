@@ -20,7 +20,7 @@ use std::time::Instant;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
-use axum::routing::{delete, get, post, put};
+use axum::routing::get;
 use guard::client::Client as Guard;
 use host_config::HostConfig;
 use peers::{Admission, Peers};
@@ -37,10 +37,7 @@ use crate::dispatch::calls::Dispatcher;
 use crate::telemetry::stats::StatsCollector;
 use credentials::Credentials;
 use reply::problem;
-use v1::{
-    certificates, diagnostics, drill, events, join_tokens, members, new_store, operations, rds, secrets,
-    session, settings, site, stats, status, switchover, tags,
-};
+use v1::{drill, events, rds, stats};
 
 /// What handlers use.
 #[derive(Clone)]
@@ -125,44 +122,13 @@ async fn answer(
 }
 
 fn router(api: ApiState) -> Router {
-    let router = Router::new()
-        .route("/v1/status", get(status::status))
-        .route("/v1/history", get(status::history))
-        .route("/v1/events", get(events::events))
-        .route("/v1/checkup", get(diagnostics::checkup))
-        .route("/v1/certificates", get(certificates::show))
-        .route("/v1/certificates/rotate", post(certificates::rotate))
-        .route("/v1/certificates/proxy/{name}", post(certificates::proxy))
-        .route("/v1/secrets/rotate", post(secrets::rotate))
-        .route("/v1/switchover", post(switchover::switchover).delete(switchover::cancel))
-        .route("/v1/failover", post(switchover::failover))
-        .route("/v1/rds/policy", put(rds::set_policy))
-        .route("/v1/site/link", post(site::link))
-        .route("/v1/site/follow", post(site::follow))
-        .route("/v1/site/promote", post(site::promote))
-        .route("/v1/pause", post(operations::pause))
-        .route("/v1/resume", post(operations::resume))
-        .route("/v1/reload", post(operations::reload))
-        .route("/v1/restart", post(operations::restart).delete(operations::cancel_restart))
-        .route("/v1/plans/{id}", delete(operations::unplan))
-        .route("/v1/settings", get(settings::show).put(settings::put))
-        .route("/v1/reinit/{node}", post(members::reinit))
-        .route("/v1/members", post(members::add_member))
-        .route("/v1/members/{node}", delete(members::remove_member))
-        .route("/v1/members/{node}/tags", post(tags::set))
-        .route("/v1/members/{node}/maintenance", post(operations::maintenance))
-        .route("/v1/members/{node}/token", post(join_tokens::invite));
+    let router = v1::routes(|endpoint| endpoint.waits);
     // The layer holds for what stands before it.
     let router = patroni::verbs(router)
         .route_layer(from_fn_with_state(api.clone(), readiness::wait))
-        .route("/v1/store/new", post(new_store::found))
-        .route("/v1/session", get(session::show).post(session::begin).delete(session::end))
+        .merge(v1::routes(|endpoint| !endpoint.waits))
         .route("/ui/{file}", get(dashboard::file))
-        .route("/v1/vitals", get(stats::vitals))
-        .route("/metrics", get(stats::metrics))
-        .route("/v1/drill", get(drill::notice).put(drill::pin).post(drill::claim))
-        .route("/v1/drill/fault", post(drill::fault))
-        .route("/v1/drill/faults", get(drill::abilities));
+        .route("/metrics", get(stats::metrics));
     patroni::health_checks(router)
         .layer(from_fn_with_state(api.clone(), rds::refuse_others))
         .route_layer(from_fn_with_state(policy(&api), access::guard))
@@ -171,7 +137,8 @@ fn router(api: ApiState) -> Router {
             problem(StatusCode::METHOD_NOT_ALLOWED, "TAN0614", what, "See the Allow header")
         })
         .fallback(|| async {
-            problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", "See /v1/status")
+            let advice = format!("See {}", api::endpoints::status().target);
+            problem(StatusCode::NOT_FOUND, "TAN0614", "there is nothing at this path", &advice)
         })
         .with_state(api)
 }

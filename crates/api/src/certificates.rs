@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/certificates`: each member's, or why it is not known.
 pub type Document = BTreeMap<String, Result<HostCertificate, String>>;
 
 /// One member's.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HostCertificate {
     /// Good until then, Unix milliseconds.
     pub until_ms: u64,
@@ -22,7 +23,7 @@ pub struct HostCertificate {
 }
 
 /// An authority.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustedCa {
     /// SHA-256 of its certificate, lower-case hexadecimal.
     pub print: String,
@@ -35,7 +36,7 @@ pub struct TrustedCa {
 }
 
 /// `POST /v1/certificates/rotate`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RotateBody {
     /// Also a new authority.
@@ -45,7 +46,7 @@ pub struct RotateBody {
 }
 
 /// `POST /v1/secrets/rotate`: new passwords for Tanist's own roles, and a new token.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SecretsBody {
     /// Not for the superuser.
@@ -57,7 +58,7 @@ pub struct SecretsBody {
 pub const HALF_WAY: &str = "TAN0666";
 
 /// `POST /v1/certificates/proxy/{name}`: what a proxy on a host of its own needs, PEM.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ForProxy {
     /// Its certificate.
     pub certificate: String,

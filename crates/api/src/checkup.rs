@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The document.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Checkup {
     /// Whose.
@@ -61,7 +62,7 @@ pub fn shell_word(text: &str) -> String {
 }
 
 /// What could not be found out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unchecked {
     /// What.
     pub what: String,
@@ -70,7 +71,7 @@ pub struct Unchecked {
 }
 
 /// One login that was tried.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Login {
     /// At whose server.
@@ -84,7 +85,7 @@ pub struct Login {
 }
 
 /// A line of `pg_hba.conf`, with values of options left out.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct HbaFileRule {
     /// The file.
@@ -96,8 +97,9 @@ pub struct HbaFileRule {
 }
 
 /// What a server says of itself. Each field is one of the questions in the crate `postgres`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "CheckupServer")]
 pub struct Server {
     /// As in `server_version_num`.
     pub version: u32,
@@ -130,7 +132,7 @@ pub struct Server {
 }
 
 /// One setting.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Setting {
     /// Its value now, in its own unit. Of no meaning for `synchronous_commit`, which each session has its own of.
@@ -144,7 +146,7 @@ pub struct Setting {
 }
 
 /// A line of the configuration that PostgreSQL refuses.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FileError {
     /// The file.
@@ -156,8 +158,9 @@ pub struct FileError {
 }
 
 /// One replication slot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "CheckupSlot")]
 pub struct Slot {
     /// Its name.
     pub name: String,
@@ -172,7 +175,7 @@ pub struct Slot {
 }
 
 /// A role, a database or both that set `synchronous_commit`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct CommitOverride {
     /// The role; empty: every one.
@@ -184,7 +187,7 @@ pub struct CommitOverride {
 }
 
 /// A prepared transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Prepared {
     /// Its name.
@@ -196,7 +199,7 @@ pub struct Prepared {
 }
 
 /// An open transaction.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Transaction {
     /// The server's process.
@@ -210,7 +213,7 @@ pub struct Transaction {
 }
 
 /// What `pg_stat_archiver` says, and whether there is anything to archive with.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Archiver {
     /// The configuration names a command or a library.
@@ -222,7 +225,7 @@ pub struct Archiver {
 }
 
 /// One database.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Database {
     /// Its name.
@@ -236,7 +239,7 @@ pub struct Database {
 }
 
 /// A collation whose version is another than the one recorded.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Collation {
     /// Its name as in SQL; empty: the database's own.

@@ -13,6 +13,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use crate::endpoints::{self, Call};
+use crate::history::Entry;
 use crate::requests::Problem;
 use connect::{Endpoint, Failure, Socket};
 pub use connect::{Trust, is_loopback};
@@ -112,19 +114,19 @@ impl Client {
     /// Asks for a document, and shows the token only if the agent demands one.
     ///
     /// # Errors
-    /// As `send`.
-    pub async fn get_public<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        match (Client { token: None, ..self.clone() }).get(path).await {
+    /// As `call`.
+    pub async fn get_public<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
+        match (Client { token: None, ..self.clone() }).call(call.clone()).await {
             Err(ClientError::Refused(why)) if why.code == UNAUTHORIZED && self.token.is_some() => {}
             answer => return answer,
         }
-        self.get(path).await
+        self.call(call).await
     }
 
-    /// Asks for a document.
+    /// Asks for a document at any path, unchecked.
     ///
     /// # Errors
-    /// As `send`.
+    /// As `call`.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.send("GET", path, &()).await
     }
@@ -135,8 +137,8 @@ impl Client {
     /// that follows them, go by the same agent.
     ///
     /// # Errors
-    /// As `send`.
-    pub async fn best<T, K>(&self, path: &str, rank: impl Fn(&T) -> K) -> Result<T, ClientError>
+    /// As `call`.
+    pub async fn best<T, K>(&self, call: Call<T>, rank: impl Fn(&T) -> K) -> Result<T, ClientError>
     where
         T: DeserializeOwned + Send + 'static,
         K: Ord,
@@ -144,8 +146,8 @@ impl Client {
         let mut asked = tokio::task::JoinSet::new();
         for (place, url) in self.urls.iter().enumerate() {
             let one = self.only(url.clone());
-            let path = path.to_string();
-            asked.spawn(async move { one.get::<T>(&path).await.map(|answer| (answer, Reverse(place))) });
+            let call = call.clone();
+            asked.spawn(async move { one.call(call).await.map(|answer| (answer, Reverse(place))) });
         }
         let rank = |(answer, place): &(T, Reverse<usize>)| (rank(answer), *place);
         let mut best = None;
@@ -165,7 +167,28 @@ impl Client {
         }
     }
 
-    /// Sends a document and reads one back, from the first agent that answers.
+    /// The events after a revision, from the agent that knows the newest.
+    ///
+    /// # Errors
+    /// As `call`.
+    pub async fn history_since(&self, revision: u64) -> Result<Vec<Entry>, ClientError> {
+        self.best(endpoints::history(revision), |all| all.last().map(|e| e.revision)).await
+    }
+
+    /// Sends any body to any path, unchecked: for servers that are no agents, and for tests.
+    ///
+    /// # Errors
+    /// As `call`.
+    pub async fn send<T: DeserializeOwned>(
+        &self,
+        method: &'static str,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, ClientError> {
+        self.call(Call::new(method, path.to_string(), body)).await
+    }
+
+    /// Sends a request and reads the answer, from the first agent that answers.
     ///
     /// A verb that changes something goes to a second agent only if the first
     /// certainly never got it, or said that it is no member: else it could be
@@ -174,14 +197,8 @@ impl Client {
     /// # Errors
     /// `Unreachable` when none can be reached, `Unknown` when one was and did
     /// not answer a changing verb, `Refused` with the agent's reason.
-    pub async fn send<T: DeserializeOwned>(
-        &self,
-        method: &str,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, ClientError> {
-        let changes = method != "GET";
-        let body = if changes { serde_json::to_vec(body).unwrap_or_default() } else { Vec::new() };
+    pub async fn call<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, ClientError> {
+        let changes = call.method != "GET";
         let mut cause = None;
         for url in &self.urls {
             // Nothing has been sent while there is no connection.
@@ -192,7 +209,7 @@ impl Client {
                     continue;
                 }
             };
-            let request = self.request(&endpoint, method, path, body.clone());
+            let request = self.request(&endpoint, call.method, &call.target, call.body.clone());
             let request =
                 request.map_err(|_| ClientError::Address("a name or the token cannot be sent in HTTP"))?;
             match timeout(ANSWER_LIMIT, exchange(socket, request)).await {

@@ -1,12 +1,11 @@
 //! `/v1/history`: what happened and why, as every agent tells it.
 
 use cluster::state::Event;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Client, ClientError};
-
 /// One event.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Entry {
     /// When, Unix milliseconds.
     pub at_ms: u64,
@@ -25,13 +24,4 @@ impl From<&Event> for Entry {
         let (term, by, what) = (e.term.0, e.by.to_string(), e.reason.to_string());
         Entry { at_ms: e.at_ms, term, revision: e.revision, by, what }
     }
-}
-
-/// Events after a revision, by whoever knows the newest.
-///
-/// # Errors
-/// As `Client::best`.
-pub async fn since(client: &Client, revision: u64) -> Result<Vec<Entry>, ClientError> {
-    let path = format!("/v1/history?since={revision}");
-    client.best(&path, |all: &Vec<Entry>| all.last().map(|e| e.revision)).await
 }

@@ -2,10 +2,11 @@
 
 use cluster::NodeId;
 use cluster::command::{Kind, Tags};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/members/{name}/token`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct InviteBody {
     /// What it is to be, if the cluster does not know it yet.
@@ -15,7 +16,7 @@ pub struct InviteBody {
 }
 
 /// A one-time token was made.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Invited {
     /// For whom.
     pub name: NodeId,

@@ -1,7 +1,8 @@
 //! The HTTP API of the agents: its documents and its client.
 //!
 //! Each module holds the request and response types of one subject; [`Status`] is the main one, and [`assess`] computes
-//! it from the cluster state. [`Client`] sends requests to any of a cluster's agents. [`hba`] and [`verifier`] hold the
+//! it from the cluster state. [`endpoints`] declares the routes, and describes them in OpenAPI.
+//! [`Client`] sends requests to any of a cluster's agents. [`hba`] and [`verifier`] hold the
 //! messages between proxies and agents. [`times`], [`units`] and [`exposition`] parse and format values.
 #![forbid(unsafe_code)]
 
@@ -9,6 +10,7 @@ pub mod assess;
 pub mod certificates;
 pub mod checkup;
 pub mod client;
+pub mod endpoints;
 pub mod exposition;
 pub mod hba;
 pub mod history;

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use cluster::{ClusterState, NodeId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/members/{name}/maintenance`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MaintenanceBody {
     /// Whether it begins.
@@ -20,7 +21,7 @@ pub struct MaintenanceBody {
 }
 
 /// `POST /v1/restart`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestartBody {
     /// Whose servers; empty: all.
@@ -36,7 +37,7 @@ pub struct RestartBody {
 }
 
 /// `POST /v1/pause`, `/v1/resume` and `/v1/reload`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WhenBody {
     /// Not before, Unix milliseconds.
@@ -46,7 +47,7 @@ pub struct WhenBody {
 }
 
 /// Something that is to be done later, as `status` tells it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanStatus {
     /// By which it is called off; a planned switchover has none.
     pub id: Option<u64>,

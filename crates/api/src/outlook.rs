@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use cluster::command::{Kind, MemberState};
 use cluster::report::{Leading, StandbyProgress};
 use cluster::{ClusterState, Durability, MemberId, SyncRule};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::units::bytes;
@@ -21,7 +22,7 @@ pub const PROMOTION_MS: u64 = 380;
 const PAUSED: &str = "Failover is paused: if the leader is lost, writes stop until it is back or somebody asks for a failover.";
 
 /// The forecast.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Outlook {
     /// So many hosts may fail at once, whichever they are, and writes go on.

@@ -2,12 +2,13 @@
 //!
 //! Told as JSON: a proxy and an agent of different versions leave out what one of them does not know.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::units;
 
 /// One proxy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ProxyStatus {
     /// Its name, as its certificate says.

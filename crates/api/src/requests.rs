@@ -3,10 +3,11 @@
 use cluster::NodeId;
 use cluster::command::Tags;
 use cluster::node::BadName;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `POST /v1/switchover`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SwitchoverBody {
     /// To whom; none lets the leader choose.
@@ -18,7 +19,7 @@ pub struct SwitchoverBody {
 }
 
 /// `POST /v1/failover`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct FailoverBody {
     /// The term that it is meant to end; refused if another has begun since.
@@ -34,7 +35,7 @@ pub struct FailoverBody {
 
 /// `POST /v1/store/new`: the store is founded anew by the agent that is asked, after the loss of
 /// its majority.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewStoreBody {
     /// Who is declared dead: exactly those that the agent does not hear.
@@ -44,7 +45,7 @@ pub struct NewStoreBody {
 }
 
 /// `POST /v1/members`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberBody {
     /// Its name.
@@ -54,7 +55,7 @@ pub struct MemberBody {
 }
 
 /// `POST /v1/members/{name}/tags`: what is to change; the rest stays.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TagsBody {
     /// Must not lead unless an operator names it.
@@ -102,7 +103,7 @@ impl TagsBody {
 }
 
 /// `POST /v1/drill/fault`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FaultBody {
     /// Which.
@@ -116,7 +117,7 @@ pub struct FaultBody {
 }
 
 /// One line of `GET /v1/drill/faults`: whether a fault can be made on the node that is asked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Ability {
     /// Which.
     pub fault: Fault,
@@ -125,7 +126,7 @@ pub struct Ability {
 }
 
 /// What a drill may have done to the node that is asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     /// The agent stands still.
@@ -159,7 +160,7 @@ impl Fault {
 
 /// `PUT /v1/drill`: a running drill tells the agents what it does, once a second. `GET` gives it to whoever shows it;
 /// `null` when none runs. The first is sent by `POST`, which is refused while another drill runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Notice {
     /// Name of its plan.
@@ -178,7 +179,7 @@ pub struct Notice {
 }
 
 /// What a verb did.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
     /// In one sentence.
     pub said: String,
@@ -190,7 +191,7 @@ pub struct Done {
 }
 
 /// Why a verb was not done.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     /// The code under which `errors/` explains it.
     pub code: String,

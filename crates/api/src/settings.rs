@@ -10,6 +10,7 @@ use std::time::Duration;
 use cluster::policy::{is_logical, senders_min, way_of_limit};
 use cluster::state::OldSettings;
 use cluster::{ClusterState, Durability, Promotion, Settings, Timing};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -30,8 +31,9 @@ pub const KEYS: [&str; 9] = [
 ];
 
 /// `GET /v1/settings`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(rename = "SettingsDocument")]
 pub struct Document {
     /// Those in force.
     pub settings: Settings,
@@ -48,8 +50,9 @@ pub struct Document {
 }
 
 /// `PUT /v1/settings`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "SettingsBody")]
 pub struct Body {
     /// All of them.
     pub settings: Settings,
@@ -61,7 +64,7 @@ pub struct Body {
 }
 
 /// What became of settings that were put.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Taken {
     /// In one sentence.
@@ -83,7 +86,7 @@ pub struct Taken {
 }
 
 /// A parameter that PostgreSQL takes only when it starts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Restart {
     /// Its name.

@@ -3,6 +3,7 @@
 use cluster::Settings;
 use cluster::standby_cluster::Source;
 use host_config::check_address;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Refusals of a promotion that may pass: no member is ready, WAL is on its way.
@@ -13,7 +14,7 @@ pub const LOSES: &str = "TAN0697";
 const ADDRESSES_MAX: usize = 64;
 
 /// All that one cluster needs to follow another. Holds a password, so it has no `Debug`.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Link {
     /// Where it leads.
     pub source: Source,
@@ -41,7 +42,7 @@ impl Link {
 }
 
 /// `POST /v1/site/link`; answered by a `Link`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LinkBody {
     /// Name of the cluster that is to follow.
@@ -53,7 +54,7 @@ pub struct LinkBody {
 }
 
 /// `POST /v1/site/follow`.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FollowBody {
     /// Whom.
@@ -67,7 +68,7 @@ pub struct FollowBody {
 }
 
 /// `POST /v1/site/promote`.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct PromoteBody {
     /// Also where it is not known that nothing is lost.
@@ -79,7 +80,7 @@ pub struct PromoteBody {
 }
 
 /// Whom a standby cluster follows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SourceStatus {
     /// Name of that cluster.
     pub cluster: String,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster::rds::Policy;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::operations::PlanStatus;
@@ -14,7 +15,7 @@ use crate::standby::SourceStatus;
 pub use crate::routes::REPORT_AGE_MS_MAX;
 
 /// The document.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Name of the cluster.
     pub cluster: String,
@@ -76,7 +77,7 @@ pub struct Status {
 }
 
 /// How the answering agent fares with the cluster's etcd.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EtcdStatus {
     /// Why nothing can be agreed now, if so: a code, and what it means.
     pub trouble: Option<String>,
@@ -86,7 +87,7 @@ pub struct EtcdStatus {
 }
 
 /// A commit rule, as people say it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sync {
     /// Who may acknowledge.
     pub names: Vec<String>,
@@ -95,7 +96,7 @@ pub struct Sync {
 }
 
 /// One member.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
     /// Its name.
     pub name: String,

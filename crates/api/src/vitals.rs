@@ -4,10 +4,11 @@
 //! `status`. Counters only grow while the process lives that counts them; rates
 //! are made by whoever looks twice.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The document.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Vitals {
     /// Whose.
@@ -25,7 +26,7 @@ pub struct Vitals {
 }
 
 /// What PostgreSQL says of itself.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Server {
     /// It is a standby.
@@ -67,7 +68,7 @@ pub struct Server {
 }
 
 /// One row of `pg_stat_replication`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Stream {
     /// The member, by its name; for anybody else `application_name`.
@@ -91,7 +92,7 @@ pub struct Stream {
 }
 
 /// One replication slot.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Slot {
     /// Its name.
@@ -107,7 +108,7 @@ pub struct Slot {
 }
 
 /// A file system.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Disk {
     /// Room for the server's user.
@@ -119,7 +120,7 @@ pub struct Disk {
 }
 
 /// A process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Process {
     /// Resident size.
@@ -133,7 +134,7 @@ pub struct Process {
 }
 
 /// One voter's view of the store.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Store {
     /// Whom it takes for the store's leader, which need not be the cluster's.

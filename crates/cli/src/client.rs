@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use api::{Client, ClientError, Status, Trust};
+use api::{Client, ClientError, Status, Trust, endpoints};
 use host_config::address_book::each_once;
 use host_config::{HostConfig, each};
 use playground::LocalCluster;
@@ -88,7 +88,7 @@ fn agents(host: &HostConfig) -> Vec<String> {
 
 /// The status reported by the agent with the newest term and revision.
 pub async fn current_status(client: &Client) -> Result<Status, ClientError> {
-    client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
+    client.best(endpoints::status(), |s| (s.term, s.revision)).await
 }
 
 #[cfg(test)]

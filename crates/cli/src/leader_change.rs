@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use api::requests::Done;
-use api::{Client, Status, history};
+use api::{Client, Status};
 use cluster::NodeId;
 
 use crate::client::current_status;
@@ -70,7 +70,7 @@ pub async fn wait_for_leader(
             && now.writable
             && began.elapsed() > POLL_INTERVAL * 4
         {
-            let events = history::since(client, 0).await.unwrap_or_default();
+            let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
                 "TAN0007: the {what} was not done{why}. Nothing was lost; 'tanist status' tells what is missing"

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use api::requests::{Ability, Notice};
+use api::requests::Ability;
 use api::status::MemberStatus;
-use api::{Client, ClientError, Status};
+use api::{Client, ClientError, Status, endpoints};
 use playground::LocalCluster;
 use playground::fault::clock;
 
@@ -55,7 +55,7 @@ impl Cluster {
     /// # Errors
     /// When no agent answers.
     pub async fn status(&self) -> Result<Status, ClientError> {
-        self.client.best("/v1/status", |s: &Status| (s.term, s.revision)).await
+        self.client.best(endpoints::status(), |s| (s.term, s.revision)).await
     }
 
     /// Looks at everything that could forbid a drill, and changes nothing.
@@ -70,13 +70,13 @@ impl Cluster {
         if status.paused {
             return Err(DrillError::NotWhole("automatic failover is paused".to_string()));
         }
-        let running: Option<Notice> = self.client.get("/v1/drill").await?;
+        let running = self.client.call(endpoints::show_drill()).await?;
         if let Some(other) = running.filter(|n| n.verdict.is_none()) {
             return Err(DrillError::Another(other.plan));
         }
         let mut abilities = BTreeMap::new();
         for member in &status.members {
-            let told = self.only(member).get::<Vec<Ability>>("/v1/drill/faults").await;
+            let told = self.only(member).call(endpoints::list_faults()).await;
             let told = match told {
                 Ok(all) => Ok(all),
                 // Without the token nothing of a drill can be done.

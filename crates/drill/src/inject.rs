@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use api::requests::{Done, FaultBody, SwitchoverBody};
+use api::endpoints;
+use api::requests::{FaultBody, SwitchoverBody};
 use api::status::MemberStatus;
 use playground::fault::clock::Clock;
 use playground::{HEALTHY_LIMIT, LocalCluster, PlaygroundError};
@@ -38,7 +39,7 @@ pub async fn inject(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Resu
         later(step.lasts(), &start_again(stage, &node.name)).map_err(|e| e.to_string())?;
     }
     let body = FaultBody { fault, ms: millis(step.lasts()), watched: true };
-    let done: Result<Done, _> = cluster.only(node).send("POST", "/v1/drill/fault", &body).await;
+    let done = cluster.only(node).call(endpoints::inject_fault(&body)).await;
     done.map_err(|e| e.to_string())?;
     Ok(match (comes_back, &cluster.stage) {
         (true, Some(_)) => format!("the guard of {}; the playground starts it again", node.name),
@@ -49,7 +50,7 @@ pub async fn inject(cluster: &Cluster, step: &Step, node: &MemberStatus) -> Resu
 
 async fn switch_over(cluster: &Cluster) -> Result<String, String> {
     let body = SwitchoverBody::default();
-    let done: Result<Done, _> = cluster.client.send("POST", "/v1/switchover", &body).await;
+    let done = cluster.client.call(endpoints::switchover(&body)).await;
     done.map(|_| "the cluster, as asked".to_string()).map_err(|e| e.to_string())
 }
 

@@ -8,8 +8,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use api::requests::{Done, Notice};
-use api::{Client, ClientError};
+use api::requests::Notice;
+use api::{Client, ClientError, endpoints};
 use serde::Serialize;
 use tokio::task::JoinHandle;
 
@@ -84,9 +84,9 @@ impl Monitor {
 /// # Errors
 /// An agent's word that another drill runs.
 pub async fn claim(client: &Client, notice: &Notice) -> Result<(), ClientError> {
-    let path = format!("/v1/drill?claimant={}-{}", std::process::id(), notice.began_ms);
+    let claimant = format!("{}-{}", std::process::id(), notice.began_ms);
     for one in each_agent(client) {
-        match one.send::<Done>("POST", &path, notice).await {
+        match one.call(endpoints::claim_drill(&claimant, notice)).await {
             Err(ClientError::Refused(no)) if no.code == "TAN0728" => return Err(ClientError::Refused(no)),
             Ok(_) | Err(_) => {}
         }
@@ -119,7 +119,7 @@ fn each_agent(client: &Client) -> impl Iterator<Item = Client> {
 }
 
 async fn tell(client: &Client, notice: &Notice) {
-    let sent = client.send::<Done>("PUT", "/v1/drill", notice);
+    let sent = client.call(endpoints::report_drill(notice));
     let _ = tokio::time::timeout(HEARD, sent).await;
 }
 

@@ -3,7 +3,6 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use api::history;
 use api::requests::Notice;
 
 use crate::cluster::{Cluster, LOOK, Survey};
@@ -146,7 +145,7 @@ pub async fn play(
         members.iter().filter(|m| m.unread.is_none()).count(),
         members.len()
     )));
-    let events = history::since(&cluster.client, 0).await.unwrap_or_default();
+    let events = cluster.client.history_since(0).await.unwrap_or_default();
     let recording = Recording { began_ms, took, cpu, requests, members, events, postgres, healed, undone };
     let mut outcome = assemble(&cluster, &now, plan, recording, played, left_out);
     outcome.again = again;

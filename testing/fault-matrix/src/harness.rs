@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use api::Status;
-use api::requests::{Done, SwitchoverBody, TagsBody};
+use api::requests::{SwitchoverBody, TagsBody};
 use api::status::MemberStatus;
+use api::{Status, endpoints};
 use cluster::Durability;
 use drill::keys;
 use drill::keys::Keys;
@@ -204,8 +204,7 @@ impl Harness {
 
     async fn tag_upstream(&self, node: &str, upstream: &str) -> Result<(), PlaygroundError> {
         let body = TagsBody { upstream: Some(upstream.into()), ..TagsBody::default() };
-        let path = format!("/v1/members/{node}/tags");
-        let done: Result<Done, _> = self.stage.client().send("POST", &path, &body).await;
+        let done = self.stage.client().call(endpoints::set_tags(node, &body)).await;
         done.map(drop).map_err(|why| self.unhealthy(why.to_string()))
     }
 
@@ -232,7 +231,7 @@ impl Harness {
                 return Ok(());
             }
             let body = SwitchoverBody { to: Some(node.name.clone()), ..SwitchoverBody::default() };
-            let _: Result<Done, _> = self.stage.client().send("POST", "/v1/switchover", &body).await;
+            let _ = self.stage.client().call(endpoints::switchover(&body)).await;
             tokio::time::sleep(LOOK * 20).await;
         }
         Err(self.unhealthy(format!("{} could not be made to lead", node.name)))

@@ -144,7 +144,7 @@ async fn played(harness: &mut Harness, cell: &Cell, line: &mut CellResult) -> Re
 
 /// The term now, and what happened since `revision`.
 async fn told(harness: &Harness, revision: u64, term: u64) -> (u64, Vec<String>) {
-    let events = api::history::since(&harness.stage.client(), revision).await.unwrap_or_default();
+    let events = harness.stage.client().history_since(revision).await.unwrap_or_default();
     let last = events.last().map_or(term, |e| e.term);
     (last, events.iter().map(|e| format!("term {} {}: {}", e.term, e.by, e.what)).collect())
 }

@@ -1,4 +1,5 @@
-//! The one layer that decides who may use a route. A route that is not listed here needs the cluster's token.
+//! The one layer that decides who may use a route. A route needs the cluster's token unless it is listed here or
+//! opened by its entry in [`api::endpoints`].
 
 #![allow(clippy::result_large_err)] // an HTTP answer is the error here, and is moved once
 
@@ -6,6 +7,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use api::endpoints::{Endpoint, Role};
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -27,29 +29,8 @@ pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// How much of a body is kept without the cluster's token. Only the dashboard's login reads such a body.
 const UNTRUSTED_BYTES_KEPT: usize = 4 * 1024;
 
-/// Routes whose GET needs no token, or the read-only one if the host has one.
-const READS: [&str; 12] = [
-    "/v1/status",
-    "/v1/history",
-    "/v1/events",
-    "/v1/checkup",
-    "/v1/certificates",
-    "/v1/settings",
-    "/v1/vitals",
-    "/v1/drill",
-    "/metrics",
-    "/cluster",
-    "/history",
-    "/config",
-];
-
-/// Who sent a request, and what a route needs. Handlers find the former among the request's extensions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    Anybody,
-    Reader,
-    Admin,
-}
+/// Routes outside `/v1` whose GET needs no token, or the read-only one if the host has one.
+const READS: [&str; 5] = ["/metrics", "/cluster", "/history", "/config", "/patroni"];
 
 /// What the layer judges by.
 #[derive(Clone)]
@@ -63,6 +44,8 @@ pub struct Policy {
 }
 
 /// The layer. It also reads the body, so that no handler waits for a slow client.
+///
+/// Handlers find the sender's [`Role`] among the request's extensions.
 pub async fn guard(State(policy): State<Policy>, request: Request, next: Next) -> Result<Response, Response> {
     let admitted = policy.admit(&request);
     if let Some(connection) = request.extensions().get::<Connection>() {
@@ -109,7 +92,12 @@ impl Policy {
         }
         let given = PresentedToken::of(headers);
         let has_session = cookie::until(&self.secret_store.tokens(), headers).is_some();
-        let logs_in = route == "/v1/session" && !reads;
+        let access = match Endpoint::find(request.method().as_str(), route) {
+            Some(endpoint) => endpoint.access,
+            None if reads && (is_dashboard || READS.contains(&route)) => Role::Reader,
+            None => Role::Admin,
+        };
+        let logs_in = access == Role::Anybody && !reads;
         if given.is_some() || has_session || logs_in {
             self.check_transport(request)?;
         }
@@ -120,12 +108,7 @@ impl Policy {
             Some(given) if self.is_read_token(&given.token) => Role::Reader,
             Some(_) | None => Role::Anybody,
         };
-        let needed = match route {
-            "/v1/session" => Role::Anybody,
-            _ if !reads || !(is_dashboard || route == "/patroni" || READS.contains(&route)) => Role::Admin,
-            _ if self.reads_need_token => Role::Reader,
-            _ => Role::Anybody,
-        };
+        let needed = if access == Role::Reader && !self.reads_need_token { Role::Anybody } else { access };
         if role < needed {
             return Err(unauthorized(role, needed, given.is_some()));
         }

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use api::endpoints::Role;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -15,7 +16,6 @@ use cluster::command::Kind;
 use tokio::time::timeout;
 
 use super::ApiState;
-use super::access::Role;
 use crate::base::snapshot::Snapshot;
 
 /// After so long an agent has heard whoever is there.

@@ -6,10 +6,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use api::Client;
 use api::certificates::{Document, ForProxy, HALF_WAY, HostCertificate, RotateBody, SecretsBody};
 use api::client::ClientError;
-use api::requests::Done;
+use api::{Client, endpoints};
 use cluster::NodeId;
 use peers::certs::Issued;
 
@@ -60,7 +59,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     match &args.command {
         Command::Show => {
-            let all: Document = client.get("/v1/certificates").await?;
+            let all = client.call(endpoints::show_certificates()).await?;
             output::print(&if globals.json {
                 serde_json::to_string(&all)?
             } else {
@@ -73,7 +72,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         }
         Command::Rotate { authority, finish, .. } => {
             let body = RotateBody { authority: *authority, finish: *finish };
-            let done: Done = client.send("POST", "/v1/certificates/rotate", &body).await?;
+            let done = client.call(endpoints::rotate_certificates(&body)).await?;
             print_done(&done, globals.json)
         }
         Command::Proxy { name, to } => proxy(client, name, to, globals.json).await,
@@ -84,7 +83,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
 async fn secrets(client: &Client, keep_superuser: bool, json: bool) -> Result<ExitCode> {
     let (body, began) = (SecretsBody { keep_superuser }, Instant::now());
     loop {
-        match client.send::<Done>("POST", "/v1/secrets/rotate", &body).await {
+        match client.call(endpoints::rotate_secrets(&body)).await {
             Err(ClientError::Refused(why)) if why.code == HALF_WAY && began.elapsed() < SECRETS_TIMEOUT => {}
             answer => return print_done(&answer?, json),
         }
@@ -125,7 +124,7 @@ async fn proxy(client: &Client, name: &NodeId, to: &PathBuf, json: bool) -> Resu
     if config.exists() {
         bail!("TAN0049: there is '{}' already. Nothing was changed; name another folder", config.display());
     }
-    let given: ForProxy = client.send("POST", &format!("/v1/certificates/proxy/{name}"), &()).await?;
+    let given = client.call(endpoints::proxy_certificate(name)).await?;
     let unwritten = || format!("TAN0049: '{}' can't be written. Name a folder that can", folder.display());
     std::fs::create_dir_all(&folder).with_context(unwritten)?;
     let issued = Issued { certificate: given.certificate.clone(), key: given.key.clone() };

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
-use api::history::{self, Entry};
-use api::requests::{Done, SwitchoverBody};
+use api::endpoints;
+use api::history::Entry;
+use api::requests::SwitchoverBody;
 use checker::{History, gap};
 use drill::load::{CLIENTS, Load, prepare};
 use drill::verdict::{Findings, examine};
@@ -95,7 +96,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let findings = examine(&stage, &history)
         .await
         .map_err(|e| anyhow!("TAN0709: a member could not be read back: {e}"))?;
-    let entries = history::since(&stage.client(), 0).await.unwrap_or_default();
+    let entries = stage.client().history_since(0).await.unwrap_or_default();
     let pass = report(&events, &history, &findings, healed, &entries, globals.json)?;
     if !args.keep {
         stage.down(true)?;
@@ -134,7 +135,7 @@ impl Demo {
         self.log(&format!("planned switchover away from {}", from.name));
         let began = self.load.elapsed();
         let body = SwitchoverBody::default();
-        let _: Done = self.stage.client().send("POST", "/v1/switchover", &body).await?;
+        self.stage.client().call(endpoints::switchover(&body)).await?;
         self.settle("switchover", began, &from).await?;
         let leader = self.leader().await?;
         self.log(&format!("kill -9 of the postmaster of {}", leader.name));

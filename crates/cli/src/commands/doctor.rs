@@ -6,7 +6,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::{Checkup, Client, ClientError};
+use api::{Client, ClientError, endpoints};
 use doctor::{Diagnosis, Facts, Finding, Host, Level};
 use tokio::task::JoinSet;
 
@@ -69,7 +69,7 @@ async fn ask(client: &Client) -> Result<Host, ClientError> {
     let mut asks = 1;
     loop {
         let sent_ms = now_ms();
-        match client.get_public::<Checkup>("/v1/checkup").await {
+        match client.get_public(endpoints::checkup()).await {
             Ok(checkup) => return Ok(Host { checkup, sent_ms, received_ms: now_ms() }),
             Err(ClientError::Refused(why)) if why.code == BUSY && asks < ASKS_MAX => asks += 1,
             Err(why) => return Err(why),

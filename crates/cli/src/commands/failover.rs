@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::requests::{Done, FailoverBody};
+use api::endpoints;
+use api::requests::FailoverBody;
 use cluster::NodeId;
 
 use crate::client::current_status;
@@ -35,11 +36,11 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let (to, accept_loss) = (args.to.clone(), args.accept_loss.clone());
     let mut body = FailoverBody { term: Some(before.term), to, accept_loss, dry_run: true };
     if !args.dry_run && (!args.accept_loss.is_empty() || before.rds.is_some()) && !globals.yes {
-        let foreseen: Done = client.send("POST", "/v1/failover", &body).await?;
+        let foreseen = client.call(endpoints::failover(&body)).await?;
         confirm(&foreseen.said)?;
     }
     body.dry_run = args.dry_run;
-    let done: Done = client.send("POST", "/v1/failover", &body).await?;
+    let done = client.call(endpoints::failover(&body)).await?;
     if args.dry_run || args.no_wait {
         return print_done(&done, globals.json);
     }

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::requests::{Done, NewStoreBody};
+use api::endpoints;
+use api::requests::NewStoreBody;
 use cluster::NodeId;
 
 use crate::globals::Globals;
@@ -24,7 +25,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let mut body = NewStoreBody { dead: args.dead.clone(), dry_run: true };
-    let foreseen: Done = client.send("POST", "/v1/store/new", &body).await?;
+    let foreseen = client.call(endpoints::new_store(&body)).await?;
     if args.dry_run {
         return print_done(&foreseen, globals.json);
     }
@@ -32,5 +33,5 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         confirm(&foreseen.said)?;
     }
     body.dry_run = false;
-    print_done(&client.send("POST", "/v1/store/new", &body).await?, globals.json)
+    print_done(&client.call(endpoints::new_store(&body)).await?, globals.json)
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use api::history::{self, Entry};
+use api::history::Entry;
 
 use crate::globals::Globals;
 use crate::output::{self, Clock, lasted, terminal};
@@ -26,7 +26,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let mut since = args.since.unwrap_or(0);
     let mut printer = Printer::new(terminal::width());
-    let mut entries = history::since(client, since).await?;
+    let mut entries = client.history_since(since).await?;
     if globals.json && !args.follow {
         output::print(&serde_json::to_string(&entries)?);
         return Ok(ExitCode::SUCCESS);
@@ -49,7 +49,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
         // Agents that are away for a while are no reason to stop: that is when people follow.
-        entries = history::since(client, since).await.unwrap_or_default();
+        entries = client.history_since(since).await.unwrap_or_default();
     }
 }
 

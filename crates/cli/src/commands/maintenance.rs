@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use api::operations::MaintenanceBody;
 use api::requests::Done;
-use api::{Client, Status, history};
+use api::{Client, Status, endpoints};
 use cluster::NodeId;
 
 use crate::args::{duration_ms, future_time};
@@ -50,8 +50,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let on = args.state == OnOff::On;
     let body = MaintenanceBody { on, at_ms: args.at, for_ms: args.lasts, dry_run: args.dry_run };
-    let path = format!("/v1/members/{}/maintenance", args.node);
-    let mut done: Done = client.send("POST", &path, &body).await?;
+    let mut done = client.call(endpoints::maintenance(&args.node, &body)).await?;
     if on && !args.dry_run && !args.no_wait && args.at.is_none() {
         done = wait_until_begun(client, &args.node).await?;
     }
@@ -72,7 +71,7 @@ async fn wait_until_begun(client: &Client, node: &NodeId) -> Result<Done> {
             return Ok(Done { said, term: now.term, dry_run: false });
         }
         if !free && !is_underway(&now, node) {
-            let events = history::since(client, 0).await.unwrap_or_default();
+            let events = client.history_since(0).await.unwrap_or_default();
             let why = events.last().map_or(String::new(), |e| format!(": {}", e.what));
             bail!(
                 "TAN0048: maintenance of {node} did not begin{why}. Nothing was lost; 'tanist status' tells how things are"

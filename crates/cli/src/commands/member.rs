@@ -5,9 +5,9 @@ mod tags;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::Client;
-use api::hosts::{InviteBody, Invited};
-use api::requests::{Done, MemberBody};
+use api::hosts::InviteBody;
+use api::requests::MemberBody;
+use api::{Client, endpoints};
 use cluster::NodeId;
 use cluster::command::{Addresses, Kind, Registration, Tags};
 
@@ -55,7 +55,7 @@ enum Command {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    let done: Done = match &args.command {
+    let done = match &args.command {
         Command::Add { name, address, witness, wal_witness, tags } => {
             let kind = match (witness, wal_witness) {
                 (_, true) => Kind::WalWitness,
@@ -68,19 +68,16 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
             };
             let addresses = Addresses { peers: address.clone(), ..Addresses::default() };
             let registration = Registration { kind, addresses, tags };
-            client.send("POST", "/v1/members", &MemberBody { name: name.clone(), registration }).await?
+            client.call(endpoints::add_member(&MemberBody { name: name.clone(), registration })).await?
         }
-        Command::Set { name, tags } => {
-            client.send("POST", &format!("/v1/members/{name}/tags"), &tags.body()).await?
-        }
-        Command::Remove { name } => client.send("DELETE", &format!("/v1/members/{name}"), &()).await?,
+        Command::Set { name, tags } => client.call(endpoints::set_tags(name, &tags.body())).await?,
+        Command::Remove { name } => client.call(endpoints::remove_member(name)).await?,
     };
     print_done(&done, globals.json)
 }
 
 async fn invite(client: &Client, name: &NodeId, body: &InviteBody, json: bool) -> Result<ExitCode> {
-    let path = format!("/v1/members/{name}/token");
-    let invited: Invited = client.send("POST", &path, body).await?;
+    let invited = client.call(endpoints::invite(name, body)).await?;
     if json {
         output::print(&serde_json::to_string(&invited)?);
         return Ok(ExitCode::SUCCESS);

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::endpoints;
 use api::operations::WhenBody;
 
 use crate::args::{WhenArgs, duration_ms};
@@ -21,5 +22,5 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let body = WhenBody { at_ms: args.when.at, for_ms: args.lasts };
-    print_done(&client.send("POST", "/v1/pause", &body).await?, globals.json)
+    print_done(&client.call(endpoints::pause(&body)).await?, globals.json)
 }

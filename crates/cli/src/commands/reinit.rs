@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::endpoints;
 use cluster::NodeId;
 
 use crate::globals::Globals;
@@ -16,5 +17,5 @@ pub struct Args {
 
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
-    print_done(&client.send("POST", &format!("/v1/reinit/{}", args.node), &()).await?, globals.json)
+    print_done(&client.call(endpoints::reinit(&args.node)).await?, globals.json)
 }

@@ -9,10 +9,10 @@ use std::process::ExitCode;
 use agent::host::HostError::NotToRelease;
 use agent::host::release::{Plain, Release};
 use anyhow::Result;
-use api::Client;
 use api::operations::WhenBody;
-use api::requests::{Done, TagsBody};
+use api::requests::TagsBody;
 use api::status::{MemberStatus, Status};
+use api::{Client, endpoints};
 use host_config::HostConfig;
 use serde_json::json;
 
@@ -121,11 +121,11 @@ fn may_go(status: &Status, me: &str, primary: bool) -> Result<(), String> {
 /// The pause keeps the streams as they are; the tags hold even if somebody ends it.
 async fn forbid_failover(client: &Client, status: &Status) -> Result<()> {
     if !status.paused {
-        let _: Done = client.send("POST", "/v1/pause", &WhenBody { at_ms: None, for_ms: None }).await?;
+        client.call(endpoints::pause(&WhenBody { at_ms: None, for_ms: None })).await?;
     }
     let tags = TagsBody { no_failover: Some(true), ..TagsBody::default() };
     for standby in successors(status) {
-        let _: Done = client.send("POST", &format!("/v1/members/{}/tags", standby.name), &tags).await?;
+        client.call(endpoints::set_tags(&standby.name, &tags)).await?;
     }
     Ok(())
 }

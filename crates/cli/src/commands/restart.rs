@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use api::Client;
-use api::history::{self, Entry};
+use api::history::Entry;
 use api::operations::RestartBody;
 use api::requests::Done;
+use api::{Client, endpoints};
 use cluster::{NodeId, Reason};
 
 use crate::args::future_time;
@@ -46,7 +46,7 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     if args.cancel {
-        return print_done(&client.send("DELETE", "/v1/restart", &()).await?, globals.json);
+        return print_done(&client.call(endpoints::cancel_restart()).await?, globals.json);
     }
     let before = current_status(client).await?;
     let body = RestartBody {
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
         at_ms: args.at,
         dry_run: args.dry_run,
     };
-    let done: Done = client.send("POST", "/v1/restart", &body).await?;
+    let done = client.call(endpoints::restart(&body)).await?;
     if args.dry_run || args.no_wait || args.at.is_some() {
         return print_done(&done, globals.json);
     }
@@ -75,7 +75,7 @@ async fn wait_for_restart(client: &Client, mut seen: u64, json: bool) -> Result<
         tokio::time::sleep(POLL_INTERVAL).await;
         // While leaders change an agent may have nothing to say.
         let Ok(now) = current_status(client).await else { continue };
-        let Ok(events) = history::since(client, seen).await else { continue };
+        let Ok(events) = client.history_since(seen).await else { continue };
         if now.members.iter().any(|m| m.progress.is_some()) {
             news = Instant::now();
         }

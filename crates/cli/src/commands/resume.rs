@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::endpoints;
 use api::operations::WhenBody;
 
 use crate::args::WhenArgs;
@@ -14,5 +15,5 @@ pub type Args = WhenArgs;
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     let body = WhenBody { at_ms: args.at, for_ms: None };
-    print_done(&client.send("POST", "/v1/resume", &body).await?, globals.json)
+    print_done(&client.call(endpoints::resume(&body)).await?, globals.json)
 }

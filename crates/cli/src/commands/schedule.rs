@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use api::endpoints;
 use api::operations::PlanStatus;
 
 use crate::client::current_status;
@@ -27,8 +28,9 @@ enum Command {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     if let Some(Command::Cancel { id }) = &args.command {
-        let path = if id == "switchover" { "/v1/switchover".into() } else { format!("/v1/plans/{id}") };
-        return print_done(&client.send("DELETE", &path, &()).await?, globals.json);
+        let call =
+            if id == "switchover" { endpoints::cancel_switchover() } else { endpoints::cancel_plan(id) };
+        return print_done(&client.call(call).await?, globals.json);
     }
     let plans = current_status(client).await?.plans;
     if globals.json {

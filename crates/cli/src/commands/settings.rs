@@ -8,8 +8,8 @@ mod hba;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::Client;
 use api::settings::{self, Body, Document, Restart, Taken};
+use api::{Client, endpoints};
 use cluster::Settings;
 use cluster::policy::CATCH_ALL_OFF;
 use postgres::config::hba::File;
@@ -125,7 +125,7 @@ enum LineCommand {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     // Who is cut off answers with what it knew.
-    let now: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    let now = client.best(endpoints::show_settings(), |d| d.since).await?;
     match &args.command {
         Command::Show if globals.json => output::print(&serde_json::to_string(&now)?),
         Command::Show => show(&now),
@@ -201,7 +201,7 @@ async fn put(
     change: ChangeArgs,
 ) -> Result<Taken, api::ClientError> {
     let body = Body { settings, from: Some(from), dry_run: change.dry_run };
-    client.send("PUT", "/v1/settings", &body).await
+    client.call(endpoints::set_settings(&body)).await
 }
 
 async fn hba(client: &Client, now: &Document, args: &HbaArgs, json: bool) -> Result<()> {

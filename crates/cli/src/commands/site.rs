@@ -15,9 +15,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use api::requests::{Done, SwitchoverBody, TagsBody};
-use api::settings::Document;
 use api::status::MemberStatus;
-use api::{Client, ClientError, Status};
+use api::{Client, ClientError, Status, endpoints};
 use cluster::NodeId;
 
 use crate::client::current_status;
@@ -138,7 +137,7 @@ async fn exchange(
     json: bool,
 ) -> Result<ExitCode> {
     let [first, second] = chosen(before, to)?;
-    let settings = client.get::<Document>("/v1/settings").await?.settings;
+    let settings = client.call(endpoints::show_settings()).await?.settings;
     if let Some(why) = unable(&second, before.sync.acks as usize + 1, settings.across_zones) {
         bail!("TAN0050: {why}. Nothing was changed; 'tanist status' shows who is there, and their tags");
     }
@@ -200,12 +199,12 @@ async fn lead(client: &Client, before: &Status, second: &[MemberStatus]) -> Resu
     }
     let leader = NodeId::new(&acknowledges(client, second).await?)?;
     let body = SwitchoverBody { to: Some(leader.clone()), at_ms: None, dry_run: false };
-    client.send::<Done>("POST", "/v1/switchover", &body).await?;
+    client.call(endpoints::switchover(&body)).await?;
     wait_for_leader(client, before, LeaderChange::Switchover, Some(&leader)).await
 }
 
 async fn set(client: &Client, name: &str, tags: &TagsBody) -> Result<()> {
-    match client.send::<Done>("POST", &format!("/v1/members/{name}/tags"), tags).await {
+    match client.call(endpoints::set_tags(name, tags)).await {
         Err(ClientError::Refused(why)) if why.code == NOTHING_TO_DO => Ok(()),
         answer => Ok(answer.map(drop)?),
     }

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::requests::{Done, SwitchoverBody};
+use api::endpoints;
+use api::requests::SwitchoverBody;
 use cluster::NodeId;
 
 use crate::args::future_time;
@@ -34,11 +35,11 @@ pub struct Args {
 pub async fn run(args: &Args, globals: &Globals) -> Result<ExitCode> {
     let client = &globals.client()?;
     if args.cancel {
-        return print_done(&client.send("DELETE", "/v1/switchover", &()).await?, globals.json);
+        return print_done(&client.call(endpoints::cancel_switchover()).await?, globals.json);
     }
     let before = current_status(client).await?;
     let body = SwitchoverBody { to: args.to.clone(), at_ms: args.at, dry_run: args.dry_run };
-    let done: Done = client.send("POST", "/v1/switchover", &body).await?;
+    let done = client.call(endpoints::switchover(&body)).await?;
     if args.dry_run || args.no_wait || args.at.is_some() {
         return print_done(&done, globals.json);
     }

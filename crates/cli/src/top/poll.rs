@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use api::history::{self, Entry};
+use api::history::Entry;
 use api::requests::Notice;
-use api::{Client, ClientError, Status, Vitals};
+use api::{Client, ClientError, Status, endpoints};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -75,9 +75,9 @@ impl Poller {
             return Round { status, events: Vec::new(), vitals: VitalsByName::new(), drill: None };
         };
         self.learn(known);
-        let drill = self.client.get::<Option<Notice>>("/v1/drill");
+        let drill = self.client.call(endpoints::show_drill());
         let (events, vitals, drill) = tokio::join!(
-            history::since(&self.client, self.revision),
+            self.client.history_since(self.revision),
             measure(&self.client, &self.members),
             drill
         );
@@ -103,7 +103,7 @@ async fn measure(client: &Client, members: &[String]) -> VitalsByName {
     let mut asked = JoinSet::new();
     for url in members {
         let one = client.only(url.clone());
-        asked.spawn(async move { timeout(VITALS_LIMIT, one.get_public::<Vitals>("/v1/vitals")).await });
+        asked.spawn(async move { timeout(VITALS_LIMIT, one.get_public(endpoints::vitals())).await });
     }
     let mut all = VitalsByName::new();
     while let Some(done) = asked.join_next().await {

@@ -5,8 +5,9 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use api::requests::{Done, SwitchoverBody};
-use api::{Client, ClientError};
+use api::operations::WhenBody;
+use api::requests::SwitchoverBody;
+use api::{Client, endpoints};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -198,13 +199,13 @@ impl Top {
         self.show_message("Asking the agent.");
         let (client, to) = (self.client.clone(), self.replies.0.clone());
         tokio::spawn(async move {
-            let done: Result<Done, ClientError> = match action {
+            let done = match action {
                 Action::Switchover => {
                     let body = SwitchoverBody { dry_run, ..SwitchoverBody::default() };
-                    client.send("POST", "/v1/switchover", &body).await
+                    client.call(endpoints::switchover(&body)).await
                 }
-                Action::Pause => client.send("POST", "/v1/pause", &()).await,
-                Action::Resume => client.send("POST", "/v1/resume", &()).await,
+                Action::Pause => client.call(endpoints::pause(&WhenBody::default())).await,
+                Action::Resume => client.call(endpoints::resume(&WhenBody::default())).await,
             };
             let reply = match done {
                 Ok(done) if dry_run => Reply::DryRun(action, sentence(&done.said)),

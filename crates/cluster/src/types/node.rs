@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use core::fmt;
 use core::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Longest node name. Leaves room for `_<incarnation>` and `tanist_` in
@@ -17,7 +18,7 @@ pub(crate) const NODE_NAME_LENGTH_MAX: usize = 40;
 
 /// A node's name: lower-case letters, digits and inner dashes, starting with a
 /// letter. No underscore, so `MemberId` and slot names stay unambiguous.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, JsonSchema)]
 #[serde(try_from = "String")]
 pub struct NodeId(Arc<str>); // shared: every turn of an agent copies dozens
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use api::{Client, Status};
+use api::{Client, Status, endpoints};
 use cluster::command::Kind;
 use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
@@ -313,11 +313,11 @@ impl LocalCluster {
 
     /// What the first agent that answers says; if that sees no writable primary, what the best informed says.
     pub async fn status(&self) -> Option<Status> {
-        let first: Status = self.client().get("/v1/status").await.ok()?;
+        let first = self.client().call(endpoints::status()).await.ok()?;
         if first.writable {
             return Some(first);
         }
-        self.client().best("/v1/status", |s: &Status| (s.term, s.revision)).await.ok()
+        self.client().best(endpoints::status(), |s| (s.term, s.revision)).await.ok()
     }
 
     /// Waits until a leader takes writes and every member is a voter in its place.

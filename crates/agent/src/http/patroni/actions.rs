@@ -183,7 +183,7 @@ pub(in crate::http) async fn cancel_switchover(State(api): State<ApiState>) -> A
     if api.store.state().ctl.target.as_ref().is_none_or(|t| t.at_ms.is_none()) {
         return Ok(say(StatusCode::NOT_FOUND, "no switchover is scheduled").into_response());
     }
-    switchover::cancel(State(api)).await?;
+    switchover::cancel_switchover(State(api)).await?;
     Ok(say(StatusCode::OK, "scheduled switchover deleted").into_response())
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use api::endpoints::Role;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -14,7 +15,6 @@ use cluster::{ClusterState, Durability, Settings};
 use serde_json::{Map, Value, json};
 
 use super::ApiState;
-use crate::http::access::Role;
 use crate::http::reply::{Answer, problem, submit, unreadable};
 use crate::http::v1::settings;
 

@@ -51,13 +51,13 @@ async fn have_all(api: &ApiState, call: &Call) -> Result<(), Response> {
     Err(problem(StatusCode::CONFLICT, "TAN0660", &what, advice))
 }
 
-pub(crate) async fn show(State(api): State<ApiState>) -> Response {
+pub(crate) async fn show_certificates(State(api): State<ApiState>) -> Response {
     let all = ask_all::<HostCertificate>(&api, &Call::Certificate).await;
     let document: Document = all.into_iter().map(|(node, said)| (node.to_string(), said)).collect();
     Json(document).into_response()
 }
 
-pub(crate) async fn rotate(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate_certificates(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: RotateBody = body(&bytes)?;
     // Nothing begins while somebody is away who would miss it.
     have_all(&api, &Call::Here).await?;
@@ -155,7 +155,7 @@ fn newest(api: &ApiState, finish: bool) -> Result<(String, String, String), Resp
 }
 
 /// What a proxy on a host of its own needs.
-pub(crate) async fn proxy(State(api): State<ApiState>, Path(name): Path<String>) -> Answer {
+pub(crate) async fn proxy_certificate(State(api): State<ApiState>, Path(name): Path<String>) -> Answer {
     let name = parse_node(&name)?;
     let (print, _, _) = newest(&api, true)?;
     let failed = |e: peers::PeersError| {

@@ -69,7 +69,11 @@ fn notice_in(bytes: &[u8]) -> Result<Notice, Response> {
 }
 
 /// The first notice of a drill: of two that begin at once, one is refused.
-pub(crate) async fn claim(State(api): State<ApiState>, RawQuery(claimant): RawQuery, bytes: Bytes) -> Answer {
+pub(crate) async fn claim_drill(
+    State(api): State<ApiState>,
+    RawQuery(claimant): RawQuery,
+    bytes: Bytes,
+) -> Answer {
     api.drill.claim(notice_in(&bytes)?, claimant.unwrap_or_default()).map_err(|plan| {
         let what = format!("another drill runs on this cluster ('{plan}')");
         problem(StatusCode::CONFLICT, "TAN0728", &what, "Nothing was touched; wait until it is over")
@@ -77,11 +81,11 @@ pub(crate) async fn claim(State(api): State<ApiState>, RawQuery(claimant): RawQu
     Ok(Json(Done::default()).into_response())
 }
 
-pub(crate) async fn notice(State(api): State<ApiState>) -> Json<Option<Notice>> {
+pub(crate) async fn show_drill(State(api): State<ApiState>) -> Json<Option<Notice>> {
     Json(api.drill.read())
 }
 
-pub(crate) async fn pin(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn report_drill(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let notice = notice_in(&bytes)?;
     // What the drill had done here ends with it. An older guard knows nothing of that, nor of such faults.
     if api.config.allow_drills {
@@ -91,7 +95,7 @@ pub(crate) async fn pin(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     Ok(Json(Done::default()).into_response())
 }
 
-pub(crate) async fn fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn inject_fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     allowed(&api)?;
     let asked: FaultBody = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
@@ -100,7 +104,10 @@ pub(crate) async fn fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     })?;
     if let Some(why) = found_out(&api, asked.fault).await {
         let what = format!("{} can't be made on {}: {why}", name(asked.fault), api.config.name);
-        let advice = "Nothing was touched; GET /v1/drill/faults tells what can be made";
+        let advice = &format!(
+            "Nothing was touched; GET {} tells what can be made",
+            api::endpoints::list_faults().target
+        );
         return Err(problem(StatusCode::CONFLICT, "TAN0510", &what, advice));
     }
     let (fault, spared) = (by_the_guard(asked.fault), api_port(&api.config));
@@ -119,7 +126,7 @@ pub(crate) async fn fault(State(api): State<ApiState>, bytes: Bytes) -> Answer {
 }
 
 /// What can be made here, and why the rest can't. Changes nothing; takes the token and the configuration's leave.
-pub(crate) async fn abilities(State(api): State<ApiState>) -> Answer {
+pub(crate) async fn list_faults(State(api): State<ApiState>) -> Answer {
     allowed(&api)?;
     let mut all = Vec::new();
     for fault in Fault::ALL {

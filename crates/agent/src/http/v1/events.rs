@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use api::proxies::ProxyStatus;
 use api::requests::Notice;
-use api::{Client, Status, Vitals};
+use api::{Client, Status, Vitals, endpoints};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
@@ -144,7 +144,7 @@ async fn gather(api: &ApiState) -> BTreeMap<String, Vitals> {
             ..Client::of(format!("http://{}", member.addresses.api))
         };
         asked.spawn(async move {
-            let vitals = timeout(VITALS_LIMIT, client.get::<Vitals>("/v1/vitals")).await;
+            let vitals = timeout(VITALS_LIMIT, client.call(endpoints::vitals())).await;
             vitals.ok()?.ok().map(|v| (name, v))
         });
     }

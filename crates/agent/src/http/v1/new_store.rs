@@ -22,7 +22,7 @@ use crate::membership::force_new_store;
 /// Longest that a survivor's server is waited for: the rest must fit into what a client waits.
 const POSITIONS_LIMIT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn found(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn new_store(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: NewStoreBody = body(&bytes)?;
     let snapshot = api.shared.wait_for(POSITIONS_LIMIT, has_positions).await;
     let named: BTreeSet<NodeId> = asked.dead.iter().cloned().collect();

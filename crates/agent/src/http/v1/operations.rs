@@ -213,7 +213,7 @@ async fn foresee(api: &ApiState, node: &NodeId, on: bool) -> Result<bool, Foreca
     Ok(false)
 }
 
-pub(crate) async fn unplan(State(api): State<ApiState>, Path(id): Path<String>) -> Answer {
+pub(crate) async fn cancel_plan(State(api): State<ApiState>, Path(id): Path<String>) -> Answer {
     let known = id.parse().map_err(|_| {
         let why = Refused::NoSuchPlan(0);
         problem(

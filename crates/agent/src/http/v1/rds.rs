@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::endpoints::Endpoint;
 use api::requests::FailoverBody;
 use axum::body::Bytes;
 use axum::extract::{Request, State};
@@ -19,22 +20,11 @@ use crate::http::reply::{Answer, body, done, problem, submit};
 
 /// Of one verb, while other steps come between.
 const TRIES_MAX: u32 = 4;
-/// What may be changed over RDS, by the beginning of its path.
-const VERBS: [&str; 8] = [
-    "/v1/failover",
-    "/v1/pause",
-    "/v1/resume",
-    "/v1/members",
-    "/v1/certificates",
-    "/v1/secrets",
-    "/v1/session",
-    "/v1/rds",
-];
 
 /// The layer before all routes. The store would refuse as well, but a forecast before it, for a reason that is not so.
 pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request, next: Next) -> Response {
-    let applies =
-        request.method().is_safe() || VERBS.iter().any(|verb| request.uri().path().starts_with(verb));
+    let endpoint = Endpoint::find(request.method().as_str(), request.uri().path());
+    let applies = request.method().is_safe() || endpoint.is_some_and(|endpoint| endpoint.over_rds);
     if applies || api.store.state().rds.is_none() {
         next.run(request).await
     } else {
@@ -42,7 +32,7 @@ pub(crate) async fn refuse_others(State(api): State<ApiState>, request: Request,
     }
 }
 
-pub(crate) async fn failover(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer {
+pub(crate) async fn fail_over(api: &ApiState, panel: &Observers<'_>, asked: FailoverBody) -> Answer {
     let (ctl, old) = (&panel.state.ctl, &panel.fleet.primary);
     if let Some(term) = asked.term.map(Term).filter(|term| *term != ctl.term) {
         return Err(refused(&Refused::WrongTerm { asked: term, current: ctl.term }));
@@ -94,7 +84,7 @@ pub(crate) async fn failover(api: &ApiState, panel: &Observers<'_>, asked: Failo
     Ok(done(&state, format!("a failover is under way; most likely {forecast}"), false))
 }
 
-pub(crate) async fn set_policy(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn set_rds_policy(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let step = Step::Set(body(&bytes)?);
     let said = step.to_string();
     let state = take(&api, &api.store.state(), step).await?;

@@ -30,7 +30,7 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// Between two tries.
 const AGAIN: Duration = Duration::from_millis(200);
 
-pub(crate) async fn rotate(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn rotate_secrets(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: SecretsBody = body(&bytes)?;
     // A task of its own: a client that goes away breaks no step off.
     let replaced = tokio::spawn(async move { replace(&api, &asked).await }).await;

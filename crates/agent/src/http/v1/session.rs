@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use api::endpoints::{Credentials, Session};
 use api::requests::Done;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::{Extension, Json};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::base::clock;
 use crate::http::access::is_token;
@@ -19,31 +20,19 @@ use crate::http::{ApiState, cookie, origin};
 /// The token is asked for again after so long.
 pub const SESSION: Duration = Duration::from_secs(12 * 3600);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Login {
-    token: String,
-}
-
-/// Whether this browser may change something, and until when.
-#[derive(Serialize)]
-struct Session {
-    until_ms: Option<u64>,
-}
-
-pub(crate) async fn show(State(api): State<ApiState>, headers: HeaderMap) -> Response {
+pub(crate) async fn show_session(State(api): State<ApiState>, headers: HeaderMap) -> Response {
     Json(Session { until_ms: cookie::until(&api.dispatcher.secrets.secret_store.tokens(), &headers) })
         .into_response()
 }
 
-pub(crate) async fn begin(
+pub(crate) async fn log_in(
     State(api): State<ApiState>,
     Extension(connection): Extension<Connection>,
     headers: HeaderMap,
     bytes: Bytes,
 ) -> Answer {
     origin::must_be_ours(&headers)?;
-    let asked: Login = serde_json::from_slice(&bytes).map_err(|_| {
+    let asked: Credentials = serde_json::from_slice(&bytes).map_err(|_| {
         // What can't be read may hold the token: it is not repeated.
         let advice = "Say {\"token\": \"…\"}";
         problem(StatusCode::BAD_REQUEST, "TAN0616", "the request can't be read", advice)
@@ -62,7 +51,7 @@ pub(crate) async fn begin(
     ))
 }
 
-pub(crate) async fn end(State(api): State<ApiState>, headers: HeaderMap) -> Answer {
+pub(crate) async fn log_out(State(api): State<ApiState>, headers: HeaderMap) -> Answer {
     origin::must_be_ours(&headers)?;
     // While there are two tokens, a cookie of either may be there.
     let cookies = api

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use api::endpoints::Role;
 use api::proxies::ProxyStatus;
 use api::settings::{Body, Document, HIDDEN, Restart, Taken, proxy, remarks};
 use axum::body::Bytes;
@@ -20,14 +21,13 @@ use peers::Bearer;
 use crate::base::clock;
 use crate::dispatch::fan_out::{SettingsVerdict, judge};
 use crate::http::ApiState;
-use crate::http::access::Role;
 use crate::http::reply::{Answer, problem, submit, unreadable};
 
 const UNCHANGED: &str = "Nothing was changed";
 const OUTDATED: &str = "it runs an older version, which ignores the proxy settings; restart it";
 
 /// Whoever has no token is not shown what may hold a password.
-pub(crate) async fn show(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
+pub(crate) async fn show_settings(State(api): State<ApiState>, Extension(role): Extension<Role>) -> Response {
     let snapshot = api.shared.snapshot();
     let state = &snapshot.state;
     let waiting = snapshot.reports.iter().filter_map(|(node, (report, _))| {
@@ -74,7 +74,7 @@ pub(crate) fn for_all(settings: &Settings) -> Settings {
     plain
 }
 
-pub(crate) async fn put(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn set_settings(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: Body = serde_json::from_slice(&bytes).map_err(|e| {
         let what = unreadable(&e);
         problem(StatusCode::BAD_REQUEST, "TAN0616", &what, UNCHANGED)

@@ -55,7 +55,7 @@ fn no_link(why: impl std::fmt::Display) -> Response {
     )
 }
 
-pub(crate) async fn link(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn link_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: LinkBody = body(&bytes)?;
     let state = api.shared.snapshot().state.clone();
     if api.config.kind != Kind::Data {
@@ -128,7 +128,7 @@ fn describe(
     standby_cluster::check(&link).map(|()| link)
 }
 
-pub(crate) async fn follow(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn follow_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let FollowBody { link, rewind, force, dry_run } = body(&bytes)?;
     let snapshot = api.shared.aged();
     let (state, source) = (&snapshot.state, &link.source);
@@ -170,7 +170,7 @@ pub(crate) async fn follow(State(api): State<ApiState>, bytes: Bytes) -> Answer 
     Ok(done(&*submit(&api, change).await?, said, false))
 }
 
-pub(crate) async fn promote(State(api): State<ApiState>, bytes: Bytes) -> Answer {
+pub(crate) async fn promote_site(State(api): State<ApiState>, bytes: Bytes) -> Answer {
     let asked: PromoteBody = body(&bytes)?;
     let state = api.shared.snapshot().state.clone();
     let look = match state.standby() {

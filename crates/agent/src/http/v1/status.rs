@@ -1,10 +1,12 @@
-//! `/v1/status` and `/v1/history`.
+//! `/v1/status`, `/v1/history` and `/v1/openapi.json`.
+
+use std::sync::LazyLock;
 
 use api::history::Entry;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 
@@ -17,6 +19,11 @@ pub const HISTORY_MAX: usize = 1000;
 pub(crate) async fn status(State(api): State<ApiState>) -> Response {
     let snapshot = api.shared.aged();
     Json(api.shared.status(&snapshot)).into_response()
+}
+
+pub(crate) async fn openapi() -> Response {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| api::endpoints::openapi::document().to_string());
+    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()).into_response()
 }
 
 #[derive(Deserialize)]

@@ -51,7 +51,7 @@ async fn foresee_switchover(api: &ApiState, asked: &SwitchoverBody) -> Result<St
     judged.map_err(|e| problem(StatusCode::CONFLICT, e.code(), &e.to_string(), advice))
 }
 
-pub(crate) async fn cancel(State(api): State<ApiState>) -> Answer {
+pub(crate) async fn cancel_switchover(State(api): State<ApiState>) -> Answer {
     let state = submit(&api, Change::CancelSwitchover { why: "an operator asked".to_string() }).await?;
     Ok(done(&state, "the switchover was called off".to_string(), false))
 }
@@ -63,7 +63,7 @@ pub(crate) async fn failover(State(api): State<ApiState>, bytes: Bytes) -> Answe
     let asked: FailoverBody = body(&bytes)?;
     let snapshot = api.shared.snapshot();
     if let Some(panel) = Observers::of(&snapshot.state, &snapshot.reports) {
-        return super::rds::failover(&api, &panel, asked).await;
+        return super::rds::fail_over(&api, &panel, asked).await;
     }
     let asked_for = FailoverRequest {
         by: api.config.name.clone(),

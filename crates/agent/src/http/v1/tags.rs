@@ -12,7 +12,7 @@ use super::members::must_leave_a_majority;
 use crate::http::ApiState;
 use crate::http::reply::{Answer, body, done, parse_node, problem, submit};
 
-pub(crate) async fn set(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
+pub(crate) async fn set_tags(State(api): State<ApiState>, Path(node): Path<String>, bytes: Bytes) -> Answer {
     let (node, asked) = (parse_node(&node)?, body::<TagsBody>(&bytes)?);
     let old = api.store.watch().borrow().members.get(&node).map(|m| m.tags.clone()).unwrap_or_default();
     let tags = asked.onto(&old).map_err(|e| {

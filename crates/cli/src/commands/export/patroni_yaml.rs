@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use api::Client;
-use api::settings::Document;
+use api::{Client, endpoints};
 use host_config::HostConfig;
 
 use crate::client::current_status;
@@ -33,7 +32,7 @@ pub async fn text(client: &Client, args: &Args, json: bool) -> Result<String> {
             status.cluster
         );
     };
-    let agreed: Document = client.best("/v1/settings", |d: &Document| d.since).await?;
+    let agreed = client.best(endpoints::show_settings(), |d| d.since).await?;
     let text = render(&config, member, &agreed.settings, &args.etcd);
     Ok(if json { serde_json::to_string(&text)? } else { text })
 }

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use api::Client;
-use api::requests::Done;
+use api::{Client, endpoints};
 use cluster::rds::{Fleet, InstanceId, Policy};
 use rds::Aws;
 use rds::probe::Login;
@@ -130,7 +129,7 @@ pub async fn policy(client: &Client, args: &PolicyArgs, json: bool) -> Result<Ex
         .ok_or_else(|| unfit("this cluster runs servers of its own: see 'tanist settings'".into()))?;
     let new = args.onto(old.clone())?;
     if new != old {
-        let _: Done = client.send("PUT", "/v1/rds/policy", &new).await?;
+        client.call(endpoints::set_rds_policy(&new)).await?;
     }
     output::print(&if json { serde_json::to_string(&new)? } else { render(&new) });
     Ok(ExitCode::SUCCESS)

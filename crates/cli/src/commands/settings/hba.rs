@@ -1,7 +1,7 @@
 //! `settings hba`: every rule in force, in the order in which PostgreSQL reads them.
 
 use anyhow::Result;
-use api::{Client, Status};
+use api::{Client, Status, endpoints};
 use cluster::Settings;
 use os::is_loopback;
 use postgres::config::hba;
@@ -10,7 +10,7 @@ use crate::output;
 
 /// The listing, with comments that tell the built-in rules from the cluster's.
 pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>> {
-    let status: Status = client.get("/v1/status").await?;
+    let status = client.call(endpoints::status()).await?;
     let hosts = status.members.iter().filter_map(|member| member.postgres.rsplit_once(':'));
     let encrypted = hosts.into_iter().any(|(host, _)| !is_loopback(host.trim_matches(['[', ']'])));
     let mut lines = Vec::new();
@@ -26,7 +26,7 @@ pub async fn listing(client: &Client, settings: &Settings) -> Result<Vec<String>
 
 /// Warns after a change about the proxies that it does not reach.
 pub async fn warn(client: &Client) {
-    if let Ok(status) = client.get::<Status>("/v1/status").await {
+    if let Ok(status) = client.call(endpoints::status()).await {
         warnings(&status).for_each(|warning| output::print(&warning));
     }
 }

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use agent::standby::UNCONFIRMED;
 use anyhow::{Result, anyhow, bail};
 use api::requests::Done;
-use api::standby::{FollowBody, LOSES, Link, LinkBody, NOT_YET, PromoteBody, SourceStatus};
-use api::{Client, ClientError, Status};
+use api::standby::{FollowBody, LOSES, LinkBody, NOT_YET, PromoteBody, SourceStatus};
+use api::{Client, ClientError, Status, endpoints};
 
 use super::POLL_INTERVAL;
 use crate::client::current_status;
@@ -83,7 +83,7 @@ pub async fn link(client: &Client, status: &Status, args: &LinkArgs, json: bool)
         .open(path)
         .map_err(|e| unusable(path, e))?;
     let body = LinkBody { name: args.name.clone(), proxies: args.proxy.clone(), renew: args.renew };
-    let made = client.send::<Link>("POST", "/v1/site/link", &body).await;
+    let made = client.call(endpoints::link_site(&body)).await;
     let mut link = made.inspect_err(|_| drop(std::fs::remove_file(path)))?;
     link.source.authority.extend(more);
     let written = file.write_all(&serde_json::to_vec_pretty(&link)?).and_then(|()| file.sync_all());
@@ -103,14 +103,14 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
     let mut body =
         FollowBody { link: read_link(&args.link)?, rewind: args.rewind, force: args.force, dry_run: true };
     if args.dry_run || !yes {
-        let foreseen: Done = client.send("POST", "/v1/site/follow", &body).await?;
+        let foreseen = client.call(endpoints::follow_site(&body)).await?;
         if args.dry_run {
             return print_done(&foreseen, json);
         }
         confirm(&foreseen.said)?;
     }
     body.dry_run = false;
-    let done: Done = client.send("POST", "/v1/site/follow", &body).await?;
+    let done = client.call(endpoints::follow_site(&body)).await?;
     // Until a server says so, the other cluster can't know that this one has stopped.
     let answers = |s: &Status| {
         s.members.iter().any(|m| ["streaming", "waiting", "cloning"].contains(&m.state.as_str()))
@@ -123,8 +123,8 @@ pub async fn follow(client: &Client, args: &FollowArgs, yes: bool, json: bool) -
 pub async fn promote(client: &Client, args: &PromoteArgs, yes: bool, json: bool) -> Result<ExitCode> {
     let mut body = PromoteBody { accept_loss: false, force: args.force, dry_run: args.dry_run };
     let began = Instant::now();
-    let done: Done = loop {
-        match client.send("POST", "/v1/site/promote", &body).await {
+    let done = loop {
+        match client.call(endpoints::promote_site(&body)).await {
             Err(ClientError::Refused(p))
                 if NOT_YET.contains(&p.code.as_str()) && began.elapsed() < CATCH_UP_LIMIT =>
             {

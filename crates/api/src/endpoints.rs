@@ -1,0 +1,298 @@
+//! Every route of `/v1`, declared once.
+//!
+//! An entry of the table becomes an [`Endpoint`] in [`ALL`] and a function that builds a typed [`Call`]. The agent
+//! serves it with its handler of the same name, and [`mod@openapi`] describes it.
+//!
+//! ```no_run
+//! # async fn example(client: api::Client) -> Result<(), api::ClientError> {
+//! let done = client.call(api::endpoints::remove_member("db3")).await?;
+//! # Ok(()) }
+//! ```
+
+pub mod openapi;
+
+use std::fmt::Display;
+use std::marker::PhantomData;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Deserialize, Serialize};
+
+use crate::certificates::{self, ForProxy, RotateBody, SecretsBody};
+use crate::checkup::Checkup;
+use crate::history::Entry;
+use crate::hosts::{InviteBody, Invited};
+use crate::operations::{MaintenanceBody, RestartBody, WhenBody};
+use crate::requests::{
+    Ability, Done, FailoverBody, FaultBody, MemberBody, NewStoreBody, Notice, SwitchoverBody, TagsBody,
+};
+use crate::settings;
+use crate::standby::{FollowBody, Link, LinkBody, PromoteBody};
+use crate::status::Status;
+use crate::vitals::Vitals;
+use Role::{Anybody, Reader};
+
+/// Who sent a request, and what a route needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// No token.
+    Anybody,
+    /// The read-only token. A host that has none lets anybody read.
+    Reader,
+    /// The cluster's token.
+    Admin,
+}
+
+pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+
+/// One method of one path.
+#[derive(Clone, Copy, Debug)]
+pub struct Endpoint {
+    /// The name of its function here, of the agent's handler, and of the OpenAPI operation.
+    pub name: &'static str,
+    /// The HTTP method.
+    pub method: &'static str,
+    /// The path, with parameters in braces.
+    pub path: &'static str,
+    /// Who may use it. `Admin` by default.
+    pub access: Role,
+    /// Whether a cluster over RDS accepts this change. By default it does not; reads are always accepted.
+    pub over_rds: bool,
+    /// Whether the agent briefly holds the request until it has caught up with the cluster. By default it does.
+    pub waits: bool,
+    pub(crate) summary: &'static str,
+    pub(crate) query: Option<(&'static str, SchemaFn)>,
+    pub(crate) body: Option<SchemaFn>,
+    pub(crate) response: SchemaFn,
+    pub(crate) media_type: &'static str,
+}
+
+impl Endpoint {
+    /// The endpoint that serves a request. `HEAD` counts as `GET`.
+    #[must_use]
+    pub fn find(method: &str, path: &str) -> Option<&'static Endpoint> {
+        let method = if method == "HEAD" { "GET" } else { method };
+        ALL.iter().find(|endpoint| endpoint.method == method && endpoint.matches(path))
+    }
+
+    fn matches(&self, path: &str) -> bool {
+        let mut given = path.split('/');
+        let matches = |ours: &str| given.next().is_some_and(|part| part == ours || ours.starts_with('{'));
+        self.path.split('/').all(matches) && given.next().is_none()
+    }
+}
+
+/// A request that is answered by a `T`, ready for [`crate::Client::call`].
+#[must_use]
+pub struct Call<T> {
+    pub(crate) method: &'static str,
+    /// The path and the query.
+    pub target: String,
+    pub(crate) body: Vec<u8>,
+    response: PhantomData<fn() -> T>,
+}
+
+// Deriving it would require `T: Clone`.
+impl<T> Clone for Call<T> {
+    fn clone(&self) -> Call<T> {
+        Call { target: self.target.clone(), body: self.body.clone(), ..*self }
+    }
+}
+
+impl<T> Call<T> {
+    pub(crate) fn new(method: &'static str, target: String, body: &impl Serialize) -> Call<T> {
+        let body = if method == "GET" { Vec::new() } else { serde_json::to_vec(body).unwrap_or_default() };
+        Call { method, target, body, response: PhantomData }
+    }
+}
+
+/// The first argument if there are two, else the only one: the default of an optional part of an entry.
+macro_rules! first {
+    ($first:expr $(, $default:expr)?) => {
+        $first
+    };
+}
+
+/// An entry is `/// Summary.` and `name: METHOD "path" [path parameter] ?(query: Type) (Body) -> Response {options};`.
+/// The parts in brackets of any kind are optional; the options are fields of [`Endpoint`].
+macro_rules! endpoints {
+    ($(
+        #[doc = $summary:literal]
+        $name:ident: $method:ident $path:literal $([$param:ident])? $(?($query:ident: $query_type:ty))? $(($body:ty))?
+            -> $response:ty $({ $($option:ident: $value:expr),* })?;
+    )*) => {
+        /// All endpoints.
+        pub static ALL: &[Endpoint] = &[$(Endpoint {
+            $($($option: $value,)*)?
+            ..Endpoint {
+                name: stringify!($name),
+                method: stringify!($method),
+                path: $path,
+                access: Role::Admin,
+                over_rds: false,
+                waits: true,
+                summary: $summary.trim_ascii(),
+                query: first!($(Some((stringify!($query), SchemaGenerator::subschema_for::<$query_type>)),)? None),
+                body: first!($(Some(SchemaGenerator::subschema_for::<$body>),)? None),
+                response: SchemaGenerator::subschema_for::<$response>,
+                media_type: "application/json",
+            }
+        }),*];
+
+        $(
+            #[doc = $summary]
+            pub fn $name($($param: impl Display,)? $($query: $query_type,)? $(body: &$body)?) -> Call<$response> {
+                let target = format!($path $(, $param = $param)?) $(+ &format!("?{}={}", stringify!($query), $query))?;
+                Call::new(stringify!($method), target, first!($(body as &$body,)? &()))
+            }
+        )*
+
+        /// Calls a macro with the names of all endpoints, in the order of [`endpoints::ALL`](crate::endpoints::ALL).
+        #[macro_export]
+        macro_rules! with_endpoint_names {
+            ($callback:ident) => { $callback!($($name)*) };
+        }
+    };
+}
+
+endpoints! {
+    /// The primary, the members, and what is wrong.
+    status: GET "/v1/status" -> Status { access: Reader };
+    /// The events after a revision.
+    history: GET "/v1/history" ?(since: u64) -> Vec<Entry> { access: Reader };
+    /// Status, history and statistics as server-sent events.
+    events: GET "/v1/events" -> EventStream { access: Reader, media_type: "text/event-stream" };
+    /// What this member finds when it examines its host and server.
+    checkup: GET "/v1/checkup" -> Checkup { access: Reader };
+    /// What this member measures of itself.
+    vitals: GET "/v1/vitals" -> Vitals { access: Reader, waits: false };
+    /// The OpenAPI description of this API.
+    openapi: GET "/v1/openapi.json" -> serde_json::Value { access: Reader, waits: false };
+
+    /// The cluster's settings.
+    show_settings: GET "/v1/settings" -> settings::Document { access: Reader };
+    /// Replaces the cluster's settings.
+    set_settings: PUT "/v1/settings" (settings::Body) -> settings::Taken;
+    /// Replaces the failover policy of a cluster over RDS.
+    set_rds_policy: PUT "/v1/rds/policy" (cluster::rds::Policy) -> Done { over_rds: true };
+
+    /// Starts or schedules a switchover.
+    switchover: POST "/v1/switchover" (SwitchoverBody) -> Done;
+    /// Cancels the switchover.
+    cancel_switchover: DELETE "/v1/switchover" -> Done;
+    /// Starts a failover.
+    failover: POST "/v1/failover" (FailoverBody) -> Done { over_rds: true };
+    /// Turns automatic failover off.
+    pause: POST "/v1/pause" (WhenBody) -> Done { over_rds: true };
+    /// Turns automatic failover on.
+    resume: POST "/v1/resume" (WhenBody) -> Done { over_rds: true };
+    /// Makes the servers reload their configuration.
+    reload: POST "/v1/reload" (WhenBody) -> Done;
+    /// Starts or schedules a rolling restart.
+    restart: POST "/v1/restart" (RestartBody) -> Done;
+    /// Cancels the rolling restart.
+    cancel_restart: DELETE "/v1/restart" -> Done;
+    /// Cancels a scheduled operation.
+    cancel_plan: DELETE "/v1/plans/{id}" [id] -> Done;
+    /// Founds a new store after the loss of the old one's majority.
+    new_store: POST "/v1/store/new" (NewStoreBody) -> Done { waits: false };
+
+    /// Adds a member.
+    add_member: POST "/v1/members" (MemberBody) -> Done { over_rds: true };
+    /// Removes a member.
+    remove_member: DELETE "/v1/members/{node}" [node] -> Done { over_rds: true };
+    /// Changes a member's tags.
+    set_tags: POST "/v1/members/{node}/tags" [node] (TagsBody) -> Done { over_rds: true };
+    /// Begins or ends a member's maintenance.
+    maintenance: POST "/v1/members/{node}/maintenance" [node] (MaintenanceBody) -> Done { over_rds: true };
+    /// Issues a one-time token with which a host joins.
+    invite: POST "/v1/members/{node}/token" [node] (InviteBody) -> Invited { over_rds: true };
+    /// Gives a member a new copy of the database.
+    reinit: POST "/v1/reinit/{node}" [node] -> Done;
+
+    /// The certificate of each member.
+    show_certificates: GET "/v1/certificates" -> certificates::Document { access: Reader };
+    /// Renews the members' certificates, or their CA.
+    rotate_certificates: POST "/v1/certificates/rotate" (RotateBody) -> Done { over_rds: true };
+    /// Issues a certificate for a proxy on a host of its own.
+    proxy_certificate: POST "/v1/certificates/proxy/{name}" [name] -> ForProxy { over_rds: true };
+    /// Replaces the passwords of Tanist's roles and the cluster's token.
+    rotate_secrets: POST "/v1/secrets/rotate" (SecretsBody) -> Done { over_rds: true };
+
+    /// Issues the link by which a standby cluster follows this one.
+    link_site: POST "/v1/site/link" (LinkBody) -> Link;
+    /// Makes this cluster a standby of another.
+    follow_site: POST "/v1/site/follow" (FollowBody) -> Done;
+    /// Promotes this standby cluster.
+    promote_site: POST "/v1/site/promote" (PromoteBody) -> Done;
+
+    /// When this browser's dashboard session ends.
+    show_session: GET "/v1/session" -> Session { access: Anybody, waits: false };
+    /// Exchanges the cluster's token for a session cookie.
+    log_in: POST "/v1/session" (Credentials) -> Session { access: Anybody, over_rds: true, waits: false };
+    /// Ends the dashboard session.
+    log_out: DELETE "/v1/session" -> Done { access: Anybody, over_rds: true, waits: false };
+
+    /// The running drill, if there is one.
+    show_drill: GET "/v1/drill" -> Option<Notice> { access: Reader, waits: false };
+    /// Reports the progress of the running drill.
+    report_drill: PUT "/v1/drill" (Notice) -> Done { waits: false };
+    /// Reserves this agent for a drill, unless another one is running.
+    claim_drill: POST "/v1/drill" ?(claimant: &str) (Notice) -> Done { waits: false };
+    /// Injects a fault on this member.
+    inject_fault: POST "/v1/drill/fault" (FaultBody) -> Done { waits: false };
+    /// The faults that can be injected on this member.
+    list_faults: GET "/v1/drill/faults" -> Vec<Ability> { waits: false };
+}
+
+/// Server-sent events, without an end.
+#[derive(JsonSchema)]
+pub struct EventStream(pub String);
+
+/// What the dashboard logs in with.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Credentials {
+    /// The cluster's token.
+    pub token: String,
+}
+
+/// Whether this browser may change something.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct Session {
+    /// Until when, Unix milliseconds.
+    pub until_ms: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_finds_its_endpoint_and_no_other() {
+        for endpoint in ALL {
+            let path = endpoint.path.replace(['{', '}'], "");
+            assert_eq!(Endpoint::find(endpoint.method, &path).unwrap().name, endpoint.name);
+        }
+        assert_eq!(Endpoint::find("HEAD", "/v1/status").unwrap().name, "status");
+        for (method, path) in
+            [("POST", "/v1/status"), ("GET", "/v1/status/"), ("GET", "/v1"), ("POST", "/failover")]
+        {
+            assert!(Endpoint::find(method, path).is_none(), "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn every_change_but_the_login_needs_the_clusters_token() {
+        let open = ALL.iter().filter(|endpoint| endpoint.method != "GET" && endpoint.access != Role::Admin);
+        assert_eq!(open.map(|endpoint| endpoint.name).collect::<Vec<_>>(), ["log_in", "log_out"]);
+    }
+
+    #[test]
+    fn a_call_has_its_parameters_and_body() {
+        let call = remove_member("n1");
+        assert_eq!((call.method, &*call.target, &*call.body), ("DELETE", "/v1/members/n1", &b"null"[..]));
+        let call = history(7);
+        assert_eq!((&*call.target, call.body.len()), ("/v1/history?since=7", 0));
+        assert_eq!(log_in(&Credentials { token: "t".into() }).body, br#"{"token":"t"}"#);
+    }
+}
