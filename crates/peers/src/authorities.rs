@@ -45,18 +45,6 @@ pub fn print(certificate: &CertificateDer<'_>) -> Print {
     hex::encode(Sha256::digest(certificate))
 }
 
-/// Lower-case hexadecimal.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    hex::encode(bytes)
-}
-
-/// The 32 bytes of a print; `None` for any other text.
-#[must_use]
-pub fn unhex(print: &str) -> Option<[u8; 32]> {
-    hex::FromHex::from_hex(print).ok()
-}
-
 /// Where the keys are that belong to the certificates in `ca`.
 #[must_use]
 pub fn keys_beside(ca: &Path) -> PathBuf {

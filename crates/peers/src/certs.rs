@@ -8,7 +8,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
-use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -248,10 +247,4 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> Result<(), PeersError
     fs::rename(beside, path).map_err(file)?;
     let dir = path.parent().unwrap_or(Path::new("/"));
     fs::File::open(dir).and_then(|d| d.sync_all()).map_err(file)
-}
-
-/// Whether `host` is an address rather than a name; both may stand in a certificate.
-#[must_use]
-pub fn is_address(host: &str) -> bool {
-    host.parse::<IpAddr>().is_ok()
 }

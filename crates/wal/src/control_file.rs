@@ -211,12 +211,6 @@ impl ControlFile {
     pub fn is_clean(&self) -> bool {
         matches!(self.state, DbState::ShutDown | DbState::ShutDownInRecovery)
     }
-
-    /// Whether `pg_rewind` may be used on this server's pages.
-    #[must_use]
-    pub fn can_be_rewound(&self) -> bool {
-        self.wal_log_hints || self.checksum_version != 0
-    }
 }
 
 fn read_fields(bytes: &[u8], version: u32, layout: &Layout) -> Result<ControlFile, ControlError> {

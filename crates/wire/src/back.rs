@@ -36,8 +36,6 @@ pub const EMPTY_QUERY: u8 = b'I';
 pub const ERROR: u8 = b'E';
 /// What a called function gave.
 pub const FUNCTION_RESULT: u8 = b'V';
-/// A version of the protocol other than the one asked for.
-pub const NEGOTIATE_VERSION: u8 = b'v';
 /// No rows will come.
 pub const NO_DATA: u8 = b'n';
 /// A notice.
