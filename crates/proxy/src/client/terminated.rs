@@ -48,7 +48,7 @@ impl Client {
         if !is_deliberate {
             return self.lose(cx, Loss::Ended, None).map(|()| true);
         }
-        let mut error = self.session.take_aborted_answer();
+        let mut error = self.session.take_interrupted_answer();
         wire::put::message(&mut error, wire::back::ERROR, |to| to.extend_from_slice(&termination.last_words));
         let _ = self.socket.send_bytes(cx, &error);
         self.server = None;

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_split_address() {
+    fn addresses_are_split() {
         assert_eq!(split_address("db:5432"), ("db".to_string(), 5432));
         assert_eq!(split_address("[::1]:6432"), ("::1".to_string(), 6432));
     }

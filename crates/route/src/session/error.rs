@@ -117,7 +117,6 @@ impl Session {
         if sync.is_none() {
             self.statements.cancel_verification();
             // The client has not sent its Sync yet. What it sends before is skipped here as well.
-
             self.pipeline.skip_to_sync();
         }
         let end = sync.unwrap_or(self.owed.len());

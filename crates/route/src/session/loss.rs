@@ -53,7 +53,7 @@ pub enum Fate {
 pub enum Outcome {
     /// Nothing: the client has noticed nothing, or was told.
     Goes,
-    /// Hand in `take_again()` before anything else of the client's.
+    /// Hand in `take_retry()` before anything else of the client's.
     Again,
     /// Find out what became of this transaction, of the term of the lost server, then call `settled`.
     /// The client is not read until then.
@@ -107,7 +107,7 @@ impl Session {
             self.pins.add(Pin::Settings);
         }
         if let Some(words) = self.fatal_error(fatal_body) {
-            let answer = self.take_aborted_answer();
+            let answer = self.take_interrupted_answer();
             out.to_client.make(|to| to.extend_from_slice(&[answer, words].concat()));
             return Outcome::End;
         }
@@ -115,6 +115,8 @@ impl Session {
         self.pipeline.set_copying(false);
         let requests = self.requests();
         let Some(first) = requests.first() else {
+            // A batch that has failed and has no Sync yet is owed nothing but its error.
+            self.release_held(out);
             self.owed.clear();
             self.abort_transaction(fatal_body);
             return Outcome::Goes;

@@ -35,7 +35,7 @@ impl Session {
                     return (at, ServerStep::More);
                 }
             }
-            if !self.pipeline.is_answered() && !self.pipeline.is_interrupted() && is_cut_short(&buf[at..]) {
+            if !self.pipeline.is_answered() && !self.holds_answers() && is_cut_short(&buf[at..]) {
                 self.pipeline.set_interrupted(self.rules.rides && self.is_retryable_read());
             }
             if self.shows_rows() {
@@ -105,7 +105,7 @@ impl Session {
 
     /// Takes the partial answer that was held back. The caller sends it before the error of a backend that was
     /// terminated on purpose.
-    pub fn take_aborted_answer(&mut self) -> Vec<u8> {
+    pub fn take_interrupted_answer(&mut self) -> Vec<u8> {
         if self.pipeline.is_interrupted() { self.held.take() } else { Vec::new() }
     }
 

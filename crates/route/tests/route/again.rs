@@ -407,3 +407,16 @@ fn a_read_is_run_again_after_the_warning_of_a_crash() {
         assert_eq!(answers(&world.heard), direct, "{rules:?}");
     }
 }
+
+#[test]
+fn an_error_that_arrives_with_the_fatal_error_is_shown_before_sync() {
+    for rules in all_rules() {
+        let mut world = lives(&[], rules, Death::ended());
+        let mut answer = Vec::new();
+        wire::back::Diagnostic::error("57014", "canceling statement").put(&mut answer);
+        wire::back::Diagnostic::fatal("57P01", "terminating").put(&mut answer);
+        world.death = Some(Death { words: true, ..Death::ended() });
+        world.crashes_with(&Say::default().run("SELECT 1").bare(front::FLUSH).0, &answer);
+        assert_eq!(readable(&world.heard), ["E 57014 canceling statement"], "{rules:?}");
+    }
+}

@@ -17,7 +17,7 @@ pub const XID_FUNCTION: u32 = 3348;
 pub const BARRIER: &str = "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = warning; \
     SET LOCAL statement_timeout = 0; SELECT pg_catalog.pg_logical_emit_message(true, 'tanist', ''); COMMIT";
 
-/// Proofs that are asked for when each of them is cut short in
+/// Proofs that are asked for when each of them is cut short in turn.
 const PROOFS_MAX: u32 = 5;
 
 /// Whether the open transaction has taken its snapshot.
