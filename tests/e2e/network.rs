@@ -2,6 +2,7 @@
 
 use playground::fault;
 use playground::layout::PlannedNode;
+use playground::netns::Network;
 
 use crate::harness::{PATIENCE, TestCluster, may_be_root, sql_beside, told};
 
@@ -75,4 +76,18 @@ fn a_leader_whose_port_no_standby_reaches_hands_over() {
         assert_eq!(cluster.term().await, after.term, "a term began");
         cluster.end().await;
     });
+}
+
+#[test]
+fn a_stopped_playground_leaves_the_network_of_another_alone() {
+    if !may_be_root("networks of playgrounds") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (owner, stopped) = (dir.path().join("cut-standby"), dir.path().join("cut"));
+    let network = Network::make(&owner).unwrap();
+    network.remove(&stopped, []);
+    assert_eq!(Network::of(&owner), Some(network));
+    network.remove(&owner, []);
+    assert_eq!(Network::of(&owner), None);
 }

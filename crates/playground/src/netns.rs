@@ -116,13 +116,19 @@ impl Network {
     /// The bridge again, after it was taken away.
     fn claim_again(self, dir: &Path) -> Result<(), PlaygroundError> {
         let bridge = self.bridge();
-        let Ok(shown) = ip(&["link", "show", "dev", &bridge]) else {
-            ip(&["link", "add", &bridge, "type", "bridge"])?;
-            return self.configure(dir);
-        };
-        let ours = shown.contains(&format!("alias {}", dir.display()));
-        let taken = || PlaygroundError::Network(format!("'{bridge}' belongs to another cluster now"));
-        if ours { Ok(()) } else { Err(taken()) }
+        match self.belongs_to(dir) {
+            None => ip(&["link", "add", &bridge, "type", "bridge"]).and_then(|_| self.configure(dir)),
+            Some(true) => Ok(()),
+            Some(false) => {
+                Err(PlaygroundError::Network(format!("'{bridge}' belongs to another cluster now")))
+            }
+        }
+    }
+
+    /// Whether the bridge is that of the cluster in `dir`; `None` if it does not exist.
+    fn belongs_to(self, dir: &Path) -> Option<bool> {
+        let shown = ip(&["link", "show", "dev", &self.bridge()]).ok()?;
+        Some(shown.trim_end().ends_with(&format!("alias {}", dir.display())))
     }
 
     /// A namespace for `node` with a cable to the bridge, unless it has one.
@@ -142,8 +148,12 @@ impl Network {
         ip(&["-n", &name, "link", "set", INTERFACE, "up"]).map(|_| ())
     }
 
-    /// Takes bridge and namespaces away; what is gone already stays gone.
-    pub fn remove<'a>(self, nodes: impl IntoIterator<Item = &'a NodeId>) {
+    /// Takes bridge and namespaces away; what is gone already stays gone. A network that another cluster has taken
+    /// since the one in `dir` was stopped is left alone.
+    pub fn remove<'a>(self, dir: &Path, nodes: impl IntoIterator<Item = &'a NodeId>) {
+        if self.belongs_to(dir) == Some(false) {
+            return;
+        }
         for node in nodes {
             let _ = ip(&["link", "delete", &self.netns(node)]);
             let _ = ip(&["netns", "delete", &self.netns(node)]);

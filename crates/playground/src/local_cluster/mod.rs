@@ -125,9 +125,10 @@ impl LocalCluster {
         let pointer = fs::read_to_string(dir.join("moved-to")).ok();
         let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
         let unfinished = dir.join(UNFINISHED).exists();
-        let network = dir.canonicalize().ok().and_then(|dir| Network::of(&dir));
-        if let Some(network) = network {
-            network.remove([]);
+        if let Ok(dir) = dir.canonicalize()
+            && let Some(network) = Network::of(&dir)
+        {
+            network.remove(&dir, []);
         }
         if unfinished && wipe {
             fs::remove_dir_all(&dir).map_err(dir_error(&dir))?;
@@ -295,7 +296,7 @@ impl LocalCluster {
     pub fn down(&self, wipe: bool) -> Result<(), PlaygroundError> {
         self.stop_all();
         if let Some(network) = self.plan.network {
-            network.remove(self.plan.nodes.iter().map(|node| &node.name));
+            network.remove(&self.plan.dir, self.plan.nodes.iter().map(|node| &node.name));
         }
         if wipe {
             fs::remove_dir_all(&self.plan.dir).map_err(dir_error(&self.plan.dir))?;
