@@ -49,7 +49,10 @@ fn bind(dir: &Path, port: u16) -> Beside {
     );
     // Debian's AppArmor keeps the program at its own place from reading anything here.
     let program = dir.join("named");
-    fs::copy("/usr/sbin/named", &program).unwrap();
+    // Copied by a child, or a process that another test forks could still have it open for writing.
+    assert!(
+        std::process::Command::new("cp").arg("/usr/sbin/named").arg(&program).status().unwrap().success()
+    );
     Beside::start(
         &program.display().to_string(),
         &["-g", "-c", &config.display().to_string()],

@@ -221,7 +221,7 @@ impl TestCluster {
         let history = self.load.take().unwrap().finish().await;
         let findings = examine(&self.stage, &history).await.unwrap();
         assert!(findings.acknowledged > 0 && findings.is_clean(), "{findings:?}");
-        self.stage.down(false).unwrap();
+        self.stage.stop_all();
         for node in &self.stage.plan.nodes {
             self.stage.start(node).unwrap();
         }

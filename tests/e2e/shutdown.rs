@@ -31,8 +31,7 @@ fn is_shut_down_cleanly(cluster: &TestCluster, node: &PlannedNode) -> bool {
 
 /// Restarts `node` with a proxy of its own; returns that proxy's port and URL.
 pub async fn add_local_proxy(cluster: &TestCluster, node: &PlannedNode) -> (u16, String) {
-    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let [write, read] = listeners.map(|l| l.local_addr().unwrap().port());
+    let [write, read] = [(); 2].map(|()| playground::layout::free_port().unwrap());
     cluster.stage.stop(node);
     let path = cluster.stage.plan.node_dir(node).join("tanist.toml");
     let config = fs::read_to_string(&path).unwrap();

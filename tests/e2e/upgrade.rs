@@ -8,6 +8,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -142,6 +143,11 @@ async fn is_upgraded(cluster: &TestCluster, work_mem: &str) {
 
 /// The binary of the last release; `None`, and the test is skipped, in a tree without that history.
 fn released() -> Option<PathBuf> {
+    static BUILT: OnceLock<Option<PathBuf>> = OnceLock::new();
+    BUILT.get_or_init(find_or_build).clone()
+}
+
+fn find_or_build() -> Option<PathBuf> {
     if let Some(named) = std::env::var_os("TANIST_E2E_RELEASED") {
         return Some(named.into());
     }

@@ -17,10 +17,10 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// A port that nobody has now, below those that connections are given as their own: one of these would be anybody's
-/// before it is listened on.
+/// before it is listened on. Suites that run at the same time use higher ports.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let ports = 10_000..32_000_u32;
+    let ports = 10_000..11_400_u32;
     let count = ports.end - ports.start;
     let begin = std::process::id().wrapping_mul(97);
     for _ in 0..count {
@@ -30,7 +30,7 @@ pub fn free_port() -> u16 {
             return port;
         }
     }
-    panic!("no port is free between 10000 and 32000");
+    panic!("no port is free between 10000 and 11400");
 }
 
 /// PostgreSQL refuses to run as root.

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 /// Longest that one may take to listen.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Below those of a playground, and of outgoing connections: one of these could take the port of an etcd that is down.
-const PORTS: Range<u32> = 12_000..20_000;
+/// Below those of a playground and the RDS tests, and of outgoing connections: one of these could take the port of an etcd that is down.
+const PORTS: Range<u32> = 11_400..12_000;
 
 /// Certificates for clients and for etcd itself, PEM files.
 pub struct Tls<'a> {
