@@ -48,7 +48,7 @@ bench: ## every figure of docs/benchmarks.md, beside Patroni in the same run (ho
 bench-proxy: ## every figure of docs/proxy-benchmarks.md, beside PgBouncer and HAProxy (half an hour; BENCH="--help" for less)
 	@tools/install proxy
 	@$(MAKE) --no-print-directory release
-	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
+	@PROXY_BENCH_COMMAND='make bench-proxy$(if $(PGO), PGO=1)$(if $(BENCH), BENCH="$(BENCH)")' bench/proxy --binary $(BINARY) $(BENCH)
 
 faults: ## every fault on a real cluster, written to docs/fault-matrix.md; goes on where it was (root, hours; ARGS="--only link")
 	@tools/install test
