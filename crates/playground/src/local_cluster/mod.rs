@@ -125,10 +125,10 @@ impl LocalCluster {
         let pointer = fs::read_to_string(dir.join("moved-to")).ok();
         let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
         let unfinished = dir.join(UNFINISHED).exists();
-        if let Ok(dir) = dir.canonicalize()
-            && let Some(network) = Network::of(&dir)
-        {
-            network.remove(&dir, []);
+        let canonical = dir.canonicalize().unwrap_or_else(|_| dir.clone());
+        let network = Network::of(&canonical);
+        if let Some(network) = network {
+            network.remove(&canonical, []);
         }
         if unfinished && wipe {
             fs::remove_dir_all(&dir).map_err(dir_error(&dir))?;
