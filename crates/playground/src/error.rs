@@ -83,3 +83,7 @@ pub fn dir_error(path: &Path) -> impl FnOnce(std::io::Error) -> PlaygroundError 
     let path = path.display().to_string();
     move |e| PlaygroundError::Folder { path, why: e.to_string() }
 }
+
+pub(crate) fn material(why: impl std::fmt::Display) -> PlaygroundError {
+    PlaygroundError::Material(why.to_string())
+}

@@ -8,19 +8,20 @@ use cluster::{Durability, NodeId};
 use host_config::store::{self, Store};
 use serde::{Deserialize, Serialize};
 
+use crate::error::PlaygroundError;
 use crate::netns::Network;
 
 /// Marks a cluster that a demo made and may remove, in its folder.
 pub const DEMO_MARK: &str = "made-by-demo";
 
 /// The proxy that a local cluster has a certificate for.
-pub const PROXY: &str = "proxy-1";
+pub(crate) const PROXY: &str = "proxy-1";
 
 /// Data nodes of a local cluster, unless others are asked for.
 pub const NODES: u16 = 3;
 
 /// How a local cluster is asked for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Its folder.
     pub dir: PathBuf,
@@ -80,7 +81,7 @@ impl PlannedProxy {
     ///
     /// # Errors
     /// When no free port can be had.
-    pub fn of(base: Option<u16>) -> std::io::Result<PlannedProxy> {
+    pub(crate) fn of(base: Option<u16>) -> std::io::Result<PlannedProxy> {
         match base {
             None => Ok(PlannedProxy { write: 6432, read: 6433 }),
             Some(0) => Ok(PlannedProxy { write: free_port()?, read: free_port()? }),
@@ -123,19 +124,22 @@ impl Plan {
         self.nodes.iter().find(|n| n.name.as_str() == name)
     }
 
+    pub(crate) fn isolated_network(&self) -> Result<Network, PlaygroundError> {
+        self.network.ok_or_else(|| PlaygroundError::Network("this cluster was made without --isolate".into()))
+    }
+
     /// The data nodes.
     pub fn data_nodes(&self) -> impl Iterator<Item = &PlannedNode> {
         self.nodes.iter().filter(|n| n.kind == Kind::Data)
     }
 
     /// The nodes that may be in the commit rule, were they not to lead.
-    pub fn wal_nodes(&self) -> impl Iterator<Item = &PlannedNode> {
+    pub(crate) fn wal_nodes(&self) -> impl Iterator<Item = &PlannedNode> {
         self.nodes.iter().filter(|n| n.kind.keeps_wal())
     }
 
     /// What was asked for and is otherwise here, in words.
-    #[must_use]
-    pub fn differs(&self, asked: &Options) -> Option<String> {
+    pub(crate) fn differs(&self, asked: &Options) -> Option<String> {
         let nodes = self.data_nodes().count();
         if let Some(n) = asked.nodes.filter(|n| usize::from(*n) != nodes) {
             return Some(format!("it has {nodes} data nodes, not {n}"));
@@ -164,8 +168,7 @@ impl Plan {
 
     /// What a libpq URL says about TLS: nothing on loopback, and the cluster's
     /// CA beyond it.
-    #[must_use]
-    pub fn tls(&self) -> String {
+    pub(crate) fn tls(&self) -> String {
         let ca = self.dir.join("ca.crt");
         self.network.map_or(String::new(), |_| format!("&sslmode=verify-full&sslrootcert={}", ca.display()))
     }
@@ -177,8 +180,7 @@ impl Plan {
     }
 
     /// Where people find the superuser's password: that of the first node, which may replace it.
-    #[must_use]
-    pub fn superuser_file(&self) -> PathBuf {
+    pub(crate) fn superuser_file(&self) -> PathBuf {
         self.dir.join("superuser.pass")
     }
 
@@ -203,8 +205,7 @@ impl Plan {
 }
 
 /// The etcd of a new local cluster, under a prefix of its own: all of them have one name.
-#[must_use]
-pub fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
+pub(crate) fn own_prefix(store: &Store, dir: &Path) -> Option<Store> {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let prefix = format!("{}/{name}-{:x}", store.prefix, since.as_micros());
@@ -220,7 +221,7 @@ fn same(a: &Path, b: &Path) -> bool {
 ///
 /// # Errors
 /// When no free port can be had.
-pub fn ports(base: Option<u16>, i: u16) -> std::io::Result<(u16, u16, u16)> {
+pub(crate) fn ports(base: Option<u16>, i: u16) -> std::io::Result<(u16, u16, u16)> {
     match base {
         None => Ok((8008 + 10 * i, 8009 + 10 * i, 5501 + i)),
         Some(0) => Ok((free_port()?, free_port()?, free_port()?)),

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::PlaygroundError;
 
 /// The interface of a node, in its namespace.
-pub const INTERFACE: &str = "eth0";
+pub(crate) const INTERFACE: &str = "eth0";
 /// Networks of this kind that one host can carry.
 const NETWORKS_MAX: u8 = 250;
 
@@ -83,8 +83,7 @@ impl Network {
     }
 
     /// The address of the `i`-th node, from 0.
-    #[must_use]
-    pub fn address(self, i: u16) -> String {
+    pub(crate) fn address(self, i: u16) -> String {
         format!("10.87.{}.{}", self.number, i + 1)
     }
 
@@ -98,7 +97,7 @@ impl Network {
     ///
     /// # Errors
     /// `Network`, also when another cluster has taken this network meanwhile.
-    pub fn command(
+    pub(crate) fn command(
         self,
         dir: &Path,
         binary: &Path,

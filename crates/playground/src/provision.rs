@@ -1,8 +1,7 @@
 //! What the nodes of a local cluster need before they start: certificates,
 //! passwords, a token, a configuration each, and a folder they can reach.
 
-use std::fs;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -14,20 +13,19 @@ use peers::certs::Authority;
 use postgres::secrets::SUPERUSER_FILE;
 use postgres::{RunAs, Secrets};
 
-use crate::error::{PlaygroundError, dir_error};
+use crate::error::{PlaygroundError, dir_error, material};
 use crate::layout::{Options, PROXY, Plan, PlannedNode};
 
 impl Plan {
     /// Certificates, passwords, token and a configuration for each node; a certificate for a proxy.
     pub(crate) fn provision(&self, owner: RunAs) -> Result<(), PlaygroundError> {
-        let material = |e: &dyn std::fmt::Display| PlaygroundError::Material(e.to_string());
-        let ca = Authority::create("playground").map_err(|e| material(&e))?;
-        ca.save(&self.dir).map_err(|e| material(&e))?;
-        let proxy = NodeId::new(PROXY).map_err(|e| material(&e))?;
-        let issued = ca.issue_to_proxy(&proxy).map_err(|e| material(&e))?;
-        issued.save_as(&self.dir, "proxy").map_err(|e| material(&e))?;
-        let secrets = Secrets::generate().map_err(|e| material(&e))?;
-        let token = Secrets::generate().map_err(|e| material(&e))?;
+        let ca = Authority::create("playground").map_err(material)?;
+        ca.save(&self.dir).map_err(material)?;
+        let proxy = NodeId::new(PROXY).map_err(material)?;
+        let issued = ca.issue_to_proxy(&proxy).map_err(material)?;
+        issued.save_as(&self.dir, "proxy").map_err(material)?;
+        let secrets = Secrets::generate().map_err(material)?;
+        let token = Secrets::generate().map_err(material)?;
         for node in &self.nodes {
             self.provision_node(node, &ca, &secrets, owner)?;
             write(&self.token_file_of(node), &format!("{}\n", token.monitor.reveal()), 0o600)?;
@@ -37,7 +35,7 @@ impl Plan {
             symlink(self.token_file_of(first), &file).map_err(dir_error(&file))?;
         }
         if let Some(first) = self.data_nodes().next() {
-            let home = postgres::NodeDir::new(self.node_dir(first)).map_err(|e| material(&e))?;
+            let home = postgres::NodeDir::new(self.node_dir(first)).map_err(material)?;
             let file = self.superuser_file();
             symlink(home.secrets().join(SUPERUSER_FILE), &file).map_err(dir_error(&file))?;
         }
@@ -51,13 +49,12 @@ impl Plan {
         secrets: &Secrets,
         owner: RunAs,
     ) -> Result<(), PlaygroundError> {
-        let material = |e: &dyn std::fmt::Display| PlaygroundError::Material(e.to_string());
         let dir = self.node_dir(node);
-        let home = postgres::NodeDir::new(&dir).map_err(|e| material(&e))?;
-        home.create(owner).map_err(|e| material(&e))?;
-        secrets.store(&home.secrets(), owner).map_err(|e| material(&e))?;
-        let issued = ca.issue(&node.name, std::slice::from_ref(&node.address)).map_err(|e| material(&e))?;
-        issued.save(&dir).map_err(|e| material(&e))?;
+        let home = postgres::NodeDir::new(&dir).map_err(material)?;
+        home.create(owner).map_err(material)?;
+        secrets.store(&home.secrets(), owner).map_err(material)?;
+        let issued = ca.issue(&node.name, std::slice::from_ref(&node.address)).map_err(material)?;
+        issued.save(&dir).map_err(material)?;
         write(&dir.join("ca.crt"), ca.certificate(), 0o644)?;
         if node.kind == Kind::Data {
             // So that it can let others in, as on a host of its own.
@@ -68,7 +65,7 @@ impl Plan {
             write(&dir.join("bootstrap"), "", 0o600)?;
         }
         let config = self.host_config(node, first);
-        let text = toml::to_string(&config).map_err(|e| material(&e))?;
+        let text = toml::to_string(&config).map_err(material)?;
         write(&dir.join("tanist.toml"), &text, 0o644)
     }
 
@@ -176,7 +173,7 @@ pub(crate) fn reachable(asked: &Path) -> Result<PathBuf, PlaygroundError> {
 
 /// The program to run, copied to where the cluster is, so that a rebuild does
 /// not change what runs.
-pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<PathBuf, PlaygroundError> {
+pub(crate) fn program(options: &Options, dir: &Path) -> Result<PathBuf, PlaygroundError> {
     let own = || std::env::current_exe().map_err(dir_error(dir));
     let from = options.binary.clone().map_or_else(own, Ok)?;
     let to = dir.join("tanist");
@@ -184,6 +181,5 @@ pub(crate) fn program(options: &Options, dir: &Path, owner: RunAs) -> Result<Pat
     // Now, or the kernel writes it out when it likes, before the fsyncs of a running cluster.
     fs::File::open(&to).and_then(|copy| copy.sync_all()).map_err(dir_error(&to))?;
     fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).map_err(dir_error(&to))?;
-    let _ = owner;
     Ok(to)
 }

@@ -6,8 +6,7 @@
 //! A shut down one (FS_IOC_SHUTDOWN without flushing the log) has forgotten all
 //! that was not synced when it is mounted again, as after a power cut.
 
-use std::fs;
-use std::fs::{File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -99,10 +98,7 @@ impl Disk {
     }
 
     /// Forgets what was not synced. Everything that used it must be dead.
-    ///
-    /// # Errors
-    /// `Disk`.
-    pub fn lose_unsynced(&self) -> Result<(), PlaygroundError> {
+    pub(crate) fn lose_unsynced(&self) -> Result<(), PlaygroundError> {
         run("perl", &["-e", SHUT_DOWN, &text(&self.at)])?;
         self.unmount()?;
         self.mount()

@@ -74,8 +74,7 @@ fn addresses(others: &[PlannedNode]) -> String {
 
 /// Has these chains, and no others of ours, in the node's namespace.
 fn apply(stage: &LocalCluster, node: &PlannedNode, chains: &str) -> Result<Cut, PlaygroundError> {
-    let none = || PlaygroundError::Network("this cluster was made without --isolate".to_string());
-    let netns = stage.plan.network.ok_or_else(none)?.netns(&node.name);
+    let netns = stage.plan.isolated_network()?.netns(&node.name);
     let reset = format!("table ip {TABLE}\ndelete table ip {TABLE}\n");
     nft(&netns, &format!("{reset}table ip {TABLE} {{\n{chains}}}\n"))?;
     Ok(Cut(netns))

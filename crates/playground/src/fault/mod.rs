@@ -49,7 +49,7 @@ pub fn freeze_postmaster(stage: &LocalCluster, node: &PlannedNode) -> bool {
 /// # Errors
 /// `Network`.
 pub fn cut(stage: &LocalCluster, node: &PlannedNode) -> Result<(), PlaygroundError> {
-    stage.plan.network.map_or_else(no_network, |n| n.cut(&node.name))
+    stage.plan.isolated_network()?.cut(&node.name)
 }
 
 /// Mends the link again.
@@ -57,9 +57,5 @@ pub fn cut(stage: &LocalCluster, node: &PlannedNode) -> Result<(), PlaygroundErr
 /// # Errors
 /// `Network`.
 pub fn heal(stage: &LocalCluster, node: &PlannedNode) -> Result<(), PlaygroundError> {
-    stage.plan.network.map_or_else(no_network, |n| n.heal(&node.name))
-}
-
-fn no_network() -> Result<(), PlaygroundError> {
-    Err(PlaygroundError::Network("this cluster was made without --isolate".to_string()))
+    stage.plan.isolated_network()?.heal(&node.name)
 }

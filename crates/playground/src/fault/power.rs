@@ -2,8 +2,7 @@
 //! was not synced is gone.
 
 use super::disk::Disk;
-use super::process;
-use super::process::Target;
+use super::process::{self, Target};
 use crate::error::PlaygroundError;
 use crate::local_cluster::LocalCluster;
 

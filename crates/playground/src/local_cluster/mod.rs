@@ -2,8 +2,7 @@
 
 mod proxy;
 
-use std::fs;
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -16,7 +15,7 @@ use cluster::{Durability, NodeId};
 use nix::sys::signal::Signal;
 use postgres::RunAs;
 
-use crate::error::{PlaygroundError, dir_error};
+use crate::error::{PlaygroundError, dir_error, material};
 use crate::layout::{NODES, Options, Plan, PlannedNode, PlannedProxy, find_postgres, own_prefix, ports};
 use crate::netns::Network;
 use crate::processes::{Pids, child_of, running};
@@ -25,11 +24,11 @@ use crate::provision::{program, reachable, write};
 /// Longest that a cluster may take to be whole.
 pub const HEALTHY_LIMIT: Duration = Duration::from_secs(120);
 /// Longest that stopping a node may take without a switchover.
-pub const STOP_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(15);
 /// Longest that it may take with one.
 const SWITCHOVER_STOP_LIMIT: Duration = Duration::from_secs(60);
 /// Most data nodes of a local cluster.
-pub const NODES_MAX: u16 = 7;
+pub(crate) const NODES_MAX: u16 = 7;
 
 /// Is in the folder of a cluster that is being made, until it can be opened.
 const UNFINISHED: &str = "unfinished";
@@ -39,6 +38,11 @@ const UNFINISHED: &str = "unfinished";
 pub struct LocalCluster {
     /// What it is made of.
     pub plan: Plan,
+}
+
+/// Follows the pointer that `reachable` may have left in `dir`.
+fn actual_dir(dir: &Path) -> PathBuf {
+    fs::read_to_string(dir.join("moved-to")).map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()))
 }
 
 /// A folder that holds something else is left alone: `down --wipe` removes all of it.
@@ -109,8 +113,7 @@ impl LocalCluster {
     /// `None`.
     pub fn open(dir: &Path) -> Result<LocalCluster, PlaygroundError> {
         let none = || PlaygroundError::None(dir.display().to_string());
-        let pointer = fs::read_to_string(dir.join("moved-to")).ok();
-        let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
+        let dir = actual_dir(dir);
         let text = fs::read_to_string(dir.join("stage.json")).map_err(|_| none())?;
         let plan = serde_json::from_str(&text).map_err(|_| none())?;
         Ok(LocalCluster { plan })
@@ -122,8 +125,7 @@ impl LocalCluster {
     /// # Errors
     /// `Folder`.
     pub fn clear_away(dir: &Path, wipe: bool) -> Result<bool, PlaygroundError> {
-        let pointer = fs::read_to_string(dir.join("moved-to")).ok();
-        let dir = pointer.map_or(dir.to_path_buf(), |p| PathBuf::from(p.trim()));
+        let dir = actual_dir(dir);
         let unfinished = dir.join(UNFINISHED).exists();
         let canonical = dir.canonicalize().unwrap_or_else(|_| dir.clone());
         let network = Network::of(&canonical);
@@ -166,25 +168,24 @@ impl LocalCluster {
             return Err(PlaygroundError::Nodes(data));
         }
         let pg_bin = options.pg_bin.clone().or_else(find_postgres).ok_or(PlaygroundError::NoPostgres)?;
-        postgres::Programs::find(&pg_bin).map_err(|e| PlaygroundError::Material(e.to_string()))?;
+        postgres::Programs::find(&pg_bin).map_err(material)?;
         must_listen(options)?;
         LocalCluster::clear_away(&options.dir, true)?;
         refuse_others(&options.dir)?;
         let witness = if options.wal_witness { Kind::WalWitness } else { Kind::Witness };
         let all = data + u16::from(data == 2 || options.wal_witness);
-        let ports: Vec<(u16, u16, u16)> =
-            (0..all).map(|i| ports_of(options, i)).collect::<Result<_, PlaygroundError>>()?;
+        let ports: Vec<_> = (0..all).map(|i| ports_of(options, i)).collect::<Result<_, _>>()?;
         let proxy = proxy_ports(options)?;
         let dir = reachable(&options.dir)?;
         write(&dir.join(UNFINISHED), "", 0o644)?;
-        let owner = RunAs::for_server().map_err(|e| PlaygroundError::Material(e.to_string()))?;
-        let binary = program(options, &dir, owner)?;
+        let owner = RunAs::for_server().map_err(material)?;
+        let binary = program(options, &dir)?;
         let network = if options.isolate { Some(Network::make(&dir)?) } else { None };
         let mut nodes = Vec::new();
         for (i, (api, peers, postgres)) in (0..all).zip(ports) {
             let kind = if i < data { Kind::Data } else { witness };
             let name = if kind == Kind::Data { format!("n{}", i + 1) } else { "w1".to_string() };
-            let name = NodeId::new(&name).map_err(|e| PlaygroundError::Material(e.to_string()))?;
+            let name = NodeId::new(&name).map_err(material)?;
             let postgres = if kind == Kind::Data { postgres } else { 0 };
             let address = network.map_or_else(|| "127.0.0.1".to_string(), |n: Network| n.address(i));
             nodes.push(PlannedNode { name, kind, address, api, peers, postgres });
